@@ -55,6 +55,8 @@ fn nothing_is_violated_under_faults() {
         "disk wiped",
         "power lost in a write",
         "message lost",
+        "events on a shared stream",
+        "progress on a shared stream",
     ] {
         assert!(total.situations.contains_key(situation), "no `{situation}`:\n{}", total.coverage());
     }

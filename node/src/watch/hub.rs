@@ -29,6 +29,9 @@ const PACE_PER_WATCHER: Duration = Duration::from_micros(1);
 /// Shorter pauses are skipped, because timers are not more precise.
 const PACE_LEAST: Duration = Duration::from_millis(1);
 
+/// Why all watches end when the hub is closed.
+pub const STOPPING: &str = "the node is stopping";
+
 /// The settings of the hub.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HubConfig {
@@ -70,6 +73,8 @@ struct Shared {
     watchers: AtomicUsize,
     /// Notified when a watcher registers.
     attend: Notify,
+    /// Notified whenever the ring has caught up with the store.
+    followed: Arc<Notify>,
     is_closed: watch::Sender<bool>,
 }
 
@@ -102,6 +107,7 @@ impl Hub {
             head: watch::Sender::new(Head::default()),
             watchers: AtomicUsize::new(0),
             attend: Notify::new(),
+            followed: Arc::default(),
             is_closed: watch::Sender::new(false),
         }))
     }
@@ -118,6 +124,21 @@ impl Hub {
     /// The signal with which the store's writer announces a new state.
     pub fn published(&self) -> &Arc<Signal> {
         &self.0.published
+    }
+
+    /// The newest changes.
+    pub fn ring(&self) -> &Ring {
+        &self.0.ring
+    }
+
+    /// The hub's state, for whoever has several registrations. It counts as changed when all watchers are to wake.
+    pub fn subscribe(&self) -> watch::Receiver<Head> {
+        self.0.head.subscribe()
+    }
+
+    /// Resolves when the head may have moved, even by changes that nobody wants. Call this before reading the head.
+    pub fn followed(&self) -> OwnedNotified {
+        Arc::clone(&self.0.followed).notified_owned()
     }
 
     /// Registers a watcher.
@@ -221,7 +242,7 @@ impl Shared {
                 self.end_all(why);
             }
         }
-        self.end_all("the node is stopping");
+        self.end_all(STOPPING);
     }
 
     /// Serves watchers until none is left or the hub is closed. An error ends all watches.
@@ -293,6 +314,7 @@ impl Shared {
             let fed = match feed.follow(&self.ring, &view, &self.interests) {
                 Ok(Fed::Nothing) => {
                     self.interests.tell_newcomers();
+                    self.followed.notify_waiters();
                     return Ok(());
                 }
                 Ok(fed) => fed,
@@ -333,7 +355,7 @@ impl Shared {
             Err(ReadError::Unavailable(Unavailable::Overloaded { .. })) => Ok(()),
             Err(ReadError::Unavailable(Unavailable::NoLeader)) => Err("this node has no leader"),
             Err(ReadError::NotConfirmed) => Err("this node has lost contact with the cluster"),
-            Err(ReadError::Unavailable(Unavailable::Stopping)) => Err("the node is stopping"),
+            Err(ReadError::Unavailable(Unavailable::Stopping)) => Err(STOPPING),
             Err(ReadError::Unavailable(Unavailable::Removed { .. })) => {
                 Err("this node was removed from the cluster")
             }

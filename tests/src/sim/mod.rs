@@ -26,6 +26,7 @@ pub mod node;
 pub mod oracle;
 pub mod report;
 pub mod trace;
+pub mod watch_stream;
 pub mod watchers;
 pub mod world;
 

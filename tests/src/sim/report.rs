@@ -63,6 +63,8 @@ pub const SITUATIONS: [&str; 61] = [
     "read of the past",
     "watch event",
     "watch read history",
+    "events on a shared stream",
+    "progress on a shared stream",
     "watch resumed",
     "watch progress proven",
     "watch compacted",

@@ -11,9 +11,9 @@ use bytes::Bytes;
 /// A node's side, in place of the production hub.
 #[derive(Default)]
 pub struct Hub {
-    ring: Ring,
-    feed: Feed,
-    interests: Interests,
+    pub(super) ring: Ring,
+    pub(super) feed: Feed,
+    pub(super) interests: Interests,
     watchers: usize,
 }
 
@@ -54,13 +54,7 @@ pub struct Walked {
 impl Watcher {
     /// A watcher that has seen nothing yet.
     pub fn new(mut random: Random) -> Watcher {
-        let keys = match random.below(3) {
-            0 => Keys::One(Bytes::from_static(b"key/1")),
-            1 => Keys::Prefix(Bytes::from_static(b"key/")),
-            _ => Keys::Prefix(Bytes::new()),
-        };
-        let (puts, deletes) = *random.pick(&[(true, true), (true, true), (true, false), (false, true)]);
-        let filter = Filter { keys, puts, deletes, prev: random.chance(300) };
+        let filter = draw_filter(&mut random);
         Watcher { filter, at: None, has_begun: false, checker: watch::Watcher::new(0), random }
     }
 
@@ -120,37 +114,11 @@ impl Watcher {
                 },
                 Next::Revision(revision) => {
                     walked.revisions += 1;
-                    self.judge(&revision, changes)?;
+                    judge(&mut self.checker, &self.filter, &revision, changes)?;
                 }
             }
         }
         Ok(walked)
-    }
-
-    fn judge(&mut self, revision: &Revision, changes: &Changes<Bytes, Value>) -> Result<(), Wrong> {
-        let filter = &self.filter;
-        let wants = |key: &Bytes, is_put: bool| wants(filter, key, is_put);
-        for event in &revision.events {
-            let value = match &event.what {
-                What::Put(value) => Some(value),
-                What::Delete => None,
-            };
-            self.checker.event(changes, wants, event.revision, &event.key, value)?;
-            if let (true, Some(prev)) = (filter.prev, &event.prev) {
-                let mut earlier = changes.range(..event.revision).rev();
-                let before = earlier.find_map(|(_, changed)| changed.get(&event.key));
-                assert_eq!(prev.as_ref(), before.and_then(Option::as_ref), "before {}", event.revision);
-            }
-            assert!(
-                !filter.prev || event.prev.is_some(),
-                "revision {} lacks the previous value",
-                event.revision
-            );
-        }
-        match revision.is_last {
-            true => self.checker.end(changes, wants, revision.revision),
-            false => Ok(()),
-        }
     }
 
     /// The watcher is told that it has everything in this state; first, it walks to the end.
@@ -185,11 +153,48 @@ impl Hub {
         }
     }
 
-    fn follow_all(&mut self, view: &View) {
+    pub(super) fn follow_all(&mut self, view: &View) {
         while self.follow(view) {}
     }
 }
 
-fn wants(filter: &Filter, key: &Bytes, is_put: bool) -> bool {
+pub(super) fn wants(filter: &Filter, key: &Bytes, is_put: bool) -> bool {
     filter.keys.contain(key) && if is_put { filter.puts } else { filter.deletes }
+}
+
+pub(super) fn draw_filter(random: &mut Random) -> Filter {
+    let keys = match random.below(3) {
+        0 => Keys::One(Bytes::from_static(b"key/1")),
+        1 => Keys::Prefix(Bytes::from_static(b"key/")),
+        _ => Keys::Prefix(Bytes::new()),
+    };
+    let (puts, deletes) = *random.pick(&[(true, true), (true, true), (true, false), (false, true)]);
+    Filter { keys, puts, deletes, prev: random.chance(300) }
+}
+
+/// Checks the events that a watcher has received.
+pub(super) fn judge(
+    checker: &mut watch::Watcher<Bytes>,
+    filter: &Filter,
+    revision: &Revision,
+    changes: &Changes<Bytes, Value>,
+) -> Result<(), Wrong> {
+    let wants = |key: &Bytes, is_put: bool| wants(filter, key, is_put);
+    for event in &revision.events {
+        let value = match &event.what {
+            What::Put(value) => Some(value),
+            What::Delete => None,
+        };
+        checker.event(changes, wants, event.revision, &event.key, value)?;
+        if let (true, Some(prev)) = (filter.prev, &event.prev) {
+            let mut earlier = changes.range(..event.revision).rev();
+            let before = earlier.find_map(|(_, changed)| changed.get(&event.key));
+            assert_eq!(prev.as_ref(), before.and_then(Option::as_ref), "before {}", event.revision);
+        }
+        assert!(!filter.prev || event.prev.is_some(), "revision {} lacks the previous value", event.revision);
+    }
+    match revision.is_last {
+        true => checker.end(changes, wants, revision.revision),
+        false => Ok(()),
+    }
 }

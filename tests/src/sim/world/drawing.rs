@@ -39,6 +39,7 @@ impl World {
             patience: random.between(500, 8_000) * MILLI,
             quiet: false,
             tickets: BTreeMap::new(),
+            streams: (0..STREAMS).map(|number| WatchStream::new(Random::new(!seed ^ number << 32))).collect(),
             watchers: (0..WATCHERS).map(|_| Watcher::new(random.fork())).collect(),
             proofs: BTreeMap::new(),
             next_operation: 1,

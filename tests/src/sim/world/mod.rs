@@ -23,6 +23,7 @@ use super::node::{self, Doom, Moment, Process, Sending, Settings, Sim, SimNode, 
 use super::oracle::{Oracle, Violation};
 use super::report::Report;
 use super::trace::Trace;
+use super::watch_stream::{Sight, WatchStream};
 use super::watchers::Watcher;
 use super::{MILLI, Micros, SECOND};
 use crate::random::Random;
@@ -75,6 +76,8 @@ const PLACES: usize = 5;
 const CLIENTS: usize = 16;
 /// The number of watchers.
 const WATCHERS: usize = 6;
+/// The number of clients that have several watches on one stream.
+const STREAMS: u64 = 2;
 /// The operator's ticket for transfers of leadership.
 const TRANSFER_TICKET: u64 = 0;
 /// Once the faults have ended, the cluster must make progress within this time.
@@ -162,6 +165,8 @@ pub struct World {
     /// The client that waits for each ticket.
     tickets: BTreeMap<u64, usize>,
     watchers: Vec<Watcher>,
+    /// Each goes where the watcher of its number goes.
+    streams: Vec<WatchStream>,
     /// What a watcher waits for, by ticket.
     proofs: BTreeMap<u64, Proving>,
     next_operation: u64,

@@ -1,6 +1,7 @@
 //! Watchers: where they watch, when their connections break, and what they receive.
 
 use super::*;
+use balsa_check::watch::Wrong;
 use balsa_engine::request::ReadError;
 
 /// Why a watcher needs a confirmed read.
@@ -39,6 +40,7 @@ impl World {
         if self.nodes[place].paused_until > self.now {
             return Ok(());
         }
+        self.with_stream(watcher, place, WatchStream::turn)?;
         match self.watchers[watcher].random().below(100) {
             0..3 => {
                 self.watch_ends(watcher);
@@ -57,6 +59,24 @@ impl World {
                 self.walked(watcher, walked)
             }
         }
+    }
+
+    /// Lets a stream act at a node, if there is one of this number, and the node runs.
+    fn with_stream<T>(
+        &mut self,
+        number: usize,
+        place: Place,
+        act: fn(&mut WatchStream, &Sight<'_>, &mut Report) -> Result<T, Wrong>,
+    ) -> Result<Option<T>, Violation> {
+        let node = &self.nodes[place];
+        let (Some(stream), Some(process)) = (self.streams.get_mut(number), &node.process) else {
+            return Ok(None);
+        };
+        let sight =
+            Sight { at: (place, node.life), view: &process.reader.view(), changes: self.oracle.changes() };
+        act(stream, &sight, &mut self.report)
+            .map(Some)
+            .map_err(|wrong| Violation(format!("stream {number}: {wrong}")))
     }
 
     /// Asks a node's engine to confirm a read.
@@ -125,7 +145,7 @@ impl World {
     fn walked(
         &mut self,
         watcher: usize,
-        walked: Result<crate::sim::watchers::Walked, balsa_check::watch::Wrong>,
+        walked: Result<crate::sim::watchers::Walked, Wrong>,
     ) -> Result<(), Violation> {
         let walked = walked.map_err(|wrong| Violation(format!("watcher {watcher}: {wrong}")))?;
         self.report.saw_times("watch event", walked.revisions);
@@ -154,6 +174,9 @@ impl World {
             self.watch_ends(watcher);
             let running = self.nodes.iter().position(|node| node.process.is_some());
             let Some(place) = running else { return Ok(()) };
+            if self.with_stream(watcher, place, WatchStream::catches_up)? == Some(false) {
+                return Err(Violation(format!("stream {watcher} has asked for progress in vain")));
+            }
             let World { nodes, watchers, oracle, .. } = self;
             let life = nodes[place].life;
             let Some(process) = &mut nodes[place].process else { return Ok(()) };

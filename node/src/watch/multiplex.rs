@@ -1,0 +1,208 @@
+//! Any number of watches on one stream: whose turn it is, and what may be said about progress.
+//!
+//! Pure, and also run by the simulator. The watches take turns in *rounds*. All turns of a round go up to the same head of the ring,
+//! and each is short, so a watch that catches up does not starve the others.
+//!
+//! A client that hears of progress up to a revision continues after it on its next connection. So for each watch that is meant,
+//! ```text
+//! told <= revision <= cursor      above the cursor, the client would miss events; below what it was told, it would get them twice
+//! ```
+
+use super::cursor::{Cursor, Next};
+use super::event::Event;
+use super::ring::Ring;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// A turn ends with the revision that brings its events to this size, by [`Event::bytes`].
+const TURN_BYTES: usize = 768 << 10;
+/// The largest revision that is sent, by [`Event::bytes`]: about 16 MiB of keys and values.
+const REVISION_BYTES_MAX: usize = 48 << 20;
+
+/// The watches of a stream, by their IDs.
+#[derive(Debug, Default)]
+pub struct Multiplex {
+    watches: BTreeMap<i64, Watch>,
+    /// The head of the ring in this round.
+    head: (u64, u64),
+    /// Who still has a turn in this round, the next one last.
+    round: Vec<i64>,
+    turn: Turn,
+    /// Who has a turn in the next round.
+    due: BTreeSet<i64>,
+    /// A turn of this round has ended before the head.
+    is_behind: bool,
+    /// The client waits to hear that all watches have reached this revision, or a later one.
+    awaited: Option<u64>,
+    /// This round is to find that out.
+    is_census: bool,
+}
+
+#[derive(Debug)]
+struct Watch {
+    cursor: Cursor,
+    /// The revision after which the client would continue.
+    told: u64,
+    /// It is to tell its progress once it has caught up.
+    owes_progress: bool,
+}
+
+/// The turn that is under way.
+#[derive(Debug, Default)]
+struct Turn {
+    events: Vec<Arc<Event>>,
+    bytes: usize,
+    is_within_revision: bool,
+    has_read_history: bool,
+}
+
+/// What the owner of the stream is to do next.
+#[derive(Debug)]
+pub enum Step {
+    /// Send these events of a watch: whole revisions, each in the order of its operations.
+    Events(i64, Vec<Arc<Event>>),
+    /// Say that this watch, or all of them, have sent everything up to this revision.
+    Progress(Option<i64>, u64),
+    /// Call [`Cursor::read_history`] for this watch, or remove it.
+    ReadHistory(i64),
+    /// Remove this watch: its next revision is too large to be sent whole.
+    TooLarge(i64, u64),
+}
+
+impl Multiplex {
+    /// Adds a watch, under an ID that is not in use.
+    pub fn add(&mut self, id: i64, cursor: Cursor) {
+        let old = self.watches.insert(id, Watch { told: cursor.after(), cursor, owes_progress: false });
+        assert!(old.is_none(), "there are two watches with the ID {id}");
+        self.wake(id);
+    }
+
+    /// Removes a watch, also in its turn.
+    pub fn remove(&mut self, id: i64) {
+        if self.round.last() == Some(&id) {
+            self.round.pop();
+            self.turn = Turn::default();
+        }
+        self.watches.remove(&id);
+        self.due.remove(&id);
+    }
+
+    /// The position of a watch.
+    pub fn cursor(&mut self, id: i64) -> Option<&mut Cursor> {
+        self.watches.get_mut(&id).map(|watch| &mut watch.cursor)
+    }
+
+    /// There may be events for this watch.
+    pub fn wake(&mut self, id: i64) {
+        self.due.insert(id);
+    }
+
+    /// There may be events for any watch.
+    pub fn wake_all(&mut self) {
+        self.due.extend(self.watches.keys());
+    }
+
+    /// This watch is to tell its progress.
+    pub fn ask_one(&mut self, id: i64) {
+        if let Some(watch) = self.watches.get_mut(&id) {
+            watch.owes_progress = true;
+            self.wake(id);
+        }
+    }
+
+    /// All watches together are to tell their progress, once it reaches this revision.
+    pub fn ask_all(&mut self, revision: u64) {
+        (self.awaited, self.is_census) = (Some(revision), self.is_census && revision <= self.head.1);
+    }
+
+    /// Whether that is still to come. Then any move of the head matters, even without events.
+    pub fn owes_progress(&self) -> bool {
+        self.awaited.is_some()
+    }
+
+    /// Begins the next round, after [`Multiplex::next`] has ended the last. Returns whether it has anything to do.
+    pub fn begin_round(&mut self, head: (u64, u64)) -> bool {
+        assert!(self.round.is_empty(), "a round begins before the turns of {:?}", self.round);
+        self.head = head;
+        let was_behind = std::mem::take(&mut self.is_behind) && !self.due.is_empty();
+        self.is_census = !was_behind && self.awaited.is_some_and(|awaited| awaited <= head.1);
+        if self.is_census {
+            self.wake_all();
+        }
+        self.round.extend(std::mem::take(&mut self.due).into_iter().rev());
+        self.is_census || !self.round.is_empty()
+    }
+
+    /// The next step of this round; `None` at its end.
+    pub fn next(&mut self, ring: &Ring) -> Option<Step> {
+        while let Some(&id) = self.round.last() {
+            if let Some(step) = self.take_turn(id, ring) {
+                return Some(step);
+            }
+        }
+        if !std::mem::take(&mut self.is_census) {
+            return None;
+        }
+        let through = self.head.1;
+        let told = self.watches.values().map(|watch| watch.told).max();
+        if !self.watches.values().all(|watch| watch.is_at(through)) {
+            self.awaited = self.awaited.max(told);
+            return None;
+        }
+        self.awaited = None;
+        self.watches.values_mut().for_each(|watch| watch.told = through);
+        told.map(|_| Step::Progress(None, through))
+    }
+
+    fn take_turn(&mut self, id: i64, ring: &Ring) -> Option<Step> {
+        let Some(watch) = self.watches.get_mut(&id) else {
+            self.round.pop();
+            return None;
+        };
+        let turn = &mut self.turn;
+        let is_behind = loop {
+            if turn.bytes >= TURN_BYTES && !turn.is_within_revision {
+                break true;
+            }
+            match watch.cursor.next(ring, self.head) {
+                Next::Revision(revision) => {
+                    turn.bytes += revision.events.iter().map(|event| event.bytes()).sum::<usize>();
+                    turn.events.extend(revision.events);
+                    turn.is_within_revision = !revision.is_last;
+                    if turn.bytes > REVISION_BYTES_MAX {
+                        return Some(Step::TooLarge(id, revision.revision));
+                    }
+                }
+                Next::Wait => break false,
+                Next::Behind if turn.has_read_history && !turn.is_within_revision => break true,
+                Next::Behind => {
+                    turn.has_read_history = true;
+                    return Some(Step::ReadHistory(id));
+                }
+            }
+        };
+        self.round.pop();
+        self.is_behind |= is_behind;
+        let mut events = std::mem::take(turn).events;
+        if is_behind || watch.owes_progress && !events.is_empty() {
+            self.due.insert(id);
+        }
+        if let Some(last) = events.last() {
+            watch.told = last.revision;
+            events.sort_by_key(|event| (event.revision, event.nth));
+            return Some(Step::Events(id, events));
+        }
+        let through = self.head.1;
+        (!is_behind && std::mem::take(&mut watch.owes_progress) && watch.is_at(through)).then(|| {
+            watch.told = through;
+            Step::Progress(Some(id), through)
+        })
+    }
+}
+
+impl Watch {
+    /// Whether the client may continue after this revision.
+    fn is_at(&self, revision: u64) -> bool {
+        self.told <= revision && revision <= self.cursor.after()
+    }
+}
