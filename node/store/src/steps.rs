@@ -16,6 +16,7 @@ use crate::command::{
 use crate::error::StoreError;
 use crate::history::{PastError, Scan};
 use crate::layers::Values;
+use crate::overlay::Lineage;
 use crate::reader::View;
 use crate::store::Store;
 
@@ -58,6 +59,15 @@ impl Store {
             Err(StepsError::NoLease(lease)) => Ok(Answer::NoLease(NoLease { lease, path: String::new() })),
             Err(StepsError::Store(error)) => Err(error),
         }
+    }
+
+    /// Whether the active overlay knows everything that these steps look at.
+    pub(crate) fn has_in_memory(&self, steps: &Steps) -> bool {
+        let is_known = |key: &Bytes| {
+            let newest = self.layers.active.newest(key, u64::MAX);
+            newest.is_some_and(|(_, row)| matches!(row.lineage, Lineage::Known { .. }))
+        };
+        steps.few_keys().is_some_and(|keys| keys.into_iter().all(is_known))
     }
 
     fn run_on(&mut self, before: &View, steps: &[Step], by: &str) -> Result<Answer, StepsError> {
@@ -386,7 +396,8 @@ impl<'a> Run<'a> {
                 let (values, mut bytes) = (Values::if_wanted(gather.needs_values()), 0);
                 let mut pages = Pages::new(self.before, revision, &select.span);
                 while gather.wants() > 0 {
-                    let page = pages.next(values, gather.wants())?;
+                    let page =
+                        pages.next(values, if has_filter(select) { PAGE_KEYS } else { gather.wants() })?;
                     if page.is_empty() {
                         break;
                     }
@@ -432,7 +443,9 @@ pub(crate) struct Gather<'a> {
 impl<'a> Gather<'a> {
     pub(crate) fn new(select: &'a Select) -> Gather<'a> {
         let limit = usize::try_from(select.limit).unwrap_or(usize::MAX);
-        let sees_all = select.limit == 0 || select.order() != SortOrder::Unsaid || has_filter(select);
+        let is_sorted_later =
+            !is_by_key(select) && (select.order() != SortOrder::Unsaid || has_filter(select));
+        let sees_all = select.limit == 0 || is_sorted_later;
         // One more than the limit shows whether there are more.
         let first = if sees_all { usize::MAX } else { limit.saturating_add(1) };
         Gather { select, first: if select.count_only { 0 } else { first }, items: Vec::new(), count: 0 }
@@ -446,10 +459,9 @@ impl<'a> Gather<'a> {
     /// The last item of a page by key that the limit has cut off.
     fn last_of_page(&self) -> Option<&(Bytes, Value)> {
         let limit = usize::try_from(self.select.limit).ok().filter(|limit| *limit > 0)?;
-        let is_by_key = self.select.sort_by() == SortBy::Key && self.select.order() == SortOrder::Unsaid;
         self.items
             .get(limit - 1)
-            .filter(|_| is_by_key && self.items.len() > limit && !has_filter(self.select))
+            .filter(|_| is_by_key(self.select) && self.items.len() > limit && !has_filter(self.select))
     }
 
     fn needs_values(&self) -> bool {
@@ -505,6 +517,11 @@ fn reverse(items: &mut [(Bytes, Value)], by: SortBy) {
         SortBy::Value => one.1.value == other.1.value,
     };
     items.chunk_by_mut(is_equal).for_each(<[_]>::reverse);
+}
+
+/// Whether items are wanted in the order in which they are stored.
+fn is_by_key(select: &Select) -> bool {
+    select.sort_by() == SortBy::Key && select.order() != SortOrder::Descending
 }
 
 fn has_filter(select: &Select) -> bool {

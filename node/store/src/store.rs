@@ -191,8 +191,8 @@ impl Store {
         self.apply_decoded(index, time_ms, command)
     }
 
-    /// Like [`Store::apply`], but only if that needs nothing except memory: for a plain PUT, or to grant or keep a lease.
-    /// `None` means that it might read the row store, so nothing was done.
+    /// Like [`Store::apply`], but only if that needs nothing except memory: for a plain PUT, to grant or keep a lease, or for
+    /// steps on a few keys that were written lately. `None` means that it might read the row store, so nothing was done.
     pub fn apply_in_memory(&mut self, index: u64, entry: &Bytes) -> Result<Option<Reply>, ApplyError> {
         let (time_ms, command) = decode(index, entry)?;
         let now_ms = self.position.time_ms.max(time_ms);
@@ -200,6 +200,7 @@ impl Store {
             && match &command.operation {
                 Some(Operation::Put(put)) => put.is_plain(),
                 Some(Operation::GrantLease(_) | Operation::KeepLease(_)) => true,
+                Some(Operation::Steps(steps)) => self.has_in_memory(steps),
                 _ => false,
             };
         if !is_plain || self.replies.has_expired(now_ms) || self.sessions.has_expired(now_ms) {

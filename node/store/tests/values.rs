@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use balsa_store::command::{
     Answer, Clear, Command, Condition, ConditionKind, Delete, DeleteRange, Expire, GrantLease, KeepLease,
-    Nothing, OpenSession, Operation, Put, Txn, TxnCondition, TxnOp, TxnOpKind, TxnTest,
+    Nothing, OpenSession, Operation, Put, Span, StepDelete, StepKind, StepPut, Steps, Txn, TxnCondition,
+    TxnOp, TxnOpKind, TxnTest,
 };
 use balsa_store::{Order, Scan, Store, StoreConfig, Values, command};
 use bytes::Bytes;
@@ -160,6 +161,29 @@ fn what_is_applied_in_memory_looks_at_no_disk() {
         let next = bench.store.applied_index() + 1;
         assert!(bench.store.apply_in_memory(next, &entry(600_000)).unwrap().is_none());
         assert!(bench.store.apply_in_memory(next, &entry(599_999)).unwrap().is_some());
+    }
+}
+
+#[test]
+fn steps_are_applied_in_memory_if_it_knows_their_keys() {
+    let mut bench = Bench::new(true);
+    let put = |key| StepKind::Put(StepPut { key: text(key), want_previous: true, ..StepPut::default() });
+    let delete =
+        |end| StepKind::Delete(StepDelete { span: Span { start: text("k01"), end }, want_previous: true });
+    bench.apply(Operation::Put(Put { key: text("k00"), value: text("1"), ..Put::default() }));
+    bench.apply(Operation::Steps(Steps::of([put("k01")])));
+    bench.read.store(0, Ordering::Relaxed);
+    for (steps, in_memory) in [
+        (Steps::of([put("k01")]), true),
+        (Steps::of([delete(None)]), true),
+        (Steps::of([put("k01")]), true),
+        (Steps::of([put("k00")]), false), // a plain PUT does not know its version
+        (Steps::of([put("k01"), put("k02")]), false),
+        (Steps::of([delete(Some(text("l")))]), false),
+    ] {
+        let entry = command::stamp(command::encode(&command(Operation::Steps(steps.clone()))), 0);
+        let reply = bench.store.apply_in_memory(bench.store.applied_index() + 1, &entry).unwrap();
+        assert_eq!((reply.is_some(), bench.read.load(Ordering::Relaxed)), (in_memory, 0), "{steps:?}");
     }
 }
 

@@ -393,6 +393,25 @@ impl Steps {
         self.any(|kind| matches!(kind, StepKind::Put(_) | StepKind::Delete(_)))
     }
 
+    /// The keys that they look at, if these are only a few single ones as they are now. Such steps are quick.
+    pub fn few_keys(&self) -> Option<Vec<&Bytes>> {
+        const KEYS_MAX: usize = 8;
+        fn single(span: &Span) -> Option<&Bytes> {
+            span.end.is_none().then_some(&span.start)
+        }
+        let mut keys = Vec::new();
+        self.each(&mut |step| match &step.kind {
+            Some(StepKind::Read(select)) => keys.push(single(&select.span).filter(|_| select.revision == 0)),
+            Some(StepKind::Put(put)) => keys.push(Some(&put.key)),
+            Some(StepKind::Delete(delete)) => keys.push(single(&delete.span)),
+            Some(StepKind::Choose(choice)) => {
+                keys.extend(choice.comparisons.iter().map(|it| single(&it.span)))
+            }
+            None => {}
+        });
+        if keys.len() <= KEYS_MAX { keys.into_iter().collect() } else { None }
+    }
+
     /// Whether this build knows every part of it.
     pub(crate) fn is_known(&self) -> bool {
         let mut known = true;
