@@ -17,7 +17,7 @@ use std::time::Duration;
 
 mod labels;
 
-pub use labels::{Method, Rejected, RoleLabel, SnapshotEvent, WriteStage};
+pub use labels::{EtcdCall, Method, Rejected, RoleLabel, SnapshotEvent, WriteStage};
 
 /// The content type of [`Metrics::render`].
 pub const CONTENT_TYPE: &str = prometheus::TEXT_FORMAT;
@@ -30,12 +30,27 @@ pub(crate) const LATENCY_SECONDS: &[f64] = &[
 /// How many slots have their own series; members in higher slots share the label `other`.
 pub const SLOTS_MAX: u32 = 16;
 
-/// The series of one route and method.
+/// The series of one kind of request.
 #[derive(Debug)]
 struct HttpSeries {
     /// By class of the status: 2xx to 5xx.
     requests: [IntCounter; 4],
     seconds: Histogram,
+}
+
+impl HttpSeries {
+    fn new(requests: &IntCounterVec, seconds: &HistogramVec, labels: &[&str]) -> HttpSeries {
+        let of_class = |class| requests.with_label_values(&[labels, &[class]].concat());
+        HttpSeries {
+            requests: ["2xx", "3xx", "4xx", "5xx"].map(of_class),
+            seconds: seconds.with_label_values(labels),
+        }
+    }
+
+    fn observe(&self, status: u16, took: Duration) {
+        self.requests[usize::from(status / 100).clamp(2, 5) - 2].inc();
+        self.seconds.observe(took.as_secs_f64());
+    }
 }
 
 /// Declares the metrics of a single series each, once: field, name and meaning.
@@ -101,9 +116,9 @@ single_series! {
 /// What was counted since the node started.
 #[derive(Clone, Default, Debug)]
 pub struct Counts {
-    /// Writes of single keys.
+    /// Writes of single keys, and transactions of etcd's API.
     pub puts: u64,
-    /// Reads of single keys.
+    /// Reads of single keys, and all those of etcd's API.
     pub gets: u64,
     /// How many of these writes took at most as long as each bound of the latency histograms, and how many there were.
     pub put_buckets: Vec<u64>,
@@ -124,6 +139,8 @@ pub struct Metrics {
     http: Vec<HttpSeries>,
     /// The index in `http`, by [`Route`] and [`Method`].
     http_at: Vec<usize>,
+    /// By [`EtcdCall`].
+    etcd: Vec<HttpSeries>,
     /// By [`Rejected`].
     rejected: Vec<IntCounter>,
     /// By [`RoleLabel`]: 1 for the current role, 0 for the others.
@@ -209,6 +226,10 @@ impl Register {
         self.add(IntCounterVec::new(Opts::new(name, help), labels))
     }
 
+    fn latencies(&self, name: &str, help: &str, labels: &[&str]) -> prometheus::Result<HistogramVec> {
+        self.add(HistogramVec::new(HistogramOpts::new(name, help).buckets(LATENCY_SECONDS.to_vec()), labels))
+    }
+
     fn gauges(&self, name: &str, help: &str, labels: &[&str]) -> prometheus::Result<IntGaugeVec> {
         self.add(IntGaugeVec::new(Opts::new(name, help), labels))
     }
@@ -223,22 +244,15 @@ impl Metrics {
             "HTTP requests answered, by route, method and status class.",
             &["route", "method", "status"],
         )?;
-        let seconds = r.add(HistogramVec::new(
-            HistogramOpts::new(
-                "balsa_http_request_duration_seconds",
-                "Time from the end of a request's head until its response is handed to the connection, in seconds.",
-            )
-            .buckets(LATENCY_SECONDS.to_vec()),
+        let seconds = r.latencies(
+            "balsa_http_request_duration_seconds",
+            "Time from the end of a request's head until its response is handed to the connection, in seconds.",
             &["route", "method"],
-        ))?;
+        )?;
         let (mut http, mut http_at) = (Vec::new(), Vec::new());
         for route in Route::ALL {
             let add = |http: &mut Vec<HttpSeries>, method: Method| {
-                let class = |class| requests.with_label_values(&[route.label(), method.label(), class]);
-                http.push(HttpSeries {
-                    requests: ["2xx", "3xx", "4xx", "5xx"].map(class),
-                    seconds: seconds.with_label_values(&[route.label(), method.label()]),
-                });
+                http.push(HttpSeries::new(&requests, &seconds, &[route.label(), method.label()]));
             };
             let other = http.len();
             add(&mut http, Method::Other);
@@ -250,16 +264,23 @@ impl Metrics {
                 }
             }
         }
-        let write_stage = r.add(HistogramVec::new(
-            HistogramOpts::new(
-                "balsa_write_stage_seconds",
-                "Time that writes of this node's clients spend in each stage, in seconds, on the leader: waiting for the engine \
-                 (queue), until a quorum has it on disk (commit), in the store (apply), and until the handler has the answer \
-                 (respond). One write at a time is followed, so the stages add up.",
-            )
-            .buckets(LATENCY_SECONDS.to_vec()),
+        let etcd_requests = r.counters(
+            "balsa_etcd_requests_total",
+            "Calls of etcd's API answered, by kind and by the status class that they have in its JSON gateway.",
+            &["call", "status"],
+        )?;
+        let etcd_seconds = r.latencies(
+            "balsa_etcd_request_duration_seconds",
+            "Time until a call of etcd's API is answered, or its stream begins, in seconds.",
+            &["call"],
+        )?;
+        let write_stage = r.latencies(
+            "balsa_write_stage_seconds",
+            "Time that writes of this node's clients spend in each stage, in seconds, on the leader: waiting for the engine \
+             (queue), until a quorum has it on disk (commit), in the store (apply), and until the handler has the answer \
+             (respond). One write at a time is followed, so the stages add up.",
             &["stage"],
-        ))?;
+        )?;
         let rejected = r.counters(
             "balsa_rejected_total",
             "Requests and connections refused without being tried, by reason.",
@@ -310,14 +331,15 @@ impl Metrics {
         Ok(Metrics {
             http,
             http_at,
+            etcd: EtcdCall::ALL.map(|call| HttpSeries::new(&etcd_requests, &etcd_seconds, &[call.label()])).into(),
             rejected: Rejected::ALL.map(|reason| rejected.with_label_values(&[reason.label()])).into(),
-            role: RoleLabel::ALL.map(|(_, label)| role.with_label_values(&[label])).into(),
+            role: RoleLabel::ALL.map(|it| role.with_label_values(&[it.label()])).into(),
             peer_refused: Refusal::ALL
                 .map(|refusal| peer_refused.with_label_values(&[refusal.name()]))
                 .into(),
             peer_lag: by_slot(&peer_lag),
             member_level: by_slot(&member_level),
-            snapshots: SnapshotEvent::ALL.map(|(_, label)| snapshots.with_label_values(&[label])).into(),
+            snapshots: SnapshotEvent::ALL.map(|event| snapshots.with_label_values(&[event.label()])).into(),
             snapshots_out: in_progress.with_label_values(&["out"]),
             snapshots_in: in_progress.with_label_values(&["in"]),
             snapshot_sent_bytes: snapshot_bytes.with_label_values(&["out"]),
@@ -364,21 +386,28 @@ impl Metrics {
 
     /// Counts an HTTP response.
     pub fn observe_http(&self, route: Route, method: Method, status: u16, took: Duration) {
-        let series = self.series(route, method);
-        let class = usize::from(status / 100).clamp(2, 5) - 2;
-        series.requests[class].inc();
-        series.seconds.observe(took.as_secs_f64());
+        self.series(route, method).observe(status, took);
+    }
+
+    /// Counts an answer of etcd's API.
+    pub fn observe_etcd(&self, call: EtcdCall, status: u16, took: Duration) {
+        self.etcd[call as usize].observe(status, took);
     }
 
     /// What was counted so far.
     pub fn counts(&self) -> Counts {
-        let of = |method| [Route::RootKey, Route::KvKey].map(|route| self.series(route, method));
+        let of = |method, calls: &'static [EtcdCall]| {
+            let http = [Route::RootKey, Route::KvKey].map(|route| self.series(route, method));
+            http.into_iter().chain(calls.iter().map(|call| &self.etcd[*call as usize]))
+        };
+        let puts = of(Method::Put, &[EtcdCall::Put, EtcdCall::Txn]);
         let count = |series: &HttpSeries| series.requests.iter().map(IntCounter::get).sum::<u64>();
-        let [root, full] = of(Method::Put).map(|series| cumulative(&series.seconds));
+        let add =
+            |sum: Vec<u64>, more: Vec<u64>| sum.iter().zip(more).map(|(sum, more)| sum + more).collect();
         Counts {
-            puts: of(Method::Put).map(count).iter().sum(),
-            gets: of(Method::Get).map(count).iter().sum(),
-            put_buckets: root.iter().zip(&full).map(|(root, full)| root + full).collect(),
+            puts: puts.clone().map(count).sum(),
+            gets: of(Method::Get, &[EtcdCall::Range]).map(count).sum(),
+            put_buckets: puts.map(|series| cumulative(&series.seconds)).reduce(add).unwrap_or_default(),
             sync_buckets: cumulative(&self.fsync_seconds),
             backups: self.backups_sent.get(),
             revision: u64::try_from(self.revision.get()).unwrap_or_default(),
@@ -406,7 +435,7 @@ impl Metrics {
 
     /// Sets the current role.
     pub fn set_role(&self, role: RoleLabel) {
-        for (gauge, (label, _)) in self.role.iter().zip(RoleLabel::ALL) {
+        for (gauge, label) in self.role.iter().zip(RoleLabel::ALL) {
             gauge.set(i64::from(label == role));
         }
     }
@@ -525,18 +554,6 @@ mod tests {
 
     #[test]
     fn enums_and_tables_have_the_same_order() {
-        for (at, method) in Method::ALL.into_iter().enumerate() {
-            assert_eq!(method as usize, at);
-        }
-        for (at, reason) in Rejected::ALL.into_iter().enumerate() {
-            assert_eq!(reason as usize, at);
-        }
-        for (at, (role, _)) in RoleLabel::ALL.into_iter().enumerate() {
-            assert_eq!(role as usize, at);
-        }
-        for (at, (event, _)) in SnapshotEvent::ALL.into_iter().enumerate() {
-            assert_eq!(event as usize, at);
-        }
         for (at, reason) in Refusal::ALL.into_iter().enumerate() {
             assert_eq!(reason as usize, at);
         }
