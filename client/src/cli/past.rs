@@ -161,7 +161,22 @@ pub(super) async fn items(
     if let Some(revision) = revision {
         asking = asking.revision(revision);
     }
-    Ok(asking.await?.into_iter().map(|item| (item.key.clone(), item)).collect())
+    let mut items = BTreeMap::new();
+    for item in asking.await? {
+        // Keys of etcd's clients may not be text. Under the name that stands for them, they would be mixed up or renamed.
+        let key = item.key.clone();
+        let is_text = !key.contains(char::REPLACEMENT_CHARACTER) || {
+            let same = client.range().start(&key).end(format!("{key}\0")).keys_only();
+            !revision.into_iter().fold(same, |same, revision| same.revision(revision)).await?.is_empty()
+        };
+        if !is_text || items.insert(key.clone(), item).is_some() {
+            let key = key.escape_debug();
+            return Err(CliError::Failed(format!(
+                "the key `{key}` is not UTF-8; use etcdctl or `balsa backup` for it"
+            )));
+        }
+    }
+    Ok(items)
 }
 
 /// Returns the exit code.

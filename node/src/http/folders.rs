@@ -110,10 +110,9 @@ impl Listing {
         json.raw("{\"items\":[");
         for (at, (key, value)) in self.items.iter().enumerate() {
             json.raw(if at == 0 { "" } else { "," });
-            let key = String::from_utf8_lossy(key);
             match keys_only {
-                true => json.key_item(&key, value),
-                false => json.item(&key, value),
+                true => json.key_item(key, value),
+                false => json.item(key, value),
             };
         }
         json.raw("],\"folders\":[");

@@ -80,9 +80,18 @@ impl Writer {
         self
     }
 
+    /// Begins an object with a key. One that was written through etcd's API may not be text.
+    pub(super) fn key(&mut self, key: &[u8]) -> &mut Writer {
+        self.raw("{\"key\":");
+        match std::str::from_utf8(key) {
+            Ok(text) => self.string(text),
+            Err(_) => self.string(&String::from_utf8_lossy(key)).raw(",\"key_base64\":").base64(key),
+        }
+    }
+
     /// A key with its value and counters: a [`balsa_wire::kv::Item`].
-    pub(super) fn item(&mut self, key: &str, value: &Value) -> &mut Writer {
-        self.raw("{\"key\":").string(key);
+    pub(super) fn item(&mut self, key: &[u8], value: &Value) -> &mut Writer {
+        self.key(key);
         match &value.content_type {
             // A JSON value was checked when it was written, and is kept byte for byte.
             None => {
@@ -101,8 +110,8 @@ impl Writer {
     }
 
     /// Like [`Writer::item`], without the value.
-    pub(super) fn key_item(&mut self, key: &str, value: &Value) -> &mut Writer {
-        self.raw("{\"key\":").string(key);
+    pub(super) fn key_item(&mut self, key: &[u8], value: &Value) -> &mut Writer {
+        self.key(key);
         self.standing(value)
     }
 
@@ -182,7 +191,7 @@ mod tests {
         ) {
             let content_type = Some("text/plain".to_owned());
             let value = Value { value: Bytes::from(value), content_type, revision, create_revision: 1, version: 2, lease: 0 };
-            let item: Item = serde_json::from_str(&written(|w| w.item(&key, &value))).unwrap();
+            let item: Item = serde_json::from_str(&written(|w| w.item(key.as_bytes(), &value))).unwrap();
             prop_assert_eq!(item.key, key);
             prop_assert_eq!(item.revision, revision);
             prop_assert_eq!((item.create_revision, item.version), (1, 2));

@@ -63,7 +63,7 @@ pub(super) async fn get(call: Call) -> Result<Answer, Failure> {
         Verdict::Send if raw => raw_answer(&value),
         Verdict::Send => {
             let mut json = Writer::with_capacity(key.len() + value.value.len() + 128);
-            json.item(key, &value);
+            json.item(key.as_bytes(), &value);
             if let Some(left_ms) = leases::left_of(&call, &view, value.lease) {
                 json.reopen().raw(",\"ttl_ms\":").number(left_ms).raw("}");
             }
@@ -261,7 +261,7 @@ fn write_previous(json: &mut Writer, asked: bool, key: &str, previous: Option<&V
             json.raw(",\"prev\":null");
         }
         Some(previous) => {
-            json.raw(",\"prev\":").item(key, previous);
+            json.raw(",\"prev\":").item(key.as_bytes(), previous);
         }
     }
 }

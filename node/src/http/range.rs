@@ -207,11 +207,10 @@ fn written(page: &Page, keys_only: bool, revision: u64) -> Vec<u8> {
             json.raw(",");
         }
         last = Some(key);
-        let key = String::from_utf8_lossy(key);
         if keys_only {
-            json.key_item(&key, value)
+            json.key_item(key, value)
         } else {
-            json.item(&key, value)
+            json.item(key, value)
         };
     }
     write_rest(json.raw("]"), page.more, last, revision)

@@ -61,22 +61,22 @@ pub(super) fn come_again(why: &str) -> Bytes {
 
 /// Writes an event with its `id` in the first line, so that this line can be left out.
 fn write(event: &Event, with_prev: bool) -> Bytes {
-    let key = String::from_utf8_lossy(&event.key); // it came as UTF-8
+    let key = &event.key;
     let mut json = Writer::with_capacity(event.bytes() / 3);
     let name = match &event.what {
         What::Put(value) => {
-            json.item(&key, value);
+            json.item(key, value);
             "put"
         }
         What::Delete => {
-            json.raw("{\"key\":").string(&key).raw(",\"revision\":").number(event.revision).raw("}");
+            json.key(key).raw(",\"revision\":").number(event.revision).raw("}");
             "delete"
         }
     };
     if with_prev {
         json.reopen().raw(",\"prev\":");
         match event.prev.as_ref().and_then(Option::as_ref) {
-            Some(prev) => json.item(&key, prev),
+            Some(prev) => json.item(key, prev),
             None => json.raw("null"),
         };
         json.raw("}");

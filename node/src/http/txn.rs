@@ -289,7 +289,7 @@ fn write_result(json: &mut Writer, result: &TxnResult, op: &TxnOp) {
         Some(TxnResultKind::Get(got)) => {
             json.raw("{\"get\":");
             match &got.value {
-                Some(value) => json.item(&key, value),
+                Some(value) => json.item(key.as_bytes(), value),
                 None => json.raw("null"),
             };
             json.raw("}");
@@ -308,7 +308,7 @@ fn write_result(json: &mut Writer, result: &TxnResult, op: &TxnOp) {
                 if at > 0 {
                     json.raw(",");
                 }
-                json.item(&String::from_utf8_lossy(key), value);
+                json.item(key, value);
             }
             json.raw(if found.more { "],\"more\":true}}" } else { "],\"more\":false}}" });
         }

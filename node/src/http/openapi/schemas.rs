@@ -93,6 +93,10 @@ pub(super) fn all() -> Map<String, Value> {
             }
         }
     }
+    for name in ["Item", "DeleteEvent"] {
+        let description = "Only if the key is not UTF-8, which etcd's API allows: its bytes. `key` then has U+FFFD in places.";
+        all[name]["properties"]["key_base64"] = json!({ "type": "string", "description": description });
+    }
     all.retain(|name, _| name != "Outlook" && name != "HolderDetails");
     all["HeldLock"]["properties"]["waiting"] = all["LockState"]["properties"]["waiting"].clone();
     all["RangeAnswer"]["properties"]["folders"] = json!({ "type": "array", "items": reference("schemas", "Folder"), "description": "With `delimiter`: the folders." });
