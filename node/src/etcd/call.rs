@@ -4,13 +4,15 @@ use super::messages::ResponseHeader;
 use super::refusal::Refusal;
 use crate::http::ApiState;
 use crate::http::asker::Asker;
-use crate::http::caller::Way;
-use crate::http::problem::Failure;
+use crate::http::audit::Entry;
+use crate::http::caller::{Caller, Denied, Way};
 use balsa_store::View;
 use balsa_store::command::{Answer, Operation, Steps};
+use hyper::Method;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Where etcd's clients put their token.
 const TOKEN: HeaderName = HeaderName::from_static("token");
@@ -23,6 +25,19 @@ pub(super) struct Etcd {
     pub(super) api: ApiState,
     /// How far this node's port for etcd's API is from that for clients. It is the same on all members.
     pub(super) port_offset: i32,
+}
+
+impl Etcd {
+    /// Counts a refusal, and notes it in the audit log if it is because of who asks.
+    pub(super) fn note_refusal(&self, way: Way, path: &str, refusal: &Refusal) {
+        if let Some(reason) = refusal.rejected {
+            self.api.metrics().reject(reason);
+        }
+        if let Some(denied) = &refusal.denied {
+            let (status, why) = (refusal.http_status().as_u16(), Some(&denied.to_string()[..]));
+            self.api.audit(&Entry { caller: denied.whom(), way, method: &Method::POST, path, status, why });
+        }
+    }
 }
 
 /// How a client reaches this node, and the name that its certificate proves.
@@ -39,6 +54,8 @@ pub(super) struct Call {
     pub(super) whence: Whence,
     /// The caller wants its streams to end when there is no leader.
     pub(super) needs_leader: bool,
+    has_written: AtomicBool,
+    is_noted: AtomicBool,
 }
 
 impl Deref for Call {
@@ -60,16 +77,34 @@ impl Call {
         }
         let needs_leader = headers.get(HAS_LEADER).is_some_and(|said| said == "true");
         let asker = Asker::of(&etcd.api, &headers, whence.way, whence.certified.as_deref()).await?;
-        Ok(Call { asker, etcd: etcd.clone(), whence, needs_leader })
+        Ok(Call::of(asker, etcd, whence, needs_leader))
+    }
+
+    fn of(asker: Asker, etcd: &Etcd, whence: Whence, needs_leader: bool) -> Call {
+        let (has_written, is_noted) = Default::default();
+        Call { asker, etcd: etcd.clone(), whence, needs_leader, has_written, is_noted }
     }
 
     /// Another call of the same caller, which begins now.
     pub(super) fn again(&self) -> Call {
-        Call {
-            asker: self.asker.again(),
-            etcd: self.etcd.clone(),
-            whence: self.whence.clone(),
-            needs_leader: self.needs_leader,
+        Call::of(self.asker.again(), &self.etcd, self.whence.clone(), self.needs_leader)
+    }
+
+    /// Whether it may have changed something.
+    pub(super) fn has_written(&self) -> bool {
+        self.has_written.load(Ordering::Relaxed)
+    }
+
+    /// It matters to everybody, so it is worth a line in the audit log.
+    pub(super) fn note(&self) {
+        self.is_noted.store(self.etcd.api.tls().is_some(), Ordering::Relaxed);
+    }
+
+    /// Writes that line.
+    pub(super) fn audit(&self, path: &str, status: u16) {
+        if self.is_noted.load(Ordering::Relaxed) {
+            let (caller, way) = (self.caller.name(), self.whence.way);
+            self.etcd.api.audit(&Entry { caller, way, method: &Method::POST, path, status, why: None });
         }
     }
 
@@ -93,24 +128,35 @@ impl Call {
     pub(super) async fn begin(&self) -> Result<(), Refusal> {
         if self.view().revision() == 0 {
             let first = Steps { revision_min: 1, ..Steps::default() };
-            self.apply(Operation::Steps(first)).await?;
-            self.confirm_read().await?;
+            Box::pin(self.write(None, Operation::Steps(first))).await?;
+            Box::pin(self.confirm_read()).await?;
         }
         Ok(())
     }
 
-    /// The newest state for a caller that may read these keys; `is_stale`: as this node has it.
-    pub(super) async fn state(&self, steps: &Steps, is_stale: bool) -> Result<View, Refusal> {
-        self.caller.judge_steps(steps).map_err(Failure::from)?;
+    /// The newest state of the cluster, for a caller that passes `may`.
+    pub(super) async fn newest(&self, may: impl Fn(&Caller) -> Result<(), Denied>) -> Result<View, Refusal> {
+        self.state(false, may).await
+    }
+
+    /// The same; `is_stale`: as this node has it.
+    pub(super) async fn state(
+        &self,
+        is_stale: bool,
+        may: impl Fn(&Caller) -> Result<(), Denied>,
+    ) -> Result<View, Refusal> {
         self.begin().await?;
         if !is_stale {
             self.confirm_read().await?;
         }
-        Ok(self.view_if(|caller| caller.judge_steps(steps))?)
+        Ok(self.view_if(may)?)
     }
 
-    /// Applies an operation.
-    pub(super) async fn apply(&self, operation: Operation) -> Result<Answer, Refusal> {
+    /// Applies an operation. `size`: of its request, in bytes.
+    pub(super) async fn apply(&self, operation: Operation, size: usize) -> Result<Answer, Refusal> {
+        self.begin().await?;
+        let _place = self.admit(size)?;
+        self.has_written.store(true, Ordering::Relaxed);
         Ok(self.write(None, operation).await?.0)
     }
 }

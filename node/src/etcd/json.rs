@@ -23,6 +23,12 @@ pub(super) fn read<T: DeserializeOwned + Default>(text: &[u8]) -> Result<T, serd
     serde_json::from_value(in_snake_case(serde_json::from_slice(text)?))
 }
 
+/// Reads any number of messages, one after another.
+pub(super) fn read_many<T: DeserializeOwned>(text: &[u8]) -> Result<Vec<T>, serde_json::Error> {
+    let values = serde_json::Deserializer::from_slice(text).into_iter();
+    values.map(|value| serde_json::from_value(in_snake_case(value?))).collect()
+}
+
 fn in_snake_case(value: Value) -> Value {
     match value {
         Value::Object(members) => {

@@ -16,7 +16,7 @@ use balsa_store::command::{
 use bytes::Bytes;
 use prost::Message;
 use std::collections::BTreeSet;
-use tonic::Code;
+use std::sync::Arc;
 
 /// The largest request, in bytes.
 const REQUEST_BYTES_MAX: usize = 1536 * 1024;
@@ -24,7 +24,7 @@ const REQUEST_BYTES_MAX: usize = 1536 * 1024;
 const OPS_MAX: usize = 128;
 
 /// Reads keys.
-pub(super) async fn range(call: Call, request: RangeRequest) -> Result<RangeResponse, Refusal> {
+pub(super) async fn range(call: Arc<Call>, request: RangeRequest) -> Result<RangeResponse, Refusal> {
     let steps = Steps::of([StepKind::Read(select(&request)?)]);
     let (revision, result) = read(&call, steps, request.serializable).await?;
     match result {
@@ -40,8 +40,8 @@ pub(super) async fn range(call: Call, request: RangeRequest) -> Result<RangeResp
 
 /// Runs a step that only reads.
 async fn read(call: &Call, steps: Steps, is_stale: bool) -> Result<(u64, StepResultKind), Refusal> {
-    let view = call.state(&steps, is_stale).await?;
-    let is_quick = has_only_single_keys(&steps);
+    let view = call.state(is_stale, |caller| caller.judge_steps(&steps)).await?;
+    let is_quick = steps.few_keys().is_some();
     let bytes_max = call.limits().answer_bytes / 4;
     let read = move || view.run(&steps, bytes_max);
     single(if is_quick { call.read_few(read).await? } else { call.read_many(read).await? }?)
@@ -53,28 +53,16 @@ fn single(done: StepsDone) -> Result<(u64, StepResultKind), Refusal> {
     Ok((done.revision, result.ok_or_else(Refusal::misfit)?))
 }
 
-/// Whether steps only read single keys as they are, and only a few.
-fn has_only_single_keys(steps: &Steps) -> bool {
-    let (mut keys, mut only) = (0, true);
-    steps.each(&mut |step| {
-        keys += 1;
-        only &= match &step.kind {
-            Some(StepKind::Read(select)) => select.span.end.is_none() && select.revision == 0,
-            Some(StepKind::Choose(choice)) => choice.comparisons.iter().all(|it| it.span.end.is_none()),
-            _ => false,
-        };
-    });
-    only && keys <= 8
-}
-
 /// Sets a key.
-pub(super) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, Refusal> {
+pub(super) async fn put(call: Arc<Call>, request: PutRequest) -> Result<PutResponse, Refusal> {
     let (size, lease) = (request.encoded_len(), lease_of_id(request.lease));
     let put = write(&call, Steps::of([StepKind::Put(step_put(request)?)]), size).await;
     // Outside of transactions, etcd looks at the lease before the key.
-    let lacks_lease = || lease != 0 && call.view().lease(lease).is_none();
+    let lacks_lease = |refusal: &Refusal| {
+        *refusal == Unfit::NoKey.into() && lease != 0 && call.view().lease(lease).is_none()
+    };
     let (revision, result) =
-        put.map_err(|refusal| if lacks_lease() { Refusal::no_lease() } else { refusal })?;
+        put.map_err(|refusal| if lacks_lease(&refusal) { Refusal::no_lease() } else { refusal })?;
     match result {
         StepResultKind::Put(done) => {
             Ok(PutResponse { header: call.header(revision), prev_kv: done.previous.map(key_value) })
@@ -84,7 +72,10 @@ pub(super) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, 
 }
 
 /// Deletes keys.
-pub(super) async fn delete(call: Call, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Refusal> {
+pub(super) async fn delete(
+    call: Arc<Call>,
+    request: DeleteRangeRequest,
+) -> Result<DeleteRangeResponse, Refusal> {
     let size = request.encoded_len();
     let steps = Steps::of([StepKind::Delete(step_delete(request)?)]);
     let (revision, result) = write(&call, steps, size).await?;
@@ -99,7 +90,7 @@ pub(super) async fn delete(call: Call, request: DeleteRangeRequest) -> Result<De
 }
 
 /// A transaction.
-pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, Refusal> {
+pub(super) async fn txn(call: Arc<Call>, request: TxnRequest) -> Result<TxnResponse, Refusal> {
     let size = request.encoded_len();
     check_size(&request, OPS_MAX)?;
     let is_stale = reads_only_stale(&request);
@@ -121,10 +112,9 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
 }
 
 /// Discards the history before a revision.
-pub(super) async fn compact(call: Call, request: CompactionRequest) -> Result<Done, Refusal> {
-    call.begin().await?;
-    call.confirm_read().await?;
-    let view = call.view_if(|caller| caller.check(Can::Admin, ALL))?;
+pub(super) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Result<Done, Refusal> {
+    let view = call.newest(|caller| caller.check(Can::Admin, ALL)).await?;
+    call.note();
     let (wanted, newest) = (request.revision, view.revision());
     if wanted > newest.cast_signed() {
         return Err(Unfit::Future.into());
@@ -134,7 +124,7 @@ pub(super) async fn compact(call: Call, request: CompactionRequest) -> Result<Do
     let kept =
         kept.filter(|kept| *kept > view.compacted_revision() || *kept == 0 && view.compacted_revision() == 0);
     let revision = kept.ok_or(Refusal::from(Unfit::Compacted))?;
-    match call.apply(Operation::Compact(Compact { revision, is_regular: true })).await? {
+    match call.apply(Operation::Compact(Compact { revision, is_regular: true }), 0).await? {
         Answer::Compacted(_) => Ok(Done { header: call.header(newest) }),
         other => Err(Refusal::of_answer(other)),
     }
@@ -143,17 +133,20 @@ pub(super) async fn compact(call: Call, request: CompactionRequest) -> Result<Do
 /// Runs a step that may change keys. `size`: of the request, in bytes.
 async fn write(call: &Call, steps: Steps, size: usize) -> Result<(u64, StepResultKind), Refusal> {
     if size > REQUEST_BYTES_MAX {
-        return Err(Refusal::invalid("request is too large"));
+        return Err(Refusal::too_large());
     }
     let longest = longest_key(&steps);
     let limit_bytes = call.limits().key_bytes;
     if longest > limit_bytes {
-        let message = Failure::KeyTooLong { bytes: longest, limit_bytes }.to_string();
-        return Err(Refusal { code: Code::InvalidArgument, message });
+        return Err(Failure::KeyTooLong { bytes: longest, limit_bytes }.into());
     }
-    call.begin().await?;
-    let _place = call.admit(size)?;
-    match call.apply(Operation::Steps(steps)).await? {
+    steps.each(&mut |step| match &step.kind {
+        Some(StepKind::Delete(delete)) if delete.span.end.as_ref().is_some_and(Bytes::is_empty) => {
+            call.note()
+        }
+        _ => {}
+    });
+    match call.apply(Operation::Steps(steps), size).await? {
         Answer::Steps(done) => single(done),
         other => Err(Refusal::of_answer(other)),
     }

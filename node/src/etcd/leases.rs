@@ -5,11 +5,14 @@ use super::messages::{
     Done, Empty, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
     LeaseRequest, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use super::protocol::Messages;
 use super::refusal::Refusal;
 use balsa_store::access::{ALL, Over};
 use balsa_store::command::{
     Answer, Can, GrantLease, KeepLease, Operation, RevokeLease, lease_id, lease_of_id, may_be_chosen,
 };
+use futures_util::TryStreamExt;
+use std::sync::Arc;
 use tonic::Code;
 
 /// Shorter leases last this long, in seconds.
@@ -17,12 +20,17 @@ const TTL_SECONDS_MIN: i64 = 2;
 /// The longest lease, in seconds.
 const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
+/// How many leases of a stream are kept alive at once.
+const KEPT_AT_ONCE: usize = 64;
+
 /// Grants a lease.
-pub(super) async fn grant(call: Call, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Refusal> {
+pub(super) async fn grant(
+    call: Arc<Call>,
+    request: LeaseGrantRequest,
+) -> Result<LeaseGrantResponse, Refusal> {
     if request.TTL > TTL_SECONDS_MAX {
         return Err(Refusal::new(Code::OutOfRange, "too large lease TTL"));
     }
-    call.begin().await?;
     let seconds = request.TTL.max(TTL_SECONDS_MIN);
     let number = match request.ID {
         0 => random_number()?,
@@ -31,9 +39,8 @@ pub(super) async fn grant(call: Call, request: LeaseGrantRequest) -> Result<Leas
     if !may_be_chosen(number) {
         return Err(Refusal::new(Code::FailedPrecondition, "lease already exists")); // kept for those that are numbered here
     }
-    let _place = call.admit(0)?;
     let grant = GrantLease { ttl_ms: seconds.unsigned_abs() * 1_000, number };
-    match call.apply(Operation::GrantLease(grant)).await? {
+    match call.apply(Operation::GrantLease(grant), 0).await? {
         Answer::LeaseLasts(lasts) => Ok(LeaseGrantResponse {
             header: call.header(call.view().revision()),
             ID: lease_id(lasts.lease),
@@ -46,25 +53,27 @@ pub(super) async fn grant(call: Call, request: LeaseGrantRequest) -> Result<Leas
 
 /// A number whose ID is positive.
 fn random_number() -> Result<u64, Refusal> {
-    let drawn =
-        getrandom::u64().map_err(|error| Refusal { code: Code::Internal, message: error.to_string() })?;
+    let drawn = getrandom::u64().map_err(|error| Refusal::plain(Code::Internal, error))?;
     Ok(drawn >> 1 | 1 << 61)
 }
 
 /// Ends a lease with all its keys.
-pub(super) async fn revoke(call: Call, request: LeaseRequest) -> Result<Done, Refusal> {
-    call.begin().await?;
+pub(super) async fn revoke(call: Arc<Call>, request: LeaseRequest) -> Result<Done, Refusal> {
     let revoke = RevokeLease { lease: lease_of_id(request.ID), keys_max: u32::MAX };
-    match call.apply(Operation::RevokeLease(revoke)).await? {
+    match call.apply(Operation::RevokeLease(revoke), 0).await? {
         Answer::LeaseEnded(ended) => Ok(Done { header: call.header(ended.revision) }),
         other => Err(Refusal::of_answer(other)),
     }
 }
 
-/// Keeps a lease alive.
-pub(super) async fn keep(call: &Call, request: LeaseRequest) -> Result<LeaseKeepAliveResponse, Refusal> {
+/// Keeps leases alive. A client sends all its leases on one stream, so several are under way at once; the answers keep their order.
+pub(super) fn keep_alive(call: Call, requests: Messages<LeaseRequest>) -> Messages<LeaseKeepAliveResponse> {
+    Box::pin(requests.map_ok(move |request| keep(call.again(), request)).try_buffered(KEPT_AT_ONCE))
+}
+
+async fn keep(call: Call, request: LeaseRequest) -> Result<LeaseKeepAliveResponse, Refusal> {
     let keep = KeepLease { lease: lease_of_id(request.ID) };
-    let ttl_ms = match call.apply(Operation::KeepLease(keep)).await? {
+    let ttl_ms = match call.apply(Operation::KeepLease(keep), 0).await? {
         Answer::LeaseLasts(lasts) => lasts.ttl_ms,
         Answer::NoLease(_) => 0,
         other => return Err(Refusal::of_answer(other)),
@@ -79,12 +88,10 @@ fn seconds(ms: u64) -> i64 {
 
 /// How long a lease still lasts.
 pub(super) async fn time_to_live(
-    call: Call,
+    call: Arc<Call>,
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Refusal> {
-    call.begin().await?;
-    call.confirm_read().await?;
-    let view = call.view_if(|caller| caller.check(Can::Anything, Over::Any))?;
+    let view = call.newest(|caller| caller.check(Can::Anything, Over::Any)).await?;
     let header = call.header(view.revision());
     let number = lease_of_id(request.ID);
     let is_own = view.owner_of_lease(number).is_none_or(|owner| owner == call.caller.name());
@@ -113,10 +120,8 @@ pub(super) async fn time_to_live(
 }
 
 /// All leases.
-pub(super) async fn list(call: Call, _: Empty) -> Result<LeaseLeasesResponse, Refusal> {
-    call.begin().await?;
-    call.confirm_read().await?;
-    let view = call.view_if(|caller| caller.check(Can::Read, ALL))?;
+pub(super) async fn list(call: Arc<Call>, _: Empty) -> Result<LeaseLeasesResponse, Refusal> {
+    let view = call.newest(|caller| caller.check(Can::Read, ALL)).await?;
     let leases = view.leases_above(0, usize::MAX);
     let leases = leases.iter().map(|lease| LeaseStatus { ID: lease_id(lease.number) }).collect();
     Ok(LeaseLeasesResponse { header: call.header(view.revision()), leases })

@@ -14,6 +14,7 @@ use balsa_store::access::ANONYMOUS;
 use balsa_store::command::Unfit;
 use balsa_wire::address::host_and_port;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+use std::sync::Arc;
 use tonic::Code;
 
 /// The version of etcd whose API this is. Clients choose by it what they use.
@@ -23,7 +24,7 @@ const NO_SPACE: i32 = 1;
 const SERVING: i32 = 1;
 
 /// The members.
-pub(super) async fn list(call: Call, request: MemberListRequest) -> Result<MemberListResponse, Refusal> {
+pub(super) async fn list(call: Arc<Call>, request: MemberListRequest) -> Result<MemberListResponse, Refusal> {
     call.begin().await?;
     if request.linearizable {
         call.confirm_read().await?;
@@ -51,7 +52,7 @@ fn etcd_address(client_address: &str, port_offset: i32) -> String {
 }
 
 /// The state of this node.
-pub(super) async fn status(call: Call, _: Empty) -> Result<StatusResponse, Refusal> {
+pub(super) async fn status(call: Arc<Call>, _: Empty) -> Result<StatusResponse, Refusal> {
     call.begin().await?;
     let status = call.status();
     let bytes = call.metrics().store_bytes.get().max(1); // clients divide by it
@@ -74,7 +75,7 @@ pub(super) async fn status(call: Call, _: Empty) -> Result<StatusResponse, Refus
 }
 
 /// The alarms. They come and go by themselves.
-pub(super) async fn alarm(call: Call, _: AlarmRequest) -> Result<AlarmResponse, Refusal> {
+pub(super) async fn alarm(call: Arc<Call>, _: AlarmRequest) -> Result<AlarmResponse, Refusal> {
     call.begin().await?;
     let status = call.status();
     let full = status
@@ -85,12 +86,12 @@ pub(super) async fn alarm(call: Call, _: AlarmRequest) -> Result<AlarmResponse, 
 }
 
 /// Nothing is left to do: disk space is freed by itself.
-pub(super) async fn defragment(call: Call, _: Empty) -> Result<Done, Refusal> {
+pub(super) async fn defragment(call: Arc<Call>, _: Empty) -> Result<Done, Refusal> {
     Ok(Done { header: call.header(call.view().revision()) })
 }
 
 /// The digest of the present state. Members that have applied the same have the same.
-pub(super) async fn hash(call: Call, request: HashKVRequest) -> Result<HashKVResponse, Refusal> {
+pub(super) async fn hash(call: Arc<Call>, request: HashKVRequest) -> Result<HashKVResponse, Refusal> {
     call.begin().await?;
     call.confirm_read().await?;
     let view = call.view();
@@ -114,7 +115,7 @@ pub(super) async fn hash(call: Call, request: HashKVRequest) -> Result<HashKVRes
 }
 
 /// Hands over leadership.
-pub(super) async fn move_leader(call: Call, request: MoveLeaderRequest) -> Result<Done, Refusal> {
+pub(super) async fn move_leader(call: Arc<Call>, request: MoveLeaderRequest) -> Result<Done, Refusal> {
     let status = call.status();
     if status.leader.is_none() || status.leader != status.node {
         return Err(Refusal::new(Code::FailedPrecondition, "not leader"));
@@ -123,19 +124,20 @@ pub(super) async fn move_leader(call: Call, request: MoveLeaderRequest) -> Resul
     if !status.members.iter().any(|member| member.id == to && member.voter) {
         return Err(Refusal::new(Code::FailedPrecondition, "bad leader transferee"));
     }
+    call.note();
     call.admin(AdminRequest::TransferLeadership { to: Some(to) }).await?;
     Ok(Done { header: call.header(call.view().revision()) })
 }
 
 /// Whether callers need a token.
-pub(super) async fn auth_status(call: Call, _: Empty) -> Result<AuthStatusResponse, Refusal> {
+pub(super) async fn auth_status(call: Arc<Call>, _: Empty) -> Result<AuthStatusResponse, Refusal> {
     let enabled = call.is_closed();
     Ok(AuthStatusResponse { header: call.header(call.view().revision()), enabled, authRevision: 1 })
 }
 
 /// A token is a user's password, and its own proof from then on.
 pub(super) async fn authenticate(
-    call: Call,
+    call: Arc<Call>,
     request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Refusal> {
     if !call.is_closed() {
@@ -143,7 +145,11 @@ pub(super) async fn authenticate(
     }
     let failed = || Refusal::invalid("authentication failed, invalid user ID or password");
     let shown = HeaderValue::from_str(&format!("Bearer {}", request.password)).map_err(|_| failed())?;
-    let proven = call.again_as(HeaderMap::from_iter([(AUTHORIZATION, shown)])).await.map_err(|_| failed())?;
+    let proven = call.again_as(HeaderMap::from_iter([(AUTHORIZATION, shown)])).await;
+    let proven = proven.map_err(|refusal| match refusal.is_passing() {
+        true => refusal,
+        false => Refusal { rejected: refusal.rejected, denied: refusal.denied, ..failed() },
+    })?;
     if proven.caller.name() == ANONYMOUS {
         return Err(failed());
     }
@@ -151,7 +157,7 @@ pub(super) async fn authenticate(
 }
 
 /// Whether the node serves clients.
-pub(super) async fn health(call: Call, _: Empty) -> Result<HealthCheckResponse, Refusal> {
+pub(super) async fn health(call: Arc<Call>, _: Empty) -> Result<HealthCheckResponse, Refusal> {
     call.confirm_read().await?;
     Ok(HealthCheckResponse { status: SERVING })
 }

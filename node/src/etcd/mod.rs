@@ -1,7 +1,7 @@
 //! etcd's v3 API, on a port of its own: for programs that speak it, on the same keys, leases and roles as the HTTP API.
 //!
 //! In reading order:
-//! - [`serve`](fn@serve): connections; `router`: the table of calls, by gRPC and by the JSON gateway
+//! - [`serve`](fn@serve): connections; `router`: the table of calls; `protocol`: how they travel, by gRPC and by the JSON gateway
 //! - `call`: who asks, and what all answers say; `refusal`: errors in the words that clients look for
 //! - `kv`: reads, writes and transactions, which are all steps of the store; `leases`, `members`
 //! - `watch`: any number of watches on one stream
@@ -16,6 +16,7 @@ mod kv;
 mod leases;
 mod members;
 mod messages;
+mod protocol;
 mod refusal;
 mod router;
 mod serve;

@@ -1,27 +1,48 @@
 //! Why a call fails, in the words that etcd's clients look for.
 
+use crate::http::Denied;
 use crate::http::problem::Failure;
-use axum::body::Body;
-use axum::response::{IntoResponse, Response};
+use crate::metrics::Rejected;
 use balsa_engine::request::{ReadError, Unavailable, WriteError};
 use balsa_store::StepsError;
 use balsa_store::command::{Answer, Unfit};
 use hyper::StatusCode;
-use hyper::header::CONTENT_TYPE;
 use tonic::{Code, Status};
 
 /// A gRPC status, which the gateway writes as JSON.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{message}")]
+#[derive(Clone, PartialEq, Debug)]
 pub(super) struct Refusal {
     pub(super) code: Code,
+    /// Clients compare it to the letter.
     pub(super) message: String,
+    /// As what metrics count it.
+    pub(super) rejected: Option<Rejected>,
+    /// Set if it is because of who asks.
+    pub(super) denied: Option<Box<Denied>>,
 }
 
 impl Refusal {
     /// In etcd's own words.
     pub(super) fn new(code: Code, words: &str) -> Refusal {
-        Refusal { code, message: format!("etcdserver: {words}") }
+        Refusal::plain(code, format!("etcdserver: {words}"))
+    }
+
+    /// In any words.
+    pub(super) fn plain(code: Code, message: impl ToString) -> Refusal {
+        Refusal { code, message: message.to_string(), rejected: None, denied: None }
+    }
+
+    /// Whether the same call may succeed in a moment, or at another node.
+    pub(super) fn is_passing(&self) -> bool {
+        matches!(self.code, Code::Unavailable | Code::ResourceExhausted)
+    }
+
+    pub(super) fn no_leader() -> Refusal {
+        Refusal::new(Code::Unavailable, "no leader")
+    }
+
+    pub(super) fn too_large() -> Refusal {
+        Refusal { rejected: Some(Rejected::TooLarge), ..Refusal::invalid("request is too large") }
     }
 
     pub(super) fn invalid(words: &str) -> Refusal {
@@ -34,15 +55,12 @@ impl Refusal {
 
     /// Something that etcd has, and Balsa has in another way.
     pub(super) fn instead(what: &str, command: &str) -> Refusal {
-        Refusal {
-            code: Code::Unimplemented,
-            message: format!("Balsa has no {what} by this API: use `{command}`"),
-        }
+        Refusal::plain(Code::Unimplemented, format!("Balsa has no {what} by this API: use `{command}`"))
     }
 
     /// The answer does not fit the call.
     pub(super) fn misfit() -> Refusal {
-        Refusal { code: Code::Internal, message: Failure::Misfit.to_string() }
+        Refusal::plain(Code::Internal, Failure::Misfit)
     }
 
     /// What was applied instead of what was asked for.
@@ -50,10 +68,10 @@ impl Refusal {
         match answer {
             Answer::NoLease(_) => Refusal::no_lease(),
             Answer::Refused(refused) => refused.why().into(),
-            Answer::LimitMet(met) => Refusal {
-                code: Code::ResourceExhausted,
-                message: format!("the cluster has reached its limit ({:?})", met.limit()),
-            },
+            Answer::LimitMet(met) => Refusal::plain(
+                Code::ResourceExhausted,
+                format!("the cluster has reached its limit ({:?})", met.limit()),
+            ),
             _ => Refusal::misfit(),
         }
     }
@@ -65,10 +83,10 @@ impl From<Unfit> for Refusal {
             Unfit::NoKey => Refusal::invalid("key not found"),
             Unfit::Compacted => Refusal::new(Code::OutOfRange, "mvcc: required revision has been compacted"),
             Unfit::Future => Refusal::new(Code::OutOfRange, "mvcc: required revision is a future revision"),
-            Unfit::TooLarge => Refusal {
-                code: Code::ResourceExhausted,
-                message: "the answer would be too large: set a limit, and ask page by page".to_owned(),
-            },
+            Unfit::TooLarge => Refusal::plain(
+                Code::ResourceExhausted,
+                "the answer would be too large: set a limit, and ask page by page",
+            ),
             Unfit::LeaseExists => Refusal::new(Code::FailedPrecondition, "lease already exists"),
             Unfit::Twice => Refusal::invalid("duplicate key given in txn request"),
         }
@@ -85,7 +103,7 @@ impl From<StepsError> for Refusal {
     }
 }
 
-/// A client repeats what is `Unavailable`, if it only reads.
+/// A client repeats what is `Unavailable`, if it only reads. Where etcd has no words, the failure's own stand.
 impl From<Failure> for Refusal {
     fn from(failure: Failure) -> Refusal {
         let unavailable = |why: &Unavailable| match why {
@@ -106,21 +124,23 @@ impl From<Failure> for Refusal {
             Failure::InFlight(_) | Failure::BusyDisk | Failure::AnswersOut => {
                 (Code::ResourceExhausted, "too many requests")
             }
-            Failure::Denied(denied) if denied.is_unproven() => (Code::Unauthenticated, "invalid auth token"),
-            Failure::Denied(_) => (Code::PermissionDenied, "permission denied"),
-            Failure::Write(WriteError::FeatureLevel { .. }) => {
-                return Refusal { code: Code::Unavailable, message: failure.to_string() };
+            Failure::Denied(Denied::Unknown { .. }) => (Code::Unauthenticated, "user name is empty"),
+            Failure::Denied(Denied::Forbidden { .. } | Denied::Revoked { .. }) => {
+                (Code::PermissionDenied, "permission denied")
             }
-            _ => return Refusal { code: Code::Internal, message: failure.to_string() },
+            Failure::Denied(Denied::Unchecked) | Failure::Write(WriteError::FeatureLevel { .. }) => {
+                (Code::Unavailable, "")
+            }
+            Failure::Denied(_) => (Code::Unauthenticated, "invalid auth token"),
+            Failure::Origin(_) => (Code::PermissionDenied, ""),
+            Failure::KeyTooLong { .. } => (Code::InvalidArgument, ""),
+            _ => (Code::Internal, ""),
         };
-        let refusal = Refusal::new(code, words);
-        match failure {
-            // Clients compare these, and people need to know which right is missing.
-            Failure::Denied(denied) => {
-                Refusal { message: format!("{}: {denied}", refusal.message), ..refusal }
-            }
-            _ => refusal,
-        }
+        let refusal =
+            if words.is_empty() { Refusal::plain(code, &failure) } else { Refusal::new(code, words) };
+        let rejected = failure.rejected();
+        let denied = if let Failure::Denied(denied) = failure { Some(Box::new(denied)) } else { None };
+        Refusal { rejected, denied, ..refusal }
     }
 }
 
@@ -130,28 +150,27 @@ impl From<Refusal> for Status {
     }
 }
 
-/// The status that stands for a code in HTTP.
-fn http_status(code: Code) -> StatusCode {
-    match code {
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
-        Code::NotFound => StatusCode::NOT_FOUND,
-        Code::PermissionDenied => StatusCode::FORBIDDEN,
-        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
-        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
-        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        _ => StatusCode::INTERNAL_SERVER_ERROR,
+impl Refusal {
+    /// The status that stands for it in HTTP.
+    pub(super) fn http_status(&self) -> StatusCode {
+        match self.code {
+            Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+            Code::NotFound => StatusCode::NOT_FOUND,
+            Code::PermissionDenied => StatusCode::FORBIDDEN,
+            Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+            Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+            Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+            Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        }
     }
-}
 
-impl IntoResponse for Refusal {
-    fn into_response(self) -> Response {
-        let document = serde_json::json!({"code": self.code as i32, "message": self.message});
-        let mut response = Response::new(Body::from(document.to_string()));
-        *response.status_mut() = http_status(self.code);
-        response
-            .headers_mut()
-            .insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static("application/json"));
-        response
+    /// As the gateway writes it.
+    pub(super) fn document(&self) -> serde_json::Value {
+        let mut document = serde_json::json!({"code": self.code as i32, "message": self.message});
+        if let Some(denied) = &self.denied {
+            document["detail"] = denied.to_string().into();
+        }
+        document
     }
 }

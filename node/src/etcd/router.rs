@@ -1,367 +1,203 @@
-//! The table of calls: each by gRPC and, as JSON, through the gateway.
+//! The table of calls, each by gRPC and through the gateway, and what happens around all of them.
 
 use super::call::{Call, Etcd, Whence};
-use super::json;
-use super::messages::{LeaseKeepAliveResponse, LeaseRequest, WatchRequest, WatchResponse};
+use super::protocol::{Message, Messages, Protocol, SMALL_BYTES_MAX};
 use super::refusal::Refusal;
 use super::{kv, leases, members, watch};
-use crate::http::HeldAnswer;
 use crate::http::problem::Failure;
-use axum::body::{Body, to_bytes};
+use crate::metrics::EtcdCall::{self, Delete, Lease, Other, Put, Range, Txn, Watch};
+use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{any, get, post};
+use axum::routing::{get, post};
 use axum::{Json, Router};
 use balsa_store::access::Over;
 use balsa_store::command::Can;
-use futures_util::stream::{self, Stream, StreamExt};
-use http_body_util::BodyExt;
-use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
-use prost::Message;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use std::future::Future;
-use std::pin::Pin;
-use std::time::Duration;
-use tokio::time::timeout;
-use tonic::server::{Grpc, StreamingService, UnaryService};
-use tonic::{Code, Status, Streaming};
-use tonic_prost::ProstCodec;
+use futures_util::future::BoxFuture;
+use hyper::{StatusCode, Uri};
+use serde_json::json;
+use std::sync::Arc;
+use std::time::Instant;
 
-/// The largest request as JSON: base64 needs a third more.
-const JSON_BYTES_MAX: usize = 4 << 20;
+/// The largest request that is read. As JSON, it needs a third more than its content.
+const REQUEST_BYTES_MAX: usize = 4 << 20;
 
-const JSON: &str = "application/json";
-/// How long a request may take to arrive, beyond the time for its answer.
-const SENDING_TIME: Duration = Duration::from_secs(5);
+/// What Balsa has in another way: how paths begin, what they are about, and the command for it.
+#[rustfmt::skip]
+const ELSEWHERE: [([&str; 2], &str, &str); 7] = [
+    (["/etcdserverpb.Maintenance/Snapshot", "/v3/maintenance/snapshot"], "snapshots", "balsa backup"),
+    (["/etcdserverpb.Cluster/MemberAdd", "/v3/cluster/member/add"], "changes of members", "balsa-node serve --join"),
+    (["/etcdserverpb.Cluster/", "/v3/cluster/"], "changes of members", "balsa members"),
+    (["/etcdserverpb.Auth/User", "/v3/auth/user/"], "users", "balsa token"),
+    (["/etcdserverpb.Auth/", "/v3/auth/"], "roles", "balsa role"),
+    (["/v3lockpb.", "/v3/lock/"], "locks", "balsa lock"),
+    (["/v3electionpb.", "/v3/election/"], "elections", "balsa elect"),
+];
 
-/// All calls.
+/// All calls. Older clients know some by a second path of the gateway.
+#[rustfmt::skip]
 pub(super) fn router(etcd: Etcd) -> Router {
-    let calls = Calls { etcd, router: Router::new(), admission: Admission::SomeRight }
-        .unary("etcdserverpb.KV/Range", "kv/range", kv::range)
-        .unary("etcdserverpb.KV/Put", "kv/put", kv::put)
-        .unary("etcdserverpb.KV/DeleteRange", "kv/deleterange", kv::delete)
-        .unary("etcdserverpb.KV/Txn", "kv/txn", kv::txn)
-        .unary("etcdserverpb.KV/Compact", "kv/compaction", kv::compact)
-        .stream("etcdserverpb.Watch/Watch", "watch", watches)
-        .unary("etcdserverpb.Lease/LeaseGrant", "lease/grant", leases::grant)
-        .unary("etcdserverpb.Lease/LeaseRevoke", "lease/revoke", leases::revoke)
-        .stream("etcdserverpb.Lease/LeaseKeepAlive", "lease/keepalive", keep_alive)
-        .unary("etcdserverpb.Lease/LeaseTimeToLive", "lease/timetolive", leases::time_to_live)
-        .unary("etcdserverpb.Lease/LeaseLeases", "lease/leases", leases::list)
-        // Older clients know these by other names.
-        .json("kv/lease/revoke", leases::revoke)
-        .json("kv/lease/timetolive", leases::time_to_live)
-        .json("kv/lease/leases", leases::list)
-        .unary("etcdserverpb.Cluster/MemberList", "cluster/member/list", members::list)
-        .unary("etcdserverpb.Maintenance/Status", "maintenance/status", members::status)
-        .unary("etcdserverpb.Maintenance/Alarm", "maintenance/alarm", members::alarm)
-        .unary("etcdserverpb.Maintenance/Defragment", "maintenance/defragment", members::defragment)
-        .unary("etcdserverpb.Maintenance/HashKV", "maintenance/hash", members::hash)
-        .unary("etcdserverpb.Maintenance/MoveLeader", "maintenance/transfer-leadership", members::move_leader)
+    let version = json!({"etcdserver": members::VERSION, "etcdcluster": "3.6.0", "storage": "3.6.0"});
+    Calls { etcd: etcd.clone(), router: Router::new(), needs_right: true }
+        .unary(Range, "/etcdserverpb.KV/Range /v3/kv/range", kv::range)
+        .unary(Put, "/etcdserverpb.KV/Put /v3/kv/put", kv::put)
+        .unary(Delete, "/etcdserverpb.KV/DeleteRange /v3/kv/deleterange", kv::delete)
+        .unary(Txn, "/etcdserverpb.KV/Txn /v3/kv/txn", kv::txn)
+        .unary(Other, "/etcdserverpb.KV/Compact /v3/kv/compaction", kv::compact)
+        .stream(Watch, "/etcdserverpb.Watch/Watch /v3/watch", watch::serve)
+        .unary(Lease, "/etcdserverpb.Lease/LeaseGrant /v3/lease/grant", leases::grant)
+        .unary(Lease, "/etcdserverpb.Lease/LeaseRevoke /v3/lease/revoke /v3/kv/lease/revoke", leases::revoke)
+        .stream(Lease, "/etcdserverpb.Lease/LeaseKeepAlive /v3/lease/keepalive", leases::keep_alive)
+        .unary(Lease, "/etcdserverpb.Lease/LeaseTimeToLive /v3/lease/timetolive /v3/kv/lease/timetolive", leases::time_to_live)
+        .unary(Lease, "/etcdserverpb.Lease/LeaseLeases /v3/lease/leases /v3/kv/lease/leases", leases::list)
+        .unary(Other, "/etcdserverpb.Cluster/MemberList /v3/cluster/member/list", members::list)
+        .unary(Other, "/etcdserverpb.Maintenance/Status /v3/maintenance/status", members::status)
+        .unary(Other, "/etcdserverpb.Maintenance/Alarm /v3/maintenance/alarm", members::alarm)
+        .unary(Other, "/etcdserverpb.Maintenance/Defragment /v3/maintenance/defragment", members::defragment)
+        .unary(Other, "/etcdserverpb.Maintenance/Hash /v3/maintenance/hash", members::hash)
+        .unary(Other, "/etcdserverpb.Maintenance/HashKV /v3/maintenance/hashkv", members::hash)
+        .unary(Other, "/etcdserverpb.Maintenance/MoveLeader /v3/maintenance/transfer-leadership", members::move_leader)
         .for_everybody()
-        .unary("etcdserverpb.Auth/Authenticate", "auth/authenticate", members::authenticate)
-        .unary("etcdserverpb.Auth/AuthStatus", "auth/status", members::auth_status)
-        .unary("grpc.health.v1.Health/Check", "health", members::health)
-        .instead("etcdserverpb.Maintenance/Snapshot", "snapshots", "balsa backup")
-        .instead("etcdserverpb.Cluster/MemberAdd", "changes of members", "balsa-node serve --join")
-        .instead("etcdserverpb.Cluster/MemberRemove", "changes of members", "balsa members remove")
-        .instead("etcdserverpb.Cluster/MemberUpdate", "changes of members", "balsa members")
-        .instead("etcdserverpb.Cluster/MemberPromote", "changes of members", "balsa members")
-        .instead("v3lockpb.Lock/Lock", "locks", "balsa lock")
-        .instead("v3electionpb.Election/Campaign", "elections", "balsa elect");
-    let etcd = calls.etcd.clone();
-    let version =
-        serde_json::json!({"etcdserver": members::VERSION, "etcdcluster": "3.6.0", "storage": "3.6.0"});
-    calls
+        .unary(Other, "/etcdserverpb.Auth/Authenticate /v3/auth/authenticate", members::authenticate)
+        .unary(Other, "/etcdserverpb.Auth/AuthStatus /v3/auth/status", members::auth_status)
+        .unary(Other, "/grpc.health.v1.Health/Check /v3/health", members::health)
         .router
         .route("/version", get(move || std::future::ready(Json(version))))
-        .route("/health", get(move |request: Request| is_healthy(etcd.clone(), request)))
+        .route("/health", get(move || is_healthy(etcd)))
         .fallback(unknown)
+        .with_state(()) // makes the routes once, instead of for each request
 }
 
-/// `GET /health`.
-async fn is_healthy(etcd: Etcd, request: Request) -> Response {
-    let (whence, headers) = (whence(&request), request.into_parts().0.headers);
-    let health =
-        async { members::health(Call::new(&etcd, headers, whence).await?, Default::default()).await }.await;
-    match health {
-        Ok(_) => Json(serde_json::json!({"health": "true", "reason": ""})).into_response(),
+/// `GET /health`. Nobody looks who asks.
+async fn is_healthy(etcd: Etcd) -> Response {
+    let health = async {
+        let call = Call::new(&etcd, Default::default(), Whence::default()).await?;
+        members::health(Arc::new(call), Default::default()).await
+    };
+    match health.await {
+        Ok(_) => Json(json!({"health": "true", "reason": ""})).into_response(),
         Err(refusal) => {
-            let said = Json(serde_json::json!({"health": "false", "reason": refusal.message}));
-            (hyper::StatusCode::SERVICE_UNAVAILABLE, said).into_response()
+            (StatusCode::SERVICE_UNAVAILABLE, Json(json!({"health": "false", "reason": refusal.message})))
+                .into_response()
         }
     }
 }
 
 /// Everything else of etcd's API.
-async fn unknown(request: Request) -> Response {
-    let path = request.uri().path().trim_start_matches('/');
-    refuse(&request, Refusal::instead(&format!("{path:?}"), "balsa help"))
-}
-
-/// A refusal in the protocol of the request.
-fn refuse(request: &Request, refusal: Refusal) -> Response {
-    let content_type =
-        request.headers().get(CONTENT_TYPE).and_then(|it| it.to_str().ok()).unwrap_or_default();
-    match content_type.starts_with("application/grpc") {
-        true => Status::from(refusal).into_http::<Body>(),
-        false => refusal.into_response(),
-    }
-}
-
-/// How the client of a request reaches this node.
-fn whence(request: &Request) -> Whence {
-    request.extensions().get::<Whence>().cloned().unwrap_or_default()
+async fn unknown(uri: Uri) -> Response {
+    let path = uri.path();
+    let refusal =
+        match ELSEWHERE.iter().find(|(starts, ..)| starts.iter().any(|start| path.starts_with(start))) {
+            Some((_, what, command)) => Refusal::instead(what, command),
+            None => Refusal::instead(&format!("{path:?}"), "balsa help"),
+        };
+    Protocol::of(path).refuse(refusal)
 }
 
 /// The routes so far.
 struct Calls {
     etcd: Etcd,
     router: Router,
-    /// Whom the next ones are for.
-    admission: Admission,
-}
-
-/// Whom a call is for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Admission {
-    /// Everybody.
-    Everybody,
-    /// Whoever may do anything at all.
-    SomeRight,
-}
-
-impl Admission {
-    /// A call of whoever has sent these headers.
-    async fn admit(self, etcd: &Etcd, headers: HeaderMap, whence: Whence) -> Result<Call, Refusal> {
-        let call = Call::new(etcd, headers, whence).await?;
-        if self == Admission::SomeRight {
-            call.caller.check(Can::Anything, Over::Any).map_err(Failure::from)?;
-        }
-        Ok(call)
-    }
-}
-
-type Working<T> = Pin<Box<dyn Future<Output = Result<tonic::Response<T>, Status>> + Send>>;
-/// The answers of a stream.
-type Answers<A> = Pin<Box<dyn Stream<Item = Result<A, Refusal>> + Send>>;
-/// The requests of a stream.
-type Requests<Q> = Pin<Box<dyn Stream<Item = Result<Q, Refusal>> + Send>>;
-
-/// A call by gRPC.
-struct OverGrpc<H> {
-    etcd: Etcd,
-    admission: Admission,
-    whence: Whence,
-    handler: H,
-}
-
-impl<Q, A, H, F> UnaryService<Q> for OverGrpc<H>
-where
-    Q: Send + 'static,
-    A: Message + 'static,
-    H: Fn(Call, Q) -> F + Clone + Send + 'static,
-    F: Future<Output = Result<A, Refusal>> + Send,
-{
-    type Response = A;
-    type Future = Working<A>;
-
-    fn call(&mut self, request: tonic::Request<Q>) -> Working<A> {
-        let (etcd, whence, handler) = (self.etcd.clone(), self.whence.clone(), self.handler.clone());
-        let admission = self.admission;
-        Box::pin(async move {
-            let (metadata, _, request) = request.into_parts();
-            let call = admission.admit(&etcd, metadata.into_headers(), whence).await?;
-            let answer = handler(call, request).await?;
-            let held = etcd.api.hold_answer(answer.encoded_len()).map_err(Refusal::from)?;
-            let mut response = tonic::Response::new(answer);
-            response.extensions_mut().insert(held);
-            Ok(response)
-        })
-    }
-}
-
-/// A stream of calls by gRPC.
-struct StreamOverGrpc<H>(OverGrpc<H>);
-
-impl<Q, A, H> StreamingService<Q> for StreamOverGrpc<H>
-where
-    Q: Send + 'static,
-    A: 'static,
-    H: Fn(Call, Requests<Q>) -> Answers<A> + Clone + Send + 'static,
-{
-    type Response = A;
-    type ResponseStream = Pin<Box<dyn Stream<Item = Result<A, Status>> + Send>>;
-    type Future = Working<Self::ResponseStream>;
-
-    fn call(&mut self, request: tonic::Request<Streaming<Q>>) -> Self::Future {
-        let (etcd, whence, handler) = (self.0.etcd.clone(), self.0.whence.clone(), self.0.handler.clone());
-        let admission = self.0.admission;
-        Box::pin(async move {
-            let (metadata, _, requests) = request.into_parts();
-            let call = admission.admit(&etcd, metadata.into_headers(), whence).await?;
-            let gone = |status: Status| Refusal { code: status.code(), message: status.message().to_owned() };
-            let answers = handler(call, Box::pin(requests.map(move |request| request.map_err(gone))));
-            let answers: Self::ResponseStream = Box::pin(answers.map(|answer| answer.map_err(Status::from)));
-            Ok(tonic::Response::new(answers))
-        })
-    }
+    /// Whether the next ones are only for callers who may do anything at all.
+    needs_right: bool,
 }
 
 impl Calls {
-    fn route<F: Future<Output = Response> + Send>(
-        self,
-        path: &str,
-        handle: impl Fn(Etcd, Request) -> F + Clone + Send + Sync + 'static,
-    ) -> Calls {
-        let etcd = self.etcd.clone();
-        let route = post(move |request: Request| handle(etcd.clone(), request));
-        Calls { router: self.router.route(path, route), ..self }
-    }
-
     /// The next calls need no right.
     fn for_everybody(self) -> Calls {
-        Calls { admission: Admission::Everybody, ..self }
+        Calls { needs_right: false, ..self }
     }
 
-    /// A call with one answer. `grpc`, `gateway`: its names.
-    fn unary<Q, A, H, F>(self, grpc: &str, gateway: &str, handler: H) -> Calls
+    /// A call with one request and one answer.
+    fn unary<Q: Message, A: Message, F>(
+        self,
+        kind: EtcdCall,
+        paths: &'static str,
+        handler: fn(Arc<Call>, Q) -> F,
+    ) -> Calls
     where
-        Q: Message + Default + DeserializeOwned + 'static,
-        A: Message + Default + Serialize + 'static,
-        H: Fn(Call, Q) -> F + Clone + Send + Sync + 'static,
-        F: Future<Output = Result<A, Refusal>> + Send,
+        F: Future<Output = Result<A, Refusal>> + Send + 'static,
     {
-        let admission = self.admission;
-        self.json(gateway, handler.clone()).route(&format!("/{grpc}"), move |etcd, request| {
-            let handler = handler.clone();
-            async move {
-                let patience = etcd.api.request_timeout() + SENDING_TIME;
-                let service = OverGrpc { whence: whence(&request), etcd, admission, handler };
-                let mut grpc = Grpc::new(ProstCodec::<A, Q>::default());
-                let Ok(mut response) = timeout(patience, grpc.unary(service, request)).await else {
-                    return Status::from(Refusal::new(Code::Unavailable, "request timed out")).into_http();
-                };
-                let held = response.extensions_mut().remove::<HeldAnswer>();
-                response.map(|body| {
-                    Body::new(body.map_frame(move |frame| {
-                        let _until_it_is_sent = &held;
-                        frame
-                    }))
+        let bytes_max = if self.needs_right { REQUEST_BYTES_MAX } else { SMALL_BYTES_MAX };
+        self.route(
+            kind,
+            paths,
+            Arc::new(move |protocol, call, body| {
+                Box::pin(async move {
+                    let request = protocol.read(&call, body, bytes_max).await?;
+                    protocol.answer(&call, &handler(Arc::clone(&call), request).await?)
                 })
-            }
-        })
+            }),
+        )
     }
 
-    /// A call through the gateway only.
-    fn json<Q, A, H, F>(self, gateway: &str, handler: H) -> Calls
-    where
-        Q: DeserializeOwned + Default + Send + 'static,
-        A: Serialize,
-        H: Fn(Call, Q) -> F + Clone + Send + Sync + 'static,
-        F: Future<Output = Result<A, Refusal>> + Send,
-    {
-        let admission = self.admission;
-        self.route(&format!("/v3/{gateway}"), move |etcd, request| {
-            let handler = handler.clone();
-            async move {
-                let (whence, headers) = (whence(&request), request.headers().clone());
-                let answering = async {
-                    let request = read(request).await?;
-                    let answer = handler(admission.admit(&etcd, headers, whence).await?, request).await?;
-                    let text = serde_json::to_vec(&answer).map_err(|_| Refusal::misfit())?;
-                    Ok::<_, Refusal>(etcd.api.count_answer(text.into())?)
-                };
-                match timeout(etcd.api.request_timeout() + SENDING_TIME, answering).await {
-                    Ok(Ok(text)) => ([(CONTENT_TYPE, JSON)], text).into_response(),
-                    Ok(Err(refusal)) => refusal.into_response(),
-                    Err(_) => Refusal::new(Code::Unavailable, "request timed out").into_response(),
-                }
-            }
-        })
+    /// A stream of requests and answers.
+    fn stream<Q: Message, A: Message>(
+        self,
+        kind: EtcdCall,
+        paths: &'static str,
+        handler: fn(Call, Messages<Q>) -> Messages<A>,
+    ) -> Calls {
+        self.route(
+            kind,
+            paths,
+            Arc::new(move |protocol, call, body| {
+                Box::pin(async move {
+                    let requests = protocol.read_many(&call, body).await?;
+                    Ok(protocol.answer_many(handler(call.again(), requests)))
+                })
+            }),
+        )
     }
 
-    /// A stream of requests and answers. Through the gateway, there is one request, and each answer is a line.
-    fn stream<Q, A, H>(self, grpc: &str, gateway: &str, handler: H) -> Calls
-    where
-        Q: Message + Default + DeserializeOwned + 'static,
-        A: Message + Default + Serialize + 'static,
-        H: Fn(Call, Requests<Q>) -> Answers<A> + Clone + Send + Sync + 'static,
-    {
-        let (by_json, admission) = (handler.clone(), self.admission);
-        self.route(&format!("/{grpc}"), move |etcd, request| {
-            let handler = handler.clone();
-            async move {
-                let service = StreamOverGrpc(OverGrpc { whence: whence(&request), etcd, admission, handler });
-                Grpc::new(ProstCodec::<A, Q>::default()).streaming(service, request).await.map(Body::new)
-            }
-        })
-        .route(&format!("/v3/{gateway}"), move |etcd, request| {
-            let handler = by_json.clone();
-            async move {
-                let (whence, headers) = (whence(&request), request.headers().clone());
-                let begun = async {
-                    let request = read(request).await?;
-                    let call = admission.admit(&etcd, headers, whence).await?;
-                    Ok::<_, Refusal>(handler(call, Box::pin(stream::iter([Ok(request)]))))
-                };
-                match begun.await {
-                    Ok(answers) => lines(answers),
-                    Err(refusal) => refusal.into_response(),
-                }
-            }
-        })
-    }
-
-    /// A call that Balsa has in another way.
-    fn instead(self, grpc: &str, what: &'static str, command: &'static str) -> Calls {
-        let refuse = any(move |request: Request| {
-            std::future::ready(refuse(&request, Refusal::instead(what, command)))
-        });
-        Calls { router: self.router.route(&format!("/{grpc}"), refuse), ..self }
+    fn route(mut self, kind: EtcdCall, paths: &'static str, handler: Handler) -> Calls {
+        for path in paths.split(' ') {
+            let (etcd, needs_right, handler) = (self.etcd.clone(), self.needs_right, Arc::clone(&handler));
+            let route =
+                Arc::new(Route { etcd, path, protocol: Protocol::of(path), kind, needs_right, handler });
+            self.router = self.router.route(path, post(move |request| route.answer(request)));
+        }
+        self
     }
 }
 
-/// The message in the body of a request.
-async fn read<Q: DeserializeOwned + Default>(request: Request) -> Result<Q, Refusal> {
-    let invalid = |error: String| Refusal { code: Code::InvalidArgument, message: error };
-    let body =
-        to_bytes(request.into_body(), JSON_BYTES_MAX).await.map_err(|error| invalid(error.to_string()))?;
-    json::read(&body).map_err(|error| invalid(error.to_string()))
+/// Reads a request's body, and answers it.
+type Handler =
+    Arc<dyn Fn(Protocol, Arc<Call>, Body) -> BoxFuture<'static, Result<Response, Refusal>> + Send + Sync>;
+
+/// A call by one of its paths.
+struct Route {
+    etcd: Etcd,
+    path: &'static str,
+    protocol: Protocol,
+    kind: EtcdCall,
+    needs_right: bool,
+    handler: Handler,
 }
 
-/// Answers as lines of JSON.
-fn lines<A: Serialize + 'static>(answers: Answers<A>) -> Response {
-    let lines = answers.map(|answer| {
-        let line = match answer {
-            Ok(answer) => serde_json::to_vec(&serde_json::json!({ "result": answer })),
-            Err(refusal) => serde_json::to_vec(&serde_json::json!({
-                "error": {"code": refusal.code as i32, "message": refusal.message}
-            })),
+impl Route {
+    /// Finds out who asks before anything is read, and afterwards tells metrics and audit log.
+    async fn answer(self: Arc<Route>, request: Request) -> Response {
+        let (started, (mut parts, body)) = (Instant::now(), request.into_parts());
+        let whence = parts.extensions.remove::<Whence>().unwrap_or_default();
+        let way = whence.way;
+        let status = |answered: &Result<_, Refusal>| {
+            answered.as_ref().err().map_or(200, |it| it.http_status().as_u16())
         };
-        line.map(|mut line| {
-            line.push(b'\n');
-            line
-        })
-    });
-    let mut response = Response::new(Body::from_stream(lines));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
-    response
-}
-
-/// The stream of a client's watches.
-fn watches(call: Call, requests: Requests<WatchRequest>) -> Answers<WatchResponse> {
-    Box::pin(watch::serve(call, requests))
-}
-
-/// Keeps leases alive, one after another.
-fn keep_alive(call: Call, requests: Requests<LeaseRequest>) -> Answers<LeaseKeepAliveResponse> {
-    Box::pin(stream::unfold((call, requests), |(call, mut requests)| async {
-        let answer = match requests.next().await? {
-            Ok(request) => leases::keep(&call.again(), request).await,
-            Err(refusal) => Err(refusal),
+        let answering = async {
+            let call = Arc::new(Call::new(&self.etcd, parts.headers, whence).await?);
+            if self.needs_right {
+                call.caller.check(Can::Anything, Over::Any).map_err(Failure::from)?;
+            }
+            let answered = (self.handler)(self.protocol, Arc::clone(&call), body).await;
+            call.audit(self.path, status(&answered));
+            answered
         };
-        Some((answer, (call, requests)))
-    }))
+        let answered = answering.await;
+        self.etcd.api.metrics().observe_etcd(self.kind, status(&answered), started.elapsed());
+        answered.unwrap_or_else(|refusal| {
+            self.etcd.note_refusal(way, self.path, &refusal);
+            self.protocol.refuse(refusal)
+        })
+    }
 }

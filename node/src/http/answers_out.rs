@@ -15,28 +15,16 @@ pub(super) struct AnswersOut {
     bytes_max: usize,
 }
 
-/// A large answer's share, until the last clone is dropped.
-#[derive(Clone, Debug)]
-pub(crate) struct HeldAnswer {
-    _share: Option<Arc<Share>>,
-}
-
-#[derive(Debug)]
-struct Share {
-    size: usize,
-    bytes: Arc<AtomicUsize>,
-}
-
-impl Drop for Share {
-    fn drop(&mut self) {
-        self.bytes.fetch_sub(self.size, Ordering::Relaxed);
-    }
-}
-
 /// A body that is counted until it is dropped.
 struct Counted {
     body: Bytes,
-    _held: HeldAnswer,
+    bytes: Arc<AtomicUsize>,
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.bytes.fetch_sub(self.body.len(), Ordering::Relaxed);
+    }
 }
 
 impl AsRef<[u8]> for Counted {
@@ -54,19 +42,13 @@ impl AnswersOut {
     /// Counts a body for as long as it is in memory. `None` if there are too many bytes, unless the request `changes`
     /// something: the outcome of a write is always reported.
     pub(super) fn count(&self, body: Bytes, changes: bool) -> Option<Bytes> {
-        let _held = self.hold(body.len(), changes)?;
-        if body.len() < LARGE_BYTES { Some(body) } else { Some(Bytes::from_owner(Counted { body, _held })) }
-    }
-
-    /// The same for an answer of this size that is not written yet.
-    pub(super) fn hold(&self, size: usize, changes: bool) -> Option<HeldAnswer> {
-        if size < LARGE_BYTES {
-            return Some(HeldAnswer { _share: None });
+        if body.len() < LARGE_BYTES {
+            return Some(body);
         }
-        let before = self.bytes.fetch_add(size, Ordering::Relaxed);
-        let share = Arc::new(Share { size, bytes: Arc::clone(&self.bytes) });
-        let is_too_much = before.saturating_add(size) > self.bytes_max;
-        (!is_too_much || changes).then_some(HeldAnswer { _share: Some(share) })
+        let before = self.bytes.fetch_add(body.len(), Ordering::Relaxed);
+        let is_too_much = before.saturating_add(body.len()) > self.bytes_max;
+        let counted = Counted { body, bytes: Arc::clone(&self.bytes) };
+        (!is_too_much || changes).then(|| Bytes::from_owner(counted))
     }
 }
 

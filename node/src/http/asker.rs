@@ -2,6 +2,7 @@
 
 use super::caller::{Caller, Denied, Way};
 use super::in_flight::Admitted;
+use super::origin;
 use super::problem::Failure;
 use super::state::{ApiState, Limits, Shared};
 use crate::metrics::Metrics;
@@ -11,7 +12,7 @@ use balsa_engine::status::Status;
 use balsa_store::View;
 use balsa_store::access::{ALL, Over};
 use balsa_store::command::{self, Can, Command, Operation, RequestId};
-use hyper::header::{AUTHORIZATION, HeaderMap};
+use hyper::header::HeaderMap;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -32,8 +33,7 @@ pub(crate) struct Asker {
 }
 
 impl Asker {
-    /// Finds out who has sent these headers just now. `certified`: the name that the client's certificate proves, which counts if the
-    /// headers prove none.
+    /// Finds out who has sent these headers just now, and refuses web pages of other origins. `certified`: as for [`Caller::of`].
     pub(crate) async fn of(
         api: &ApiState,
         headers: &HeaderMap,
@@ -43,19 +43,22 @@ impl Asker {
         let (state, caller) = (Arc::clone(&api.0), Caller::nobody());
         let timeout = state.limits.request_timeout;
         let asker = Asker { state, caller, started: Instant::now(), timeout };
-        match certified.filter(|_| !headers.contains_key(AUTHORIZATION)) {
-            Some(name) => Ok(Asker { caller: Caller::certified(&asker.state, name), ..asker }),
-            None => asker.recognised(headers, way).await,
-        }
+        origin::check(headers, &asker.state.console.hosts)?;
+        asker.recognised(headers, way, certified).await
     }
 
     /// The same request, now that its headers say whose it is.
-    pub(super) async fn recognised(self, headers: &HeaderMap, way: Way) -> Result<Asker, Failure> {
-        let caller = match Caller::of(&self.state, headers, way) {
+    pub(super) async fn recognised(
+        self,
+        headers: &HeaderMap,
+        way: Way,
+        certified: Option<&str>,
+    ) -> Result<Asker, Failure> {
+        let caller = match Caller::of(&self.state, headers, way, certified) {
             // The token may be newer than this node's state.
             Err(Failure::Denied(Denied::NotKnown(_))) => {
                 self.confirm_read().await?;
-                Caller::of(&self.state, headers, way)?
+                Caller::of(&self.state, headers, way, certified)?
             }
             caller => caller?,
         };

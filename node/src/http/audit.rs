@@ -16,12 +16,14 @@ use std::time::Instant;
 const LINES_PER_SECOND: u64 = 100;
 
 /// A request that is worth a line.
-pub(super) struct Entry<'a> {
-    pub(super) caller: &'a str,
-    pub(super) way: Way,
-    pub(super) method: &'a Method,
-    pub(super) path: &'a str,
-    pub(super) status: u16,
+pub(crate) struct Entry<'a> {
+    pub(crate) caller: &'a str,
+    pub(crate) way: Way,
+    pub(crate) method: &'a Method,
+    pub(crate) path: &'a str,
+    pub(crate) status: u16,
+    /// The reason for a refusal, where the answer has no room for it.
+    pub(crate) why: Option<&'a str>,
 }
 
 /// How many lines were written lately.
@@ -42,9 +44,9 @@ impl Audit {
         if !self.has_room(self.since.elapsed().as_secs()) {
             return metrics.audit_dropped.inc();
         }
-        let Entry { caller, way, method, path, status } = entry;
+        let Entry { caller, way, method, path, status, why } = entry;
         let from = way.from.map(tracing::field::display);
-        tracing::info!(target: "audit", caller, from, %method, path, status, "audit");
+        tracing::info!(target: "audit", caller, from, %method, path, status, why, "audit");
     }
 
     fn has_room(&self, second: u64) -> bool {

@@ -95,7 +95,7 @@ impl FromRequest<At> for WithBody {
         let nobody = Asker { state, caller: Caller::nobody(), started, timeout };
         let asker = match route.admission() {
             Admission::Everybody => nobody,
-            _ => nobody.recognised(&parts.headers, activity.way).await?,
+            _ => nobody.recognised(&parts.headers, activity.way, None).await?,
         };
         if route.admission() == Admission::SomeRight {
             asker.caller.check(Can::Anything, Over::Any)?;

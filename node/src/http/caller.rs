@@ -137,13 +137,8 @@ impl Denied {
         self
     }
 
-    /// Whether nobody knows who asks.
-    pub(crate) fn is_unproven(&self) -> bool {
-        !matches!(self, Denied::Forbidden { .. } | Denied::Revoked { .. })
-    }
-
     /// Who is refused.
-    pub(super) fn whom(&self) -> &str {
+    pub(crate) fn whom(&self) -> &str {
         match self {
             Denied::Forbidden { name, .. } | Denied::Revoked { name, .. } => name,
             _ => ANONYMOUS,
@@ -175,28 +170,22 @@ impl Caller {
         Caller { named: None, rights: Arc::clone(&NOTHING), judged_at: 0 }
     }
 
-    /// Whoever a certificate names. Names that only other proofs give are nobody's here.
-    pub(super) fn certified(state: &Shared, name: &str) -> Caller {
-        let view = state.view();
-        let judged_at = view.position().access;
-        if ADMINISTRATORS.contains(&name) || name.starts_with(KUBERNETES) {
-            return Caller { named: None, rights: Arc::clone(view.access().anonymous()), judged_at };
-        }
-        let named = Some(Box::new(Named::without_id(name, None)));
-        Caller { named, rights: view.access().rights_of(name), judged_at }
-    }
-
-    /// Finds out who has sent these headers.
+    /// Finds out who has sent these headers. `certified`: the name in the client's certificate, which counts if they prove none.
     pub(super) fn of(
         state: &Shared,
         headers: &HeaderMap,
         way: Way,
+        certified: Option<&str>,
     ) -> Result<Caller, super::problem::Failure> {
         let view = state.view();
         let judged_at = view.position().access;
         let named = match headers.get(AUTHORIZATION) {
             _ if way.is_node => Some(Named::without_id("root", None)),
             Some(shown) if judged_at != 0 || state.tls.is_some() => recognise(state, &view, shown, way)?,
+            // Names that only other proofs give are nobody's in a certificate.
+            None if certified.is_some() => certified
+                .filter(|name| !ADMINISTRATORS.contains(name) && !name.starts_with(KUBERNETES))
+                .map(|name| Named::without_id(name, None)),
             None if way.is_local
                 && !way.is_encrypted
                 && state.local_access.as_ref().is_some_and(|it| it.admits(headers)) =>
@@ -224,11 +213,11 @@ impl Caller {
         Ok(Caller { named: named.map(Box::new), rights, judged_at })
     }
 
-    /// The same caller by the roles and tokens of this state.
+    /// The same caller by the roles and tokens of this state: nobody, if its token is revoked or has ended.
     pub(crate) fn judged_anew(&self, view: &View) -> Caller {
         let access = view.access();
         let lives = |named: &&Named| named.token.is_empty() || access.tokens().contains_key(&named.token);
-        let named = self.named.as_deref().filter(lives);
+        let named = self.named.as_deref().filter(lives).filter(|_| !self.has_ended());
         let rights =
             named.map_or_else(|| Arc::clone(access.anonymous()), |named| access.rights_of(&named.name));
         let named = named.map(|named| {

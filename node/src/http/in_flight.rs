@@ -101,7 +101,7 @@ impl InFlight {
 
 impl Admitted<'_> {
     /// Increases its size to `bytes`, if that is more than it was admitted with.
-    pub(super) fn grow(&mut self, bytes: usize) -> Result<(), Rejected> {
+    pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), Rejected> {
         let more = bytes.saturating_sub(self.bytes);
         if self.of.bytes.fetch_add(more, Ordering::Relaxed).saturating_add(more) > self.of.bytes_max {
             self.of.bytes.fetch_sub(more, Ordering::Relaxed);

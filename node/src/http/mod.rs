@@ -22,7 +22,7 @@ mod activity;
 mod answer;
 mod answers_out;
 pub(crate) mod asker;
-mod audit;
+pub(crate) mod audit;
 mod backup;
 pub mod body;
 mod call;
@@ -59,7 +59,6 @@ pub(crate) mod stream;
 mod txn;
 mod watch;
 
-pub(crate) use answers_out::HeldAnswer;
 pub use caller::Denied;
 pub use console::Console;
 pub use local_access::LocalAccess;

@@ -338,7 +338,7 @@ impl Failure {
     }
 
     /// The reason under which `balsa_rejected_total` counts this failure, if it does.
-    pub(super) fn rejected(&self) -> Option<Rejected> {
+    pub(crate) fn rejected(&self) -> Option<Rejected> {
         match self {
             Failure::InFlight(reason) => Some(*reason),
             Failure::Origin(_) => Some(Rejected::CrossOrigin),

@@ -94,7 +94,8 @@ impl Api {
         };
         let status = answer.status.as_u16();
         if let Some(caller) = &noted {
-            let entry = Entry { caller, way: activity.way, method: &method, path: uri.path(), status };
+            let entry =
+                Entry { caller, way: activity.way, method: &method, path: uri.path(), status, why: None };
             state.audit.note(&state.metrics, &entry);
         }
         state.metrics.observe_http(activity.route(), method_label(&method), status, started.elapsed());

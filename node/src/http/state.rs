@@ -3,8 +3,8 @@
 //! The API owns no part of the node: it has a handle to the engine, a reader of the store, and numbers that others update.
 //! Nothing here waits for a lock.
 
-use super::answers_out::{AnswersOut, HeldAnswer};
-use super::audit::Audit;
+use super::answers_out::AnswersOut;
+use super::audit::{Audit, Entry};
 use super::backup::Backups;
 use super::console::Console;
 use super::headers::StatusHeaders;
@@ -18,7 +18,6 @@ use crate::recent::Recent;
 use crate::shell::Handle;
 use crate::watch::Hub;
 use arc_swap::ArcSwap;
-use balsa_store::command::TXN_RESULT_BYTES_MAX;
 use balsa_store::{Reader, View};
 use balsa_tls::ClientTls;
 use balsa_wire::verdict::Place;
@@ -195,25 +194,16 @@ impl ApiState {
         &self.0.metrics
     }
 
-    /// How long a request may take.
-    pub(crate) fn request_timeout(&self) -> Duration {
-        self.0.limits.request_timeout
-    }
-
-    /// Counts an answer of this size until its client has read it. Refuses large ones if there are too many; no write has such an answer.
-    pub(crate) fn hold_answer(&self, size: usize) -> Result<HeldAnswer, Failure> {
-        self.0.answers_out.hold(size, size <= WRITTEN_ANSWER_BYTES_MAX).ok_or(Failure::AnswersOut)
-    }
-
-    /// The same for an answer that is written.
-    pub(crate) fn count_answer(&self, body: Bytes) -> Result<Bytes, Failure> {
-        let changes = body.len() <= 2 * WRITTEN_ANSWER_BYTES_MAX; // base64 needs more
+    /// Counts an answer until its client has read it. Refuses a large one if there are too many, unless its request `changes` something.
+    pub(crate) fn count_answer(&self, body: Bytes, changes: bool) -> Result<Bytes, Failure> {
         self.0.answers_out.count(body, changes).ok_or(Failure::AnswersOut)
     }
-}
 
-/// What a write may return, with what surrounds it.
-const WRITTEN_ANSWER_BYTES_MAX: usize = 2 * TXN_RESULT_BYTES_MAX;
+    /// Writes a line into the audit log.
+    pub(crate) fn audit(&self, entry: &Entry<'_>) {
+        self.0.audit.note(&self.0.metrics, entry);
+    }
+}
 
 impl Shared {
     /// The newest published state.

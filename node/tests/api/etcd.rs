@@ -2,13 +2,15 @@
 
 use crate::access::Closed;
 use crate::client::{self, Answered};
-use crate::server::{Mood, Server, start};
+use crate::server::{Mood, Server, Setup, start, start_with};
 use balsa_engine::request::{ReadError, Unavailable, WriteError};
+use balsa_node::http::Limits;
 use balsa_wire::base64;
 use bytes::{BufMut, Bytes, BytesMut};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::Request;
 use hyper::body::{Frame, Incoming};
+use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use serde_json::{Value, json};
@@ -108,8 +110,9 @@ async fn a_token_is_a_users_password() {
     for header in [format!("authorization: {token}"), format!("token: {token}")] {
         assert_eq!(ask(server, &[&header], "kv/put", put("a/1")).await.status, 200);
         let refused = ask(server, &[&header], "kv/put", put("b/1")).await;
-        let message = refused.json::<Value>()["message"].as_str().unwrap().to_owned();
-        assert!(refused.status == 403 && message.contains("may not write `b/1`"), "{message}");
+        let said: Value = refused.json();
+        assert_eq!((refused.status, said["message"].as_str()), (403, Some("etcdserver: permission denied")));
+        assert!(said["detail"].as_str().unwrap().contains("may not write `b/1`"), "{said}");
     }
 }
 
@@ -219,6 +222,22 @@ fn framed(message: &impl Message) -> Bytes {
     frame.freeze()
 }
 
+async fn connect<B>(server: &Server) -> SendRequest<B>
+where
+    B: hyper::body::Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
+{
+    let stream = TcpStream::connect(server.etcd).await.unwrap();
+    stream.set_nodelay(true).unwrap();
+    let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+    tokio::spawn(connection);
+    sender
+}
+
+fn call<B>(name: &str, body: B) -> Request<B> {
+    let request = Request::post(format!("http://etcd/etcdserverpb.{name}"));
+    request.header("content-type", "application/grpc").body(body).unwrap()
+}
+
 /// A stream of watches by gRPC.
 struct Watches {
     requests: mpsc::UnboundedSender<Bytes>,
@@ -232,17 +251,11 @@ struct Answers {
 
 impl Watches {
     async fn open(server: &Server) -> Watches {
-        let stream = TcpStream::connect(server.etcd).await.unwrap();
-        let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
-        let (mut sender, connection) = handshake.await.unwrap();
-        tokio::spawn(connection);
         let (requests, mut asked) = mpsc::unbounded_channel();
         let body = StreamBody::new(futures_util::stream::poll_fn(move |context| {
             asked.poll_recv(context).map(|frame| frame.map(|frame| Ok::<_, Infallible>(Frame::data(frame))))
         }));
-        let request =
-            Request::post("http://etcd/etcdserverpb.Watch/Watch").header("content-type", "application/grpc");
-        let response = sender.send_request(request.body(body).unwrap()).await.unwrap();
+        let response = connect(server).await.send_request(call("Watch/Watch", body)).await.unwrap();
         assert_eq!(response.headers()["content-type"], "application/grpc");
         Watches { requests, answers: Answers { body: response.into_body(), read: BytesMut::new() } }
     }
@@ -282,15 +295,10 @@ impl Answers {
 #[tokio::test]
 async fn a_call_by_grpc_has_a_status_at_its_end() {
     let server = start().await;
-    let stream = TcpStream::connect(server.etcd).await.unwrap();
-    let (mut sender, connection) =
-        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
-    tokio::spawn(connection);
+    let mut sender = connect(&server).await;
     for (key, status) in [("a", "0"), ("", "3")] {
-        let request =
-            Request::post("http://etcd/etcdserverpb.KV/Range").header("content-type", "application/grpc");
         let body = framed(&KeyValue { key: key.into(), revision: 0 });
-        let response = sender.send_request(request.body(Full::new(body)).unwrap()).await.unwrap();
+        let response = sender.send_request(call("KV/Range", Full::new(body))).await.unwrap();
         let headers = response.headers().clone();
         let collected = response.into_body().collect().await.unwrap();
         let told = collected.trailers().and_then(|trailers| trailers.get("grpc-status")).cloned();
@@ -362,4 +370,118 @@ async fn a_watch_ends_alone_and_its_id_can_be_used_again() {
     assert_eq!((event.watch_id, event.events[0].kv.as_ref().unwrap().revision), (1, 3));
     watches.ask(&Asked { cancel: Some(Id { id: 1 }), ..Asked::default() });
     assert_eq!((watches.next().await.canceled, event.watch_id), (true, 1));
+}
+
+#[tokio::test]
+async fn a_stream_takes_requests_while_many_of_its_watches_catch_up() {
+    const WATCHES: usize = 80;
+    const WRITES: usize = 40;
+    let server = start().await;
+    let mut watches = Watches::open(&server).await;
+    for _ in 0..WATCHES {
+        watches.create("a", "", 0);
+        assert!(watches.next().await.created);
+    }
+    for _ in 0..WRITES {
+        server.put("/a", &format!("\"{}\"", "x".repeat(10_000))).await;
+    }
+    (0..10).for_each(|_| watches.create("b", "", 0));
+    let (mut created, mut events) = (0, 0);
+    while (created, events) != (10, WATCHES * WRITES) {
+        let said = watches.next().await;
+        created += usize::from(said.created);
+        events += said.events.len();
+    }
+}
+
+/// Clients apply progress to all watches that they know, and continue after it.
+#[tokio::test]
+async fn progress_is_true_for_a_watch_that_began_after_the_request() {
+    let server = start().await;
+    server.put("/a", "1").await;
+    for _ in 0..30 {
+        let mut watches = Watches::open(&server).await;
+        watches.create("b", "", 0);
+        assert!(watches.next().await.created);
+        watches.ask(&Asked { progress: Some(Id::default()), ..Asked::default() });
+        watches.create("a", "", 1);
+        while !watches.next().await.created {}
+        assert_eq!(watches.next().await.events.len(), 1, "progress has overtaken the event");
+    }
+}
+
+/// A watch that is canceled, or told "no leader", is not tried again.
+#[tokio::test]
+async fn a_node_in_trouble_sends_watchers_elsewhere() {
+    let mut server = start().await;
+    server.put("/a", "1").await;
+    let end = async |server: &Server, headers: &[&str]| {
+        let said = ask(server, headers, "watch", json!({"create_request": {"key": text("a")}})).await;
+        let error = said.json::<Value>()["error"].clone();
+        assert_eq!(error["code"], 14, "{}", said.text());
+        error["message"].clone()
+    };
+    server.set_mood(Mood::FailsReads(Unavailable::NoLeader.into()));
+    assert_eq!(end(&server, &["hasleader: true"]).await, "etcdserver: no leader");
+    assert_eq!(end(&server, &[]).await, "etcdserver: server stopped");
+    server.set_mood(Mood::FailsReads(Unavailable::Overloaded { what: "queue" }.into()));
+    assert_eq!(end(&server, &[]).await, "etcdserver: server stopped");
+    server.set_mood(Mood::Works);
+    server.stop();
+    (&mut server.served).await.unwrap();
+    assert_eq!(end(&server, &["hasleader: true"]).await, "etcdserver: server stopped");
+}
+
+#[tokio::test]
+async fn pages_of_other_origins_change_nothing() {
+    let server = start().await;
+    server.put("/a", "1").await;
+    let refused =
+        ask(&server, &["origin: http://other.example"], "kv/deleterange", json!({"key": text("a")})).await;
+    assert_eq!((refused.status, server.get("/a").await.status), (403, 200));
+}
+
+#[tokio::test]
+async fn large_answers_to_reads_are_refused_while_others_are_not_read() {
+    let limits = Limits { answer_bytes: 4 << 20, ..Limits::default() };
+    let server = start_with(Setup { limits, ..Setup::default() }).await;
+    server.put("/a", &format!("\"{}\"", "x".repeat(900_000))).await;
+    let mut sender = connect(&server).await;
+    let mut unread = Vec::new();
+    for _ in 0..20 {
+        let body = Full::new(framed(&KeyValue { key: "a".into(), revision: 0 }));
+        unread.push(sender.send_request(call("KV/Range", body)).await.unwrap());
+    }
+    assert_eq!(unread[19].headers().get("grpc-status").expect("a refusal"), "8");
+    let put = ask(&server, &[], "kv/put", json!({"key": text("a"), "prev_kv": true})).await;
+    assert_eq!(put.status, 200, "the outcome of a write is always told");
+}
+
+#[tokio::test]
+async fn calls_are_counted() {
+    let server = start().await;
+    ask(&server, &[], "kv/put", json!({"key": text("a")})).await;
+    ask(&server, &[], "kv/range", json!({})).await;
+    let metrics = server.get("/metrics").await;
+    for labels in [r#"call="put",status="2xx""#, r#"call="range",status="4xx""#] {
+        assert!(metrics.text().contains(&format!("balsa_etcd_requests_total{{{labels}}} 1\n")), "{labels}");
+    }
+}
+
+#[tokio::test]
+async fn keys_that_are_not_text_are_listed_with_their_bytes() {
+    let server = start().await;
+    let keys = [b"k\xfe", b"k\xff"].map(|key| base64::encode(key));
+    for key in &keys {
+        ask(&server, &[], "kv/put", json!({"key": key})).await;
+    }
+    let first: Value = server.get("/v1/kv?prefix=k&limit=1").await.json();
+    let cursor = first["cursor"].as_str().unwrap();
+    let second: Value = server.get(&format!("/v1/kv?prefix=k&limit=1&cursor={cursor}")).await.json();
+    for (page, key) in [first.clone(), second].iter().zip(keys) {
+        assert_eq!(
+            (&page["items"][0]["key"], &page["items"][0]["key_base64"]),
+            (&json!("k\u{fffd}"), &json!(key))
+        );
+    }
 }
