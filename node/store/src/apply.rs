@@ -2,6 +2,8 @@
 //!
 //! Everything must be deterministic: only the applied state is read, through its layers.
 
+use std::collections::hash_map::Entry;
+
 use std::sync::Arc;
 
 use prost::Message;
@@ -230,9 +232,11 @@ impl Store {
         if matches!(row.lineage, Lineage::Under { guessed_new: true, .. }) {
             self.active.guesses.push(key.clone());
         }
-        let newest = Newest { revision, deleted: row.deleted, shared: row.shared, lineage: row.lineage };
-        self.active.index.insert(key.clone(), newest);
-        self.layers.active.insert(key, revision, row);
+        let OverlayRow { deleted, shared, lineage, .. } = row;
+        let entry = self.active.index.entry(key.clone());
+        let chain = if let Entry::Occupied(known) = &entry { Some(known.get().chain) } else { None };
+        let chain = self.layers.active.insert(key, chain, revision, row);
+        entry.insert_entry(Newest { revision, deleted, shared, lineage, chain });
     }
 
     fn delete(&mut self, delete: &Delete) -> Result<Answer, StoreError> {

@@ -290,35 +290,28 @@ impl FlushJob {
     }
 
     /// Computes the counters of every change.
-    fn resolve(&self, row_store: &dyn RowSnapshot) -> Result<Changes, StoreError> {
+    fn resolve(&self, row_store: &dyn RowSnapshot) -> Result<Changes<'_>, StoreError> {
         let mut changes = Changes::default();
         let mut wrong_guesses = 0;
-        // The key that the walk is at. Its changes come newest first.
-        let mut key = Bytes::new();
-        let mut beneath: Option<Option<KeyRow>> = None;
-        let mut is_first = true;
-        for (at, row) in self.frozen.overlay.iter() {
-            let is_newest = is_first || at.key != key;
-            if is_newest {
-                key = at.key.clone();
-                beneath = None;
+        for (key, rows) in self.frozen.overlay.iter() {
+            let mut beneath: Option<Option<KeyRow>> = None;
+            for (newer, (revision, row)) in rows.enumerate() {
+                let asks = row.previous.is_none() || matches!(row.lineage, Lineage::Under { .. });
+                if asks && beneath.is_none() {
+                    beneath = Some(layers::newest_in_row_store(row_store, &key)?);
+                }
+                let base = beneath.as_ref().and_then(Option::as_ref);
+                let (create_revision, version) = layers::counters(row.lineage, base);
+                if is_wrong_guess(row.lineage, || Ok(base.cloned()))? {
+                    wrong_guesses += 1;
+                }
+                let previous = row.previous.unwrap_or_else(|| base.map(KeyRow::at).unwrap_or_default());
+                let change = KeyChange { key: key.clone(), revision, create_revision, version, row };
+                if newer == 0 {
+                    changes.keys.push(change.clone());
+                }
+                changes.history.push(PastChange::Key { change, previous });
             }
-            is_first = false;
-            let asks = row.previous.is_none() || matches!(row.lineage, Lineage::Under { .. });
-            if asks && beneath.is_none() {
-                beneath = Some(layers::newest_in_row_store(row_store, &key)?);
-            }
-            let base = beneath.as_ref().and_then(Option::as_ref);
-            let (create_revision, version) = layers::counters(row.lineage, base);
-            if is_wrong_guess(row.lineage, || Ok(base.cloned()))? {
-                wrong_guesses += 1;
-            }
-            let previous = row.previous.unwrap_or_else(|| base.map(KeyRow::at).unwrap_or_default());
-            let change = KeyChange { key: at.key, revision: at.revision, create_revision, version, row };
-            if is_newest {
-                changes.keys.push(change.clone());
-            }
-            changes.history.push(PastChange::Key { change, previous });
         }
         changes.history.extend(self.frozen.clears.iter().copied().map(PastChange::Clear));
         changes.history.sort_unstable_by(|one, other| one.place().cmp(&other.place()));
@@ -329,24 +322,24 @@ impl FlushJob {
 
 /// The changes in an overlay, with their counters.
 #[derive(Default)]
-struct Changes {
+struct Changes<'a> {
     /// The newest change of each key, in order of keys.
-    keys: Vec<KeyChange>,
+    keys: Vec<KeyChange<'a>>,
     /// All changes, in order of revision.
-    history: Vec<PastChange>,
+    history: Vec<PastChange<'a>>,
     live_keys: u64,
 }
 
 #[derive(Clone)]
-struct KeyChange {
+struct KeyChange<'a> {
     key: Bytes,
     revision: u64,
     create_revision: u64,
     version: u64,
-    row: OverlayRow,
+    row: &'a OverlayRow,
 }
 
-impl KeyChange {
+impl KeyChange<'_> {
     fn row(&self) -> Change {
         let inline = !self.row.deleted && self.row.value.len() <= INLINE_VALUE_BYTES_MAX;
         let row = KeyRow {
@@ -363,12 +356,12 @@ impl KeyChange {
     }
 }
 
-enum PastChange {
-    Key { change: KeyChange, previous: ChangeAt },
+enum PastChange<'a> {
+    Key { change: KeyChange<'a>, previous: ChangeAt },
     Clear(ClearChange),
 }
 
-impl PastChange {
+impl PastChange<'_> {
     /// The order of the rows.
     fn place(&self) -> (u64, &[u8]) {
         match self {

@@ -7,7 +7,8 @@
 //! the counters then computes them, and the flush does so finally. An overlay lies on top of the frozen one, if there is
 //! one, and of the row store. As flushes end, what is beneath an overlay moves, but its content stays the same.
 //!
-//! In addition to the rows by key, the overlay keeps the order of the changes by revision, for readers of history.
+//! The ordered map has each key once, and leads to a chain of its changes, newest first. So to write a key again needs no walk through
+//! the map, which costs a cache miss per level. The overlay also keeps the order of the changes by revision, for readers of history.
 //!
 //! Keys and values are copied into the overlay's own chunks, so that a small value does not keep a large network buffer
 //! alive, and the overlay's size in bytes is accurate.
@@ -16,6 +17,8 @@ use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::ops::Bound;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::{Acquire, Release};
 
 use bytes::{Bytes, BytesMut};
 use crossbeam_skiplist::SkipMap;
@@ -32,8 +35,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Anything at least this large gets its own allocation.
 const LARGE_BYTES: usize = 8 << 10;
 
-/// The newest change of each key in an overlay, for the writer only. In the ordered map, a lookup costs a cache miss per
-/// level, and a plain PUT would need two lookups. The order of this map is never used.
+/// The newest change of each key in an overlay, for the writer only. The order of this map is never used.
 pub(crate) type NewestIndex = HashMap<Bytes, Newest>;
 
 /// What a plain PUT must know about the previous change.
@@ -43,6 +45,7 @@ pub(crate) struct Newest {
     pub(crate) deleted: bool,
     pub(crate) shared: bool,
     pub(crate) lineage: Lineage,
+    pub(crate) chain: Chain,
 }
 
 impl Newest {
@@ -55,9 +58,30 @@ impl Newest {
 /// Changes by key, newest first, and in order of revision.
 #[derive(Default)]
 pub(crate) struct Overlay {
-    rows: SkipMap<OverlayKey, OverlayRow>,
+    keys: SkipMap<OverlayKey, Chain>,
+    /// By [`Chain`]: the place of its newest link. Set after the link was pushed.
+    chains: boxcar::Vec<AtomicUsize>,
+    /// Boxed, because the vector doubles its room.
+    links: boxcar::Vec<Box<Link>>,
     /// The changes in order of revision. Pushed after the row.
     order: boxcar::Vec<Ordered>,
+}
+
+/// Names the changes of a key in an overlay.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Chain(usize);
+
+/// A change in its key's chain. The oldest one points to itself.
+struct Link {
+    revision: u64,
+    /// How many older ones there are.
+    depth: usize,
+    /// The place of the next older one.
+    older: usize,
+    /// The place of one further back, so that any revision is found in logarithmic time: after two leaps of equal length comes one
+    /// over both (skew-binary jump pointers).
+    leap: usize,
+    row: OverlayRow,
 }
 
 /// An element of the order by revision.
@@ -84,13 +108,12 @@ impl Ordered {
     }
 }
 
-/// A key and the revision of its change.
+/// A key in the ordered map.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct OverlayKey {
+struct OverlayKey {
     /// See [`head`].
     head: u128,
-    pub(crate) key: Bytes,
-    pub(crate) revision: u64,
+    key: Bytes,
 }
 
 /// A change.
@@ -129,10 +152,25 @@ pub(crate) enum Lineage {
 }
 
 impl Overlay {
-    /// Adds a change. Revisions must not decrease.
-    pub(crate) fn insert(&self, key: Bytes, revision: u64, row: OverlayRow) {
-        self.rows.insert(OverlayKey { head: head(&key), key: key.clone(), revision }, row);
+    /// Adds a change. Revisions must not decrease. `chain`: what this returned for the key before, if it has a change here.
+    pub(crate) fn insert(&self, key: Bytes, chain: Option<Chain>, revision: u64, row: OverlayRow) -> Chain {
+        let place = self.links.count();
+        let (depth, older, leap) = chain.map_or((0, place, place), |chain| {
+            let older = self.chains[chain.0].load(Acquire);
+            let first = &self.links[older];
+            let second = &self.links[first.leap];
+            let is_even = first.depth - second.depth == second.depth - self.links[second.leap].depth;
+            (first.depth + 1, older, if is_even { second.leap } else { older })
+        });
+        self.links.push(Box::new(Link { revision, depth, older, leap, row }));
+        let chain = chain.unwrap_or_else(|| {
+            let chain = Chain(self.chains.push(AtomicUsize::new(place)));
+            self.keys.insert(OverlayKey { head: head(&key), key: key.clone() }, chain);
+            chain
+        });
+        self.chains[chain.0].store(place, Release);
         self.order.push(Ordered::Key { key, revision });
+        chain
     }
 
     /// Adds a clear. Revisions must not decrease.
@@ -168,46 +206,49 @@ impl Overlay {
 
     /// The newest change of `key` at or below `revision`.
     pub(crate) fn newest(&self, key: &[u8], revision: u64) -> Option<(u64, OverlayRow)> {
-        let probe: &dyn Probe = &Place::new(key, revision);
-        let entry = self.rows.lower_bound(Bound::Included(probe))?;
-        (entry.key().key == key).then(|| (entry.key().revision, entry.value().clone()))
+        let link = self.link_at(*self.keys.get::<dyn Probe>(&Place::new(key))?.value(), revision)?;
+        Some((link.revision, link.row.clone()))
     }
 
     /// The first key at or above `start` that has a change at or below `revision`, and the newest such change.
     pub(crate) fn first_from(&self, start: Bound<&[u8]>, revision: u64) -> Option<(Bytes, u64, OverlayRow)> {
-        let (start, bound) = match start {
-            Bound::Included(key) => (key, u64::MAX),
-            Bound::Excluded(key) => (key, 0),
-            Bound::Unbounded => (&[][..], u64::MAX),
-        };
-        let probe: &dyn Probe = &Place::new(start, bound);
-        let mut entry = self.rows.lower_bound(Bound::Excluded(probe))?;
-        // Skip changes above `revision`. The next entry is an older change of the same key, or another key.
-        while entry.key().revision > revision {
+        let first = self.keys.lower_bound(start.map(Place::new).as_ref().map(|place| place as &dyn Probe));
+        let mut entry = first?;
+        loop {
+            if let Some(link) = self.link_at(*entry.value(), revision) {
+                return Some((entry.key().key.clone(), link.revision, link.row.clone()));
+            }
             entry = entry.next()?;
         }
-        Some((entry.key().key.clone(), entry.key().revision, entry.value().clone()))
     }
 
     /// The last key before `end` that has a change, at any revision.
     pub(crate) fn last_before(&self, end: Bound<&[u8]>) -> Option<Bytes> {
-        let entry = match end {
-            Bound::Unbounded => self.rows.back(),
-            Bound::Included(key) => {
-                let probe: &dyn Probe = &Place::new(key, 0);
-                self.rows.upper_bound(Bound::Included(probe))
-            }
-            Bound::Excluded(key) => {
-                let probe: &dyn Probe = &Place::new(key, u64::MAX);
-                self.rows.upper_bound(Bound::Excluded(probe))
-            }
-        };
-        entry.map(|entry| entry.key().key.clone())
+        let last = self.keys.upper_bound(end.map(Place::new).as_ref().map(|place| place as &dyn Probe));
+        last.map(|entry| entry.key().key.clone())
     }
 
-    /// All changes, sorted by key, newest first within a key.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (OverlayKey, OverlayRow)> + '_ {
-        self.rows.iter().map(|entry| (entry.key().clone(), entry.value().clone()))
+    /// All keys in order, each with its changes, newest first.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Bytes, impl Iterator<Item = (u64, &OverlayRow)>)> {
+        self.keys.iter().map(|entry| {
+            let links =
+                std::iter::successors(self.link_at(*entry.value(), u64::MAX), |link| self.older(link));
+            (entry.key().key.clone(), links.map(|link| (link.revision, &link.row)))
+        })
+    }
+
+    /// The newest link at or below `revision`.
+    fn link_at(&self, chain: Chain, revision: u64) -> Option<&Link> {
+        let mut link = &*self.links[self.chains[chain.0].load(Acquire)];
+        while link.revision > revision {
+            let (older, leap) = (self.older(link)?, &self.links[link.leap]);
+            link = if leap.revision > revision { leap } else { older };
+        }
+        Some(link)
+    }
+
+    fn older(&self, link: &Link) -> Option<&Link> {
+        (link.depth > 0).then(|| &*self.links[link.older])
     }
 }
 
@@ -222,17 +263,16 @@ fn head(key: &[u8]) -> u128 {
 
 const HEAD_BYTES: usize = size_of::<u128>();
 
-/// The position of a change in the order: by key, newest first within a key.
+/// The position of a key in the order.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place<'a> {
+struct Place<'a> {
     head: u128,
     key: &'a [u8],
-    revision: u64,
 }
 
 impl<'a> Place<'a> {
-    fn new(key: &'a [u8], revision: u64) -> Place<'a> {
-        Place { head: head(key), key, revision }
+    fn new(key: &'a [u8]) -> Place<'a> {
+        Place { head: head(key), key }
     }
 }
 
@@ -242,7 +282,7 @@ impl Ord for Place<'_> {
             true => self.key.len().cmp(&other.key.len()), // they can only differ in trailing zeros
             false => self.key.cmp(other.key),
         };
-        self.head.cmp(&other.head).then_with(keys).then_with(|| other.revision.cmp(&self.revision))
+        self.head.cmp(&other.head).then_with(keys)
     }
 }
 
@@ -254,7 +294,7 @@ impl PartialOrd for Place<'_> {
 
 impl OverlayKey {
     fn place(&self) -> Place<'_> {
-        Place { head: self.head, key: &self.key, revision: self.revision }
+        Place { head: self.head, key: &self.key }
     }
 }
 
@@ -271,7 +311,7 @@ impl PartialOrd for OverlayKey {
 }
 
 /// Anything that has a position, so that lookups need not own their key.
-pub(crate) trait Probe {
+trait Probe {
     fn place(&self) -> Place<'_>;
 }
 
@@ -353,8 +393,9 @@ mod tests {
     #[test]
     fn a_lookup_finds_the_newest_change_at_or_below_its_revision() {
         let overlay = Overlay::default();
+        let mut chains = HashMap::new();
         for (key, revision) in [("a", 1), ("b", 2), ("a", 3), ("ab", 4), ("a", 5)] {
-            overlay.insert(Bytes::from_static(key.as_bytes()), revision, put("v"));
+            chains.insert(key, overlay.insert(key.into(), chains.get(key).copied(), revision, put("v")));
         }
         let newest = |key: &str, at| overlay.newest(key.as_bytes(), at).map(|(revision, _)| revision);
         assert_eq!(newest("a", 9), Some(5));
@@ -373,7 +414,20 @@ mod tests {
     }
 
     #[test]
-    fn places_are_in_the_order_of_their_keys_and_newest_first() {
+    fn every_revision_of_a_long_chain_is_found_and_its_start_is_few_leaps_away() {
+        let (overlay, mut chain) = (Overlay::default(), None);
+        for revision in (2..=2_000).step_by(2) {
+            chain = Some(overlay.insert("a".into(), chain, revision, put("v")));
+        }
+        for at in 0..=2_001 {
+            assert_eq!(overlay.newest(b"a", at).map(|(found, _)| found), (at >= 2).then_some(at & !1));
+        }
+        let leaps = |from| std::iter::successors(Some(from), |at| (*at > 0).then(|| overlay.links[*at].leap));
+        assert!((0..1_000).all(|from| leaps(from).count() <= 11));
+    }
+
+    #[test]
+    fn places_are_in_the_order_of_their_keys() {
         let keys: [&[u8]; 12] = [
             b"",
             b"\0",
@@ -388,11 +442,10 @@ mod tests {
             b"a123456789abcdefg",
             b"b",
         ];
-        let all = || keys.iter().flat_map(|key| [2, 1].map(|revision| (*key, revision)));
         assert!(keys.is_sorted());
-        for (at, one) in all().enumerate() {
-            for (other_at, other) in all().enumerate() {
-                let (place, other_place) = (Place::new(one.0, one.1), Place::new(other.0, other.1));
+        for (at, one) in keys.iter().enumerate() {
+            for (other_at, other) in keys.iter().enumerate() {
+                let (place, other_place) = (Place::new(one), Place::new(other));
                 assert_eq!(place.cmp(&other_place), at.cmp(&other_at), "{one:?} {other:?}");
             }
         }
