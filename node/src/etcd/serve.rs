@@ -7,7 +7,7 @@ use crate::http::stream::ClientStream;
 use crate::http::{ApiState, ConnectionLimits, Spawn};
 use crate::metrics::Rejected;
 use axum::Router;
-use balsa_tls::Protocols;
+use balsa_tls::{Protocols, Socket};
 use hyper::rt::Executor;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -112,7 +112,7 @@ impl Connection {
         if !matches!(timeout(self.limits.idle_timeout, stream.peek(&mut first)).await, Ok(Ok(1))) {
             return;
         }
-        let (stream, limit) = (ClientStream::Plain(stream), self.limits.head_timeout);
+        let (stream, limit) = (ClientStream::Plain(Socket(stream)), self.limits.head_timeout);
         let opening = stream.opened(first[0], self.api.tls(), Protocols::Http2Too, limit);
         let Some(stream) = Box::pin(opening).await else { return };
         let whence = Whence { way: stream.way(), certified: stream.certified_name().map(Into::into) };

@@ -18,9 +18,6 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::yield_now;
 
-/// Most answers are smaller, with their heads.
-const JOINED_BYTES: usize = 1024;
-
 /// What a connection is doing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Doing {
@@ -221,16 +218,6 @@ impl Watched<'_> {
     }
 }
 
-/// Puts small parts together: for the kernel, one is cheaper than several.
-fn joined<'a>(slices: &[io::IoSlice<'_>], space: &'a mut [u8; JOINED_BYTES]) -> Option<&'a [u8]> {
-    let mut length = 0;
-    for slice in slices {
-        space.get_mut(length..length + slice.len())?.copy_from_slice(slice);
-        length += slice.len();
-    }
-    Some(&space[..length])
-}
-
 impl AsyncRead for Watched<'_> {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -257,11 +244,7 @@ impl AsyncWrite for Watched<'_> {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let stream = Pin::new(&mut *self.stream);
-        let wrote = match joined(slices, &mut [0; JOINED_BYTES]) {
-            Some(bytes) => stream.poll_write(cx, bytes),
-            None => stream.poll_write_vectored(cx, slices),
-        };
+        let wrote = Pin::new(&mut *self.stream).poll_write_vectored(cx, slices);
         self.noted(wrote)
     }
 

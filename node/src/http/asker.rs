@@ -57,7 +57,7 @@ impl Asker {
         let caller = match Caller::of(&self.state, headers, way, certified) {
             // The token may be newer than this node's state.
             Err(Failure::Denied(Denied::NotKnown(_))) => {
-                self.confirm_read().await?;
+                Box::pin(self.confirm_read()).await?; // rare, and every request would carry its room
                 Caller::of(&self.state, headers, way, certified)?
             }
             caller => caller?,

@@ -15,6 +15,7 @@ use balsa_wire::access::{AccessProblem, Needs, Right};
 use balsa_wire::base64;
 use balsa_wire::problem::AccessCode;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -390,15 +391,15 @@ fn signed(state: &Shared, secret: &str) -> Result<Named, Denied> {
 }
 
 /// The secret in an `Authorization` header: what follows `Bearer`, or the password of `Basic`.
-fn secret_in(shown: &HeaderValue) -> Option<String> {
+fn secret_in(shown: &HeaderValue) -> Option<Cow<'_, str>> {
     let (scheme, rest) = shown.to_str().ok()?.trim().split_once(' ')?;
     let rest = rest.trim();
     if scheme.eq_ignore_ascii_case("bearer") {
-        return Some(rest.to_owned());
+        return Some(rest.into());
     }
     let decoded = base64::decode(rest).filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let (_, password) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
-    Some(password.trim().to_owned())
+    Some(password.trim().to_owned().into())
 }
 
 fn verb(can: Can) -> &'static str {

@@ -22,7 +22,7 @@ use super::state::{ApiState, Shared};
 use super::stream::ClientStream;
 use super::watch::{self, Pieces};
 use crate::metrics::Rejected;
-use balsa_tls::Protocols;
+use balsa_tls::{Protocols, Socket};
 use bytes::Bytes;
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
@@ -186,7 +186,7 @@ impl Reception {
                 continue;
             };
             let connection = Connection {
-                stream: ClientStream::Plain(stream),
+                stream: ClientStream::Plain(Socket(stream)),
                 limits: Arc::clone(&self.limits),
                 stage: self.stage.clone(),
                 shared: Arc::clone(&self.shared),
@@ -375,7 +375,7 @@ async fn refuse(stream: TcpStream, shared: Arc<Shared>, _turn: OwnedSemaphorePer
     if head.starts_with("HEAD ") {
         answer.body = AnswerBody::Whole(Bytes::new());
     }
-    farewell(&mut ClientStream::Plain(stream), &shared, answer).await;
+    farewell(&mut ClientStream::Plain(Socket(stream)), &shared, answer).await;
 }
 
 /// What a head asks to read.

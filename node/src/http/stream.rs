@@ -1,7 +1,7 @@
 //! A client's connection, plain or with TLS.
 
 use super::caller::Way;
-use balsa_tls::{ClientTls, Protocols};
+use balsa_tls::{ClientTls, Protocols, Socket};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -14,17 +14,17 @@ use tokio_rustls::server::TlsStream;
 /// See above.
 #[derive(Debug)]
 pub(crate) enum ClientStream {
-    Plain(TcpStream),
+    Plain(Socket),
     /// `bool`: it comes from a node that has the cluster key.
-    Tls(Box<TlsStream<TcpStream>>, bool),
+    Tls(Box<TlsStream<Socket>>, bool),
 }
 
 impl ClientStream {
     /// The connection beneath.
     pub(crate) fn tcp(&self) -> &TcpStream {
         match self {
-            ClientStream::Plain(stream) => stream,
-            ClientStream::Tls(stream, _) => stream.get_ref().0,
+            ClientStream::Plain(stream) => &stream.0,
+            ClientStream::Tls(stream, _) => &stream.get_ref().0.0,
         }
     }
 
@@ -41,7 +41,7 @@ impl ClientStream {
             (ClientStream::Plain(stream), Some(tls)) if ClientTls::begins_with(first) => (stream, tls),
             (stream, _) => return Some(stream),
         };
-        let opened = timeout(limit, tls.accept(stream, protocols)).await.ok()?;
+        let opened = timeout(limit, tls.accept(stream.0, protocols)).await.ok()?;
         let opened = opened.inspect_err(|error| match error.kind() {
             io::ErrorKind::PermissionDenied => {
                 tracing::warn!(%error, "a node that wants to join was refused")

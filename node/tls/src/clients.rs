@@ -6,6 +6,7 @@
 use crate::jwt::{self, Checked, NotProven, Proven};
 use crate::key::{ClusterKeys, Key};
 use crate::peers::{FIRST_BYTE_OF_TLS, PROTOCOL, PeerTls};
+use crate::socket::Socket;
 use arc_swap::ArcSwap;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -55,7 +56,7 @@ pub enum Protocols {
 /// A connection that a client has opened.
 pub struct AcceptedClient {
     /// The connection.
-    pub stream: TlsStream<TcpStream>,
+    pub stream: TlsStream<Socket>,
     /// It comes from a node that has the cluster key.
     pub is_node: bool,
 }
@@ -151,7 +152,7 @@ impl ClientTls {
     /// error is [`io::ErrorKind::PermissionDenied`].
     pub async fn accept(&self, stream: TcpStream, protocols: Protocols) -> io::Result<AcceptedClient> {
         let address = stream.local_addr()?.ip().to_canonical();
-        let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let hello = LazyConfigAcceptor::new(Acceptor::default(), Socket(stream)).await?;
         if hello.client_hello().alpn().is_some_and(|mut said| said.any(|said| said == PROTOCOL)) {
             let refused = |error| io::Error::new(io::ErrorKind::PermissionDenied, error);
             let stream = hello.into_stream(self.peers.server()).await.map_err(refused)?;

@@ -12,8 +12,10 @@ pub mod clients;
 pub mod jwt;
 pub mod key;
 pub mod peers;
+pub mod socket;
 pub mod token;
 
 pub use clients::{ClientTls, Protocols, ca_certificates, common_name};
 pub use key::{ClusterKeys, KeyError, new_key};
 pub use peers::{Accepted, PeerTls, Stream, accept, connect};
+pub use socket::Socket;

@@ -4,6 +4,7 @@
 //! none ([`PeerTls::close`] ends that).
 
 use crate::key::{ClusterKeys, name};
+use crate::socket::Socket;
 use arc_swap::ArcSwap;
 use std::fmt;
 use std::io;
@@ -11,7 +12,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
@@ -32,6 +33,8 @@ pub(crate) const PROTOCOL: &[u8] = b"balsa-peer/1";
 pub(crate) const FIRST_BYTE_OF_TLS: u8 = 0x16;
 /// How long a key is still trusted after it was taken out of the file: other nodes read theirs a little later.
 const RETIRED_FOR: Duration = Duration::from_secs(600);
+/// How much is read from a peer at once. The TLS library would ask the kernel for each 4 KiB.
+const READ_BYTES: usize = 32 << 10;
 
 /// A stream of bytes in both directions.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -159,7 +162,7 @@ pub async fn connect(address: SocketAddr, tls: Option<&PeerTls>) -> io::Result<(
     let dial = async || {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        Ok::<_, io::Error>(stream)
+        Ok::<_, io::Error>(Socket(stream))
     };
     let stream = dial().await?;
     let Some(tls) = tls else { return Ok((Box::new(stream), false)) };
@@ -191,9 +194,11 @@ pub async fn accept(stream: TcpStream, tls: Option<&PeerTls>) -> io::Result<Acce
     stream.set_nodelay(true)?;
     let mut first = [0];
     stream.peek(&mut first).await?;
+    let stream = Socket(stream);
     match (tls, first[0] == FIRST_BYTE_OF_TLS) {
         (Some(tls), true) => {
             let acceptor = TlsAcceptor::from(tls.server());
+            let stream = BufReader::with_capacity(READ_BYTES, stream);
             Ok(Accepted { stream: Box::new(acceptor.accept(stream).await?), lacks_key: false })
         }
         // A node without a key answers TLS as any web server does, so that the other side knows.
