@@ -20,6 +20,7 @@ use tonic::Code;
 /// The version of etcd whose API this is. Clients choose by it what they use.
 pub(super) const VERSION: &str = "3.6.14";
 
+const ACTIVATE: i32 = 1;
 const NO_SPACE: i32 = 1;
 const SERVING: i32 = 1;
 
@@ -75,7 +76,13 @@ pub(super) async fn status(call: Arc<Call>, _: Empty) -> Result<StatusResponse, 
 }
 
 /// The alarms. They come and go by themselves.
-pub(super) async fn alarm(call: Arc<Call>, _: AlarmRequest) -> Result<AlarmResponse, Refusal> {
+pub(super) async fn alarm(call: Arc<Call>, request: AlarmRequest) -> Result<AlarmResponse, Refusal> {
+    if request.action == ACTIVATE {
+        return Err(Refusal::plain(
+            Code::Unimplemented,
+            "alarms cannot be raised by hand: they come and go with the free space",
+        ));
+    }
     call.begin().await?;
     let status = call.status();
     let full = status
@@ -86,8 +93,8 @@ pub(super) async fn alarm(call: Arc<Call>, _: AlarmRequest) -> Result<AlarmRespo
 }
 
 /// Nothing is left to do: disk space is freed by itself.
-pub(super) async fn defragment(call: Arc<Call>, _: Empty) -> Result<Done, Refusal> {
-    Ok(Done { header: call.header(call.view().revision()) })
+pub(super) async fn defragment(_: Arc<Call>, _: Empty) -> Result<Empty, Refusal> {
+    Ok(Empty {})
 }
 
 /// The digest of the present state. Members that have applied the same have the same.
