@@ -183,6 +183,9 @@ impl Cluster {
         for argument in &self.arguments {
             arguments.push(if argument == OWN_ADDRESS { free_address()? } else { argument.clone() });
         }
+        if let Some(network) = &self.network {
+            arguments.extend(["--etcd-listen".to_owned(), network.etcd_address(number)]);
+        }
         let mut environment = match self.disks {
             Disks::Sound => Vec::new(),
             Disks::Limping | Disks::Small => limp_disk::environment(&data)?,
@@ -373,6 +376,9 @@ impl Cluster {
         let made: serde_json::Value = self.ask_well(0, asked).await?.json()?;
         let token = made["token"].as_str().unwrap_or_default().to_owned();
         self.nodes.iter().for_each(|node| administer(&node.address, token.clone()));
+        if let Some(network) = &self.network {
+            (0..network.size()).for_each(|node| administer(&network.etcd_address(node), token.clone()));
+        }
         self.token = Some(token);
         Ok(())
     }

@@ -128,7 +128,6 @@ async fn live_through(
     table: &mut BTreeMap<Kind, Row>,
 ) -> Outcome<u64> {
     let network = Network::make(PLACES).await?;
-    let addresses = (0..PLACES).map(|node| network.client_address(node)).collect();
     let mut arguments = SMALL.concat();
     if let Some(key) = key {
         std::fs::write(key, new_key().context("make a key")?).context("write a key")?;
@@ -138,7 +137,7 @@ async fn live_through(
     if key.is_some() {
         cluster.use_own_token().await?;
     }
-    let clients = Clients::start(addresses, options.rate, &mut era.clients)?;
+    let clients = Clients::start(cluster.network()?, options.rate, &mut era.clients)?;
     let outcome = async {
         let mut strikes = Strikes::new(&mut cluster, &clients);
         for round in &era.rounds {

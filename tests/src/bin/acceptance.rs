@@ -178,7 +178,7 @@ enum Bar {
         #[arg(long, default_value_t = 2_000)]
         per_second: u32,
         /// The number of clients.
-        #[arg(long, default_value_t = 48)]
+        #[arg(long, default_value_t = 50)]
         clients: usize,
         /// Keep all histories, even if nothing is wrong with them.
         #[arg(long)]

@@ -1,17 +1,19 @@
 //! Clients that use all operations on a few keys of a cluster, and record their requests and the answers.
 //!
-//! Four kinds run side by side: plain HTTP that never sends a request twice; HTTP with idempotency keys, which retries at
-//! any node until the outcome is known; the client crate with sessions; and the client crate with idempotency keys. Plain
-//! HTTP clients only put, because a put with unknown outcome can still be recognised by its value. Other clients compete for
-//! a lock (`locks`), or watch ([`watchers`]).
+//! Five kinds run side by side: plain HTTP that never sends a request twice; etcd's API, likewise; HTTP with idempotency keys, which
+//! retries at any node until the outcome is known; the client crate with sessions; and the client crate with idempotency keys. The
+//! first two only put, because a put with unknown outcome can still be recognised by its value. Other clients compete for a lock
+//! (`locks`), or watch ([`watchers`]).
 
 mod crate_client;
+mod etcd_client;
 mod http_client;
 mod locks;
 mod txn;
 pub mod watchers;
 
 use crate::failure::{Context, Outcome};
+use crate::nemesis::network::Network;
 use crate::random::Random;
 use balsa_check::locks::{Fenced, Held};
 use balsa_check::{Condition, Kind, Operation, Outcome as Known, Txn};
@@ -39,7 +41,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// The number of clients, and how much they do.
 #[derive(Clone, Copy, Debug)]
 pub struct Rate {
-    /// The number of clients; a multiple of four.
+    /// The number of clients; a multiple of five.
     pub clients: usize,
     /// Operations per second that all clients together start, as long as none has to wait.
     pub per_second: u32,
@@ -71,6 +73,10 @@ pub struct Recorded {
 struct Shared {
     /// The client addresses of the nodes, including those that may be added later.
     addresses: Vec<String>,
+    /// The same for etcd's API.
+    etcd_addresses: Vec<String>,
+    /// Whether the store has a revision. Before that, etcd's API would make one without any write, which no history could explain.
+    has_revision: AtomicBool,
     began: Instant,
     stop: AtomicBool,
     /// A client has found an error.
@@ -126,14 +132,17 @@ impl Told {
 
 enum Way {
     Http(http_client::HttpClient),
+    Etcd(http_client::HttpClient),
     Crate(crate_client::CrateClient),
 }
 
 impl Clients {
-    /// Starts clients for the nodes at these addresses.
-    pub fn start(addresses: Vec<String>, rate: Rate, random: &mut Random) -> Outcome<Clients> {
+    /// Starts clients for the nodes of this network.
+    pub fn start(network: &Network, rate: Rate, random: &mut Random) -> Outcome<Clients> {
         let shared = Arc::new(Shared {
-            addresses,
+            addresses: (0..network.size()).map(|node| network.client_address(node)).collect(),
+            etcd_addresses: (0..network.size()).map(|node| network.etcd_address(node)).collect(),
+            has_revision: AtomicBool::new(false),
             began: Instant::now(),
             stop: AtomicBool::new(false),
             failed: AtomicBool::new(false),
@@ -144,10 +153,11 @@ impl Clients {
         });
         let interval = Duration::from_secs(rate.clients as u64) / rate.per_second.max(1);
         let mut ways = Vec::new();
-        for _ in 0..rate.clients / 4 {
+        for _ in 0..rate.clients / 5 {
             let addresses = &shared.addresses;
             ways.push(Way::Http(http_client::HttpClient::new(addresses, false, random.fork())));
             ways.push(Way::Http(http_client::HttpClient::new(addresses, true, random.fork())));
+            ways.push(Way::Etcd(http_client::HttpClient::new(&shared.etcd_addresses, false, random.fork())));
             ways.push(Way::Crate(crate_client::CrateClient::with_session(addresses)?));
             ways.push(Way::Crate(crate_client::CrateClient::with_keys(addresses)?));
         }
@@ -234,6 +244,7 @@ impl Shared {
     }
 
     fn count(&self, told: &Told) {
+        self.has_revision.fetch_or(told.revision > Some(0), Ordering::Relaxed);
         if matches!(told.outcome, Known::Ok | Known::ConditionFailed) {
             self.operations.fetch_add(1, Ordering::Relaxed);
         }
@@ -281,6 +292,8 @@ impl Client {
         let call_ns = self.shared.now_ns();
         let told = match &mut self.way {
             Way::Http(http) => http.ask(kind, condition.as_ref()).await?,
+            Way::Etcd(_) if !self.shared.has_revision.load(Ordering::Relaxed) => Told::nothing(kind),
+            Way::Etcd(http) => etcd_client::ask(http, kind, condition.as_ref()).await?,
             Way::Crate(client) => client.ask(kind, condition.as_ref()).await?,
         };
         let return_ns = self.shared.now_ns();
@@ -302,7 +315,7 @@ impl Client {
 
     fn draw(&mut self, at: usize) -> (Kind, Option<Condition>) {
         let key = key(at);
-        let puts_only = matches!(&self.way, Way::Http(http) if !http.sends_again());
+        let puts_only = matches!(&self.way, Way::Http(http) | Way::Etcd(http) if !http.sends_again());
         match self.random.below(1_000) {
             0..350 => (Kind::Get { key: key.into(), value: None }, None),
             350..440 if !puts_only => {

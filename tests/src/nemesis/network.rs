@@ -27,6 +27,8 @@ use tokio::task::JoinSet;
 const PORTS: [u16; 2] = [CLIENT_PORT, PEER_PORT];
 const CLIENT_PORT: u16 = 3000;
 const PEER_PORT: u16 = 3300;
+/// Only clients use etcd's API, so it needs no proxy.
+const ETCD_PORT: u16 = 2379;
 /// The host part of the first node's address.
 const FIRST_HOST: usize = 11;
 /// Prefixes of the names of namespaces and interfaces, followed by the process id.
@@ -84,6 +86,11 @@ impl Network {
     /// A node's client address.
     pub fn client_address(&self, node: usize) -> String {
         format!("{}:{CLIENT_PORT}", self.host(node))
+    }
+
+    /// Where a node serves etcd's API.
+    pub fn etcd_address(&self, node: usize) -> String {
+        format!("{}:{ETCD_PORT}", self.host(node))
     }
 
     /// A node's peer address.

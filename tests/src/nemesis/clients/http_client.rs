@@ -34,6 +34,17 @@ pub(super) enum Attempt<T> {
     Unknown,
 }
 
+impl Attempt<Told> {
+    /// The outcome of an operation of this kind.
+    pub(super) fn told(self, kind: Kind) -> Told {
+        match self {
+            Attempt::Told(told) => told,
+            Attempt::NotApplied => Told::nothing(kind),
+            Attempt::Unknown => Told::doubt(kind),
+        }
+    }
+}
+
 /// A request, which is the same at every attempt.
 pub(super) struct Request {
     pub(super) method: &'static str,
@@ -55,11 +66,7 @@ impl HttpClient {
 
     pub(super) async fn ask(&mut self, kind: Kind, condition: Option<&Condition>) -> Outcome<Told> {
         let request = request(&kind, condition, self.random.chance(500))?;
-        Ok(match self.settle(request, |answer| read(answer, &kind)).await? {
-            Attempt::Told(told) => told,
-            Attempt::NotApplied => Told::nothing(kind),
-            Attempt::Unknown => Told::doubt(kind),
-        })
+        Ok(self.settle(request, |answer| read(answer, &kind)).await?.told(kind))
     }
 
     /// Retries until the outcome is known or the deadline has passed.

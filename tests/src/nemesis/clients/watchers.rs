@@ -1,7 +1,7 @@
-//! Watchers: each must receive all changes of the clients' keys, from any node, over any number of connections. They record
-//! the events, and `judge` checks them.
+//! Watchers: each must receive all changes of the clients' keys, from any node, over any number of connections, each by
+//! Balsa's API or by etcd's. They record the events, and `judge` checks them.
 
-use super::Shared;
+use super::{Shared, etcd_client};
 use crate::failure::{Context, Failure, Outcome};
 use crate::http::{Ask, Endless};
 use crate::random::Random;
@@ -98,7 +98,9 @@ struct Watcher {
 impl Watcher {
     async fn work(mut self) -> Outcome<Vec<Heard>> {
         while !self.has_enough() {
-            if let Err(failure) = self.watch().await {
+            let by_etcd = self.random.chance(500) && self.shared.has_revision.load(Ordering::Relaxed);
+            let watched = if by_etcd { self.watch_by_etcd().await } else { self.watch().await };
+            if let Err(failure) = watched {
                 self.shared.failed.store(true, Ordering::Relaxed);
                 return Err(failure);
             }
@@ -118,19 +120,60 @@ impl Watcher {
         let path = format!("/v1/watch?prefix={PREFIX}&from=1");
         let last = self.after.to_string();
         let ask = Ask { method: "GET", path: &path, headers: &[("last-event-id", last.as_str())], body: "" };
-        let Ok(mut answer) = Endless::open(&address, ask, SILENCE_MAX).await else { return Ok(()) };
+        let Ok(answer) = Endless::open(&address, ask, SILENCE_MAX).await else { return Ok(()) };
         if answer.status != 200 {
             return self.refused(answer).await;
         }
-        let hold = Duration::from_millis(self.random.between(HOLD_MS.0, HOLD_MS.1));
-        let (began, mut parser) = (Instant::now(), Parser::default());
-        while began.elapsed() < hold
+        let mut parser = Parser::default();
+        self.listen(answer, |watcher, piece| {
+            parser.take(piece).into_iter().try_for_each(|event| watcher.hear(event))
+        })
+        .await
+    }
+
+    /// The same by etcd's API.
+    async fn watch_by_etcd(&mut self) -> Outcome<()> {
+        let address = self.random.pick(&self.shared.etcd_addresses).clone();
+        let ask = Ask {
+            method: "POST",
+            path: "/v3/watch",
+            headers: &[],
+            body: &etcd_client::watch(PREFIX, self.after),
+        };
+        let Ok(answer) = Endless::open(&address, ask, SILENCE_MAX).await else { return Ok(()) };
+        if answer.status != 200 {
+            return self.refused(answer).await;
+        }
+        let mut text = Vec::new();
+        self.listen(answer, |watcher, piece| {
+            text.extend_from_slice(piece);
+            while let Some(end) = text.iter().position(|byte| *byte == b'\n') {
+                let line = serde_json::from_slice(text.drain(..=end).as_slice())
+                    .context("read a line of a watch")?;
+                for heard in etcd_client::heard(&line, watcher.shared.now_ns())? {
+                    if let Heard::End(after) | Heard::Progress(after) | Heard::Compacted(after) = heard {
+                        watcher.after = after;
+                    }
+                    watcher.heard.push(heard);
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Gives the pieces of an answer to `take`, for a while.
+    async fn listen(
+        &mut self,
+        mut answer: Endless,
+        mut take: impl FnMut(&mut Watcher, &[u8]) -> Outcome<()>,
+    ) -> Outcome<()> {
+        let end = Instant::now() + Duration::from_millis(self.random.between(HOLD_MS.0, HOLD_MS.1));
+        while Instant::now() < end
             && !self.has_enough()
             && let Some(piece) = answer.next(SILENCE_MAX).await
         {
-            for event in parser.take(&piece) {
-                self.hear(event)?;
-            }
+            take(self, &piece)?;
         }
         Ok(())
     }
