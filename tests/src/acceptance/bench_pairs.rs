@@ -14,8 +14,9 @@ use balsa_client::bench::{self, Figures, HEADING, Load, Plan, Target, median};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The lowest acceptable ratio of this build's throughput to the other's.
-const RATIO_MIN: f64 = 0.9;
+/// For puts and gets: the least of the other build's throughput, and the most of its processor time.
+const RATIO_MIN: [f64; 2] = [0.97, 0.95];
+const COST_MAX: [f64; 2] = [1.03, 1.08];
 const LOADS: [(&str, Load); 2] = [("puts", PUT_64), ("gets", GET_64)];
 
 /// Runs the pairs; `before` is the other build's `balsa-node`.
@@ -54,10 +55,14 @@ pub fn run(before: PathBuf, pairs: u32) -> Outcome<Verdict> {
         "medians of {pairs} pairs: puts {puts:.2}, gets {gets:.2} of the other build, for {cost_of_puts:.2} and {cost_of_gets:.2} \
          of its processor time"
     );
-    let slower = |name, ratio| {
-        miss(ratio >= RATIO_MIN, || format!("{name} reach less than {RATIO_MIN} of the other build"))
+    let judge = |at: usize, ratio, cost| {
+        let (name, least, most) = (LOADS[at].0, RATIO_MIN[at], COST_MAX[at]);
+        [
+            miss(ratio >= least, || format!("{name} reach less than {least} of the other build")),
+            miss(cost <= most, || format!("{name} take more than {most} of its processor time")),
+        ]
     };
-    Ok(Verdict::of(figures, [slower("puts", puts), slower("gets", gets)]))
+    Ok(Verdict::of(figures, [judge(0, puts, cost_of_puts), judge(1, gets, cost_of_gets)].concat()))
 }
 
 fn measure(target: &Target, load: Load) -> Outcome<Figures> {

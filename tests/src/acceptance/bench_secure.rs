@@ -1,6 +1,7 @@
 //! `bench-secure`: what tokens and TLS cost, and whether a cluster with a key replaces its leader as fast as one without.
 //!
-//! Both clusters run all the time, and one load at a time. The kinds of callers take turns, and only ratios within a round count.
+//! Each kind of caller has a cluster of its own, because a store that has taken more writes has more to compact, whoever asks. All run all
+//! the time, and one load at a time. They take turns, and only ratios within a round count.
 
 use super::disk;
 use super::verdict::{Verdict, miss};
@@ -39,13 +40,9 @@ pub async fn run(options: &Options) -> Outcome<Verdict> {
     let files = KeyFiles::new()?;
     let key = files.key();
     let mut open = Cluster::start(3, &[]).await?;
-    let mut secure = Cluster::start(3, &["--cluster-key", crate::binary::text(&key)?]).await?;
-    // Strangers may do the same there as the caller with a name, so that only who asks makes a difference.
-    let role = json!({ "allow": [{ "prefix": "", "can": ["read", "write"] }] }).to_string();
-    secure.ask_well(0, Ask::put("/v1/roles/anonymous", &role)).await?;
-    let token = Ask { method: "POST", ..Ask::put("/v1/tokens", "{\"name\":\"bench\"}") };
-    let token: Value = secure.ask_well(0, token).await?.json()?;
-    let token = token["token"].as_str().unwrap_or_default();
+    let (nameless, _) = with_key(&key).await?;
+    let (named, plain_token) = with_key(&key).await?;
+    let (mut secure, token) = with_key(&key).await?;
 
     let mut ratios = [const { Vec::new() }; 4];
     for round in 0..options.rounds {
@@ -54,9 +51,9 @@ pub async fn run(options: &Options) -> Outcome<Verdict> {
             let kind = (turn + round as usize) % 4;
             figures[kind] = match kind {
                 0 => measure(&open, "http", None, &files.ca(), options.span).await?,
-                1 => measure(&secure, "http", None, &files.ca(), options.span).await?,
-                2 => measure(&secure, "http", Some(token), &files.ca(), options.span).await?,
-                _ => measure(&secure, "https", Some(token), &files.ca(), options.span).await?,
+                1 => measure(&nameless, "http", None, &files.ca(), options.span).await?,
+                2 => measure(&named, "http", Some(&plain_token), &files.ca(), options.span).await?,
+                _ => measure(&secure, "https", Some(&token), &files.ca(), options.span).await?,
             };
         }
         let [plain, nameless, named, encrypted] = figures;
@@ -89,6 +86,16 @@ pub async fn run(options: &Options) -> Outcome<Verdict> {
             miss(gaps[1] <= gaps[0] + GAP_MORE_MAX, || "the failover is slower".to_owned()),
         ],
     ))
+}
+
+/// A cluster with this key, and a token. Strangers may do the same there, so that only who asks makes a difference.
+async fn with_key(key: &Path) -> Outcome<(Cluster, String)> {
+    let cluster = Cluster::start(3, &["--cluster-key", crate::binary::text(key)?]).await?;
+    let role = json!({ "allow": [{ "prefix": "", "can": ["read", "write"] }] }).to_string();
+    cluster.ask_well(0, Ask::put("/v1/roles/anonymous", &role)).await?;
+    let token = Ask { method: "POST", ..Ask::put("/v1/tokens", "{\"name\":\"bench\"}") };
+    let token: Value = cluster.ask_well(0, token).await?.json()?;
+    Ok((cluster, token["token"].as_str().unwrap_or_default().to_owned()))
 }
 
 /// Puts and gets per second.

@@ -33,7 +33,8 @@ const ROWS: [Row; 6] = [
     Row { name: "lease-keepalive", arguments: &["lease-keepalive"], total: 20_000, ratio_min: 1.5 },
     Row {
         name: "watch-latency",
-        arguments: &["watch-latency", "--put-rate", "500"],
+        // One writer and 100 watchers. At a rate that both stores keep up with, their throughput would be the same.
+        arguments: &["watch-latency", "--put-rate", "100000"],
         total: 1_500,
         ratio_min: 1.5,
     },
