@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// Situations that must occur in a long run, in addition to all kinds of faults. Each is counted where it occurs.
-pub const SITUATIONS: [&str; 61] = [
+pub const SITUATIONS: [&str; 63] = [
     "election won",
     "election won while joint",
     "joint phase",
