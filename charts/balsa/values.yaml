@@ -66,6 +66,10 @@ security:
   closed: false
   # -- Your own Secret with the cluster key, as `cluster.key`. Empty: the nodes make a key when they found a cluster
   keySecret: ""
+  # -- A Secret with your own certificate (`tls.crt`, `tls.key`), for names other than those of the chart's Services
+  tlsSecret: ""
+  # -- A ConfigMap whose `ca.crt` has the authorities for client certificates of etcd's API
+  clientCA: ""
   # -- Roles by name, as in the API. The nodes keep them as they are here
   roles: {}
   # -- Whoever may `kubectl port-forward` to a Pod is an administrator. Kubernetes' own role `edit` allows that, and `exec` with it

@@ -275,7 +275,7 @@ settings! {
         /// those for clients. Default: do not serve it
         etcd_listen: SocketAddr, "BALSA_ETCD_LISTEN", "IP:PORT";
         /// A file with the certificates of authorities, as PEM: whoever shows etcd's API a certificate of theirs has its common name.
-        /// Needs a cluster key
+        /// It is read again while the node runs. Needs a cluster key
         etcd_client_ca: PathBuf, "BALSA_ETCD_CLIENT_CA", "FILE";
         /// The number of threads that serve clients; 0: the thread that runs the engine also serves clients, which is
         /// cheapest with few processors. Default: the number of processors minus one, or 0 with at most two processors
@@ -291,6 +291,9 @@ settings! {
         /// other that they belong together, all connections between them are encrypted, and clients may use https://. It is read
         /// again every 10 s
         cluster_key: PathBuf, "BALSA_CLUSTER_KEY", "FILE";
+        /// A directory with your own certificate for clients, as tls.crt and tls.key. It is shown for the names in it, until it ends,
+        /// and read again while the node runs. Needs a cluster key
+        tls: PathBuf, "BALSA_TLS", "DIR";
         /// Roles that the leader keeps as they are here: a JSON object with the body of `PUT /v1/roles/NAME` for each name; the same
         /// on all nodes. With the role `anonymous` among them, a new cluster serves nobody without a name
         roles: Roles, "BALSA_ROLES", "JSON";

@@ -110,6 +110,8 @@ single_series! {
     peer_dial_failures: IntCounter = counter "balsa_peer_dial_failures_total" "Failed attempts to connect to peers.";
     anonymous_requests: IntCounter = counter "balsa_anonymous_requests_total" "Requests of clients without credentials, in a cluster with a key.";
     cluster_key_unusable: IntGauge = gauge "balsa_cluster_key_unusable" "1 if the file or Secret with the cluster key cannot be read or used, so that the node goes on with the key that it had, otherwise 0.";
+    certificates_unusable: IntGauge = gauge "balsa_certificates_unusable" "1 if the files of `tls` or `etcd_client_ca` cannot be read or used, so that the node goes on with what it had, otherwise 0.";
+    certificate_end: IntGauge = gauge "balsa_certificate_end_time_seconds" "When the certificate in `tls` ends, in seconds since 1970; 0 if there is none.";
     audit_dropped: IntCounter = counter "balsa_audit_dropped_total" "Lines of the audit log that were not written, because there were too many.";
 }
 

@@ -10,6 +10,7 @@
 //! StatefulSet that still wants its Pod it starts again at once, because nobody else would restart it.
 
 mod background;
+mod certificates;
 mod cluster_key;
 mod declared_roles;
 mod engine_health;

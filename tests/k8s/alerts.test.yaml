@@ -179,6 +179,39 @@ tests:
               description: It goes on with the key that it had. A new key reaches it only when this is repaired.
               runbook: docs/runbook.md#balsakeynotread
 
+  - name: a node that cannot use its files with certificates
+    interval: 10s
+    input_series:
+      - {series: 'balsa_certificates_unusable{namespace="n", job="j", instance="a"}', values: 1x60}
+      - {series: 'balsa_certificates_unusable{namespace="n", job="j", instance="b"}', values: 0x60}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: BalsaCertificateNotRead}
+      - eval_time: 6m
+        alertname: BalsaCertificateNotRead
+        exp_alerts:
+          - exp_labels: {namespace: n, job: j, instance: a, severity: warning}
+            exp_annotations:
+              summary: a cannot use its files with certificates
+              description: It goes on with those that it had, and would not start again.
+              runbook: docs/runbook.md#balsacertificatenotread
+
+  - name: a node that has a certificate that ends within 14 days
+    interval: 10s
+    input_series:
+      - {series: 'balsa_certificate_end_time_seconds{namespace="n", job="j", instance="a"}', values: 1000000x60}
+      - {series: 'balsa_certificate_end_time_seconds{namespace="n", job="j", instance="b"}', values: 2000000x60}
+      - {series: 'balsa_certificate_end_time_seconds{namespace="n", job="j", instance="c"}', values: 0x60}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: BalsaCertificateEnds}
+      - eval_time: 6m
+        alertname: BalsaCertificateEnds
+        exp_alerts:
+          - exp_labels: {namespace: n, job: j, instance: a, severity: warning}
+            exp_annotations:
+              summary: a has a certificate that ends within 14 days
+              description: After that, it shows one that the cluster key has signed, which clients may not trust.
+              runbook: docs/runbook.md#balsacertificateends
+
   - name: two members hold different states while much is written
     interval: 10s
     input_series:

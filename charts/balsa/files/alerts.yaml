@@ -90,6 +90,24 @@ groups:
           summary: "{{ $labels.instance }} cannot use its file with the cluster key"
           description: It goes on with the key that it had. A new key reaches it only when this is repaired.
           runbook: docs/runbook.md#balsakeynotread
+      - alert: BalsaCertificateNotRead
+        expr: max by (namespace, job, instance) (balsa_certificates_unusable) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its files with certificates"
+          description: It goes on with those that it had, and would not start again.
+          runbook: docs/runbook.md#balsacertificatenotread
+      - alert: BalsaCertificateEnds
+        expr: min by (namespace, job, instance) (balsa_certificate_end_time_seconds > 0) - time() < 14 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has a certificate that ends within 14 days"
+          description: After that, it shows one that the cluster key has signed, which clients may not trust.
+          runbook: docs/runbook.md#balsacertificateends
       - alert: BalsaFrequentElections
         expr: max by (namespace, job) (increase(balsa_leader_changes_total[15m])) > 5
         for: 1m

@@ -3,6 +3,8 @@
 {{- $name := include "balsa.fullname" . }}
 {{- $headless := include "balsa.headless" . }}
 {{- $host := regexReplaceAll "^([0-9a-fA-F:]*:[0-9a-fA-F:]*)$" .Values.listenHost "[${1}]" }}
+{{- $tlsSecret := (.Values.security).tlsSecret }}
+{{- $clientCA := (.Values.security).clientCA }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -105,6 +107,14 @@ spec:
               value: {{ ne (toString .localAccess) "false" | quote }}
             - name: BALSA_PLAIN_TOKENS
               value: {{ eq (toString .plainTokens) "true" | quote }}
+            {{- if $tlsSecret }}
+            - name: BALSA_TLS
+              value: /etc/balsa/tls
+            {{- end }}
+            {{- if $clientCA }}
+            - name: BALSA_ETCD_CLIENT_CA
+              value: /etc/balsa/tls/ca.crt
+            {{- end }}
             {{- with include "balsa.roles" $ }}
             - name: BALSA_ROLES
               value: {{ . | quote }}
@@ -147,6 +157,25 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/balsa
+      {{- if or $tlsSecret $clientCA }}
+            - name: tls
+              mountPath: /etc/balsa/tls
+              readOnly: true
+      volumes:
+        - name: tls
+          projected:
+            sources:
+              {{- with $tlsSecret }}
+              - secret:
+                  name: {{ quote . }}
+                  items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]
+              {{- end }}
+              {{- with $clientCA }}
+              - configMap:
+                  name: {{ quote . }}
+                  items: [{key: ca.crt, path: ca.crt}]
+              {{- end }}
+      {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector:
         {{- include "balsa.texts" . | nindent 8 }}

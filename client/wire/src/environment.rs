@@ -6,7 +6,7 @@ use std::ffi::OsString;
 const PREFIX: &str = "BALSA_";
 
 /// The settings, without the prefix: those of a node, which its tests compare with this list, then the command line tool's.
-const KNOWN: [&str; 59] = [
+const KNOWN: [&str; 60] = [
     "ADVERTISE",
     "BACKUP_BYTES_PER_SECOND",
     "CLUSTER_KEY",
@@ -57,6 +57,7 @@ const KNOWN: [&str; 59] = [
     "SNAPSHOT_BYTES_PER_SECOND",
     "SNAPSHOT_PATIENCE_MS",
     "TICK_MS",
+    "TLS",
     "VALUE_BYTES_MAX",
     "WATCHERS_MAX",
     "WATCH_PROGRESS_MS",

@@ -108,11 +108,10 @@ impl Config {
             || "cluster_key is set too; use only one of them".into(),
         )?;
         let has_key = self.cluster_key.is_some() || self.kubernetes_key.is_some();
-        let authorities =
-            self.etcd_client_ca.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
-        require(self.etcd_client_ca.is_none() || has_key, "etcd_client_ca", authorities, || {
-            "certificates need TLS; set cluster_key".into()
-        })?;
+        for (setting, path) in [("tls", &self.tls), ("etcd_client_ca", &self.etcd_client_ca)] {
+            let Some(path) = path else { continue };
+            require(has_key, setting, path.display(), || "certificates need TLS; set cluster_key".into())?;
+        }
         require(self.roles.is_none() || has_key, "roles", "set", || {
             "roles need a cluster key; set cluster_key".into()
         })

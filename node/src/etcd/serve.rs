@@ -2,6 +2,7 @@
 
 use super::call::{Etcd, Whence};
 use super::router::router;
+use crate::http::caller::Way;
 use crate::http::serve::is_of_the_connection;
 use crate::http::stream::ClientStream;
 use crate::http::{ApiState, ConnectionLimits, Spawn};
@@ -29,6 +30,8 @@ const RESETS_MAX: usize = 4_096;
 const WINDOWS: (u32, u32) = (4 << 20, 1 << 20);
 /// How often a silent client is asked whether it is still there, and how long it may take to answer.
 const PING: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(20));
+/// How often a client's certificate is checked again: it may have ended, or its authority may be gone.
+const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long to wait before accepting again if the system has no files or memory for another connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -115,7 +118,20 @@ impl Connection {
         let (stream, limit) = (ClientStream::Plain(Socket(stream)), self.limits.head_timeout);
         let opening = stream.opened(first[0], self.api.tls(), Protocols::Http2Too, limit);
         let Some(stream) = Box::pin(opening).await else { return };
-        let whence = Whence { way: stream.way(), certified: stream.certified_name().map(Into::into) };
+        let certificates = stream.certificates().to_vec();
+        let name = || self.api.tls()?.name_in(&certificates);
+        // Other nodes have no business here, and their proof would outlast a change of the key.
+        let whence =
+            Whence { way: Way { is_node: false, ..stream.way() }, certified: name().map(Into::into) };
+        let is_certified = whence.certified.is_some();
+        let proof_ends = async {
+            loop {
+                tokio::time::sleep(CERTIFICATE_INTERVAL).await;
+                if name().is_none() {
+                    break;
+                }
+            }
+        };
         let router = TowerToHyperService::new(self.router.clone());
         let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
             request.extensions_mut().insert(whence.clone());
@@ -126,6 +142,7 @@ impl Connection {
         builder
             .http2()
             .timer(TokioTimer::new())
+            .auto_date_header(false)
             .max_concurrent_streams(STREAMS_MAX)
             .max_pending_accept_reset_streams(RESETS_MAX)
             .initial_connection_window_size(WINDOWS.0)
@@ -136,6 +153,7 @@ impl Connection {
         let mut stopped = self.stopped.clone();
         tokio::select! {
             _ = talk.as_mut() => return,
+            () = proof_ends, if is_certified => return,
             _ = stopped.wait_for(|stopped| *stopped) => talk.as_mut().graceful_shutdown(),
         }
         let _ = timeout(self.limits.drain_timeout, talk).await;

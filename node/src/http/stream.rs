@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::server::TlsStream;
 
 /// See above.
@@ -51,13 +52,11 @@ impl ClientStream {
         opened.ok().map(|opened| ClientStream::Tls(Box::new(opened.stream), opened.is_node))
     }
 
-    /// The name that the client's certificate proves.
-    pub(crate) fn certified_name(&self) -> Option<String> {
+    /// The certificates that the client has shown.
+    pub(crate) fn certificates(&self) -> &[CertificateDer<'static>] {
         match self {
-            ClientStream::Plain(_) => None,
-            ClientStream::Tls(stream, _) => {
-                balsa_tls::common_name(stream.get_ref().1.peer_certificates()?.first()?)
-            }
+            ClientStream::Plain(_) => &[],
+            ClientStream::Tls(stream, _) => stream.get_ref().1.peer_certificates().unwrap_or_default(),
         }
     }
 

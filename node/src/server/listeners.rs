@@ -18,13 +18,13 @@ use balsa_engine::boot::BootError;
 use balsa_engine::status::{Phase, Status};
 use balsa_peer::{Inbound, LocalIdentity, serve_peers};
 use balsa_store::{MemoryRows, Reader, Store, StoreConfig};
-use balsa_tls::{ClientTls, PeerTls};
+use balsa_tls::PeerTls;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::runtime;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 /// The most client requests waiting for the engine; further ones are refused.
 const REQUEST_QUEUE: usize = 16_384;
@@ -67,6 +67,8 @@ pub(super) struct Listeners {
     pub(super) key: Option<ClusterKey>,
     /// Checks tokens of Kubernetes, if they are to be accepted.
     pub(super) service_accounts: Option<Arc<ServiceAccounts>>,
+    /// Reads the operator's certificates again, until it is dropped.
+    _certificates: JoinSet<()>,
     /// The last minutes.
     pub(super) recent: Recent,
     /// The thread of the engine and the peers' listener. The last field, because dropping it ends all its tasks.
@@ -122,6 +124,12 @@ impl Listeners {
         let service_accounts =
             config.kubernetes_audience.clone().map(|audience| Arc::new(ServiceAccounts::new(audience)));
         let recent = Recent::default();
+        let mut certificates = JoinSet::new();
+        if let Some(key) = &key {
+            certificates.spawn(super::certificates::provide(config, key.clients.clone(), metrics.clone())?);
+        }
+        let own_ports =
+            [config.listen, config.peer_listen].into_iter().chain(config.etcd_listen).map(|it| it.port());
         let api = ApiState::new(http::Parts {
             handle: handle.clone(),
             hub,
@@ -130,10 +138,8 @@ impl Listeners {
             limits: config.limits(),
             alive: engine_health.alive(),
             applied_age: engine_health.applied_age(),
-            tls: client_tls(config, key.as_ref())?,
-            local_access: config
-                .local_access
-                .then(|| LocalAccess::new(vec![config.listen.port(), config.peer_listen.port()])),
+            tls: key.as_ref().map(|key| key.clients.clone()),
+            local_access: config.local_access.then(|| LocalAccess::new(own_ports.collect())),
             plain_tokens: config.plain_tokens,
             service_accounts: service_accounts.clone(),
             declared_roles: config.roles.iter().flat_map(|roles| roles.0.keys().cloned()).collect(),
@@ -167,6 +173,7 @@ impl Listeners {
         let listeners = Listeners {
             clients,
             stop_clients,
+            _certificates: certificates,
             etcd,
             peers,
             stop_peers,
@@ -206,16 +213,6 @@ async fn listen(runtime: &runtime::Handle, address: SocketAddr) -> Result<TcpLis
     let failed = |error| ServeError::Listen { address: address.to_string(), error };
     let bound = runtime.spawn(TcpListener::bind(address)).await;
     bound.map_err(ServeError::refused)?.map_err(failed)
-}
-
-/// How this node speaks TLS with clients.
-fn client_tls(config: &Config, key: Option<&ClusterKey>) -> Result<Option<ClientTls>, ServeError> {
-    let Some(tls) = key.map(|key| key.clients.clone()) else { return Ok(None) };
-    let Some(path) = &config.etcd_client_ca else { return Ok(Some(tls)) };
-    let with_authorities = std::fs::read(path).and_then(|pem| tls.with_client_authorities(&pem));
-    with_authorities
-        .map(Some)
-        .map_err(|error| ServeError::Key(format!("cannot use etcd_client_ca ({}): {error}", path.display())))
 }
 
 /// The status of a node that is not a member yet.

@@ -6,6 +6,7 @@
 use crate::jwt::{self, Checked, NotProven, Proven};
 use crate::key::{ClusterKeys, Key};
 use crate::peers::{FIRST_BYTE_OF_TLS, PROTOCOL, PeerTls};
+use crate::provided::Provided;
 use crate::socket::Socket;
 use arc_swap::ArcSwap;
 use rcgen::{
@@ -15,16 +16,16 @@ use rcgen::{
 use std::collections::HashMap;
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 use tokio::net::TcpStream;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::server::danger::ClientCertVerifier;
-use tokio_rustls::rustls::server::{Acceptor, ServerConfig, WebPkiClientVerifier};
-use tokio_rustls::rustls::{DEFAULT_VERSIONS, RootCertStore, SignatureScheme};
+use tokio_rustls::rustls::server::{Acceptor, ServerConfig};
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio_rustls::rustls::{DEFAULT_VERSIONS, SignatureScheme};
 use tokio_rustls::server::TlsStream;
 
 /// A certificate is valid from a week ago, because clocks differ, for 90 days: some clients refuse a much longer time.
@@ -40,8 +41,7 @@ const NAMES_MAX: usize = 256;
 pub struct ClientTls {
     signer: Arc<ArcSwap<Signer>>,
     peers: PeerTls,
-    /// Checks the certificates of clients that have one, where HTTP/2 is spoken.
-    verifier: Option<Arc<dyn ClientCertVerifier>>,
+    provided: Arc<ArcSwap<Provided>>,
 }
 
 /// What a listener speaks within TLS.
@@ -61,8 +61,12 @@ pub struct AcceptedClient {
     pub is_node: bool,
 }
 
-/// Settings by name and protocols, and when they were made.
-type Made = HashMap<(String, Protocols), (SystemTime, Arc<ServerConfig>)>;
+/// The settings for one name and protocols.
+struct Made {
+    config: Arc<ServerConfig>,
+    used: Range<SystemTime>,
+    with: Arc<Provided>,
+}
 
 /// The key that signs, and what it has signed.
 struct Signer {
@@ -71,7 +75,7 @@ struct Signer {
     issuer: Issuer<'static, Key>,
     /// The key of the node's certificates. It exists only in memory.
     own: KeyPair,
-    made: Mutex<Made>,
+    made: Mutex<HashMap<(String, Protocols), Made>>,
     /// Tokens that these keys have signed.
     checked: Checked,
 }
@@ -116,26 +120,27 @@ pub fn ca_certificates(keys: &ClusterKeys) -> io::Result<String> {
 impl ClientTls {
     /// Signs with the first of these keys.
     pub fn new(keys: &ClusterKeys, peers: PeerTls) -> io::Result<ClientTls> {
-        Ok(ClientTls { signer: Arc::new(ArcSwap::from_pointee(Signer::new(keys)?)), peers, verifier: None })
-    }
-
-    /// The same, with certificates of these authorities (PEM) as a proof of a client's name where HTTP/2 is spoken. Clients without one
-    /// are still served.
-    pub fn with_client_authorities(self, pem: &[u8]) -> io::Result<ClientTls> {
-        let mut roots = RootCertStore::empty();
-        for certificate in CertificateDer::pem_slice_iter(pem) {
-            roots.add(certificate.map_err(io::Error::other)?).map_err(io::Error::other)?;
-        }
-        let provider = Arc::new(ring::default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-        let verifier = verifier.allow_unauthenticated().build().map_err(io::Error::other)?;
-        Ok(ClientTls { verifier: Some(verifier), ..self })
+        Ok(ClientTls {
+            signer: Arc::new(ArcSwap::from_pointee(Signer::new(keys)?)),
+            peers,
+            provided: Arc::default(),
+        })
     }
 
     /// The same from now on, for new connections.
     pub fn replace(&self, keys: &ClusterKeys) -> io::Result<()> {
         self.signer.store(Arc::new(Signer::new(keys)?));
         Ok(())
+    }
+
+    /// Uses these certificates from now on.
+    pub fn provide(&self, provided: Provided) {
+        self.provided.store(Arc::new(provided));
+    }
+
+    /// The name that a client's certificates prove at this moment. A handshake does not say that: a resumed one checks nothing.
+    pub fn name_in(&self, chain: &[CertificateDer<'_>]) -> Option<String> {
+        self.provided.load().authorities.as_ref()?.name_in(chain)
     }
 
     /// How this node speaks with its peers.
@@ -159,8 +164,7 @@ impl ClientTls {
             return Ok(AcceptedClient { stream, is_node: true });
         }
         let name = hello.client_hello().server_name().map_or_else(|| address.to_string(), str::to_owned);
-        let verifier = self.verifier.as_ref().filter(|_| protocols == Protocols::Http2Too);
-        let config = self.signer.load().config(name, protocols, verifier, SystemTime::now());
+        let config = self.signer.load().config(name, protocols, &self.provided.load(), SystemTime::now());
         let config = config.map_err(io::Error::other)?;
         Ok(AcceptedClient { stream: hello.into_stream(config).await?, is_node: false })
     }
@@ -170,13 +174,6 @@ impl ClientTls {
         let signer = self.signer.load();
         signer.checked.or(token, || jwt::administrator(signer.keys.all(), token))
     }
-}
-
-/// The common name of whom a certificate is for.
-pub fn common_name(certificate: &[u8]) -> Option<String> {
-    let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let name = certificate.subject().iter_common_name().next()?;
-    name.as_str().ok().map(str::to_owned)
 }
 
 impl fmt::Debug for ClientTls {
@@ -198,31 +195,27 @@ impl Signer {
         &self,
         name: String,
         protocols: Protocols,
-        verifier: Option<&Arc<dyn ClientCertVerifier>>,
+        provided: &Arc<Provided>,
         now: SystemTime,
     ) -> Result<Arc<ServerConfig>, Box<dyn std::error::Error + Send + Sync>> {
         let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((at, config)) = made.get(&(name.clone(), protocols))
-            && now.duration_since(*at).is_ok_and(|age| age < USED_FOR)
+        if let Some(made) = made.get(&(name.clone(), protocols))
+            && made.used.contains(&now)
+            && Arc::ptr_eq(&made.with, provided)
         {
-            return Ok(Arc::clone(config));
+            return Ok(Arc::clone(&made.config));
         }
-        let mut params = CertificateParams::new([name.clone()])?;
-        params.distinguished_name = rcgen::DistinguishedName::new();
-        let begins = date_time_ymd(1970, 1, 1) + (now.duration_since(SystemTime::UNIX_EPOCH)? - VALID_BEFORE);
-        (params.not_before, params.not_after) = (begins, begins + VALID_FOR);
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        params.use_authority_key_identifier_extension = true;
-        let certificate: CertificateDer<'static> = params.signed_by(&self.own, &self.issuer)?.into();
-        let private = PrivateKeyDer::try_from(self.own.serialize_der())?;
+        let (certified, until) = match provided.certificate.as_ref().filter(|own| own.serves(&name, now)) {
+            Some(own) => (Arc::clone(&own.certified), own.ends),
+            None => (Arc::new(self.sign(&name, now)?), now + USED_FOR),
+        };
         let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(DEFAULT_VERSIONS)?;
-        let config = match verifier {
-            Some(verifier) => config.with_client_cert_verifier(Arc::clone(verifier)),
+        let config = match provided.authorities.as_ref().filter(|_| protocols == Protocols::Http2Too) {
+            Some(authorities) => config.with_client_cert_verifier(Arc::clone(&authorities.0)),
             None => config.with_no_client_auth(),
         };
-        let mut config = config.with_single_cert(vec![certificate], private)?;
+        let mut config = config.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
         config.alpn_protocols = match protocols {
             Protocols::Http1 => vec![b"http/1.1".to_vec()],
             Protocols::Http2Too => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
@@ -231,8 +224,29 @@ impl Signer {
             made.clear();
         }
         let config = Arc::new(config);
-        made.insert((name, protocols), (now, Arc::clone(&config)));
+        made.insert(
+            (name, protocols),
+            Made { config: Arc::clone(&config), used: now..until, with: Arc::clone(provided) },
+        );
         Ok(config)
+    }
+
+    /// A certificate for this name.
+    fn sign(
+        &self,
+        name: &str,
+        now: SystemTime,
+    ) -> Result<CertifiedKey, Box<dyn std::error::Error + Send + Sync>> {
+        let mut params = CertificateParams::new([name.to_owned()])?;
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        let begins = date_time_ymd(1970, 1, 1) + (now.duration_since(SystemTime::UNIX_EPOCH)? - VALID_BEFORE);
+        (params.not_before, params.not_after) = (begins, begins + VALID_FOR);
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        params.use_authority_key_identifier_extension = true;
+        let certificate: CertificateDer<'static> = params.signed_by(&self.own, &self.issuer)?.into();
+        let private = PrivateKeyDer::try_from(self.own.serialize_der())?;
+        Ok(CertifiedKey::from_der(vec![certificate], private, &ring::default_provider())?)
     }
 }
 
@@ -244,8 +258,9 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
     use tokio_rustls::TlsConnector;
-    use tokio_rustls::rustls::ClientConfig;
     use tokio_rustls::rustls::pki_types::ServerName;
+    use tokio_rustls::rustls::pki_types::pem::PemObject;
+    use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
     /// Whether a client that trusts `trusted` gets an answer of a node with `keys` by this name.
     async fn reaches(tls: &ClientTls, trusted: &str, name: ServerName<'static>) -> Result<(), String> {
@@ -310,7 +325,10 @@ mod tests {
         };
         let ((trusted, pem), (other, _)) = (authority("etcd-ca"), authority("etcd-ca"));
         let tls = ClientTls::new(&keys, PeerTls::new(&keys, true).unwrap()).unwrap();
-        let tls = tls.with_client_authorities(pem.as_bytes()).unwrap();
+        tls.provide(Provided {
+            authorities: crate::Authorities::parse(pem.as_bytes()).ok(),
+            certificate: None,
+        });
         for (issuer, proven) in
             [(Some(&trusted), Some("kube-apiserver")), (Some(&other), None), (None, Some("nobody"))]
         {
@@ -344,8 +362,7 @@ mod tests {
             let serving = async {
                 let accepted =
                     tls.accept(listener.accept().await.unwrap().0, Protocols::Http2Too).await.ok()?;
-                let shown =
-                    accepted.stream.get_ref().1.peer_certificates().and_then(|all| common_name(&all[0]));
+                let shown = accepted.stream.get_ref().1.peer_certificates().and_then(|all| tls.name_in(all));
                 Some(shown.unwrap_or_else(|| "nobody".to_owned()))
             };
             assert_eq!(tokio::join!(serving, asking).0.as_deref(), proven);
@@ -355,8 +372,8 @@ mod tests {
     #[test]
     fn certificates_are_renewed_daily_and_few_are_kept() {
         let signer = Signer::new(&ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap()).unwrap();
-        let now = SystemTime::now();
-        let of = |name: &str, at| signer.config(name.to_owned(), Protocols::Http1, None, at).unwrap();
+        let (now, provided) = (SystemTime::now(), Arc::default());
+        let of = |name: &str, at| signer.config(name.to_owned(), Protocols::Http1, &provided, at).unwrap();
         let first = of("a", now);
         assert!(Arc::ptr_eq(&first, &of("a", now + USED_FOR / 2)));
         assert!(!Arc::ptr_eq(&first, &of("a", now + USED_FOR)));

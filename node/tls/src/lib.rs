@@ -12,10 +12,12 @@ pub mod clients;
 pub mod jwt;
 pub mod key;
 pub mod peers;
+pub mod provided;
 pub mod socket;
 pub mod token;
 
-pub use clients::{ClientTls, Protocols, ca_certificates, common_name};
+pub use clients::{ClientTls, Protocols, ca_certificates};
 pub use key::{ClusterKeys, KeyError, new_key};
 pub use peers::{Accepted, PeerTls, Stream, accept, connect};
+pub use provided::{Authorities, OwnCertificate, Provided};
 pub use socket::Socket;

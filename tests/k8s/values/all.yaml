@@ -28,3 +28,6 @@ metrics:
   serviceMonitor: {enabled: true, interval: 5s, labels: {release: prometheus}}
   prometheusRule: {enabled: true, labels: {release: prometheus}}
   dashboard: {enabled: true}
+security:
+  tlsSecret: kv-tls
+  clientCA: kv-clients

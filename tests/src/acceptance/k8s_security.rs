@@ -43,7 +43,9 @@ fn roles(namespace: &Namespace) -> String {
 }
 
 async fn closed(namespace: &Namespace) -> Outcome<String> {
-    let release = Release::install(namespace, &["security.closed=true", &roles(namespace)]).await?;
+    let release =
+        Release::install(namespace, &["security.closed=true", "etcd.enabled=true", &roles(namespace)])
+            .await?;
     let (done, asked) = (AtomicBool::new(false), AtomicU64::new(0));
     let strangers = never_served(&release, &done, &asked);
     let legitimate = async {

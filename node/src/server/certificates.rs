@@ -1,0 +1,90 @@
+//! The certificates that the operator provides: read at the start, and again while the node runs. What cannot be used stops a start,
+//! but later only leaves the last good one in place.
+
+use super::ServeError;
+use crate::config::Config;
+use crate::metrics::Metrics;
+use balsa_tls::{Authorities, ClientTls, OwnCertificate, Provided};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use std::{fs, io};
+
+/// How often the files are read again.
+const READ_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Gives `tls` what the settings name. The task that is returned keeps that up to date.
+pub(super) fn provide(
+    config: &Config,
+    tls: ClientTls,
+    metrics: Arc<Metrics>,
+) -> Result<impl Future<Output = ()> + use<>, ServeError> {
+    let own = config.tls.iter().flat_map(|folder| ["tls.crt", "tls.key"].map(|name| folder.join(name)));
+    let mut own = Files::new("tls", own, |files| OwnCertificate::parse(&files[0], &files[1]));
+    let mut authorities =
+        Files::new("etcd_client_ca", config.etcd_client_ca.clone(), |files| Authorities::parse(&files[0]));
+    let has_files = !own.paths.is_empty() || !authorities.paths.is_empty();
+    let mut read = move || {
+        let (of_own, of_authorities) = (own.read(), authorities.read());
+        if of_own == Ok(true) || of_authorities == Ok(true) {
+            tls.provide(Provided { certificate: own.good.clone(), authorities: authorities.good.clone() });
+        }
+        let ends = own.good.as_ref().and_then(|own| own.ends.duration_since(SystemTime::UNIX_EPOCH).ok());
+        metrics.certificate_end.set(ends.map_or(0, |ends| ends.as_secs().cast_signed()));
+        let trouble = of_own.and(of_authorities).err();
+        metrics.certificates_unusable.set(i64::from(trouble.is_some()));
+        trouble
+    };
+    if let Some(why) = read() {
+        return Err(ServeError::Key(why));
+    }
+    Ok(async move {
+        if !has_files {
+            return;
+        }
+        let mut told = None;
+        loop {
+            tokio::time::sleep(READ_INTERVAL).await;
+            let trouble = read();
+            if trouble.is_some() && trouble != told {
+                tracing::warn!(why = trouble, "the certificates that were read before stay in use");
+            }
+            told = trouble;
+        }
+    })
+}
+
+/// The files of a setting, which are taken only together. There are none if it is not set.
+struct Files<T> {
+    setting: &'static str,
+    paths: Vec<PathBuf>,
+    parse: fn(&[Vec<u8>]) -> io::Result<T>,
+    /// What they had when they were last usable, and what that means.
+    contents: Vec<Vec<u8>>,
+    good: Option<T>,
+}
+
+impl<T> Files<T> {
+    fn new(
+        setting: &'static str,
+        paths: impl IntoIterator<Item = PathBuf>,
+        parse: fn(&[Vec<u8>]) -> io::Result<T>,
+    ) -> Files<T> {
+        Files { setting, paths: paths.into_iter().collect(), parse, contents: Vec::new(), good: None }
+    }
+
+    /// Returns whether they have something new.
+    fn read(&mut self) -> Result<bool, String> {
+        let unusable =
+            |path: &PathBuf, error| format!("cannot use {} ({}): {error}", self.setting, path.display());
+        let contents = self.paths.iter().map(|path| fs::read(path).map_err(|error| unusable(path, error)));
+        let contents: Vec<_> = contents.collect::<Result<_, _>>()?;
+        if contents == self.contents {
+            return Ok(false);
+        }
+        self.good = Some((self.parse)(&contents).map_err(|error| unusable(&self.paths[0], error))?);
+        self.contents = contents;
+        tracing::info!(setting = self.setting, "certificates were read");
+        Ok(true)
+    }
+}

@@ -1,0 +1,141 @@
+//! Certificates that the operator provides, and replaces while the node runs.
+
+use balsa_tests::cluster::{Cluster, OWN_ADDRESS, PATIENCE, eventually};
+use balsa_tests::failure::Outcome;
+use balsa_tests::http::Ask;
+use balsa_tests::keys::KeyFiles;
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
+use std::fs;
+use std::path::PathBuf;
+use std::process::Stdio;
+use tokio::io::AsyncReadExt;
+use tokio::process::Command;
+
+/// A folder with the cluster key, its `ca.crt`, and whatever is made here.
+struct Files(KeyFiles);
+
+impl Files {
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.key().with_file_name(name)
+    }
+
+    /// Writes NAME.crt.
+    fn authority(&self, name: &str) -> Issuer<'static, KeyPair> {
+        let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        fs::write(self.path(&format!("{name}.crt")), params.self_signed(&key).unwrap().pem()).unwrap();
+        Issuer::new(params, key)
+    }
+
+    /// Writes NAME.crt and NAME.key, for the host `localhost` and the caller `web`.
+    fn issue(&self, name: &str, issuer: &Issuer<'_, KeyPair>, last_year: i32) {
+        let (key, mut params) =
+            (KeyPair::generate().unwrap(), CertificateParams::new(["localhost".into()]).unwrap());
+        params.distinguished_name.push(DnType::CommonName, "web");
+        params.not_after = date_time_ymd(last_year, 1, 1);
+        fs::write(self.path(&format!("{name}.crt")), params.signed_by(&key, issuer).unwrap().pem()).unwrap();
+        fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
+    }
+
+    /// Replaces a file by others, saved as on Windows.
+    fn replace(&self, name: &str, by: &[&str]) {
+        let text: String = by.iter().map(|name| fs::read_to_string(self.path(name)).unwrap()).collect();
+        fs::write(self.path(name), format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+    }
+
+    async fn start(&self, setting: &str, name: &str) -> Outcome<Cluster> {
+        let (key, path) = (self.0.key(), self.path(name));
+        let arguments = [
+            "--cluster-key",
+            key.to_str().unwrap(),
+            setting,
+            path.to_str().unwrap(),
+            "--etcd-listen",
+            OWN_ADDRESS,
+        ];
+        Cluster::start(1, &arguments).await
+    }
+
+    fn curl(&self, arguments: &str) -> Command {
+        let mut curl = Command::new("curl");
+        curl.current_dir(self.path("")).args(["-sfN", "--noproxy", "*"]).args(arguments.split(' '));
+        curl.stdout(Stdio::piped()).kill_on_drop(true);
+        curl
+    }
+
+    async fn is_served(&self, arguments: &str) -> bool {
+        self.curl(arguments).output().await.unwrap().status.success()
+    }
+
+    async fn wait_until_served(&self, arguments: &str) -> Outcome<()> {
+        eventually(arguments, PATIENCE, async || Ok(self.is_served(arguments).await.then_some(()))).await
+    }
+}
+
+#[tokio::test]
+async fn the_last_good_own_certificate_is_shown_for_its_names_until_it_ends() -> Outcome<()> {
+    let files = Files(KeyFiles::new()?);
+    let (old, new) = (files.authority("old"), files.authority("new"));
+    files.issue("tls", &old, 3000);
+    let mut cluster = files.start("--tls", "").await?;
+    let address = cluster.address(0).to_owned();
+    let trusting = |whom: &str| {
+        format!("--cacert {whom}.crt https://{}/livez", address.replace("127.0.0.1", "localhost"))
+    };
+    assert!(files.is_served(&trusting("old")).await && !files.is_served(&trusting("ca")).await);
+    assert!(files.is_served(&format!("--cacert ca.crt https://{address}/livez")).await, "by another name");
+
+    files.issue("next", &new, 3000);
+    let next = fs::read(files.path("next.crt")).unwrap();
+    for (content, why) in [(&next[..200], "is incomplete"), (&next[..], "the key does not fit")] {
+        fs::write(files.path("tls.crt"), content).unwrap();
+        eventually(why, PATIENCE, async || Ok(cluster.process(0).said().contains(why).then_some(()))).await?;
+        assert!(files.is_served(&trusting("old")).await, "{why}");
+        let metrics = cluster.ask_well(0, Ask::get("/metrics")).await?.text();
+        assert!(metrics.contains("\nbalsa_certificates_unusable 1\n"));
+        assert!(metrics.contains("\nbalsa_certificate_end_time_seconds 32503680000\n"));
+    }
+    files.replace("tls.key", &["next.key"]);
+    files.wait_until_served(&trusting("new")).await?;
+    files.issue("tls", &new, 2001);
+    files.wait_until_served(&trusting("ca")).await
+}
+
+#[tokio::test]
+async fn a_client_certificate_counts_only_while_it_lasts_and_its_authority_is_named() -> Outcome<()> {
+    let files = Files(KeyFiles::new()?);
+    let (old, new) = (files.authority("old"), files.authority("new"));
+    for (name, issuer, last_year) in [("of-old", &old, 3000), ("of-new", &new, 3000), ("ended", &old, 2001)] {
+        files.issue(name, issuer, last_year);
+    }
+    files.replace("clients.crt", &["old.crt"]);
+    let cluster = files.start("--etcd-client-ca", "clients.crt").await?;
+    cluster.ask_well(0, Ask::put("/v1/roles/admin", r#"{"members":["web"]}"#)).await?;
+    let etcd = cluster.argument(0, "--etcd-listen")?;
+    let call = |who: &str, what: &str| {
+        format!("--cacert ca.crt --cert {who}.crt --key {who}.key https://{etcd}/v3/{what}")
+    };
+    let put = |who| call(who, r#"kv/put -d {"key":"YQ=="}"#);
+    let watch = async |who| {
+        let mut curl =
+            files.curl(&call(who, r#"watch -d {"create_request":{"key":"Yg=="}}"#)).spawn().unwrap();
+        curl.stdout.as_mut().unwrap().read_u8().await.expect("the watch begins");
+        curl
+    };
+    for (who, is_served) in [("of-old", true), ("of-new", false), ("ended", false)] {
+        assert_eq!(files.is_served(&put(who)).await, is_served, "{who}");
+    }
+
+    files.replace("clients.crt", &["old.crt", "new.crt"]);
+    files.wait_until_served(&put("of-new")).await?;
+    let (mut stays, mut ends) = (watch("of-new").await, watch("of-old").await);
+    files.replace("clients.crt", &["new.crt"]);
+    eventually("the end of the old authority's connection", PATIENCE, async || {
+        assert!(files.is_served(&put("of-new")).await);
+        Ok(ends.try_wait().unwrap())
+    })
+    .await?;
+    assert!(!files.is_served(&put("of-old")).await && stays.try_wait().unwrap().is_none());
+    Ok(())
+}
