@@ -45,9 +45,11 @@ func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 	if config == nil {
 		config = NewTestConfig(t)
 	}
-	address := config.ListenClientUrls[0].String()
+	address, metrics := config.ListenClientUrls[0].String(), freeURL(t)
 	node := exec.Command(os.Getenv("ETCD"), "--name", config.Name, "--data-dir", config.Dir, "--listen-client-urls", address,
-		"--listen-peer-urls", config.ListenPeerUrls[0].String(), "--initial-cluster", config.InitialCluster)
+		"--listen-peer-urls", config.ListenPeerUrls[0].String(), "--initial-cluster", config.InitialCluster,
+		"--listen-metrics-urls", metrics.String())
+	node.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // a timeout or a panic skips the cleanup
 	output, err := node.StdoutPipe()
 	if err == nil {
 		err = node.Start()
