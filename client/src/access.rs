@@ -1,8 +1,8 @@
 //! Roles and tokens: who may do what.
 
-use crate::client::{Client, plain, with_json};
+use crate::client::{Client, with_json};
 use crate::error::{ReadError, WriteError};
-use crate::transport::Retry;
+use crate::transport::{Retry, plain};
 use balsa_wire::access::{
     NewToken, PutRole, RoleDeleted, RoleState, Roles, TokenMade, Tokens, TokensRevoked, Whoami,
 };

@@ -1,8 +1,7 @@
 //! Backups: received from a node and checked as they arrive, or verified in a file.
 
-use crate::client::plain;
 use crate::error::{Cause, ReadError};
-use crate::transport::Retry;
+use crate::transport::{Retry, plain};
 use crate::{Client, transport};
 use balsa_wire::backup::{BackupAnswer, BackupError, Header, Reader, Totals};
 use bytes::Bytes;

@@ -6,7 +6,7 @@ use crate::error::{BuildError, Cause, ReadError, WriteError};
 use crate::range::{DeleteRange, Range};
 use crate::recipes::{Election, LockRequest, Session};
 use crate::request::{Clear, Delete, Get, Put};
-use crate::transport::{Request, Retry, Scheme, Transport, parse, random};
+use crate::transport::{ExactlyOnce, Request, Retry, Scheme, Transport, parse, plain, random};
 use crate::txn::Txn;
 use crate::watch::Watch;
 use balsa_wire::address;
@@ -27,16 +27,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What `.await` on a request waits for.
 pub(crate) type RequestFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-
-/// How the cluster tells the retry of a write from another write.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum ExactlyOnce {
-    /// By a session, which the first write opens: best for long-lived clients.
-    #[default]
-    Session,
-    /// By a random idempotency key for each write: saves a round trip, best for a single write.
-    IdempotencyKey,
-}
 
 /// A client of one cluster. Clones are cheap; they share endpoints, connections and session.
 #[derive(Clone, Debug)]
@@ -373,19 +363,6 @@ pub(crate) fn with_json(
     request.body = serde_json::to_vec(body).map_err(invalid)?.into();
     request.headers.push(("content-type", "application/json".to_owned()));
     Ok(request)
-}
-
-/// A request without headers and body.
-pub(crate) fn plain(method: Method, target: String, retry: Retry) -> Request {
-    Request {
-        method,
-        target,
-        headers: Vec::new(),
-        body: Bytes::new(),
-        retry,
-        patience: Duration::ZERO,
-        lingers: false,
-    }
 }
 
 #[cfg(test)]

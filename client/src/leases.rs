@@ -1,8 +1,8 @@
 //! Requests about leases and locks, one call each. Guards that keep them alive are in [`crate::recipes`].
 
-use crate::client::{Client, plain, with_json};
+use crate::client::{Client, with_json};
 use crate::error::{ReadError, WriteError};
-use crate::transport::Retry;
+use crate::transport::{Retry, plain};
 use balsa_wire::duration::format_ms;
 use balsa_wire::leases::{
     DetailedLockState, DetailedLocksAnswer, GrantLease, LeaseAnswer, LeaseState, LeasesAnswer, LockState,

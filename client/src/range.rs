@@ -1,8 +1,8 @@
 //! Requests about ranges of keys: read them page by page, or delete them.
 
-use crate::client::{Client, RequestFuture, plain};
+use crate::client::{Client, RequestFuture};
 use crate::error::{ReadError, WriteError};
-use crate::transport::Retry;
+use crate::transport::{Retry, plain};
 use balsa_wire::kv::Item;
 use balsa_wire::percent;
 use balsa_wire::txn::{LevelAnswer, RangeAnswer, RangeDeleteAnswer};

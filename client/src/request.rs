@@ -1,8 +1,8 @@
 //! Requests about one key: set options, then `.await`.
 
-use crate::client::{Client, RequestFuture, plain};
+use crate::client::{Client, RequestFuture};
 use crate::error::{Cause, ReadError, WriteError};
-use crate::transport::{Answer, Request, Retry, parse, text};
+use crate::transport::{Answer, Request, Retry, parse, plain, text};
 use balsa_wire::kv::{ClearAnswer, DeleteAnswer, Item, PutAnswer};
 use balsa_wire::percent;
 use balsa_wire::problem::Code;

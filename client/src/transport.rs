@@ -4,7 +4,6 @@
 //! nothing about keys or the rules of the store.
 
 use crate::boot_clock::BootInstant;
-use crate::client::{ExactlyOnce, plain};
 use crate::credentials::Token;
 #[cfg(feature = "tls")]
 use crate::credentials::ca_of_machine;
@@ -602,6 +601,29 @@ pub(crate) fn describe(error: &reqwest::Error) -> String {
     }
     let text = cause.to_string();
     text.split(" (os error").next().unwrap_or_default().to_owned()
+}
+
+/// How the cluster tells the retry of a write from another write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum ExactlyOnce {
+    /// By a session, which the first write opens: best for long-lived clients.
+    #[default]
+    Session,
+    /// By a random idempotency key for each write: saves a round trip, best for a single write.
+    IdempotencyKey,
+}
+
+/// A request without headers and body.
+pub(crate) fn plain(method: Method, target: String, retry: Retry) -> Request {
+    Request {
+        method,
+        target,
+        headers: Vec::new(),
+        body: Bytes::new(),
+        retry,
+        patience: Duration::ZERO,
+        lingers: false,
+    }
 }
 
 #[cfg(test)]

@@ -4,10 +4,10 @@
 //! had already given a part of the next revision, it skips that part: all nodes send the changes of a revision in the
 //! same order.
 
-use crate::client::{Client, plain};
+use crate::client::Client;
 use crate::error::Cause;
 use crate::sse::{Event as Received, Parser};
-use crate::transport::{Retry, random, text};
+use crate::transport::{Retry, plain, random, text};
 use balsa_wire::header;
 use balsa_wire::history::{CompactedEvent, DeleteEvent, Previous, ProgressEvent};
 use balsa_wire::kv::Item;

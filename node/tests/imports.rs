@@ -1,5 +1,6 @@
-//! Imports inside the node run one way: a module uses only those above it in `src/lib.rs`.
+//! Imports inside the node run one way: a module uses only those above it in `src/lib.rs`, and its files form no circle.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -47,4 +48,32 @@ fn a_module_uses_only_those_above_it() {
     }
     assert!(used > 50, "only {used} imports were found");
     assert!(back.is_empty(), "imports that run back:\n{}", back.join("\n"));
+}
+
+/// The files beside it that a file uses.
+fn neighbours(path: &Path) -> Vec<PathBuf> {
+    let text = fs::read_to_string(path).unwrap();
+    let lines = text.split("mod tests {").next().unwrap().lines();
+    let code: String = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
+    let names = code.split("super::").skip(1).flat_map(|rest| match rest.strip_prefix('{') {
+        Some(several) => several.split('}').next().unwrap().split(',').collect(),
+        None => vec![rest],
+    });
+    let names = names.filter_map(|name| name.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next());
+    names.map(|name| path.with_file_name(format!("{name}.rs"))).filter(|other| other.exists()).collect()
+}
+
+#[test]
+fn the_files_of_a_module_form_no_circle() {
+    let files = sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
+    let mut left: BTreeMap<_, _> = files.iter().map(|path| (path, neighbours(path))).collect();
+    assert!(left.values().flatten().count() > 200, "too few imports were found");
+    let is_outside = |left: &BTreeMap<&PathBuf, Vec<PathBuf>>, path: &PathBuf| {
+        !left[path].iter().any(|used| left.contains_key(used))
+            || !left.values().any(|used| used.contains(path))
+    };
+    while let Some(path) = left.keys().copied().find(|path| is_outside(&left, path)) {
+        left.remove(path);
+    }
+    assert!(left.is_empty(), "these import each other: {:#?}", left.keys());
 }

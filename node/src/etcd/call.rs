@@ -3,9 +3,11 @@
 use super::messages::ResponseHeader;
 use super::refusal::Refusal;
 use crate::http::ApiState;
+use crate::http::Denied;
 use crate::http::asker::Asker;
 use crate::http::audit::Entry;
-use crate::http::caller::{Caller, Denied, Way};
+use crate::http::caller::Caller;
+use crate::http::stream::Way;
 use balsa_store::View;
 use balsa_store::command::{Answer, Operation, Steps};
 use hyper::Method;

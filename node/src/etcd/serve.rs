@@ -2,9 +2,8 @@
 
 use super::call::{Etcd, Whence};
 use super::router::router;
-use crate::http::caller::Way;
 use crate::http::serve::is_of_the_connection;
-use crate::http::stream::ClientStream;
+use crate::http::stream::{ClientStream, Way};
 use crate::http::{ApiState, ConnectionLimits, Spawn};
 use crate::metrics::Rejected;
 use axum::Router;

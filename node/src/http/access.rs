@@ -2,11 +2,10 @@
 
 use super::answer::Answer;
 use super::body;
-use super::call::{Asked, Call, WithBody};
+use super::call::{Asked, Call, WithBody, freshness};
 use super::cluster::to_json;
-use super::kv::{freshness, refusal};
 use super::leases::ttl_member;
-use super::problem::Failure;
+use super::problem::{Failure, refusal};
 use super::query::{self, Consistency, Param};
 use super::request_id;
 use crate::roles;

@@ -3,9 +3,8 @@
 //!
 //! Only the connection's own task writes here. The atomics are needed to satisfy the compiler, not because of other threads.
 
-use super::caller::Way;
-use super::relay::HeadOut;
-use super::stream::ClientStream;
+use super::answer_body::HeadOut;
+use super::stream::{ClientStream, Way};
 use crate::routes::Route;
 use axum::body::Body;
 use std::future::poll_fn;

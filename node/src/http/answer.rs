@@ -1,20 +1,14 @@
 //! What a handler answers, before it becomes HTTP and gets the headers that every answer has.
 
-use super::backup;
+use super::answer_body::AnswerBody;
 use super::conditions::etag;
 use super::headers::{APPLIED_AGE_MS, IDEMPOTENCY_REPLAYED, StatusHeaders};
-use super::relay::HeadOut;
-use super::watch::Pieces;
 use bytes::Bytes;
-use hyper::body::{Body, Frame, SizeHint};
 use hyper::header::{
     ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, HeaderMap, HeaderName, HeaderValue,
     RETRY_AFTER, VARY, X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::{Response, StatusCode};
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
 
 /// Asks proxies not to buffer the response.
 const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
@@ -22,58 +16,6 @@ const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering")
 /// As many headers as any answer has. With room for them from the start, the map never grows, which would cost more than making
 /// it.
 const HEADERS_MAX: usize = 12;
-
-/// The body of an answer.
-#[derive(Debug)]
-pub(super) enum AnswerBody {
-    /// The complete body.
-    Whole(Bytes),
-    /// A body that is produced while it is sent.
-    Streamed(backup::Parts),
-    /// An endless body, which the connection must take over (see `relay`).
-    Endless(Pieces),
-    /// An endless body that was taken over. Hyper asks for it once the head is written, and then waits forever.
-    Relayed(Arc<HeadOut>),
-}
-
-impl AnswerBody {
-    /// Whether it has no bytes.
-    pub(super) fn is_empty(&self) -> bool {
-        matches!(self, AnswerBody::Whole(body) if body.is_empty())
-    }
-}
-
-impl Body for AnswerBody {
-    type Data = Bytes;
-    type Error = backup::CutOff;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, backup::CutOff>>> {
-        match self.get_mut() {
-            AnswerBody::Whole(body) if body.is_empty() => Poll::Ready(None),
-            AnswerBody::Whole(body) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(body))))),
-            AnswerBody::Streamed(parts) => Pin::new(parts).poll_frame(cx),
-            AnswerBody::Endless(_) => Poll::Pending,
-            AnswerBody::Relayed(head) => {
-                head.written();
-                Poll::Pending
-            }
-        }
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.is_empty()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        match self {
-            AnswerBody::Whole(body) => SizeHint::with_exact(body.len() as u64),
-            _ => SizeHint::default(),
-        }
-    }
-}
 
 /// What a handler answers.
 #[derive(Debug)]

@@ -1,10 +1,12 @@
 //! Who asks this node, and until when: what requests share, whatever protocol they come by.
 
-use super::caller::{Caller, Denied, Way};
+use super::caller::Caller;
+use super::denied::Denied;
 use super::in_flight::Admitted;
 use super::origin;
 use super::problem::Failure;
 use super::state::{ApiState, Limits, Shared};
+use super::stream::Way;
 use crate::metrics::Metrics;
 use crate::watch::Hub;
 use balsa_engine::request::{AdminReply, AdminRequest, ReadError, Unavailable};

@@ -3,8 +3,8 @@
 //! It is a part of the node's log, with the target `audit`, so `log_filter` can leave it out. Callers decide how much of it there
 //! is, so only so many lines are written in a second; the others are counted.
 
-use super::caller::Way;
 use super::problem::Failure;
+use super::stream::Way;
 use crate::metrics::Metrics;
 use crate::routes::Route;
 use balsa_wire::percent;

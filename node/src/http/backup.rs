@@ -6,7 +6,8 @@
 //! faster than the client reads. If the stream cannot continue, the connection breaks, so that an incomplete backup never
 //! looks complete.
 
-use super::answer::{Answer, AnswerBody};
+use super::answer::Answer;
+use super::answer_body::{AnswerBody, CutOff};
 use super::call::Call;
 use super::problem::Failure;
 use super::{conditions, query, request_id};
@@ -18,16 +19,15 @@ use balsa_store::command::Can;
 use balsa_wire::backup::{CONTENT_TYPE, Header, Writer};
 use balsa_wire::header;
 use bytes::Bytes;
+use http_body_util::BodyExt;
 use hyper::body::Frame;
 use hyper::header::{CONTENT_DISPOSITION, HeaderName, HeaderValue};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-/// The most concurrent backups: each needs a thread, and keeps old files of the store.
-const BACKUPS_MAX: usize = 2;
 /// How long the store may take to flush its state.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(30);
 /// The size of a chunk in bytes.
@@ -36,19 +36,6 @@ const CHUNK_BYTES: usize = 256 << 10;
 const PARTS: usize = 8;
 
 const BACKUP_REVISION: HeaderName = HeaderName::from_static(header::BACKUP_REVISION);
-
-/// What all backups of a node share.
-#[derive(Debug)]
-pub(super) struct Backups {
-    places: Arc<Semaphore>,
-    pace: Arc<Pace>,
-}
-
-impl Backups {
-    pub(super) fn new(bytes_per_second: u64) -> Backups {
-        Backups { places: Arc::new(Semaphore::new(BACKUPS_MAX)), pace: Arc::new(Pace::new(bytes_per_second)) }
-    }
-}
 
 /// GET.
 pub(super) async fn get(call: Call) -> Result<Answer, Failure> {
@@ -73,7 +60,7 @@ pub(super) async fn get(call: Call) -> Result<Answer, Failure> {
         _place: place,
     };
     let mut answer = Answer::text(CONTENT_TYPE, Bytes::new());
-    answer.body = AnswerBody::Streamed(thread.start(&header)?);
+    answer.body = AnswerBody::Streamed(thread.start(&header)?.boxed_unsync());
     answer.revision = revision;
     answer.more = vec![
         (BACKUP_REVISION, HeaderValue::from(revision)),
@@ -199,15 +186,10 @@ impl Thread {
 
 /// The stream as a body. Without its last part it ends with an error, which breaks the connection.
 #[derive(Debug)]
-pub(super) struct Parts {
+struct Parts {
     received: mpsc::Receiver<Part>,
     is_whole: bool,
 }
-
-/// The thread ended before the last part.
-#[derive(Debug, thiserror::Error)]
-#[error("the backup was cut off")]
-pub(super) struct CutOff;
 
 impl hyper::body::Body for Parts {
     type Data = Bytes;

@@ -4,7 +4,6 @@
 //! rewritten.
 
 use super::activity::Activity;
-use super::problem::Failure;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Body;
@@ -115,13 +114,13 @@ pub(super) fn size_max(body: &axum::body::Body, limit: usize) -> usize {
 
 /// Reads all of `body`, which must have at most `limit_bytes` and arrive within `timeout` of `started`. Calls `may_be_large`
 /// before it uses more memory than [`SMALL_BYTES`].
-pub(super) async fn read(
+pub(super) async fn read<E: From<BodyError>>(
     body: &mut RequestBody,
     limit_bytes: usize,
     started: std::time::Instant,
     timeout: Duration,
-    mut may_be_large: impl FnMut() -> Result<(), Failure>,
-) -> Result<Bytes, Failure> {
+    mut may_be_large: impl FnMut() -> Result<(), E>,
+) -> Result<Bytes, E> {
     let body = &mut body.body;
     if body.size_hint().lower() > limit_bytes as u64 {
         return Err(BodyError::TooLarge { what: "body", limit_bytes }.into());
@@ -165,8 +164,8 @@ pub(super) async fn read(
 /// Reads and discards the rest of a refused request's body, within limits: a client whose connection closes while it sends
 /// sees a broken connection instead of the response. With `Expect: 100-continue`, reading might ask the client to send, so its
 /// connection is closed with more care instead (`serve`). Nor does it wait again for a body that was late or ended early.
-pub(super) async fn drain(body: &mut axum::body::Body, refused: &Failure) {
-    let is_over = matches!(refused, Failure::Body(BodyError::Late { .. } | BodyError::Incomplete));
+pub(super) async fn drain(body: &mut axum::body::Body, error: Option<&BodyError>) {
+    let is_over = matches!(error, Some(BodyError::Late { .. } | BodyError::Incomplete));
     if is_over || body.size_hint().lower() > DRAIN_BYTES {
         return;
     }

@@ -10,11 +10,13 @@ use super::conditions;
 use super::in_flight::Admitted;
 use super::origin;
 use super::problem::Failure;
+use super::query::Consistency;
 use super::request_id;
-use super::router::At;
-use super::state::Limits;
+use super::state::{Limits, Shared};
 use crate::routes::{Admission, Route};
 use axum::extract::{FromRequest, Request};
+use balsa_engine::request::{ReadError, Unavailable};
+use balsa_engine::status::Phase;
 use balsa_store::access::Over;
 use balsa_store::command::{self, Can, Operation, RequestId};
 use balsa_wire::{header, percent};
@@ -50,6 +52,13 @@ pub(super) struct Context {
     pub(super) returned: Cell<Option<Result<Answer, Failure>>>,
     /// Who asks, for the audit log.
     pub(super) noted: Cell<Option<String>>,
+}
+
+/// What the handlers of a route get besides the request.
+#[derive(Clone)]
+pub(super) struct At {
+    pub(super) shared: Arc<Shared>,
+    pub(super) route: Route,
 }
 
 /// A request without its body, and the state that handlers need.
@@ -205,5 +214,39 @@ impl Call {
         let Asked { body, request, admitted: _place } = self.read_write(body, body::SMALL_BYTES).await?;
         body::members::<body::Empty>(&body, "empty")?;
         self.write(request, operation).await
+    }
+}
+
+/// For this long after its start, a node delays stale reads until it has heard from a leader, so that they are not too old.
+const STARTING_TIME: Duration = Duration::from_secs(3);
+
+/// Waits until this node may answer a read that needs this right. Returns how old the state of a stale read may be, in
+/// milliseconds.
+pub(super) async fn freshness(
+    call: &Call,
+    consistency: Consistency,
+    can: Can,
+    over: Over<'_>,
+) -> Result<Option<u64>, Failure> {
+    call.caller.check(can, over)?;
+    match consistency {
+        Consistency::Linearizable => {
+            call.confirm_read().await?;
+            Ok(None)
+        }
+        Consistency::Stale => {
+            let status = call.state.handle.status();
+            if status.cluster.is_none() {
+                return Err(ReadError::Unavailable(Unavailable::NoLeader).into()); // the empty store of a blank node is no cluster's state
+            }
+            if status.phase == Phase::Removed {
+                call.confirm_read().await?; // fails, with an error that names other members
+            }
+            let soon = call.state.started + STARTING_TIME;
+            if !status.caught_up && Instant::now() < soon {
+                let _ = call.confirm_read_by(soon.min(call.deadline())).await; // otherwise, use the state from the disk
+            }
+            Ok(Some(u64::try_from((call.state.applied_age)().as_millis()).unwrap_or(u64::MAX)))
+        }
     }
 }

@@ -110,21 +110,6 @@ fn to_index() -> Answer {
     answer
 }
 
-/// Whether the console is served, and to whom.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Console {
-    /// It is served.
-    pub is_on: bool,
-    /// Under these names, besides IP addresses and localhost, its pages may use the API.
-    pub hosts: Vec<String>,
-}
-
-impl Default for Console {
-    fn default() -> Console {
-        Console { is_on: true, hosts: Vec::new() }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,7 +4,7 @@
 //! shows, however many keys lie below.
 
 use super::json::Writer;
-use super::range::{PAGE_BYTES_MAX, write_rest};
+use super::page::{PAGE_BYTES_MAX, write_rest};
 use balsa_store::access::end_of_prefix;
 use balsa_store::command::Value;
 use balsa_store::{PastError, Scan, Values, View};

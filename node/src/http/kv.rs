@@ -3,29 +3,23 @@
 //! A read asks the engine only for permission, then reads the store's published state. A write sends a command to the
 //! engine, and makes the answer from its reply. This module contains no rules of the engine or the store.
 
-use super::answer::{Answer, AnswerBody};
+use super::answer::Answer;
+use super::answer_body::AnswerBody;
 use super::body::{self, BodyError, Dialect};
-use super::call::{Call, WithBody};
-use super::caller::Denied;
+use super::call::{Call, WithBody, freshness};
 use super::conditions::{self, Verdict};
 use super::history;
 use super::json::Writer;
 use super::leases;
-use super::problem::Failure;
-use super::query::{self, Consistency, Param, QueryError};
+use super::problem::{Failure, refusal};
+use super::query::{self, Param, QueryError};
 use super::request_id;
 use crate::routes::Route;
-use balsa_engine::request::{ReadError, Unavailable};
-use balsa_engine::status::Phase;
 use balsa_store::access::Over;
-use balsa_store::command::{self, Answer as Applied, Can, Clear, Delete, Operation, Put, Value};
+use balsa_store::command::{Answer as Applied, Can, Clear, Delete, Operation, Put, Value};
 use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::header::{ACCEPT, HeaderMap, HeaderValue};
-use std::time::{Duration, Instant};
-
-/// For this long after its start, a node delays stale reads until it has heard from a leader, so that they are not too old.
-const STARTING_TIME: Duration = Duration::from_secs(3);
 
 /// The parameters of reads of a key.
 pub(super) const READ: &[Param] = &[Param::Raw, Param::Consistency, Param::Revision];
@@ -83,37 +77,6 @@ fn instead_of(path: &str) -> &'static str {
         "/health" | "/healthcheck" | "/health_check" | "/_health" | "/live" | "/ready" | "/ping"
         | "/status" => "; health checks are at /livez and /readyz",
         _ => "",
-    }
-}
-
-/// Waits until this node may answer a read that needs this right. Returns how old the state of a stale read may be, in
-/// milliseconds.
-pub(super) async fn freshness(
-    call: &Call,
-    consistency: Consistency,
-    can: Can,
-    over: Over<'_>,
-) -> Result<Option<u64>, Failure> {
-    call.caller.check(can, over)?;
-    match consistency {
-        Consistency::Linearizable => {
-            call.confirm_read().await?;
-            Ok(None)
-        }
-        Consistency::Stale => {
-            let status = call.state.handle.status();
-            if status.cluster.is_none() {
-                return Err(ReadError::Unavailable(Unavailable::NoLeader).into()); // the empty store of a blank node is no cluster's state
-            }
-            if status.phase == Phase::Removed {
-                call.confirm_read().await?; // fails, with an error that names other members
-            }
-            let soon = call.state.started + STARTING_TIME;
-            if !status.caught_up && Instant::now() < soon {
-                let _ = call.confirm_read_by(soon.min(call.deadline())).await; // otherwise, use the state from the disk
-            }
-            Ok(Some(u64::try_from((call.state.applied_age)().as_millis()).unwrap_or(u64::MAX)))
-        }
     }
 }
 
@@ -205,49 +168,6 @@ pub(super) async fn clear(WithBody(call, mut body): WithBody) -> Result<Answer, 
     answer.revision = done.revision;
     answer.replayed = replayed;
     Ok(answer)
-}
-
-/// Turns the result of a command that did not succeed into a failure.
-pub(super) fn refusal(applied: Applied, replayed: bool) -> Failure {
-    match applied {
-        Applied::PreconditionFailed(command::PreconditionFailed { current_revision }) => {
-            Failure::PreconditionFailed { current_revision, replayed }
-        }
-        Applied::SessionExpired(_) => Failure::SessionExpired,
-        Applied::RequestMismatch(_) => Failure::RequestMismatch,
-        Applied::ReplyTableFull(_) => Failure::ReplyTableFull,
-        Applied::TxnRefused(command::TxnRefused { path, why }) => Failure::Txn { path, why },
-        Applied::Forbidden(missing) => Denied::revoked("", missing).into(), // see `Call::write`
-        Applied::NoLease(command::NoLease { lease, path }) => {
-            Failure::NoLease { lease, path: (!path.is_empty()).then_some(path) }
-        }
-        Applied::LockBusy(_) => Failure::LockBusy { advice: "; set `wait` to wait for it" },
-        Applied::LimitMet(met) => Failure::TableFull {
-            what: match met.limit() {
-                command::Limit::Leases => "leases",
-                command::Limit::LeasedKeys => "keys with leases",
-                command::Limit::Locks => "places in lock queues",
-                command::Limit::Roles => "roles",
-                command::Limit::Tokens => "tokens",
-            },
-        },
-        Applied::Txn(_)
-        | Applied::RangeDeleted(_)
-        | Applied::LeaseLasts(_)
-        | Applied::LeaseEnded(_)
-        | Applied::Expired(_)
-        | Applied::LockPlace(_)
-        | Applied::LockReleased(_)
-        | Applied::Put(_)
-        | Applied::Delete(_)
-        | Applied::Clear(_)
-        | Applied::SessionOpened(_)
-        | Applied::AccessChanged(_)
-        | Applied::Steps(_)
-        | Applied::Refused(_)
-        | Applied::Compacted(_)
-        | Applied::FeatureLevel(_) => Failure::Misfit,
-    }
 }
 
 fn too_large(limit_bytes: usize) -> Failure {

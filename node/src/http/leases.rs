@@ -2,11 +2,10 @@
 
 use super::answer::Answer;
 use super::body;
-use super::call::{Asked, Call, WithBody};
+use super::call::{Asked, Call, WithBody, freshness};
 use super::cluster::to_json;
 use super::history;
-use super::kv::{freshness, refusal};
-use super::problem::Failure;
+use super::problem::{Failure, refusal};
 use super::query::{self, Param};
 use balsa_store::access::{ALL, Over};
 use balsa_store::command::{Answer as Applied, Can, GrantLease, KeepLease, Operation, RevokeLease};

@@ -7,11 +7,10 @@
 
 use super::answer::Answer;
 use super::body;
-use super::call::{Asked, Call, WithBody};
+use super::call::{Asked, Call, WithBody, freshness};
 use super::cluster::to_json;
-use super::kv::{freshness, refusal};
 use super::leases::{left_of, ttl_member, until_keys_are_gone};
-use super::problem::Failure;
+use super::problem::{Failure, refusal};
 use super::query::{self, Param};
 use super::state::Shared;
 use balsa_engine::request::{Unavailable, WriteError};

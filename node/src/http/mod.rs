@@ -9,8 +9,8 @@
 //! - [`query`], [`conditions`], [`request_id`], [`body`], [`origin`]: parse and check requests; pure except for bodies
 //! - [`problem`]: turns errors into problem documents
 //! - `openapi`: describes all this to programs; `console`: the files of the console
-//! - `answer`, `headers`, `json`, `sse`: write answers
-//! - `caller`, `local_access`, `service_accounts`, `audit`: who asks, and what that name may do and did
+//! - `answer`, `answer_body`, `page`, `headers`, `json`, `sse`: write answers
+//! - `caller`, `denied`, `local_access`, `service_accounts`, `audit`: who asks, and what that name may do and did
 //! - `state`, `in_flight`, `answers_out`, `reads`, `asker`, `call`: what requests share
 //!
 //! Invariants: a request that this module refuses was never proposed. Unsupported parts of a request are refused, never
@@ -20,6 +20,7 @@
 mod access;
 mod activity;
 mod answer;
+mod answer_body;
 mod answers_out;
 pub(crate) mod asker;
 pub(crate) mod audit;
@@ -30,6 +31,7 @@ pub(crate) mod caller;
 mod cluster;
 pub mod conditions;
 mod console;
+mod denied;
 mod folders;
 mod headers;
 mod health;
@@ -42,6 +44,7 @@ mod local_access;
 mod locks;
 mod openapi;
 pub mod origin;
+mod page;
 pub mod problem;
 pub mod query;
 mod range;
@@ -59,20 +62,19 @@ pub(crate) mod stream;
 mod txn;
 mod watch;
 
-pub use caller::Denied;
-pub use console::Console;
+pub use denied::Denied;
 pub use local_access::LocalAccess;
 pub use serve::{ConnectionLimits, Spawn, serve, within_open_files};
 pub use service_accounts::ServiceAccounts;
-pub use state::{Age, ApiState, Limits, Parts, Probe};
+pub use state::{Age, ApiState, Console, Limits, Parts, Probe};
 
 use activity::Activity;
 use bytes::Bytes;
-use caller::Way;
 use hyper::body::Body;
 use hyper::{Request, Response};
 use router::Api;
 use std::sync::Arc;
+use stream::Way;
 
 /// Answers a single request without a connection, which the body of an endless answer would need.
 pub async fn answer(

@@ -3,16 +3,18 @@
 //! All errors of the API end here, so that status, code, outcome and message are decided in one place. `outcome` says what
 //! became of a write that failed this way; only responses to writes contain it.
 
-use super::answer::{Answer, AnswerBody};
+use super::answer::Answer;
+use super::answer_body::AnswerBody;
 use super::body::BodyError;
-use super::caller::Denied;
 use super::conditions::ConditionError;
+use super::denied::Denied;
 use super::origin::OriginError;
 use super::query::QueryError;
 use super::request_id::RequestIdError;
 use crate::metrics::Rejected;
 use crate::watch::RegisterError;
 use balsa_engine::request::{AdminError, ReadError, Unavailable, WriteError};
+use balsa_store::command::{self, Answer as Applied};
 use balsa_wire::access::AccessProblem;
 use balsa_wire::cluster::Check;
 use balsa_wire::percent::DecodeError;
@@ -456,4 +458,47 @@ fn describe_lost(replayed: bool) -> &'static str {
 fn describe_checks(checks: &[Check]) -> String {
     let failed: Vec<&str> = checks.iter().filter(|c| !c.ok).map(|c| c.detail.as_str()).collect();
     format!("not ready: {}", failed.join("; "))
+}
+
+/// Turns the result of a command that did not succeed into a failure.
+pub(super) fn refusal(applied: Applied, replayed: bool) -> Failure {
+    match applied {
+        Applied::PreconditionFailed(command::PreconditionFailed { current_revision }) => {
+            Failure::PreconditionFailed { current_revision, replayed }
+        }
+        Applied::SessionExpired(_) => Failure::SessionExpired,
+        Applied::RequestMismatch(_) => Failure::RequestMismatch,
+        Applied::ReplyTableFull(_) => Failure::ReplyTableFull,
+        Applied::TxnRefused(command::TxnRefused { path, why }) => Failure::Txn { path, why },
+        Applied::Forbidden(missing) => Denied::revoked("", missing).into(), // see `Call::write`
+        Applied::NoLease(command::NoLease { lease, path }) => {
+            Failure::NoLease { lease, path: (!path.is_empty()).then_some(path) }
+        }
+        Applied::LockBusy(_) => Failure::LockBusy { advice: "; set `wait` to wait for it" },
+        Applied::LimitMet(met) => Failure::TableFull {
+            what: match met.limit() {
+                command::Limit::Leases => "leases",
+                command::Limit::LeasedKeys => "keys with leases",
+                command::Limit::Locks => "places in lock queues",
+                command::Limit::Roles => "roles",
+                command::Limit::Tokens => "tokens",
+            },
+        },
+        Applied::Txn(_)
+        | Applied::RangeDeleted(_)
+        | Applied::LeaseLasts(_)
+        | Applied::LeaseEnded(_)
+        | Applied::Expired(_)
+        | Applied::LockPlace(_)
+        | Applied::LockReleased(_)
+        | Applied::Put(_)
+        | Applied::Delete(_)
+        | Applied::Clear(_)
+        | Applied::SessionOpened(_)
+        | Applied::AccessChanged(_)
+        | Applied::Steps(_)
+        | Applied::Refused(_)
+        | Applied::Compacted(_)
+        | Applied::FeatureLevel(_) => Failure::Misfit,
+    }
 }

@@ -6,13 +6,13 @@
 
 use super::answer::Answer;
 use super::body;
-use super::call::{Asked, Call, WithBody};
+use super::call::{Asked, Call, WithBody, freshness};
 use super::conditions;
 use super::folders::{self, Level};
 use super::history;
 use super::json::Writer;
-use super::kv::{freshness, refusal};
-use super::problem::Failure;
+use super::page::{Cursor, PAGE_BYTES_MAX, write_rest};
+use super::problem::{Failure, refusal};
 use super::query::{self, Param, Query};
 use balsa_engine::request::WriteError;
 use balsa_store::access::{Over, end_of_prefix};
@@ -24,8 +24,6 @@ use std::time::{Duration, Instant};
 
 /// The most items in a page.
 const PAGE_ITEMS_MAX: u64 = 1_000;
-/// The approximate maximum size of a page in bytes, both of its keys and values and of its JSON.
-pub(super) const PAGE_BYTES_MAX: usize = 4 << 20;
 /// The most keys that one call counts.
 const COUNT_MAX: u64 = 100_000;
 /// A search for the first key that takes longer than this would hold up writes too much.
@@ -93,34 +91,6 @@ impl Span {
 
     fn is_everything(&self) -> bool {
         self.start.is_empty() && self.end.is_none()
-    }
-}
-
-/// Where a page begins, and at which revision.
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct Cursor {
-    revision: u64,
-    /// The last key of the previous page.
-    key: Bytes,
-}
-
-impl Cursor {
-    fn parse(text: &str) -> Option<Cursor> {
-        let (revision, key) = text.split_once('.')?;
-        let digit = |byte: u8| char::from(byte).to_digit(16);
-        if !key.len().is_multiple_of(2) {
-            return None;
-        }
-        let pairs = key.as_bytes().chunks_exact(2);
-        let key: Option<Vec<u8>> =
-            pairs.map(|pair| Some((digit(pair[0])? * 16 + digit(pair[1])?) as u8)).collect();
-        let is_number = !revision.is_empty() && revision.bytes().all(|byte| byte.is_ascii_digit());
-        Some(Cursor { revision: revision.parse().ok().filter(|_| is_number)?, key: key?.into() })
-    }
-
-    fn text(&self) -> String {
-        let key: String = self.key.iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("{}.{key}", self.revision)
     }
 }
 
@@ -220,15 +190,6 @@ fn written_count(count: &Count, revision: u64) -> Vec<u8> {
     let mut json = Writer::with_capacity(256);
     json.raw("{\"count\":").number(count.keys as u64);
     write_rest(&mut json, count.more, count.last.as_ref(), revision)
-}
-
-/// Writes whether there is more, and the cursor for it.
-pub(super) fn write_rest(json: &mut Writer, more: bool, last: Option<&Bytes>, revision: u64) -> Vec<u8> {
-    json.raw(if more { ",\"more\":true" } else { ",\"more\":false" });
-    if let Some(key) = last.filter(|_| more) {
-        json.raw(",\"cursor\":").string(&Cursor { revision, key: key.clone() }.text());
-    }
-    json.raw(",\"revision\":").number(revision).raw("}").finish()
 }
 
 /// DELETE.

@@ -4,14 +4,12 @@
 //! need most of the memory. So once the head has been sent, this module takes over the connection from hyper, and writes the
 //! pieces as chunks (RFC 9112 section 7.1). From then on, only the end of the connection is read.
 
-use super::answer::AnswerBody;
+use super::answer_body::{AnswerBody, HeadOut, Pieces};
 use super::stream::ClientStream;
-use super::watch::Pieces;
 use bytes::{Buf, Bytes};
 use hyper::Response;
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -21,30 +19,6 @@ use tokio::time::timeout;
 const WRITE_BYTES: usize = 32 << 10;
 /// The most pieces in a single write.
 const WRITE_PIECES: usize = 64;
-
-/// Whether the head of an endless answer has been written and flushed.
-#[derive(Default, Debug)]
-pub(super) struct HeadOut(AtomicU8);
-
-const WRITTEN: u8 = 1;
-const FLUSHED: u8 = 2;
-
-impl HeadOut {
-    /// The connection was flushed.
-    pub(super) fn flushed(&self) {
-        let _ = self.0.compare_exchange(WRITTEN, FLUSHED, Ordering::Relaxed, Ordering::Relaxed);
-    }
-
-    /// The head was written to the connection's buffer. Called whenever hyper asks for the body, even after the flush.
-    pub(super) fn written(&self) {
-        let _ = self.0.compare_exchange(0, WRITTEN, Ordering::Relaxed, Ordering::Relaxed);
-    }
-
-    /// Whether the head has been sent.
-    pub(super) fn is_out(&self) -> bool {
-        self.0.load(Ordering::Relaxed) == FLUSHED
-    }
-}
 
 /// Takes the pieces of an endless response. `head` then tells when the head has been sent.
 pub(super) fn take(response: &mut Response<AnswerBody>, head: &Arc<HeadOut>) -> Option<Pieces> {

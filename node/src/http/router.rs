@@ -4,10 +4,11 @@
 //! an endless answer, and because status, metrics and limits concern all answers alike.
 
 use super::activity::Activity;
-use super::answer::{Answer, AnswerBody};
+use super::answer::Answer;
+use super::answer_body::AnswerBody;
 use super::audit::{self, Entry};
 use super::body;
-use super::call::{CONTEXT, Call, Context};
+use super::call::{At, CONTEXT, Call, Context};
 use super::problem::Failure;
 use super::route::{self, RESERVED};
 use super::state::Shared;
@@ -87,7 +88,8 @@ impl Api {
             Ok(answer) => answer,
             Err(failure) => {
                 if let Some(mut unread) = unread {
-                    body::drain(&mut unread, &failure).await;
+                    let error = if let Failure::Body(error) = &failure { Some(error) } else { None };
+                    body::drain(&mut unread, error).await;
                 }
                 refuse(state, &method, &uri, failure)
             }
@@ -109,13 +111,6 @@ impl Api {
         }
         response
     }
-}
-
-/// What the handlers of a route get besides the request.
-#[derive(Clone)]
-pub(super) struct At {
-    pub(super) shared: Arc<Shared>,
-    pub(super) route: Route,
 }
 
 fn router(shared: &Arc<Shared>) -> axum::Router {
@@ -283,8 +278,8 @@ fn method_label(method: &Method) -> metrics::Method {
 
 #[cfg(test)]
 mod tests {
-    use super::super::caller::Way;
     use super::super::state::tests::without_an_engine;
+    use super::super::stream::Way;
     use super::*;
     use http_body_util::{BodyExt, Empty};
 

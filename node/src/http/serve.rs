@@ -11,7 +11,8 @@
 //!   flight have `drain_timeout` to finish.
 
 use super::activity::{Activity, Doing, Watched};
-use super::answer::{Answer, AnswerBody};
+use super::answer::Answer;
+use super::answer_body::{AnswerBody, Pieces};
 use super::health;
 use super::problem::Failure;
 use super::relay;
@@ -20,7 +21,7 @@ use super::router::Api;
 use super::sse;
 use super::state::{ApiState, Shared};
 use super::stream::ClientStream;
-use super::watch::{self, Pieces};
+use super::watch;
 use crate::metrics::Rejected;
 use balsa_tls::{Protocols, Socket};
 use bytes::Bytes;

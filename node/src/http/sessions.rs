@@ -3,8 +3,7 @@
 use super::answer::Answer;
 use super::call::WithBody;
 use super::json::Writer;
-use super::kv::refusal;
-use super::problem::Failure;
+use super::problem::{Failure, refusal};
 use super::query;
 use balsa_store::command::{Answer as Applied, OpenSession, Operation};
 

@@ -5,8 +5,6 @@
 
 use super::answers_out::AnswersOut;
 use super::audit::{Audit, Entry};
-use super::backup::Backups;
-use super::console::Console;
 use super::headers::StatusHeaders;
 use super::in_flight::InFlight;
 use super::local_access::LocalAccess;
@@ -14,6 +12,7 @@ use super::problem::Failure;
 use super::reads::{PAST_READS_MAX, Reads, Turns, WATCHERS_PAST_READS_MAX};
 use super::service_accounts::ServiceAccounts;
 use crate::metrics::Metrics;
+use crate::pace::Pace;
 use crate::recent::Recent;
 use crate::shell::Handle;
 use crate::watch::Hub;
@@ -26,6 +25,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
 
 /// Limits on single requests and on all writes together.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +57,37 @@ impl Default for Limits {
             backup_bytes_per_second: 80 << 20,
             answer_bytes: 256 << 20,
         }
+    }
+}
+
+/// Whether the console is served, and to whom.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Console {
+    /// It is served.
+    pub is_on: bool,
+    /// Under these names, besides IP addresses and localhost, its pages may use the API.
+    pub hosts: Vec<String>,
+}
+
+impl Default for Console {
+    fn default() -> Console {
+        Console { is_on: true, hosts: Vec::new() }
+    }
+}
+
+/// The most concurrent backups: each needs a thread, and keeps old files of the store.
+const BACKUPS_MAX: usize = 2;
+
+/// What all backups of a node share.
+#[derive(Debug)]
+pub(super) struct Backups {
+    pub(super) places: Arc<Semaphore>,
+    pub(super) pace: Arc<Pace>,
+}
+
+impl Backups {
+    fn new(bytes_per_second: u64) -> Backups {
+        Backups { places: Arc::new(Semaphore::new(BACKUPS_MAX)), pace: Arc::new(Pace::new(bytes_per_second)) }
     }
 }
 

@@ -1,8 +1,8 @@
 //! A client's connection, plain or with TLS.
 
-use super::caller::Way;
 use balsa_tls::{ClientTls, Protocols, Socket};
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -11,6 +11,19 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::server::TlsStream;
+
+/// How a client reaches this node, as far as that matters for who it may be.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Way {
+    /// Nobody on the way can read along.
+    pub(crate) is_encrypted: bool,
+    /// It is a node of the cluster, which has proved to have its key.
+    pub(crate) is_node: bool,
+    /// It is on this machine.
+    pub(crate) is_local: bool,
+    /// Its address.
+    pub(crate) from: Option<SocketAddr>,
+}
 
 /// See above.
 #[derive(Debug)]

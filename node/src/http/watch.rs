@@ -4,7 +4,8 @@
 //! connection can send more (`relay`). A client that does not read is disconnected after a while, and can continue from
 //! history with `Last-Event-ID`.
 
-use super::answer::{Answer, AnswerBody};
+use super::answer::Answer;
+use super::answer_body::{AnswerBody, Pieces};
 use super::call::Call;
 use super::caller::Caller;
 use super::conditions;
@@ -17,13 +18,10 @@ use balsa_store::PastError;
 use balsa_store::access::{Over, end_of_prefix};
 use balsa_store::command::Can;
 use bytes::Bytes;
+use futures_util::stream::unfold;
 use hyper::StatusCode;
 use hyper::header::{ACCEPT, CONNECTION, HeaderMap, HeaderName, HeaderValue};
-use std::fmt;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 /// The last event that the client has received.
 pub(super) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -83,7 +81,7 @@ async fn open(call: &Call) -> Result<Answer, Failure> {
     };
     let mut answer = Answer::new(StatusCode::OK);
     answer.content_type = Some(HeaderValue::from_static(sse::CONTENT_TYPE));
-    answer.body = AnswerBody::Endless(Pieces { working: Some(Box::pin(stream.next())) });
+    answer.body = AnswerBody::Endless(Pieces::new(unfold(Box::new(stream), Stream::next)));
     answer.revision = newest;
     Ok(answer)
 }
@@ -182,20 +180,20 @@ impl Stream {
     }
 
     /// The next bytes to send; `None` at the end.
-    async fn next(mut self) -> (Stream, Option<Bytes>) {
+    async fn next(mut self: Box<Stream>) -> Option<(Bytes, Box<Stream>)> {
         if let Some(first) = self.first.take() {
             self.proofs_seen = Some(self.registration.head().proofs);
-            return (self, Some(first));
+            return Some((first, self));
         }
         loop {
             if self.has_ended {
-                return (self, None);
+                return None;
             }
             let news = self.registration.listen();
             let head = self.registration.head();
             if let Some(why) = self.registration.ended(&head) {
                 self.has_ended = true;
-                return (self, Some(sse::comment(why)));
+                return Some((sse::comment(why), self));
             }
             let next = self.registration.next(&mut self.cursor, &head);
             let until = self.until.unwrap_or(u64::MAX);
@@ -206,12 +204,12 @@ impl Stream {
             };
             if is_over {
                 self.has_ended = true;
-                return (self, Some(sse::progress(until)));
+                return Some((sse::progress(until), self));
             }
             match next {
                 Next::Revision(_) | Next::Wait if !self.may_go_on() => {
                     self.has_ended = true;
-                    return (self, Some(sse::comment("the right to watch these keys has ended")));
+                    return Some((sse::comment("the right to watch these keys has ended"), self));
                 }
                 Next::Revision(revision) => {
                     if revision.is_last {
@@ -220,7 +218,7 @@ impl Stream {
                     let with_prev = self.cursor.filter().prev;
                     self.state.metrics.watch_events.inc_by(revision.events.len() as u64);
                     let written = sse::revision(&revision, with_prev);
-                    return (self, Some(written));
+                    return Some((written, self));
                 }
                 Next::Behind => {
                     let (cursor, read) = read_history(&self.state, self.cursor).await;
@@ -229,12 +227,12 @@ impl Stream {
                         Ok(()) => {}
                         Err(PastError::Compacted { oldest }) => {
                             self.has_ended = true;
-                            return (self, Some(sse::compacted(oldest)));
+                            return Some((sse::compacted(oldest), self));
                         }
                         Err(error) => {
                             tracing::error!(%error, "cannot read history; ending a watch");
                             self.has_ended = true;
-                            return (self, Some(sse::comment("cannot read history")));
+                            return Some((sse::comment("cannot read history"), self));
                         }
                     }
                 }
@@ -245,7 +243,7 @@ impl Stream {
                     let reached = if after > head.newest.1 { head.proven } else { after };
                     let said = if reached >= self.told { sse::progress(reached) } else { sse::comment("") };
                     self.told = self.told.max(reached);
-                    return (self, Some(said));
+                    return Some((said, self));
                 }
                 Next::Wait => {
                     if !self.registration.changed(news).await {
@@ -269,32 +267,5 @@ async fn read_history(state: &Shared, mut cursor: Cursor) -> (Cursor, Result<(),
     match reading.await {
         Ok(read) => read,
         Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
-    }
-}
-
-type Working = Pin<Box<dyn Future<Output = (Stream, Option<Bytes>)> + Send>>;
-
-/// The pieces of an endless answer.
-#[derive(Default)]
-pub(super) struct Pieces {
-    working: Option<Working>,
-}
-
-impl fmt::Debug for Pieces {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pieces").finish_non_exhaustive()
-    }
-}
-
-impl Pieces {
-    /// The next piece; `None` at the end.
-    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        let Some(working) = &mut self.working else { return Poll::Ready(None) };
-        let Poll::Ready((stream, written)) = working.as_mut().poll(cx) else { return Poll::Pending };
-        self.working = match &written {
-            Some(_) => Some(Box::pin(stream.next())),
-            None => None,
-        };
-        Poll::Ready(written)
     }
 }

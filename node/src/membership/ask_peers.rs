@@ -1,14 +1,19 @@
 //! What nodes ask one another at the peers' control call until all are members of one cluster.
 
-use super::become_member::{Callers, ControlCall};
 use super::founding::{Question, Reply};
 use balsa_engine::status::ClusterId;
 use balsa_peer::call_control;
 use balsa_tls::PeerTls;
 use bytes::Bytes;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
+
+/// A question at the control call, and where its answer goes.
+pub type ControlCall = (Bytes, oneshot::Sender<Bytes>);
+
+/// The peer address of a node that takes this one for a member before it is one; see [`balsa_peer::Inbound::callers`].
+pub type Callers = watch::Receiver<Option<String>>;
 
 /// How long a peer may take to answer.
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,119 +1,21 @@
 //! How a disk becomes a member: it is one already, it founds a cluster with its peers, or it joins a running cluster.
 
 use super::Waiting;
-use super::ask_peers::{Living, find_member, refuse_founding};
+use super::ask_peers::{Callers, ControlCall, refuse_founding};
+use super::blank::Blank;
 use super::found_with_peers::{Founding, found};
-use super::founding::{self, First};
 use super::join::join;
-use crate::data_dir::identity::{self, Identity, IdentityError, mint_id};
+use super::member::{Member, MemberError, MembershipSettings, member_of};
+use crate::data_dir::identity::{self, Identity, mint_id};
 use crate::data_dir::repair_work;
 use crate::data_dir::set_aside::set_aside;
-use crate::kubernetes::Api;
 use balsa_engine::boot::{self, BootError};
-use balsa_engine::status::ClusterId;
-use balsa_log::{Folder, Log, LogConfig, LogIdentity};
-use balsa_raft::NodeId;
-use balsa_tls::PeerTls;
-use bytes::Bytes;
-use std::collections::BTreeMap;
+use balsa_log::{Folder, Log};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 
 /// How often the list of possible peers is refreshed.
 const PEERS_INTERVAL: Duration = Duration::from_secs(60);
-
-/// A node's settings for its place among others.
-#[derive(Clone, Debug)]
-pub struct MembershipSettings {
-    /// Its slot; `None` only if it joins by URL and takes a free one.
-    pub slot: Option<u32>,
-    /// The founders' peer addresses by slot; empty if it joins by URL.
-    pub initial_peers: BTreeMap<u32, String>,
-    /// A running cluster to join.
-    pub join: Option<String>,
-    /// Where peers reach this node.
-    pub peer_address: String,
-    /// Where clients reach this node.
-    pub client_address: String,
-    /// The log's settings.
-    pub log: LogConfig,
-    /// How long it listens for members of a living cluster before it founds another.
-    pub founding_wait: Duration,
-    /// Callers without a name may do nothing in a cluster that this node founds.
-    pub closed: bool,
-    /// The highest feature level that it accepts.
-    pub feature_level: u32,
-    /// The Kubernetes API, which remembers whether a cluster was founded here; `None` outside Kubernetes.
-    pub kubernetes: Option<Api>,
-    /// How it speaks with its peers; see [`balsa_peer::PeerConfig::tls`].
-    pub tls: Option<PeerTls>,
-}
-
-/// A question at the control call, and where its answer goes.
-pub type ControlCall = (Bytes, oneshot::Sender<Bytes>);
-
-/// The peer address of a node that takes this one for a member before it is one; see [`balsa_peer::Inbound::callers`].
-pub type Callers = watch::Receiver<Option<String>>;
-
-/// A disk that is a member: its identity is recorded, and its log exists.
-#[derive(Clone, Debug)]
-pub struct Member {
-    /// The cluster.
-    pub cluster: ClusterId,
-    /// This node.
-    pub node: NodeId,
-    /// Its slot.
-    pub slot: u32,
-    /// The peers that are known before the log says more.
-    pub peers: Vec<(NodeId, String)>,
-    /// Founders that may still wait to be told to begin.
-    pub to_begin: Vec<(u32, String)>,
-    /// The founders' client addresses by slot, as in the first membership; empty unless this disk has just founded the
-    /// cluster.
-    pub clients: BTreeMap<u32, String>,
-}
-
-/// Why a disk cannot become a member.
-#[derive(Debug, thiserror::Error)]
-pub enum MemberError {
-    /// Its identity.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// Its log.
-    #[error(transparent)]
-    Log(#[from] BootError),
-    /// Its settings.
-    #[error("{0}")]
-    Settings(String),
-    /// The disk holds a log but no identity.
-    #[error(
-        "the data directory holds a log but no identity.json, so the node does not know its identity. Put the file back, or \
-         move the data directory away: the node then joins again under a new identity"
-    )]
-    IdentityMissing,
-    /// The disk has an identity, but not what was promised under it.
-    #[error(
-        "the data directory holds identity.json but no log: this node may have voted, but does not know how{}",
-        boot::GIVE_UP
-    )]
-    LogMissing,
-    /// A repair was interrupted.
-    #[error("`{0}` of this data directory has not finished: run `balsa-node {0} --yes` again")]
-    UnderRepair(&'static str),
-    /// The same, if the deploy tool is at hand and other members may live.
-    #[error(
-        "`{0}` of this data directory has not finished: finish it with `kubectl balsa {0} --yes`, not by hand. If that \
-         says that another cluster lives, then once this folder holds nothing that you want, delete this Pod's \
-         PersistentVolumeClaim and the Pod"
-    )]
-    UnderRepairOnKubernetes(&'static str),
-    /// The disk failed.
-    #[error("the data directory cannot be read: {0}")]
-    Io(#[from] std::io::Error),
-    /// The process is stopping.
-    #[error("stopped while waiting to become a member")]
-    Stopped,
-}
 
 /// Becomes a member, however long that takes. Meanwhile it answers the questions of other founders, which arrive in `calls`.
 pub async fn become_member(
@@ -150,37 +52,6 @@ pub async fn become_member(
     };
     let more_peers = identity.as_ref().map(|own| own.members.clone()).unwrap_or_default();
     Blank { folder, settings, callers, waiting, identity, more_peers }.become_member(calls).await
-}
-
-/// The membership of a disk that has begun.
-pub(super) fn member_of(identity: &Identity, settings: &MembershipSettings) -> Result<Member, MemberError> {
-    let Some(cluster) = identity.cluster else { return Err(MemberError::IdentityMissing) };
-    let slot = identity.slot.or(settings.slot).unwrap_or_default();
-    if let Some(wanted) = settings.slot
-        && wanted != slot
-    {
-        return Err(MemberError::Settings(format!(
-            "setting slot is {wanted}, but this data directory belongs to slot {slot}: use --slot {slot}, or another data directory"
-        )));
-    }
-    let others = || identity.founders.iter().filter(|founder| founder.node != identity.node.0);
-    let peers = others().map(|founder| (NodeId(founder.node), founder.peer_address.clone())).collect();
-    let to_begin = match identity.proposer && !identity.founded {
-        true => others().map(|founder| (founder.slot, founder.peer_address.clone())).collect(),
-        false => Vec::new(),
-    };
-    Ok(Member { cluster, node: identity.node, slot, peers, to_begin, clients: BTreeMap::new() })
-}
-
-/// A disk without a log: its settings, what it has recorded, and whom it may ask.
-pub(super) struct Blank<'a> {
-    pub(super) folder: &'a Folder,
-    pub(super) settings: &'a MembershipSettings,
-    pub(super) callers: Callers,
-    pub(super) waiting: &'a Waiting,
-    pub(super) identity: Option<Identity>,
-    /// Where members may be, besides the founders' slots.
-    more_peers: Vec<(u32, String)>,
 }
 
 impl Blank<'_> {
@@ -243,52 +114,6 @@ impl Blank<'_> {
         self.forget_proposal()?;
         join(self, living.client_address).await
     }
-
-    /// Resolves to a living cluster once one is found.
-    pub(super) fn find_living(&self) -> impl Future<Output = Living> + use<> {
-        // A cluster that was only proposed does not exist yet.
-        let removed_from =
-            self.identity.as_ref().filter(|own| own.founders.is_empty()).and_then(|own| own.cluster);
-        let tls = self.settings.tls.clone();
-        find_member(self.callers.clone(), true, self.peers_but(self.settings.slot), removed_from, tls)
-    }
-
-    /// The peer addresses of the founders, and of others if they are known, except that of `slot`.
-    pub(super) fn peers_but(&self, slot: Option<u32>) -> Vec<(u32, String)> {
-        let founders = &self.settings.initial_peers;
-        let others = self.more_peers.iter().filter(|(peer, _)| !founders.contains_key(peer));
-        let peers = founders.iter().map(|(peer, address)| (*peer, address.clone())).chain(others.cloned());
-        peers.filter(|(peer, _)| Some(*peer) != slot).collect()
-    }
-
-    /// Records the identity that this disk is to have; durable when this returns.
-    pub(super) fn record(&mut self, identity: Identity) -> Result<(), IdentityError> {
-        identity::save(self.folder, &identity)?;
-        self.identity = Some(identity);
-        Ok(())
-    }
-
-    /// Gives up what this disk agreed to in a founding that it never began: nothing was ever said or voted under that
-    /// identity.
-    fn forget_proposal(&mut self) -> Result<(), IdentityError> {
-        if self.identity.take_if(|identity| !identity.founders.is_empty()).is_some() {
-            identity::discard(self.folder)?;
-        }
-        Ok(())
-    }
-
-    /// Creates the log: from now on this disk may vote as `identity`. The log begins with `first`, if this founder
-    /// knows it.
-    pub(super) fn begin(&self, identity: &Identity, first: Option<&First>) -> Result<(), MemberError> {
-        let cluster = identity.cluster.map_or(0, |cluster| cluster.0);
-        let names = LogIdentity { cluster, node: identity.node.0 };
-        let entries = first
-            .map(|first| founding::first_entries(first, self.settings.tls.is_some()))
-            .unwrap_or_default();
-        boot::create(self.folder, self.settings.log.clone(), names, entries)?;
-        identity::save(self.folder, &Identity { begun: true, ..identity.clone() })?;
-        Ok(())
-    }
 }
 
 #[cfg(test)]
@@ -297,8 +122,12 @@ mod tests {
     use crate::config::{self, Config};
     use crate::data_dir::identity::Founder;
     use crate::membership::ask_peers::encode;
-    use crate::membership::founding::{self, Question, Reply};
-    use balsa_log::SimDisk;
+    use crate::membership::founding::{self, First, Question, Reply};
+    use balsa_engine::status::ClusterId;
+    use balsa_log::{LogConfig, LogIdentity, SimDisk};
+    use balsa_raft::NodeId;
+    use std::collections::BTreeMap;
+    use tokio::sync::oneshot;
 
     fn blank() -> Folder {
         Folder { disk: SimDisk::new().shared(), path: "data".into() }

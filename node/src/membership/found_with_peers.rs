@@ -1,10 +1,11 @@
 //! How founders carry out a founding, over the peers' control call. [`founding`] decides what each may say, and what it must
 //! record first.
 
-use super::ask_peers::{ASK_TIMEOUT, Living, ask, encode, hello, read_question};
-use super::become_member::{Blank, ControlCall, Member, MemberError, MembershipSettings, member_of};
+use super::ask_peers::{ASK_TIMEOUT, ControlCall, Living, ask, encode, hello, read_question};
+use super::blank::Blank;
 use super::founding::{self, ACCESS_LEVEL, Answer, Asked, Beside, First, Question, Reply};
 use super::founding_mark::FoundingMark;
+use super::member::{Member, MemberError, MembershipSettings, member_of};
 use crate::data_dir::identity::{Identity, mint_id};
 use balsa_engine::status::ClusterId;
 use bytes::Bytes;

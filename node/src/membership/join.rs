@@ -2,7 +2,8 @@
 //! node, and then another member if that one does not help.
 
 use super::ask_peers::{ASK_TIMEOUT, FIND_INTERVAL, find_member};
-use super::become_member::{Blank, Member, MemberError, MembershipSettings};
+use super::blank::Blank;
+use super::member::{Member, MemberError, MembershipSettings};
 use crate::data_dir::identity::{self, Identity, mint_id};
 use crate::http_call;
 use balsa_engine::status::ClusterId;

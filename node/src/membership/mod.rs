@@ -5,16 +5,20 @@
 
 mod ask_peers;
 mod become_member;
+mod blank;
 mod found_with_peers;
 pub mod founding;
 mod founding_mark;
 mod given_up;
 mod join;
+mod member;
 mod waiting;
 mod wrong_cluster;
 
-pub use become_member::{Callers, ControlCall, Member, MemberError, MembershipSettings, become_member};
+pub use ask_peers::{Callers, ControlCall};
+pub use become_member::become_member;
 pub(crate) use found_with_peers::{answer_as_member, tell_to_begin};
 pub use given_up::given_up;
+pub use member::{Member, MemberError, MembershipSettings};
 pub use waiting::Waiting;
 pub use wrong_cluster::wrong_cluster;

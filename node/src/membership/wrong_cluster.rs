@@ -7,8 +7,8 @@
 //! logs the error and goes on.
 
 use super::ask_peers::hello;
-use super::become_member::MembershipSettings;
 use super::founding::Reply;
+use super::member::MembershipSettings;
 use crate::shell::Handle;
 use balsa_engine::status::ClusterId;
 use std::time::Duration;

@@ -10,7 +10,6 @@ mod tests;
 
 use super::arrival::{Live, Room};
 use super::backups::WaitingBackups;
-use super::engine_thread::{BeginFlush, Flushed};
 use super::gauges;
 use super::signal::Signal;
 use super::snapshot_streams::Streams;
@@ -29,6 +28,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
+
+/// Called when a flush begins. What it returns is called once the flushed state is on disk.
+pub type BeginFlush = dyn Fn() -> Flushed + Send + Sync;
+/// See [`BeginFlush`].
+pub type Flushed = Box<dyn FnOnce() + Send>;
 
 /// What the thread is told.
 pub(super) enum Work {

@@ -2,17 +2,13 @@
 
 use super::write_stages::WriteTicket;
 use balsa_engine::message::PeerMessage;
-use balsa_engine::request::{AdminError, AdminReply, ReadError, WriteError};
+use balsa_engine::request::{AdminError, AdminReply, ReadError};
 use balsa_engine::snapshot_frame::SnapshotFrame;
 use balsa_engine::{Event, Tickets};
 use balsa_raft::NodeId;
 use balsa_store::SnapshotSource;
-use balsa_store::command::Reply;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-
-/// What became of a write.
-pub type WriteAnswer = Result<Reply, WriteError>;
 
 /// Answers go to channels.
 #[derive(Debug)]

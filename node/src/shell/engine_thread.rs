@@ -4,7 +4,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::apply_thread::{ApplyLane, Work, Writer};
+use super::apply_thread::{ApplyLane, BeginFlush, Work, Writer};
 use super::arrival::{Arrival, Live, Room};
 use super::backups::WaitingBackups;
 use super::event_loop::EventLoop;
@@ -32,11 +32,6 @@ use tokio::sync::{mpsc, oneshot};
 
 /// The most that one turn takes from each queue.
 const BATCH: usize = 1024;
-
-/// Called when a flush begins. What it returns is called once the flushed state is on disk.
-pub type BeginFlush = dyn Fn() -> Flushed + Send + Sync;
-/// See [`BeginFlush`].
-pub type Flushed = Box<dyn FnOnce() + Send>;
 
 /// What the engine's thread is connected to.
 pub struct Wiring {

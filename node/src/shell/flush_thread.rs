@@ -3,8 +3,7 @@
 //! A full disk is not a failure. The overlay stays in memory, which is bounded: meanwhile the log takes no more entries
 //! ([`StoreRoom`]), as if it had no room itself, so that a leader hands over. The flush is tried again.
 
-use super::apply_thread::{ApplySender, Work};
-use super::engine_thread::Flushed;
+use super::apply_thread::{ApplySender, Flushed, Work};
 use crate::metrics::Metrics;
 use balsa_engine::apply_jobs::ApplyJob;
 use balsa_store::FlushJob;

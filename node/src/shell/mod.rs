@@ -29,13 +29,15 @@ mod signal;
 mod snapshot_streams;
 mod write_stages;
 
-pub use arrival::{Arrival, Live, Room, WriteAnswer};
-pub use engine_thread::{BeginFlush, Flushed, Running, Wiring, start};
+pub use apply_thread::{BeginFlush, Flushed};
+pub use arrival::{Arrival, Live, Room};
+pub use engine_thread::{Running, Wiring, start};
 pub use event_loop::{BLOCKING_THREADS_MAX, ClientTask, ClientTasks, EventLoop};
 pub use gauges::set_transport;
 pub use handle::Handle;
 pub use signal::{Listener, Signal};
 pub use snapshot_streams::StreamSettings;
+pub use write_stages::WriteAnswer;
 pub use write_stages::WriteTicket;
 
 use std::sync::Arc;

@@ -3,12 +3,16 @@
 //! One write at a time is followed through all of them, so that for each, the stages add up to what its client waited for. Only
 //! writes that this node commits as leader count: of others, it does not see the stages.
 
-use super::arrival::WriteAnswer;
 use crate::metrics::{Metrics, WriteStage};
+use balsa_engine::request::WriteError;
+use balsa_store::command::Reply;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
+
+/// What became of a write.
+pub type WriteAnswer = Result<Reply, WriteError>;
 
 /// Whoever waits for a write.
 #[derive(Debug)]

@@ -149,7 +149,7 @@ fn live(path: &'static str, id: &'static str) -> Operation {
 fn ready() -> Operation {
     let content = json!({
         "text/plain; charset=utf-8": { "schema": { "type": "string" }, "example": "ready\n" },
-        "application/json": { "schema": super::operation::reference("schemas", "ReadyAnswer") },
+        "application/json": { "schema": super::schemas::reference("schemas", "ReadyAnswer") },
     });
     Operation::new("GET", Route::Readyz, "Health", "ready", "Check that the node can serve requests")
         .says(

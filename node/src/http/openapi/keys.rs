@@ -1,6 +1,7 @@
 //! Operations for keys, ranges, transactions, watches and history.
 
-use super::operation::{Operation, reference};
+use super::operation::Operation;
+use super::schemas::reference;
 use crate::http::{kv, range, watch};
 use crate::routes::Route;
 use balsa_wire::problem::Code;

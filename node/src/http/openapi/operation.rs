@@ -1,6 +1,7 @@
 //! A single operation of the document, and what all have in common.
 
 use super::parameters;
+use super::schemas::reference;
 use crate::http::query::Param;
 use crate::routes::{Admission, Route};
 use balsa_wire::problem::{About, AccessCode, CONTENT_TYPE, Code, all_codes};
@@ -258,11 +259,6 @@ impl Operation {
         }
         Some(whole)
     }
-}
-
-/// A reference to a component.
-pub(super) fn reference(kind: &str, name: &str) -> Value {
-    json!({ "$ref": format!("#/components/{kind}/{name}") })
 }
 
 fn headers(more: &[&'static str]) -> Value {

@@ -1,6 +1,5 @@
 //! Schemas, derived from the types in `balsa-wire` and completed with what the derivation cannot express.
 
-use super::operation::reference;
 use crate::http::leases::TTL_MS;
 use crate::http::locks::WAIT_MS_MAX;
 use balsa_store::command::{TXN_OPS_MAX, TXN_RANGE_ITEMS_MAX};
@@ -345,6 +344,11 @@ fn numbers(least: u64, most: u64) -> Vec<String> {
     }
     patterns.push(digits);
     patterns
+}
+
+/// A reference to a component.
+pub(super) fn reference(kind: &str, name: &str) -> Value {
+    json!({ "$ref": format!("#/components/{kind}/{name}") })
 }
 
 #[cfg(test)]
