@@ -60,7 +60,10 @@ fn neighbours(path: &Path) -> Vec<PathBuf> {
         None => vec![rest],
     });
     let names = names.filter_map(|name| name.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next());
-    names.map(|name| path.with_file_name(format!("{name}.rs"))).filter(|other| other.exists()).collect()
+    names
+        .map(|name| path.with_file_name(format!("{name}.rs")))
+        .filter(|other| other != path && other.exists())
+        .collect()
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! A backup that arrives through a pipe, which can be read only once. A restore reads it more than once, so it stays in the data
 //! directory until that is done.
 
+use super::RepairError;
 use super::backup_file::explained;
-use super::{RepairError, restore};
 use crate::config::Config;
 use crate::data_dir::FolderLock;
 use crate::data_dir::repair_work::INCOMING;
@@ -14,6 +14,9 @@ use std::path::{Path, PathBuf};
 /// Bytes per read.
 const READ_BYTES: usize = 1 << 20;
 
+/// Refuses a data directory that nothing may be restored into.
+type Check = fn(&Config) -> Result<(), RepairError>;
+
 /// A backup that has arrived completely; its file is deleted when this is dropped.
 #[derive(Debug)]
 pub(super) struct Incoming {
@@ -22,9 +25,9 @@ pub(super) struct Incoming {
 
 impl Incoming {
     /// Takes the backup in `file` (`-`: standard input), unless that can be read again where it is.
-    pub(super) fn of(file: &Path, config: &Config) -> Result<Option<Incoming>, RepairError> {
+    pub(super) fn of(file: &Path, config: &Config, check: Check) -> Result<Option<Incoming>, RepairError> {
         if file.as_os_str() == "-" {
-            return Incoming::take(&mut io::stdin().lock(), "standard input", config).map(Some);
+            return Incoming::take(&mut io::stdin().lock(), "standard input", config, check).map(Some);
         }
         let name = file.display().to_string();
         let opened = std::fs::metadata(file).and_then(|found| match found.is_file() || found.is_dir() {
@@ -32,16 +35,21 @@ impl Incoming {
             false => File::open(file).map(Some),
         });
         match opened.map_err(|error| RepairError::BackupFile { path: name.clone(), error })? {
-            Some(mut pipe) => Incoming::take(&mut pipe, &name, config).map(Some),
+            Some(mut pipe) => Incoming::take(&mut pipe, &name, config, check).map(Some),
             None => Ok(None),
         }
     }
 
     /// Reads a backup from `input`, up to the backup's own end, because the sender may keep the pipe open. Refuses a backup
     /// that is damaged or ends too early, and any backup if nothing may be restored into the folder.
-    fn take(input: &mut impl Read, name: &str, config: &Config) -> Result<Incoming, RepairError> {
+    fn take(
+        input: &mut impl Read,
+        name: &str,
+        config: &Config,
+        check: Check,
+    ) -> Result<Incoming, RepairError> {
         let _lock = FolderLock::try_take(&config.data)?;
-        restore::refuse_where_it_must_not_be(config)?;
+        check(config)?;
         let incoming = Incoming { path: config.data.join(INCOMING) };
         let unreadable = |error: io::Error| RepairError::BackupFile { path: name.into(), error };
         let mut file = File::create(&incoming.path)?;
@@ -75,6 +83,7 @@ impl Drop for Incoming {
 mod tests {
     use super::*;
     use crate::config::Settings;
+    use crate::repair::restore::refuse_where_it_must_not_be as check;
     use balsa_wire::backup::{Header, Writer};
 
     fn config(data: &Path) -> Config {
@@ -123,7 +132,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let data = home.path().join("data");
         let bytes = backup();
-        let incoming = Incoming::take(&mut Open(&bytes), "a pipe", &config(&data)).unwrap();
+        let incoming = Incoming::take(&mut Open(&bytes), "a pipe", &config(&data), check).unwrap();
         assert_eq!(std::fs::read(incoming.path()).unwrap(), bytes);
         drop(incoming);
         assert!(files(&data).is_empty());
@@ -134,7 +143,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let bytes = backup();
         let refused =
-            |mut bytes: &[u8]| Incoming::take(&mut bytes, "a pipe", &config(home.path())).unwrap_err();
+            |mut bytes: &[u8]| Incoming::take(&mut bytes, "a pipe", &config(home.path()), check).unwrap_err();
         assert!(matches!(refused(&bytes[..bytes.len() - 1]), RepairError::Backup(_)));
         let mut damaged = bytes.clone();
         damaged[bytes.len() / 2] ^= 1;
@@ -146,8 +155,9 @@ mod tests {
     fn where_nothing_may_be_restored_nothing_is_taken() {
         let home = tempfile::tempdir().unwrap();
         let bytes = backup();
-        let refused =
-            || Incoming::take(&mut &bytes[..], "a pipe", &config(home.path())).unwrap_err().to_string();
+        let refused = || {
+            Incoming::take(&mut &bytes[..], "a pipe", &config(home.path()), check).unwrap_err().to_string()
+        };
         {
             let _node = FolderLock::try_take(home.path()).unwrap();
             assert!(refused().contains("stop the node first"));

@@ -152,7 +152,7 @@ pub fn restore(
     tokens: Tokens,
     really: bool,
 ) -> Result<Restoration, RepairError> {
-    match Incoming::of(file, config)? {
+    match Incoming::of(file, config, refuse_where_it_must_not_be)? {
         Some(incoming) => restore_file(config, incoming.path(), tokens, really),
         None => restore_file(config, file, tokens, really),
     }
