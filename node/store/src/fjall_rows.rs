@@ -445,17 +445,22 @@ impl RowSnapshot for FjallSnapshot {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowStoreError> {
-        let value = self.snapshot.get(&**self.rows, key).map_err(failed("get"))?;
+        let value = self.snapshot.get(&**self.rows, fitting(key)).map_err(failed("get"))?;
         Ok(value.map(apart))
     }
 
     fn scan(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RowIter {
-        Box::new(self.range(start, end).map(read_row))
+        Box::new(self.range(start.map(fitting), end.map(fitting)).map(read_row))
     }
 
     fn scan_back(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RowIter {
-        Box::new(self.range(start, end).rev().map(read_row))
+        Box::new(self.range(start.map(fitting), end.map(fitting)).rev().map(read_row))
     }
+}
+
+/// As much of a key as fjall takes; it panics at more. Every row's key is far shorter, so it compares with this as with the whole.
+fn fitting(key: &[u8]) -> &[u8] {
+    &key[..key.len().min(usize::from(u16::MAX))]
 }
 
 struct FjallReplacement {

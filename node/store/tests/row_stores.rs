@@ -42,6 +42,9 @@ fn any_step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// Clients may ask for keys that nobody could write.
+static LONG: [u8; 70_000] = [1; 70_000];
+
 /// Bounds that cross mean an empty scan.
 fn bounds() -> Vec<(KeyBound, KeyBound)> {
     let (low, high) = (&[0, 30][..], &[2, 5][..]);
@@ -53,10 +56,13 @@ fn bounds() -> Vec<(KeyBound, KeyBound)> {
         (Bound::Included(high), Bound::Excluded(low)),
         (Bound::Excluded(low), Bound::Excluded(low)),
         (Bound::Unbounded, Bound::Included(low)),
+        (Bound::Included(&LONG), Bound::Unbounded),
+        (Bound::Included(low), Bound::Excluded(&LONG)),
     ]
 }
 
 fn check(snapshot: &dyn RowSnapshot, wanted: &Map) {
+    assert_eq!(snapshot.get(&LONG).unwrap(), None);
     for (start, end) in bounds() {
         let is_in = |key: &[u8]| {
             (match start {
