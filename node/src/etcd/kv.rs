@@ -22,6 +22,11 @@ use std::sync::Arc;
 const REQUEST_BYTES_MAX: usize = 1536 * 1024;
 /// The most comparisons, or operations in a branch, of a transaction and those in it.
 const OPS_MAX: usize = 128;
+/// The same for all branches at all depths together.
+const ALL_OPS_MAX: usize = 4_096;
+/// How many transactions may lie within each other. Each is two levels of the log's entry, and every node stops at an entry with more
+/// than the 100 levels that it can decode.
+const DEPTH_MAX: usize = 32;
 
 /// Reads keys.
 pub(super) async fn range(call: Arc<Call>, request: RangeRequest) -> Result<RangeResponse, Refusal> {
@@ -92,7 +97,9 @@ pub(super) async fn delete(
 /// A transaction.
 pub(super) async fn txn(call: Arc<Call>, request: TxnRequest) -> Result<TxnResponse, Refusal> {
     let size = request.encoded_len();
-    check_size(&request, OPS_MAX)?;
+    if parts(&request, OPS_MAX, DEPTH_MAX).is_none_or(|parts| parts > ALL_OPS_MAX) {
+        return Err(Refusal::invalid("too many operations in txn request"));
+    }
     let is_stale = reads_only_stale(&request);
     let choice = choice(request)?;
     for branch in [&choice.then, &choice.otherwise] {
@@ -218,16 +225,12 @@ fn step_delete(request: DeleteRangeRequest) -> Result<StepDelete, Refusal> {
     Ok(StepDelete { span: span(&request.key, &request.range_end)?, want_previous: request.prev_kv })
 }
 
-/// Refuses transactions with too many parts. `most`: how many this one may have.
-fn check_size(txn: &TxnRequest, most: usize) -> Result<(), Refusal> {
-    let widest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
-    let left =
-        most.checked_sub(widest).ok_or_else(|| Refusal::invalid("too many operations in txn request"))?;
-    txn.success
-        .iter()
-        .chain(&txn.failure)
-        .filter_map(|op| op.request_txn.as_ref())
-        .try_for_each(|txn| check_size(txn, left))
+/// The number of comparisons and operations in a transaction; `None` if it is wider or deeper than this.
+fn parts(txn: &TxnRequest, width: usize, depth: usize) -> Option<usize> {
+    let widths = [txn.compare.len(), txn.success.len(), txn.failure.len()];
+    let (width, depth) = (width.checked_sub(*widths.iter().max()?)?, depth.checked_sub(1)?);
+    let inner = txn.success.iter().chain(&txn.failure).filter_map(|op| op.request_txn.as_ref());
+    inner.map(|txn| parts(txn, width, depth)).chain(widths.map(Some)).sum()
 }
 
 fn reads_only_stale(txn: &TxnRequest) -> bool {

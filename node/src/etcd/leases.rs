@@ -51,10 +51,10 @@ pub(super) async fn grant(
     }
 }
 
-/// A number whose ID is positive.
+/// A number that is its own ID, and that JavaScript reads and prints exactly: an even one just above 2^53.
 fn random_number() -> Result<u64, Refusal> {
     let drawn = getrandom::u64().map_err(|error| Refusal::plain(Code::Internal, error))?;
-    Ok(drawn >> 1 | 1 << 61)
+    Ok(1 << 53 | drawn >> 16 << 1)
 }
 
 /// Ends a lease with all its keys.
@@ -79,7 +79,7 @@ async fn keep(call: Call, request: LeaseRequest) -> Result<LeaseKeepAliveRespons
         other => return Err(Refusal::of_answer(other)),
     };
     let header = call.header(call.view().revision());
-    Ok(LeaseKeepAliveResponse { header, ID: request.ID, TTL: seconds(ttl_ms) })
+    Ok(LeaseKeepAliveResponse { header, ID: request.ID, TTL: ttl_ms.div_ceil(1_000).cast_signed() })
 }
 
 fn seconds(ms: u64) -> i64 {

@@ -12,7 +12,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
-use http_body_util::{BodyExt, StreamBody};
+use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::body::Frame;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use serde::Serialize;
@@ -109,9 +109,10 @@ impl Protocol {
         Ok(self.response(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>))))))
     }
 
-    /// A response with a stream of messages. Through the gateway, each is a line.
-    pub(super) fn answer_many<A: Message>(self, answers: Messages<A>) -> Response {
-        self.response(match self {
+    /// A response with a stream of messages. Through the gateway, each is a line. It breaks if large answers have filled the memory, and
+    /// its client comes again.
+    pub(super) fn answer_many<A: Message>(self, call: &Call, answers: Messages<A>) -> Response {
+        let body = match self {
             Protocol::Grpc => {
                 let (encoder, answers) =
                     (ProstCodec::<A, A>::default().encoder(), answers.map_err(Status::from));
@@ -124,7 +125,13 @@ impl Protocol {
                 };
                 Ok::<_, Infallible>(format!("{line}\n"))
             })),
-        })
+        };
+        let api = call.etcd.api.clone();
+        let counted = BodyStream::new(body).map(move |frame| match frame?.into_data() {
+            Ok(bytes) => api.count_answer(bytes, false).map(Frame::data).map_err(axum::Error::new),
+            Err(trailers) => Ok(trailers),
+        });
+        self.response(Body::new(StreamBody::new(counted)))
     }
 
     /// A response without any message.

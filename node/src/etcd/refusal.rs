@@ -85,7 +85,8 @@ impl From<Unfit> for Refusal {
             Unfit::Future => Refusal::new(Code::OutOfRange, "mvcc: required revision is a future revision"),
             Unfit::TooLarge => Refusal::plain(
                 Code::ResourceExhausted,
-                "the answer would be too large: set a limit, and ask page by page",
+                "too many or too large keys for one call: read page by page with a limit; delete smaller ranges, without previous values, or \
+                 with `balsa delete-prefix`",
             ),
             Unfit::LeaseExists => Refusal::new(Code::FailedPrecondition, "lease already exists"),
             Unfit::Twice => Refusal::invalid("duplicate key given in txn request"),

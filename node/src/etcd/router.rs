@@ -38,7 +38,9 @@ const ELSEWHERE: [([&str; 2], &str, &str); 7] = [
 #[rustfmt::skip]
 pub(super) fn router(etcd: Etcd) -> Router {
     let version = json!({"etcdserver": members::VERSION, "etcdcluster": "3.6.0", "storage": "3.6.0"});
-    Calls { etcd: etcd.clone(), router: Router::new(), needs_right: true }
+    let asked = etcd.clone();
+    let health = get(move || is_healthy(asked));
+    Calls { etcd, router: Router::new(), needs_right: true }
         .unary(Range, "/etcdserverpb.KV/Range /v3/kv/range", kv::range)
         .unary(Put, "/etcdserverpb.KV/Put /v3/kv/put", kv::put)
         .unary(Delete, "/etcdserverpb.KV/DeleteRange /v3/kv/deleterange", kv::delete)
@@ -63,7 +65,9 @@ pub(super) fn router(etcd: Etcd) -> Router {
         .unary(Other, "/grpc.health.v1.Health/Check /v3/health", members::health)
         .router
         .route("/version", get(move || std::future::ready(Json(version))))
-        .route("/health", get(move || is_healthy(etcd)))
+        .route("/livez", get("ok\n"))
+        .route("/readyz", health.clone())
+        .route("/health", health)
         .fallback(unknown)
         .with_state(()) // makes the routes once, instead of for each request
 }
@@ -144,7 +148,7 @@ impl Calls {
             Arc::new(move |protocol, call, body| {
                 Box::pin(async move {
                     let requests = protocol.read_many(&call, body).await?;
-                    Ok(protocol.answer_many(handler(call.again(), requests)))
+                    Ok(protocol.answer_many(&call, handler(call.again(), requests)))
                 })
             }),
         )
@@ -152,10 +156,14 @@ impl Calls {
 
     fn route(mut self, kind: EtcdCall, paths: &'static str, handler: Handler) -> Calls {
         for path in paths.split(' ') {
+            let older = path.strip_prefix("/v3/").map(|rest| format!("/v3beta/{rest}"));
             let (etcd, needs_right, handler) = (self.etcd.clone(), self.needs_right, Arc::clone(&handler));
             let route =
                 Arc::new(Route { etcd, path, protocol: Protocol::of(path), kind, needs_right, handler });
-            self.router = self.router.route(path, post(move |request| route.answer(request)));
+            let methods = post(move |request| route.answer(request));
+            for path in older.as_deref().into_iter().chain([path]) {
+                self.router = self.router.route(path, methods.clone());
+            }
         }
         self
     }

@@ -16,6 +16,7 @@ use hyper_util::service::TowerToHyperService;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
@@ -132,7 +133,13 @@ impl Connection {
             }
         };
         let router = TowerToHyperService::new(self.router.clone());
+        let is_used = &AtomicBool::new(false);
+        let stays_unused = async {
+            tokio::time::sleep(self.limits.idle_timeout).await;
+            !is_used.load(Ordering::Relaxed)
+        };
         let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
+            is_used.store(true, Ordering::Relaxed);
             request.extensions_mut().insert(whence.clone());
             router.call(request)
         });
@@ -153,6 +160,7 @@ impl Connection {
         tokio::select! {
             _ = talk.as_mut() => return,
             () = proof_ends, if is_certified => return,
+            true = stays_unused => talk.as_mut().graceful_shutdown(),
             _ = stopped.wait_for(|stopped| *stopped) => talk.as_mut().graceful_shutdown(),
         }
         let _ = timeout(self.limits.drain_timeout, talk).await;

@@ -99,7 +99,7 @@ impl Session {
         }
         let followed = self.call.hub().followed();
         let has_work = self.multiplex.begin_round(self.head.borrow().newest);
-        self.judge_again();
+        self.judge_again()?;
         let has_work = has_work || !self.answers.is_empty();
         tokio::select! {
             biased;
@@ -212,10 +212,12 @@ impl Session {
     }
 
     /// Ends the watches that the caller may no longer have. Comes after each look at newer changes, and before they are sent.
-    fn judge_again(&mut self) {
-        if self.call.caller.is_judged_at(self.call.view().position().access) && !self.call.caller.has_ended()
-        {
-            return;
+    fn judge_again(&mut self) -> Result<(), Refusal> {
+        if self.call.caller.has_ended() {
+            return Err(self.go_elsewhere(false)); // it may have a newer token by now
+        }
+        if self.call.caller.is_judged_at(self.call.view().position().access) {
+            return Ok(());
         }
         self.call = self.call.again();
         let is_refused = |watch: &Watch| self.call.caller.check(Can::Read, (&watch.span).into()).is_err();
@@ -224,6 +226,7 @@ impl Session {
         for id in refused {
             self.cancel(id, 0, "etcdserver: permission denied");
         }
+        Ok(())
     }
 
     /// Reads the next events of a watch from history, and ends it if they are compacted.
@@ -235,7 +238,7 @@ impl Session {
         let read;
         (read, *place) = self.call.read_for_watcher(move || (cursor.read_history(&view), cursor)).await?;
         match read {
-            Ok(()) => self.judge_again(),
+            Ok(()) => self.judge_again()?,
             Err(PastError::Compacted { .. }) => self.cancel(id, first, ""),
             Err(error) => {
                 tracing::error!(%error, "cannot read history; ending a watch");

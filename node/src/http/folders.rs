@@ -17,7 +17,7 @@ const FOLDER_COUNT_MAX: usize = 1_000;
 const COUNTED_MAX: usize = 50_000;
 /// How many keys are read at a time, while there are no folders.
 const STEP_MAX: usize = 256;
-/// Greater than any byte of a key, which is UTF-8: behind everything in a folder.
+/// After the name of a folder, in a cursor: behind everything in it.
 const BEHIND: u8 = 0xFF;
 
 /// Which level of the tree.
@@ -60,6 +60,13 @@ pub(super) fn list(
     let mut from = scan.start.map(Bytes::copy_from_slice);
     let (mut step, mut bytes, mut counted) = (1, 0, 0);
     loop {
+        // Keys that are not UTF-8 may be greater than that mark.
+        if let Bound::Excluded(last) = &from
+            && let Some(folder) = level.folder(last).filter(|folder| last[folder.len()..] == [BEHIND])
+            && let Some(end) = end_of_prefix(&folder)
+        {
+            from = Bound::Included(end);
+        }
         let start = from.as_ref().map(|key| &key[..]);
         let page = view.page_at(revision, Scan { start, ..scan }, step, PAGE_BYTES_MAX)?;
         let mut jumped = false;

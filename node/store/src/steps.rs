@@ -24,6 +24,15 @@ use crate::store::Store;
 const PAGE_KEYS: usize = 1_000;
 /// The approximate size of what is read together.
 const PAGE_BYTES: usize = 1 << 20;
+/// The most memory for the keys that steps delete, or look at after a change. Every node needs it at once, and again after a restart.
+const HELD_BYTES_MAX: usize = 64 << 20;
+/// What such a key needs besides its bytes.
+const HELD_KEY_BYTES: usize = 256;
+
+/// What an item adds to results, at most.
+pub(crate) fn item_bytes(key: &[u8], value: &Value) -> usize {
+    64 + key.len() + value.value.len() + value.content_type.as_ref().map_or(0, String::len)
+}
 
 /// Why steps were not run.
 #[derive(Debug, thiserror::Error)]
@@ -92,10 +101,10 @@ impl Store {
 }
 
 impl View {
-    /// Runs steps that change nothing. Their results have about `bytes_max` bytes at most.
+    /// Runs steps that change nothing. Their results have `bytes_max` bytes at most: a page in order of keys ends early for that.
     pub fn run(&self, steps: &Steps, bytes_max: usize) -> Result<StepsDone, StepsError> {
         let taken = take(self, &steps.steps, &|_| false)?;
-        let results = Run::new(self, bytes_max).steps(&taken)?;
+        let results = Run { ends_pages_early: true, ..Run::new(self, bytes_max) }.steps(&taken)?;
         Ok(StepsDone { revision: self.revision(), results })
     }
 
@@ -254,11 +263,20 @@ struct Run<'a> {
     steps: u32,
     /// How many bytes the results may still have.
     bytes_left: usize,
+    /// A page that needs more has fewer items than its limit, instead of being refused.
+    ends_pages_early: bool,
 }
 
 impl<'a> Run<'a> {
     fn new(before: &'a View, bytes_left: usize) -> Run<'a> {
-        Run { before, written: BTreeMap::new(), has_changed: false, steps: 0, bytes_left }
+        Run {
+            before,
+            written: BTreeMap::new(),
+            has_changed: false,
+            steps: 0,
+            bytes_left,
+            ends_pages_early: false,
+        }
     }
 
     fn steps(&mut self, taken: &[Taken<'_>]) -> Result<Vec<StepResult>, StepsError> {
@@ -293,7 +311,7 @@ impl<'a> Run<'a> {
 
     /// An item of a result. Copies what is a part of the command, which would otherwise stay in memory with it.
     fn item(&mut self, key: &[u8], mut value: Value) -> Result<TxnItem, StepsError> {
-        let left = self.bytes_left.checked_sub(key.len() + value.value.len());
+        let left = self.bytes_left.checked_sub(item_bytes(key, &value));
         self.bytes_left = left.ok_or(StepsError::Unfit(Unfit::TooLarge))?;
         if value.revision > self.before.revision() {
             value.value = Bytes::copy_from_slice(&value.value);
@@ -346,15 +364,17 @@ impl<'a> Run<'a> {
 
     /// The keys of a range as they are by now.
     fn keys_in(&self, span: &Span, values: Values) -> Result<BTreeMap<Bytes, Value>, StepsError> {
-        let (mut found, mut bytes) = (BTreeMap::new(), 0);
+        let mut found = BTreeMap::new();
+        let mut bytes: usize = self.written.keys().map(|key| HELD_KEY_BYTES + key.len()).sum();
         let mut pages = Pages::new(self.before, self.before.revision(), span);
         loop {
             let page = pages.next(values, PAGE_KEYS)?;
             if page.is_empty() {
                 break;
             }
-            bytes += page.iter().map(|(key, value)| key.len() + value.value.len()).sum::<usize>();
-            if values == Values::Wanted && bytes > self.bytes_left {
+            bytes +=
+                page.iter().map(|(key, value)| HELD_KEY_BYTES + key.len() + value.value.len()).sum::<usize>();
+            if bytes > HELD_BYTES_MAX {
                 return Err(StepsError::Unfit(Unfit::TooLarge));
             }
             found.extend(page);
@@ -381,40 +401,43 @@ impl<'a> Run<'a> {
         Ok(count)
     }
 
+    /// Reads a range that these steps have not changed, page by page.
+    fn read_unchanged(&self, select: &Select) -> Result<Found, StepsError> {
+        let revision = if select.revision == 0 { self.before.revision() } else { select.revision };
+        let mut gather = Gather::new(select);
+        let mut pages = Pages::new(self.before, revision, &select.span);
+        while gather.wants() > 0 {
+            let page =
+                pages.next(gather.values(), if has_filter(select) { PAGE_KEYS } else { gather.wants() })?;
+            if page.is_empty() {
+                break;
+            }
+            page.into_iter().for_each(|(key, value)| gather.see(key, value));
+            gather.drop_hopeless();
+            if self.ends_pages_early && select.limit > 0 && is_by_key(select) {
+                gather.end_within(self.bytes_left);
+            } else if gather.bytes > self.bytes_left.max(HELD_BYTES_MAX) {
+                return Err(StepsError::Unfit(Unfit::TooLarge));
+            }
+        }
+        gather.count = self.count(&select.span, revision, gather.count, pages)?;
+        if let Some((last, _)) = gather.last_of_page() {
+            // The next page is likely to begin there.
+            let next = Span { start: [last, &b"\0"[..]].concat().into(), end: select.span.end.clone() };
+            self.before.remember_count(next, revision, gather.count - gather.limit as u64);
+        }
+        Ok(gather.finish())
+    }
+
     fn read(&mut self, select: &Select) -> Result<Selected, StepsError> {
-        let Found { items, count, more } = match (select.revision, self.written.is_empty(), &select.span.end)
-        {
-            (0, _, None) => {
-                let key = &select.span.start;
-                let value = self.value_of(key)?;
-                Gather::new(select).of(value.map(|value| (key.clone(), value)))
+        let (span, gather) = (&select.span, Gather::new(select));
+        let Found { items, count, more } = match (select.revision, &span.end) {
+            (0, None) => gather.of(self.value_of(&span.start)?.map(|value| (span.start.clone(), value))),
+            (0, _) if self.written.keys().any(|key| span.contains(key)) => {
+                let found = self.keys_in(span, gather.values())?;
+                gather.of(found)
             }
-            (0, false, _) => Gather::new(select).of(self.keys_in(&select.span, Values::Wanted)?),
-            (revision, ..) => {
-                let revision = if revision == 0 { self.before.revision() } else { revision };
-                let mut gather = Gather::new(select);
-                let (values, mut bytes) = (Values::if_wanted(gather.needs_values()), 0);
-                let mut pages = Pages::new(self.before, revision, &select.span);
-                while gather.wants() > 0 {
-                    let page =
-                        pages.next(values, if has_filter(select) { PAGE_KEYS } else { gather.wants() })?;
-                    if page.is_empty() {
-                        break;
-                    }
-                    bytes += page.into_iter().map(|(key, value)| gather.see(key, value)).sum::<usize>();
-                    if bytes > self.bytes_left {
-                        return Err(StepsError::Unfit(Unfit::TooLarge));
-                    }
-                }
-                gather.count = self.count(&select.span, revision, gather.count, pages)?;
-                if let Some((last, _)) = gather.last_of_page() {
-                    // The next page is likely to begin there.
-                    let next =
-                        Span { start: [last, &b"\0"[..]].concat().into(), end: select.span.end.clone() };
-                    self.before.remember_count(next, revision, gather.count - select.limit);
-                }
-                gather.finish()
-            }
+            _ => self.read_unchanged(select)?,
         };
         let items = items.into_iter().map(|(key, value)| {
             let value = if select.keys_only { Value { value: Bytes::new(), ..value } } else { value };
@@ -436,47 +459,77 @@ pub(crate) struct Gather<'a> {
     select: &'a Select,
     /// How many items are wanted before they are sorted.
     first: usize,
+    /// How many are returned after that.
+    limit: usize,
+    /// In order of keys.
     items: Vec<(Bytes, Value)>,
+    /// Of these, by [`item_bytes`].
+    bytes: usize,
     count: u64,
 }
 
 impl<'a> Gather<'a> {
     pub(crate) fn new(select: &'a Select) -> Gather<'a> {
-        let limit = usize::try_from(select.limit).unwrap_or(usize::MAX);
+        let limit = usize::try_from(select.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let is_sorted_later =
             !is_by_key(select) && (select.order() != SortOrder::Unsaid || has_filter(select));
-        let sees_all = select.limit == 0 || is_sorted_later;
         // One more than the limit shows whether there are more.
-        let first = if sees_all { usize::MAX } else { limit.saturating_add(1) };
-        Gather { select, first: if select.count_only { 0 } else { first }, items: Vec::new(), count: 0 }
+        let first = if is_sorted_later { usize::MAX } else { limit.saturating_add(1) };
+        Gather {
+            select,
+            first: if select.count_only { 0 } else { first },
+            limit,
+            items: Vec::new(),
+            bytes: 0,
+            count: 0,
+        }
     }
 
     /// How many more items it takes.
     fn wants(&self) -> usize {
-        self.first - self.items.len()
+        self.first.saturating_sub(self.items.len())
     }
 
     /// The last item of a page by key that the limit has cut off.
     fn last_of_page(&self) -> Option<&(Bytes, Value)> {
-        let limit = usize::try_from(self.select.limit).ok().filter(|limit| *limit > 0)?;
-        self.items
-            .get(limit - 1)
-            .filter(|_| is_by_key(self.select) && self.items.len() > limit && !has_filter(self.select))
+        let is_cut = is_by_key(self.select) && self.items.len() > self.limit && !has_filter(self.select);
+        is_cut.then(|| &self.items[self.limit - 1])
     }
 
-    fn needs_values(&self) -> bool {
-        self.first > 0 && (!self.select.keys_only || self.select.sort_by() == SortBy::Value)
+    fn values(&self) -> Values {
+        Values::if_wanted(
+            self.first > 0 && (!self.select.keys_only || self.select.sort_by() == SortBy::Value),
+        )
     }
 
-    /// Returns how many bytes it keeps.
-    fn see(&mut self, key: Bytes, value: Value) -> usize {
+    fn see(&mut self, key: Bytes, value: Value) {
         self.count += 1;
-        if self.wants() == 0 || !passes(self.select, &value) {
-            return 0;
+        if self.wants() > 0 && passes(self.select, &value) {
+            self.bytes += item_bytes(&key, &value);
+            self.items.push((key, value));
         }
-        let bytes = key.len() + value.value.len();
-        self.items.push((key, value));
-        bytes
+    }
+
+    /// Forgets the items that cannot be among the first, once they are the majority.
+    fn drop_hopeless(&mut self) {
+        if self.items.len() / 2 > self.limit {
+            self.sort();
+            self.items.truncate(self.limit + 1);
+            self.items.sort_by(|(one, _), (other, _)| one.cmp(other));
+            self.bytes = self.items.iter().map(|(key, value)| item_bytes(key, value)).sum();
+        }
+    }
+
+    /// Lowers the limit to the items that fit into `bytes_max`, if there are more; one stays in any case.
+    fn end_within(&mut self, bytes_max: usize) {
+        let mut bytes = self.bytes;
+        for (at, (key, value)) in self.items.iter().enumerate().skip(1).rev() {
+            if bytes <= bytes_max {
+                break;
+            }
+            bytes -= item_bytes(key, value);
+            (self.limit, self.first) = (at, at + 1);
+        }
     }
 
     pub(crate) fn of(mut self, found: impl IntoIterator<Item = (Bytes, Value)>) -> Found {
@@ -486,8 +539,8 @@ impl<'a> Gather<'a> {
         self.finish()
     }
 
-    fn finish(self) -> Found {
-        let Gather { select, mut items, count, .. } = self;
+    fn sort(&mut self) {
+        let Gather { select, items, .. } = self;
         match select.sort_by() {
             SortBy::Key => {}
             SortBy::Version => items.sort_by_key(|(_, value)| value.version),
@@ -496,10 +549,13 @@ impl<'a> Gather<'a> {
             SortBy::Value => items.sort_by(|(_, one), (_, other)| one.value.cmp(&other.value)),
         }
         if select.order() == SortOrder::Descending {
-            reverse(&mut items, select.sort_by());
+            reverse(items, select.sort_by());
         }
-        let limit =
-            if select.limit == 0 { usize::MAX } else { usize::try_from(select.limit).unwrap_or(usize::MAX) };
+    }
+
+    fn finish(mut self) -> Found {
+        self.sort();
+        let Gather { mut items, limit, count, .. } = self;
         let more = items.len() > limit;
         items.truncate(limit);
         Found { items, count, more }

@@ -188,6 +188,25 @@ fn steps_are_applied_in_memory_if_it_knows_their_keys() {
 }
 
 #[test]
+fn steps_delete_no_more_keys_than_fit_into_memory() {
+    let mut bench = Bench::new(false);
+    for key in 0..4_200 {
+        bench.apply(Operation::Put(Put {
+            key: text(&format!("x{key:04}{:16000}", "")),
+            value: text("1"),
+            ..Put::default()
+        }));
+    }
+    let mut delete = |ranges: &[(&str, &str)]| {
+        let spans = ranges.iter().map(|(start, end)| Span { start: text(start), end: Some(text(end)) });
+        let steps = spans.map(|span| StepKind::Delete(StepDelete { span, want_previous: false }));
+        matches!(bench.apply(Operation::Steps(Steps::of(steps))), Answer::Steps(_))
+    };
+    assert!(!delete(&[("x", "y")]) && !delete(&[("x", "x2"), ("x2", "y")]));
+    assert!(delete(&[("x", "x2")]) && delete(&[("x", "y")]));
+}
+
+#[test]
 fn whoever_follows_changes_closely_looks_at_no_disk() {
     let mut bench = Bench::new(false);
     for (key, is_flushing) in [("k00", false), ("k01", true)] {

@@ -35,7 +35,7 @@ impl Closed {
         closed
     }
 
-    async fn as_admin(&self, method: &str, target: &str, body: &str) -> Answered {
+    pub(crate) async fn as_admin(&self, method: &str, target: &str, body: &str) -> Answered {
         self.server.send(method, target, &[&self.admin], body.to_owned()).await
     }
 

@@ -2,7 +2,7 @@
 
 use crate::access::Closed;
 use crate::client::{self, Answered};
-use crate::server::{Mood, Server, Setup, start, start_with};
+use crate::server::{Mood, Server, Setup, eventually, start, start_with};
 use balsa_engine::request::{ReadError, Unavailable, WriteError};
 use balsa_node::http::Limits;
 use balsa_wire::base64;
@@ -484,4 +484,85 @@ async fn keys_that_are_not_text_are_listed_with_their_bytes() {
             (&json!("k\u{fffd}"), &json!(key))
         );
     }
+}
+
+#[tokio::test]
+async fn a_folder_with_keys_that_are_not_text_is_listed_once() {
+    let server = start().await;
+    for key in [&b"a/\xff\xff"[..], b"b"] {
+        ask(&server, &[], "kv/put", json!({"key": base64::encode(key)})).await;
+    }
+    let level: Value = server.get("/v1/kv?delimiter=/").await.json();
+    assert_eq!(
+        (&level["folders"], &level["items"][0]["key"]),
+        (&json!([{"folder": "a/", "keys": 1}]), &json!("b"))
+    );
+}
+
+/// An entry that cannot be decoded stops every node, and again at each start.
+#[tokio::test]
+async fn a_transaction_of_any_depth_is_applied_or_refused() {
+    let member = |tag: u32, content: Vec<u8>| {
+        let mut bytes = Vec::new();
+        prost::encoding::bytes::encode(tag, &content, &mut bytes);
+        bytes
+    };
+    let server = start().await;
+    let mut sender = connect(&server).await;
+    let mut txn = member(2, member(2, member(1, b"a".to_vec())));
+    for depth in 1..=60 {
+        let body = [&[0][..], &(txn.len() as u32).to_be_bytes(), &txn].concat();
+        let response = sender.send_request(call("KV/Txn", Full::new(Bytes::from(body)))).await.unwrap();
+        let refusal = response.headers().get("grpc-status").map(|code| code.to_str().unwrap());
+        assert_eq!(refusal, (depth > 32).then_some("3"), "{depth}");
+        txn = member(2, member(4, txn));
+    }
+    assert_eq!(server.get("/a").await.json::<Value>()["version"], 32);
+}
+
+#[tokio::test]
+async fn a_range_that_is_larger_than_any_answer_can_be_read_in_parts() {
+    let limits = Limits { answer_bytes: 8 << 20, ..Limits::default() };
+    let server = start_with(Setup { limits, ..Setup::default() }).await;
+    for key in 1..=6 {
+        server.put(&format!("/a{key}"), &format!("\"{}\"", "x".repeat(800_000))).await;
+    }
+    let range = |mut request: Value| {
+        (request["key"], request["range_end"]) = (text("a"), text("b"));
+        request
+    };
+    let summary = |page: &Value| {
+        json!([page["kvs"].as_array().unwrap().last().unwrap()["key"], page["more"], page["count"]])
+    };
+    assert_eq!(ask(&server, &[], "kv/range", range(json!({}))).await.status, 429);
+    for (request, last) in
+        [(json!({"limit": 100}), "a2"), (json!({"limit": 1, "sort_order": "DESCEND"}), "a6")]
+    {
+        let page = ask(&server, &[], "kv/range", range(request)).await.json();
+        assert_eq!(summary(&page), json!([text(last), true, "6"]));
+    }
+    for written in ["z", "a6"] {
+        let ops =
+            json!([{"request_put": {"key": text(written)}}, {"request_range": range(json!({"limit": 1}))}]);
+        let done: Value = ask(&server, &[], "kv/txn", json!({"success": ops})).await.json();
+        assert_eq!(summary(&done["responses"][1]["response_range"]), json!([text("a1"), true, "6"]));
+    }
+}
+
+#[tokio::test]
+async fn a_watch_ends_with_its_right() {
+    let closed = Closed::start().await;
+    let caller = closed.caller("web", json!([{"prefix": "a", "can": ["read"]}])).await;
+    closed.as_admin("PUT", "/a", r#"{"value":1}"#).await;
+    let (server, headers) = (&closed.server, [&caller[..]]);
+    let watching =
+        ask(server, &headers, "watch", json!({"create_request": {"key": text("a"), "start_revision": 1}}));
+    let revoking = async {
+        eventually("the first event", || server.metrics.watch_events.get() == 1).await;
+        closed.as_admin("DELETE", "/v1/roles/of-web", "").await;
+        closed.as_admin("PUT", "/a", r#"{"value":2}"#).await;
+    };
+    let said = tokio::join!(watching, revoking).0;
+    assert_eq!(said.text().matches("mod_revision").count(), 1, "{}", said.text());
+    assert!(said.text().contains("permission denied"));
 }

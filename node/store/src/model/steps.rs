@@ -129,7 +129,7 @@ impl Now<'_> {
     }
 
     fn returns(&mut self, key: &[u8], value: &Value) -> Result<(), Answer> {
-        self.bytes += key.len() + value.value.len();
+        self.bytes += crate::steps::item_bytes(key, value);
         if self.bytes > TXN_RESULT_BYTES_MAX { Err(unfit(Unfit::TooLarge)) } else { Ok(()) }
     }
 
