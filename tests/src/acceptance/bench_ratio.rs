@@ -61,7 +61,7 @@ fn measure(options: &Options) -> Outcome<(Report, Duration)> {
     let etcd = match &etcd_binary {
         Some(binary) => {
             println!("beside {} ({})", etcd::version(binary)?, binary.display());
-            Some(runtime.block_on(Etcd::start(binary))?)
+            Some(runtime.block_on(Etcd::start(binary, NODES))?)
         }
         None => {
             println!("running without etcd: it is not on the PATH, and BALSA_ETCD does not name it");

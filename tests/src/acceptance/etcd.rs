@@ -1,4 +1,4 @@
-//! Three etcd nodes on loopback, with data on a real disk and default fsync, for comparison.
+//! Nodes of etcd on loopback, with data on a real disk and default fsync, for comparison.
 
 use crate::binary;
 use crate::cluster::{PATIENCE, eventually};
@@ -11,7 +11,6 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
 
-const NODES: usize = 3;
 /// How long to wait for an answer.
 const ASK_PATIENCE: Duration = Duration::from_secs(2);
 
@@ -47,11 +46,11 @@ pub fn version(binary: &Path) -> Outcome<String> {
 
 impl Etcd {
     /// Starts the cluster, and waits until every node answers.
-    pub async fn start(binary: &Path) -> Outcome<Etcd> {
+    pub async fn start(binary: &Path, nodes: usize) -> Outcome<Etcd> {
         let folder = tempfile::Builder::new().prefix("etcd-").tempdir_in(binary::scratch()?);
         let mut etcd = Etcd { nodes: Vec::new(), folder: folder.context("create a directory for etcd")? };
         let mut places = Vec::new();
-        for slot in 0..NODES {
+        for slot in 0..nodes {
             places.push((
                 format!("etcd-{slot}"),
                 format!("http://127.0.0.1:{}", ports::free()?),

@@ -69,7 +69,7 @@ pub async fn run(rounds: usize, scale: u64) -> Outcome<Verdict> {
     let generator = binary.with_file_name("benchmark");
     ensure(generator.is_file(), || missing().0)?;
     println!("beside {}", etcd::version(&binary)?);
-    let etcd = Etcd::start(&binary).await?;
+    let etcd = Etcd::start(&binary, 3).await?;
     let mut cluster = Cluster::start(3, &["--etcd-listen", OWN_ADDRESS]).await?;
     let own: Vec<String> =
         (0..3).map(|node| cluster.argument(node, "--etcd-listen")).collect::<Outcome<_>>()?;

@@ -39,7 +39,8 @@ pub async fn run(options: &Options) -> Outcome<String> {
         Failure("no etcd to compare with: put it on the PATH, or set BALSA_ETCD to its binary".to_owned())
     })?;
     println!("beside {}, seed {}", etcd::version(&binary)?, options.seed);
-    let etcd = Etcd::start(&binary).await?;
+    // Several would differ among themselves: a transaction that fails at a read of a missing revision is still applied by the others.
+    let etcd = Etcd::start(&binary, 1).await?;
     let address = format!("127.0.0.1:{}", ports::free()?);
     let _cluster = Cluster::start(1, &["--etcd-listen", &address]).await?;
     let (theirs, ours) = (Connection::new(etcd.addresses()[0].clone()), Connection::new(address));
