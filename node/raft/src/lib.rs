@@ -59,7 +59,9 @@ pub mod message;
 
 pub mod quorum;
 
-pub mod membership;
+pub mod ready;
+
+mod role;
 
 mod log;
 
@@ -67,15 +69,9 @@ mod progress;
 
 mod read;
 
-pub mod ready;
-
-mod persist;
-
-mod pace;
+pub mod membership;
 
 mod node;
-
-mod role;
 
 pub mod config;
 
@@ -84,6 +80,10 @@ pub mod status;
 pub mod error;
 
 mod random;
+
+mod persist;
+
+mod pace;
 
 pub use config::{Config, ConfigError};
 pub use error::{MembershipError, ProposeError, ReadError, RestoreError, TransferError};

@@ -62,40 +62,6 @@ impl Raft {
             })
     }
 
-    /// Our connection to `peer` broke. If it is the leader, an election need not wait for the timer. Report this only after
-    /// all messages that had arrived by then.
-    pub fn handle_connection_lost(&mut self, peer: NodeId) {
-        if self.is_leader() {
-            return self.handle_unreachable(peer);
-        }
-        if self.leader == Some(peer) || self.log.membership().is_member(peer) {
-            self.disconnected.insert(peer);
-        }
-        if self.leader == Some(peer) && self.may_campaign() {
-            self.become_pre_candidate(true);
-        }
-    }
-
-    /// Our connection to `peer` is back.
-    pub fn handle_connection_restored(&mut self, peer: NodeId) {
-        self.disconnected.remove(&peer);
-    }
-
-    /// Call this whenever a connection has been established. If nobody has led or campaigned since this node started, and
-    /// the nodes for which `is_reachable` is true form a quorum with it, an election need not wait for the timer: if
-    /// there is a leader, those nodes know it and refuse (thesis 9.6). Call it for every connection, because earlier
-    /// answers may not have arrived.
-    pub fn maybe_hasten_first_election(&mut self, is_reachable: impl Fn(NodeId) -> bool) {
-        let idle = matches!(self.role, RoleState::Follower | RoleState::PreCandidate(_));
-        if idle
-            && self.leader.is_none()
-            && self.may_campaign()
-            && has_quorum(self.log.membership(), |id| id == self.config.id || is_reachable(id))
-        {
-            self.become_pre_candidate(true);
-        }
-    }
-
     /// A candidate asks whether we would vote for it. This changes nothing here, except that our own candidacy may give
     /// way. Learners answer too: one that has not heard of its promotion must vote (hazard 17).
     pub(crate) fn handle_pre_vote(&mut self, from: NodeId, term: Term, last_index: Index, last_term: Term) {
@@ -209,6 +175,40 @@ impl Raft {
         let hint_index = hint.max(self.log.commit());
         let hint_term = self.log.term_at(hint_index).unwrap_or_default();
         Body::AppendRejected { prev_index, hint_index, hint_term }
+    }
+
+    /// Our connection to `peer` broke. If it is the leader, an election need not wait for the timer. Report this only after
+    /// all messages that had arrived by then.
+    pub fn handle_connection_lost(&mut self, peer: NodeId) {
+        if self.is_leader() {
+            return self.handle_unreachable(peer);
+        }
+        if self.leader == Some(peer) || self.log.membership().is_member(peer) {
+            self.disconnected.insert(peer);
+        }
+        if self.leader == Some(peer) && self.may_campaign() {
+            self.become_pre_candidate(true);
+        }
+    }
+
+    /// Our connection to `peer` is back.
+    pub fn handle_connection_restored(&mut self, peer: NodeId) {
+        self.disconnected.remove(&peer);
+    }
+
+    /// Call this whenever a connection has been established. If nobody has led or campaigned since this node started, and
+    /// the nodes for which `is_reachable` is true form a quorum with it, an election need not wait for the timer: if
+    /// there is a leader, those nodes know it and refuse (thesis 9.6). Call it for every connection, because earlier
+    /// answers may not have arrived.
+    pub fn maybe_hasten_first_election(&mut self, is_reachable: impl Fn(NodeId) -> bool) {
+        let idle = matches!(self.role, RoleState::Follower | RoleState::PreCandidate(_));
+        if idle
+            && self.leader.is_none()
+            && self.may_campaign()
+            && has_quorum(self.log.membership(), |id| id == self.config.id || is_reachable(id))
+        {
+            self.become_pre_candidate(true);
+        }
     }
 
     /// The leader hands over: campaign at once, without a pre-vote. A target that lacks part of the leader's log would

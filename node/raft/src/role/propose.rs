@@ -59,6 +59,11 @@ impl Raft {
         Ok(())
     }
 
+    /// Whether this leader knows what is committed, and may change the membership (hazards 14 and 29).
+    fn has_committed_in_term(&self, leader: &Leader) -> bool {
+        self.log.commit() >= leader.term_start
+    }
+
     /// Like [`Raft::read`], for reads that have reached a follower, which asked about them while it was in `term`. To ask is
     /// to acknowledge this leader, and after the reads arrived, which is all that thesis 6.4 wants of an acknowledgement. If
     /// the two of them are a quorum, as among three voters, the next Ready confirms the read, and nobody else is asked.
@@ -100,10 +105,5 @@ impl Raft {
             leader.transfer = Some(Transfer::new(target));
         }
         Ok(target)
-    }
-
-    /// Whether this leader knows what is committed, and may change the membership (hazards 14 and 29).
-    fn has_committed_in_term(&self, leader: &Leader) -> bool {
-        self.log.commit() >= leader.term_start
     }
 }
