@@ -13,7 +13,7 @@ pub struct Config {
     /// disk has stalled.
     pub election_ticks: u32,
     /// The factor by which `election_ticks` may be stretched while links or disks are slow; 1: never.
-    pub election_stretch_max: u32,
+    pub election_stretch_max: u32, // second evening: pace
     /// Ticks between a leader's heartbeats; at least 1 and below half of `election_ticks`.
     pub heartbeat_ticks: u32,
     /// The limit for the entries of one append message, in bytes by [`crate::Entry::size_bytes`]. A single entry is sent
@@ -23,7 +23,7 @@ pub struct Config {
     pub max_inflight_appends: usize,
     /// Whether new entries wait for the answer to the previous append, for a tick at most, and are then sent together.
     /// This means fewer messages and larger disk writes, for a little more delay when there are many writers.
-    pub gather_appends: bool,
+    pub gather_appends: bool, // second evening: gathering
     /// Bytes of entries to one peer that may be unanswered.
     pub max_inflight_bytes: usize,
     /// The bytes of proposals that may be uncommitted before further ones are refused. A single proposal is accepted

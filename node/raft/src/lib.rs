@@ -52,7 +52,8 @@
 //! Two leaders in one term, a committed entry overwritten, terms or applied entries going back: if one of these shows, or
 //! an invariant of a module fails, the core panics with the values, in release builds too. It must not go on.
 
-// In the order in which a newcomer should read them.
+// The first evening, in the order of the tour. Skip what is marked "second evening" in these, and every call to `self.pace`:
+// its `timeout()` is the election timeout.
 pub mod types;
 
 pub mod message;
@@ -73,6 +74,7 @@ pub mod membership;
 
 mod node;
 
+// To look things up.
 pub mod config;
 
 pub mod status;
@@ -81,6 +83,7 @@ pub mod error;
 
 mod random;
 
+// The second evening: held messages, and pace.
 mod persist;
 
 mod pace;

@@ -81,16 +81,16 @@ pub struct Raft {
     pub(crate) hard_state_unsent: bool,
     /// The log begins after this snapshot, which is in no persist yet.
     pub(crate) snapshot_unsent: Option<SnapshotMeta>,
-    pub(crate) pipeline: Pipeline,
+    pub(crate) pipeline: Pipeline, // second evening: held messages
     pub(crate) outbox: Vec<(After, Message)>,
     pub(crate) role: RoleState,
     pub(crate) leader: Option<NodeId>,
     /// Ticks since this core was created.
     pub(crate) now: u64,
     /// How long to wait for others.
-    pub(crate) pace: Pace,
+    pub(crate) pace: Pace, // second evening: pace
     /// The last leader's message: its term, and when it came, in ticks of `now`.
-    pub(crate) heard: Option<(Term, u64)>,
+    pub(crate) heard: Option<(Term, u64)>, // second evening: pace
     /// Ticks since the election timer was reset; not used while leading.
     pub(crate) elapsed: u32,
     /// The number of ticks after which the election timer expires.
@@ -99,7 +99,7 @@ pub struct Raft {
     /// The term and context of the last heartbeat that was answered.
     pub(crate) answered: (Term, u64),
     /// Peers to which this node's connection is broken.
-    pub(crate) disconnected: BTreeSet<NodeId>,
+    pub(crate) disconnected: BTreeSet<NodeId>, // second evening: hastened elections
     pub(crate) reads_confirmed: Vec<ReadConfirmed>,
     pub(crate) reads_dropped: Vec<ReadId>,
     pub(crate) snapshots_wanted: Vec<NodeId>,
@@ -273,6 +273,7 @@ impl Raft {
         if let Some(index) = stable {
             self.log.stable_to(index);
         }
+        // Second evening (held messages): the next line.
         self.outbox.extend(free.into_iter().map(|message| (After::Nothing, message)));
         match self.role {
             RoleState::Leader(_) => self.maybe_commit(),
@@ -325,7 +326,7 @@ impl Raft {
             if rides {
                 then_send.push(message);
             } else if let Some(token) = self.pipeline.waits_for(after) {
-                self.pipeline.hold(token, message);
+                self.pipeline.hold(token, message); // second evening: held messages
             } else {
                 ready.send.push(message);
             }

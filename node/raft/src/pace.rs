@@ -1,4 +1,4 @@
-//! How long to wait for others, based on how links and disks have behaved.
+//! How long to wait for others, based on how links and disks have behaved. For the second evening.
 //!
 //! An election timeout that suits a rack causes needless elections if links are slow or a shared disk is having a bad
 //! hour, and endless ones if a vote takes longer than a candidate waits. So a node stretches its own timeout, from a

@@ -1,4 +1,5 @@
-//! Writes to the log that are in flight, and the messages that wait for them.
+//! Writes to the log that are in flight, and the messages that wait for them. For the second evening: on the first,
+//! [`After`] is enough.
 //!
 //! The driver persists in the order of tokens and reports completions at any time; a completion confirms all writes
 //! before it. This module guards against two dangers:

@@ -41,9 +41,9 @@ pub(crate) struct Progress {
     /// The newest read context that it acknowledged.
     pub(crate) context: u64,
     /// Reads wait there until it has applied what is committed: it must be told at once.
-    pub(crate) reads: bool,
+    pub(crate) reads: bool, // second evening: reads of followers
     /// Removed by the membership entry at this index. It is still served until it knows, but counts towards nothing.
-    pub(crate) departing: Option<Index>,
+    pub(crate) departing: Option<Index>, // second evening: departing peers
     state: State,
     /// The tick of the last progress, or of the last attempt to make some.
     moved_at: u64,
@@ -53,7 +53,7 @@ pub(crate) struct Progress {
     inflight: VecDeque<(Index, usize)>,
     inflight_bytes: usize,
     /// An unanswered append that took all there was: its last index and the tick at which it left.
-    gathers_behind: Option<(Index, u64)>,
+    gathers_behind: Option<(Index, u64)>, // second evening: gathering
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -156,6 +156,7 @@ impl Progress {
         }
     }
 
+    // Second evening (gathering): this function.
     /// New entries wait for the answer to the append that just left, or for the next tick.
     pub(crate) fn gather(&mut self, now: u64) {
         self.gathers_behind = self.inflight.back().map(|(last, _)| (*last, now));

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 pub(crate) struct Candidacy {
     votes: BTreeMap<NodeId, bool>,
     /// Started by a broken connection and not by the timer, so others have probably started at the same moment.
-    pub(crate) hasty: bool,
+    pub(crate) hasty: bool, // second evening: hastened elections
 }
 
 impl Raft {

@@ -45,6 +45,7 @@ impl Raft {
         if let Some(other) = self.leader {
             assert_eq!(other, from, "two leaders of term {term}");
         }
+        // Second evening (pace, hastened elections): all but the last line.
         let silent = self.heard.filter(|(of, _)| *of == term).map_or(0, |(_, at)| self.now - at);
         self.pace.was_silent(self.now, silent);
         self.heard = Some((term, self.now));
@@ -67,6 +68,7 @@ impl Raft {
     pub(crate) fn handle_pre_vote(&mut self, from: NodeId, term: Term, last_index: Index, last_term: Term) {
         let open = term > self.hard_state.term || self.may_vote_for(from);
         let mut granted = open && !self.is_leader_alive() && self.log.is_up_to_date(last_index, last_term);
+        // Second evening (hastened elections): this `if`.
         // When a leader's connections break, all its followers ask at the same moment. Among equals, the one with the
         // lowest identity goes first, so that they do not split the vote. The timers of those that gave way keep running.
         if let RoleState::PreCandidate(candidacy) = &self.role
@@ -176,6 +178,8 @@ impl Raft {
         let hint_term = self.log.term_at(hint_index).unwrap_or_default();
         Body::AppendRejected { prev_index, hint_index, hint_term }
     }
+
+    // Second evening, from here on: hastened elections, handing over, snapshots.
 
     /// Our connection to `peer` broke. If it is the leader, an election need not wait for the timer. Report this only after
     /// all messages that had arrived by then.

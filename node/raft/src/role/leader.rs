@@ -23,7 +23,7 @@ pub(crate) struct Leader {
     /// All nodes it replicates to: the other members, and those that are being removed.
     pub(crate) peers: BTreeMap<NodeId, Progress>,
     pub(crate) reads: ReadQueue,
-    pub(crate) transfer: Option<Transfer>,
+    pub(crate) transfer: Option<Transfer>, // second evening: handing over
     /// The first entry of its term, a no-op.
     pub(crate) term_start: Index,
     /// The total size of the uncommitted entries of its term.
@@ -96,6 +96,7 @@ impl Raft {
             let peer = leader.peers.entry(id).or_insert_with(|| Progress::new(next, active, self.now));
             peer.departing = None;
         }
+        // Second evening (departing peers, handing over): the rest of this function.
         for (id, peer) in &mut leader.peers {
             if !members.contains(id) && peer.departing.is_none() {
                 peer.departing = Some(at);
@@ -136,7 +137,7 @@ impl Raft {
             heard = has_quorum(self.log.membership(), |id| {
                 id == me || peers.get(&id).is_some_and(|peer| peer.active)
             });
-            // A removed peer that is silent need not be told.
+            // Second evening (departing peers): a removed peer that is silent need not be told.
             let commit = self.log.commit();
             leader
                 .peers
@@ -248,6 +249,8 @@ impl Raft {
             peer.unreachable();
         }
     }
+
+    // Second evening, from here on: handing over.
 
     /// Steps down and hands leadership to the best placed voter, because this node may not or cannot lead any more. If
     /// that voter is gone, the others will notice by themselves.

@@ -64,6 +64,8 @@ impl Raft {
         self.log.commit() >= leader.term_start
     }
 
+    // Second evening, from here on: reads of followers, handing over.
+
     /// Like [`Raft::read`], for reads that have reached a follower, which asked about them while it was in `term`. To ask is
     /// to acknowledge this leader, and after the reads arrived, which is all that thesis 6.4 wants of an acknowledgement. If
     /// the two of them are a quorum, as among three voters, the next Ready confirms the read, and nobody else is asked.

@@ -51,7 +51,7 @@ impl Raft {
                 while let Some(body) = next_append(peer, &self.log, window, max_append_bytes, self.now) {
                     messages.push((id, body));
                     if gathers && peer.next > self.log.last() {
-                        peer.gather(self.now);
+                        peer.gather(self.now); // second evening: gathering
                     }
                 }
             }
@@ -63,11 +63,13 @@ impl Raft {
                 messages.push((id, Body::Heartbeat { commit: verified, context }));
             }
         }
-        // Keep a removed peer until it has the entry that removes it and knows that it is committed.
+        // Second evening (departing peers): keep a removed peer until it has the entry that removes it and knows that it
+        // is committed.
         leader
             .peers
             .retain(|_, peer| peer.departing.is_none_or(|at| at > peer.matched || at > peer.commit_told));
 
+        // Second evening (handing over): this `if`.
         if let Some(transfer) = &mut leader.transfer
             && !transfer.asked
             && leader.peers.get(&transfer.to).is_some_and(|peer| peer.matched == self.log.last())
@@ -88,6 +90,7 @@ impl Raft {
         }
     }
 
+    // Second evening (snapshots): this function and the next.
     /// A requested snapshot has been sent, or could not be.
     pub fn handle_snapshot_sent(&mut self, peer: NodeId, outcome: SnapshotOutcome) {
         if let RoleState::Leader(leader) = &mut self.role
