@@ -4,6 +4,7 @@
 //! It knows no sockets, files, threads or clocks: the shell (`node/src/shell`) and the simulator bring it events and carry
 //! out its effects, so that both run the very same node. Two stages do its slow work, each in order and just as
 //! deterministic: [`log_stage`] (*persist*) and [`apply_stage`] (*apply*, *respond*), whose jobs are in [`apply_jobs`].
+//! Off the way of a write, [`flush_stage`] writes to disk what was applied.
 //!
 //! The way of a write: [`Event::Write`] → *propose* and *append* (`writes`) → [`Effect::Log`] and [`Effect::Send`] side
 //! by side → [`Event::Persisted`] and the peers' answers → *commit* → [`Effect::Apply`] → *respond*. A read asks only "may
@@ -23,6 +24,7 @@ pub mod clock;
 pub mod directory;
 pub mod event;
 mod expiry;
+pub mod flush_stage;
 mod levels;
 pub mod log_stage;
 mod members;

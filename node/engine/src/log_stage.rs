@@ -4,6 +4,7 @@
 //! (its own append is not durable within an election timeout). Writing goes on as soon as there is room (hazard 43).
 
 use super::event::LogJob;
+use super::flush_stage::StoreRoom;
 use balsa_log::{Log, LogError, LogWrite, NextSegment};
 use balsa_raft::ready::PersistToken;
 use std::collections::VecDeque;
@@ -25,7 +26,7 @@ pub struct Progress {
 pub struct LogStage {
     log: Log,
     headroom_bytes: u64,
-    takes_entries: bool,
+    store_room: StoreRoom,
     /// How much may be appended before the next check of the free disk space.
     unseen_bytes: usize,
     /// There was no room for the next segment: it is tried again only when there is time.
@@ -36,13 +37,13 @@ impl LogStage {
     /// A stage over an open log. Entries are taken only while the disk has more than `headroom_bytes` left: the
     /// rest is for what must go on (the store's flushes, and votes, unless entries wait before them).
     pub fn new(log: Log, headroom_bytes: u64) -> LogStage {
-        LogStage { log, headroom_bytes, takes_entries: true, unseen_bytes: 0, is_cramped: false }
+        LogStage { log, headroom_bytes, store_room: StoreRoom::default(), unseen_bytes: 0, is_cramped: false }
     }
 
-    /// Whether entries are taken at all. They are not while the store waits for room on the disk, because applied entries
+    /// Where the store says that it waits for room on the disk. Meanwhile no entries are taken, because applied entries
     /// that are only in memory would have no bound. They wait as they do when the log itself has no room.
-    pub fn set_takes_entries(&mut self, takes: bool) {
-        self.takes_entries = takes;
+    pub fn store_room(&self) -> StoreRoom {
+        self.store_room.clone()
     }
 
     /// Carries out jobs in order, and removes those that are done from `jobs`. What is left did not fit on a full disk: it
@@ -50,7 +51,8 @@ impl LogStage {
     pub fn run(&mut self, jobs: &mut VecDeque<LogJob>) -> Result<Progress, LogError> {
         let mut durable = None;
         let mut full = false;
-        let has_room = self.takes_entries && self.has_headroom(jobs.iter().map(LogJob::bytes).sum())?;
+        let has_room =
+            !self.store_room.is_full() && self.has_headroom(jobs.iter().map(LogJob::bytes).sum())?;
         while let Some(job) = jobs.front() {
             if job.entries() > 0 && !has_room {
                 full = true;

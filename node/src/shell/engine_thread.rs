@@ -8,7 +8,7 @@ use super::apply_thread::{ApplyLane, BeginFlush, Work, Writer};
 use super::arrival::{Arrival, Live, Room};
 use super::backups::WaitingBackups;
 use super::event_loop::EventLoop;
-use super::flush_thread::{self, StoreRoom};
+use super::flush_thread;
 use super::gauges;
 use super::log_thread::{self, LogLane};
 use super::snapshot_streams::{StreamSettings, Streams, Ways};
@@ -17,6 +17,7 @@ use crate::metrics::{Metrics, WriteStage};
 use arc_swap::ArcSwap;
 use balsa_engine::apply_jobs::{ApplyJob, RENEWAL_INTERVAL_MS, SWEEP_INTERVAL_MS, StoreWriter};
 use balsa_engine::boot::Booted;
+use balsa_engine::flush_stage::FlushStage;
 use balsa_engine::message::{self, PeerMessage};
 use balsa_engine::snapshot_frame::{Answer, SnapshotFrame};
 use balsa_engine::status::Status;
@@ -108,8 +109,8 @@ pub fn start(
     let Booted { raft, log, apply, clock, .. } = booted;
     let engine = Engine::<Live>::new(config, raft, clock, apply.store().leader_hints());
 
-    let store_room = StoreRoom::default();
-    let writer = log_thread::Writer::new(log, store_room.clone(), wiring.metrics.clone());
+    let flush_stage = FlushStage::new(log.store_room());
+    let writer = log_thread::Writer::new(log, wiring.metrics.clone());
     let (log_lane, persisting) = LogLane::new(writer);
     let (log_events, log_fatal) = (events.clone(), fatal.clone());
     threads.push(spawn("balsa-log", fatal.clone(), move || persisting.run(&log_events, &log_fatal))?);
@@ -128,7 +129,7 @@ pub fn start(
     let (done, metrics) = (apply_lane.sender().clone(), wiring.metrics.clone());
     threads.push(spawn("balsa-flush", fatal.clone(), move || {
         balsa_background::give_way();
-        flush_thread::run(&flush_queue, &done, &store_room, &metrics)
+        flush_thread::run(&flush_queue, &done, flush_stage, &metrics)
     })?);
     let applying = apply_lane.clone();
     threads.push(spawn("balsa-apply", fatal, move || applying.run(&apply_queue))?);

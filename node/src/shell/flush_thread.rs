@@ -1,74 +1,37 @@
-//! Writes the store's overlay to disk, beside its writer: one flush after the other.
-//!
-//! A full disk is not a failure. The overlay stays in memory, which is bounded: meanwhile the log takes no more entries
-//! ([`StoreRoom`]), as if it had no room itself, so that a leader hands over. The flush is tried again.
+//! Runs the [`FlushStage`] beside the store's writer: one flush after the other.
 
 use super::apply_thread::{ApplySender, Flushed, Work};
 use crate::metrics::Metrics;
 use balsa_engine::apply_jobs::ApplyJob;
+use balsa_engine::flush_stage::{FLUSH_RETRY_MS, FlushStage};
 use balsa_store::FlushJob;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
-
-/// How often a flush that did not fit on a full disk is tried again.
-const FULL_RETRY: Duration = Duration::from_millis(100);
-
-/// Whether the store's overlay is waiting for room on the disk. Clones share the answer.
-#[derive(Clone, Default)]
-pub(super) struct StoreRoom {
-    is_full: Arc<AtomicBool>,
-}
-
-impl StoreRoom {
-    /// Whether it is waiting.
-    pub(super) fn is_full(&self) -> bool {
-        self.is_full.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn set(&self, is_full: bool, metrics: &Metrics) {
-        if self.is_full.swap(is_full, Ordering::Relaxed) != is_full {
-            metrics.flush_waits.set(i64::from(is_full));
-            if !is_full {
-                tracing::info!("there is room on the disk for the store again");
-            }
-        }
-    }
-}
 
 /// Runs flushes until the apply thread is gone.
 pub(super) fn run(
     jobs: &Receiver<(FlushJob, Flushed)>,
     done: &ApplySender,
-    room: &StoreRoom,
+    mut stage: FlushStage,
     metrics: &Metrics,
 ) -> Result<(), String> {
-    while let Ok((mut job, mut flushed)) = jobs.recv() {
+    while let Ok((job, mut flushed)) = jobs.recv() {
+        stage.begin(job);
         let index = loop {
-            match job.run() {
-                Ok(index) => break index,
-                Err(error) if error.is_no_room() => {
-                    if !room.is_full() {
-                        tracing::error!(
-                            %error,
-                            "the disk has no room for what the store holds in memory: this node acknowledges nothing more until \
-                             there is room"
-                        );
-                    }
-                    room.set(true, metrics);
-                }
-                Err(error) => return Err(format!("a flush of the store failed: {error}")),
+            let durable = stage.run().map_err(|error| format!("a flush of the store failed: {error}"))?;
+            metrics.flush_waits.set(i64::from(durable.is_none()));
+            if let Some(index) = durable {
+                break index;
             }
-            match jobs.recv_timeout(FULL_RETRY) {
-                // There is only one flush at a time, so a new one means that a snapshot has replaced the state that the
-                // waiting one is of.
-                Ok(next) => (job, flushed) = next,
+            match jobs.recv_timeout(Duration::from_millis(FLUSH_RETRY_MS)) {
+                Ok((job, next)) => {
+                    stage.begin(job);
+                    flushed = next;
+                }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Ok(()), // what was not flushed is in the log
             }
         };
-        room.set(false, metrics);
         done.send(Work::Job(ApplyJob::Flushed(index)));
         flushed();
     }
@@ -78,8 +41,10 @@ pub(super) fn run(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use balsa_engine::flush_stage::StoreRoom;
     use balsa_store::command::{self, Command, Operation, Put};
     use balsa_store::{MemoryRows, Store, StoreConfig};
+    use std::sync::Arc;
     use std::sync::mpsc::channel;
 
     /// A store that holds one key, and does not flush by itself.
@@ -106,7 +71,7 @@ mod tests {
         flushes.send(flush(&mut store)).unwrap();
         let thread = std::thread::spawn({
             let (room, metrics) = (room.clone(), metrics.clone());
-            move || run(&jobs, &done, &room, &metrics)
+            move || run(&jobs, &done, FlushStage::new(room), &metrics)
         });
         let began = std::time::Instant::now();
         while metrics.flush_waits.get() == 0 {
@@ -138,7 +103,7 @@ mod tests {
         let (done, told) = ApplySender::new();
         flushes.send(flush(&mut abandoned)).unwrap();
         flushes.send(flush(&mut next)).unwrap();
-        let thread = std::thread::spawn(move || run(&jobs, &done, &room, &metrics));
+        let thread = std::thread::spawn(move || run(&jobs, &done, FlushStage::new(room), &metrics));
         let flushed = told.recv_timeout(Duration::from_secs(10));
         let Ok(Work::Job(ApplyJob::Flushed(index))) = flushed else { panic!("it was lost") };
         next.handle_flushed(index).unwrap();
@@ -155,7 +120,7 @@ mod tests {
         let (done, _told) = ApplySender::new();
         flushes.send(flush(&mut store)).unwrap();
         drop(flushes);
-        run(&jobs, &done, &StoreRoom::default(), &Metrics::new().unwrap()).unwrap();
+        run(&jobs, &done, FlushStage::new(StoreRoom::default()), &Metrics::new().unwrap()).unwrap();
     }
 
     #[test]
@@ -166,7 +131,7 @@ mod tests {
         let (flushes, jobs) = channel();
         let (done, _told) = ApplySender::new();
         flushes.send(flush(&mut store)).unwrap();
-        let ended = run(&jobs, &done, &StoreRoom::default(), &Metrics::new().unwrap());
+        let ended = run(&jobs, &done, FlushStage::new(StoreRoom::default()), &Metrics::new().unwrap());
         assert!(ended.unwrap_err().contains("a flush of the store failed"));
     }
 }

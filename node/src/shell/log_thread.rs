@@ -12,7 +12,6 @@
 mod tests;
 
 use super::arrival::Live;
-use super::flush_thread::StoreRoom;
 use super::gauges::gauge;
 use super::{Fatal, spawn};
 use crate::metrics::Metrics;
@@ -138,21 +137,19 @@ impl LogLane {
 /// The log's single writer.
 pub(super) struct Writer {
     stage: LogStage,
-    store: StoreRoom,
     metrics: Arc<Metrics>,
     slow_until: Option<Instant>,
 }
 
 impl Writer {
     /// A writer of a log on a disk that has not been slow yet.
-    pub(super) fn new(stage: LogStage, store: StoreRoom, metrics: Arc<Metrics>) -> Writer {
-        Writer { stage, store, metrics, slow_until: None }
+    pub(super) fn new(stage: LogStage, metrics: Arc<Metrics>) -> Writer {
+        Writer { stage, metrics, slow_until: None }
     }
 
     fn run(&mut self, jobs: &mut VecDeque<LogJob>) -> Result<Progress, String> {
         let entries = jobs.iter().map(LogJob::entries).sum::<usize>();
         let started = Instant::now();
-        self.stage.set_takes_entries(!self.store.is_full());
         let progress = self.stage.run(jobs).map_err(|error| format!("the log failed: {error}"))?;
         if progress.durable.is_some() {
             let took = started.elapsed();

@@ -6,6 +6,7 @@ use super::{MILLI, Micros, SECOND};
 use balsa_engine::apply_jobs::{ApplyQueue, StoreWriter};
 use balsa_engine::boot::{self, BootConfig, BootError};
 use balsa_engine::directory::{Directory, Member};
+use balsa_engine::flush_stage::FlushStage;
 use balsa_engine::log_stage::LogStage;
 use balsa_engine::snapshot_send::Outgoing;
 use balsa_engine::status::ClusterId;
@@ -15,7 +16,7 @@ use balsa_log::{Folder, LogConfig, LogIdentity, SimDisk};
 use balsa_raft::membership::Membership;
 use balsa_raft::{Index, NodeId, Raft};
 use balsa_store::row_store::RowStore as _;
-use balsa_store::{FlushJob, MemoryRows, Reader, StoreConfig};
+use balsa_store::{MemoryRows, Reader, StoreConfig};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -60,8 +61,8 @@ pub struct Process {
     pub apply_queue: ApplyQueue<Sim>,
     /// Whether a job is in progress.
     pub apply_running: bool,
-    /// The flush in progress.
-    pub flush: Option<FlushJob>,
+    /// The flush stage.
+    pub flush: FlushStage,
     /// Snapshots that were begun for peers.
     pub outgoing: BTreeMap<NodeId, Sending>,
     /// The store's published state.
@@ -271,13 +272,13 @@ impl SimNode {
                 booted.clock,
                 booted.apply.store().leader_hints(),
             ),
+            flush: FlushStage::new(booted.log.store_room()),
             log: booted.log,
             log_queue: VecDeque::new(),
             log_running: VecDeque::new(),
             writer: StoreWriter::new(booted.apply),
             apply_queue: ApplyQueue::default(),
             apply_running: false,
-            flush: None,
             outgoing: BTreeMap::new(),
             reader,
             hub: Hub::default(),

@@ -211,7 +211,7 @@ fn a_release_does_not_wait_behind_what_finds_no_room() {
         entries: vec![entry(index)],
     };
     stage.run(&mut VecDeque::from([job(2), job(3)])).unwrap();
-    stage.set_takes_entries(false);
+    stage.store_room().set(true);
     let meta = SnapshotMeta { index: Index(2), term: TERM, membership: Arc::new(membership()) };
     let mut jobs = VecDeque::from([job(4), LogJob::Release(super::super::log_start(&meta))]);
     assert!(stage.run(&mut jobs).unwrap().full);
@@ -252,13 +252,13 @@ fn entries_wait_while_the_store_has_no_room_and_votes_do_not() {
         reset: None,
         entries,
     };
-    stage.set_takes_entries(false);
+    stage.store_room().set(true);
     let voted = HardState { term: Term(2), vote: Some(OTHER) };
     let mut jobs = VecDeque::from([job(1, Some(voted), vec![]), job(2, None, vec![entry(2)])]);
     let progress = stage.run(&mut jobs).unwrap();
     assert_eq!((progress.durable, progress.full), (Some(PersistToken(1)), true));
     assert_eq!(jobs.len(), 1);
-    stage.set_takes_entries(true);
+    stage.store_room().set(false);
     let progress = stage.run(&mut jobs).unwrap();
     assert_eq!((progress.durable, progress.full), (Some(PersistToken(2)), false));
 }

@@ -26,7 +26,7 @@ fn lane_with_headroom(disk: &SimDisk, headroom_bytes: u64) -> (LogLane, LogThrea
     let log =
         Log::create(folder(disk), LogConfig::default(), IDENTITY, start, HardState::default(), &[]).unwrap();
     let stage = LogStage::new(log, headroom_bytes);
-    LogLane::new(Writer::new(stage, StoreRoom::default(), Arc::new(Metrics::new().unwrap())))
+    LogLane::new(Writer::new(stage, Arc::new(Metrics::new().unwrap())))
 }
 
 fn append(index: u64, bytes: usize) -> LogJob {
@@ -109,7 +109,7 @@ fn what_finds_no_room_waits_for_the_thread() {
 #[test]
 fn entries_wait_while_the_store_has_no_room() {
     let (mut lane, thread) = lane(&SimDisk::new());
-    thread.writer.lock().unwrap().store.set(true, &Metrics::new().unwrap());
+    thread.writer.lock().unwrap().stage.store_room().set(true);
     assert_eq!(lane.try_persist(append(1, 100)), Ok(None));
     assert_eq!(run_out(lane, thread), [], "nothing is acknowledged");
 }

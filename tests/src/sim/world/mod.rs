@@ -29,6 +29,7 @@ use super::{MILLI, Micros, SECOND};
 use crate::random::Random;
 use balsa_client::session::Session;
 use balsa_engine::apply_jobs::{ApplyJob, JobError, Outcome, RENEWAL_INTERVAL_MS, SWEEP_INTERVAL_MS};
+use balsa_engine::flush_stage::FLUSH_RETRY_MS;
 use balsa_engine::log_stage::Progress;
 use balsa_engine::message::{self, PeerMessage};
 use balsa_engine::request::{AdminRequest, WriteError};

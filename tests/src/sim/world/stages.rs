@@ -295,7 +295,7 @@ impl World {
 
     /// A flush begins, or replaces one that waits for room.
     fn begin_flush(&mut self, place: Place, job: FlushJob) {
-        if self.process(place).flush.replace(job).is_none() {
+        if self.process(place).flush.begin(job) {
             let (low, high) = self.nodes[place].disk_delay;
             let delay = self.random.between(MILLI, 80 * MILLI) + self.random.between(low, high);
             let life = self.nodes[place].life;
@@ -308,21 +308,16 @@ impl World {
             return Ok(());
         }
         let Some(_) = self.postponed(place, Happening::FlushDone { place, life }) else { return Ok(()) };
-        let Some(job) = self.process(place).flush.take() else { return Ok(()) };
-        match job.run() {
-            Ok(index) => {
+        match self.process(place).flush.run() {
+            Ok(Some(index)) => {
                 self.report.saw("flush");
-                self.process(place).log.set_takes_entries(true);
                 self.process(place).apply_queue.push(ApplyJob::Flushed(index));
                 self.pump_apply(place);
                 Ok(())
             }
-            Err(error) if error.is_no_room() => {
+            Ok(None) => {
                 self.report.saw("flush waits for a full disk");
-                let process = self.process(place);
-                process.log.set_takes_entries(false);
-                process.flush = Some(job);
-                self.plan(100 * MILLI, Happening::FlushDone { place, life });
+                self.plan(FLUSH_RETRY_MS * MILLI, Happening::FlushDone { place, life });
                 Ok(())
             }
             Err(error) => self.disk_failed(place, &error),
