@@ -294,10 +294,10 @@ impl Driver {
             }
         }
         if self.outgoing.is_empty() {
-            self.log_lane.ring();
+            self.log_lane.wake();
         } else {
             self.send_outgoing();
-            self.log_lane.ring_after_messages();
+            self.log_lane.wake_after_messages();
         }
         Ok(())
     }

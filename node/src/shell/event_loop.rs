@@ -150,9 +150,12 @@ impl Future for FairTurn {
             Some(wakers) if wakers.0.will_wake(context.waker()) => wakers,
             _ => {
                 let (client_task, woken_elsewhere) = (context.waker().clone(), this.woken_elsewhere.clone());
-                let bell =
-                    Bell { client_task: client_task.clone(), home: thread::current().id(), woken_elsewhere };
-                (client_task, Waker::from(Arc::new(bell)))
+                let waker = SameThreadWaker {
+                    client_task: client_task.clone(),
+                    home: thread::current().id(),
+                    woken_elsewhere,
+                };
+                (client_task, Waker::from(Arc::new(waker)))
             }
         };
         let wakers = this.wakers.insert(wakers);
@@ -161,18 +164,18 @@ impl Future for FairTurn {
 }
 
 /// Wakes a client task on its own thread.
-struct Bell {
+struct SameThreadWaker {
     client_task: Waker,
     home: ThreadId,
     woken_elsewhere: mpsc::UnboundedSender<Waker>,
 }
 
-impl Wake for Bell {
-    fn wake(self: Arc<Bell>) {
+impl Wake for SameThreadWaker {
+    fn wake(self: Arc<SameThreadWaker>) {
         self.wake_by_ref();
     }
 
-    fn wake_by_ref(self: &Arc<Bell>) {
+    fn wake_by_ref(self: &Arc<SameThreadWaker>) {
         if thread::current().id() == self.home {
             self.client_task.wake_by_ref();
         } else {
@@ -187,11 +190,11 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     #[test]
-    fn guests_that_another_thread_wakes_take_turns_with_those_that_are_always_ready() {
-        const GUESTS: u64 = 200;
+    fn client_tasks_that_another_thread_wakes_take_turns_with_those_that_are_always_ready() {
+        const TASKS: u64 = 200;
         let event_loop = EventLoop::start(Fatal::default()).unwrap();
         let turns = Arc::new(AtomicU64::new(0));
-        for _ in 0..GUESTS {
+        for _ in 0..TASKS {
             let turns = turns.clone();
             event_loop.client_tasks().spawn(Box::pin(async move {
                 loop {
@@ -201,7 +204,7 @@ mod tests {
             }));
         }
         let (done, all_done) = std::sync::mpsc::channel();
-        let waiting: Vec<_> = (0..GUESTS)
+        let waiting: Vec<_> = (0..TASKS)
             .map(|_| {
                 let (answer, answered) = oneshot::channel::<()>();
                 let (turns, done) = (turns.clone(), done.clone());
@@ -213,13 +216,13 @@ mod tests {
                 answer
             })
             .collect();
-        assert!(all_done.iter().take(GUESTS as usize).all(|waits| waits == 0));
+        assert!(all_done.iter().take(TASKS as usize).all(|waits| waits == 0));
         for answer in waiting {
             answer.send(()).unwrap();
         }
         let answered_at = turns.load(Ordering::Relaxed);
-        let last = all_done.iter().take(GUESTS as usize).max().unwrap();
+        let last = all_done.iter().take(TASKS as usize).max().unwrap();
         let waited = last.saturating_sub(answered_at);
-        assert!(waited <= 5 * GUESTS, "the last waited for {waited} turns of others");
+        assert!(waited <= 5 * TASKS, "the last waited for {waited} turns of others");
     }
 }

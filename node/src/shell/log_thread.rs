@@ -52,10 +52,10 @@ pub(super) enum Work {
 /// Both ways to the log's writer.
 pub(super) struct LogLane {
     work: Sender<Work>,
-    /// Wakes the thread. One ring is for everything in the queue.
-    bell: SyncSender<()>,
+    /// Wakes the thread. One wake-up is for everything in the queue.
+    wake_up: SyncSender<()>,
     /// There is work that the thread was not woken for.
-    unrung: bool,
+    needs_wake: bool,
     /// Jobs that are queued or running.
     pending: Arc<AtomicUsize>,
     writer: Arc<Mutex<Writer>>,
@@ -67,10 +67,10 @@ impl LogLane {
     /// A lane to `writer`, and the thread's end of it.
     pub(super) fn new(writer: Writer) -> (LogLane, LogThread) {
         let (work, queued) = std::sync::mpsc::channel();
-        let (bell, rung) = std::sync::mpsc::sync_channel(1);
+        let (wake_up, woken) = std::sync::mpsc::sync_channel(1);
         let (pending, writer) = (Arc::<AtomicUsize>::default(), Arc::new(Mutex::new(writer)));
-        let thread = LogThread { work: queued, rung, pending: pending.clone(), writer: writer.clone() };
-        (LogLane { work, bell, unrung: false, pending, writer, unsettled: None }, thread)
+        let thread = LogThread { work: queued, woken, pending: pending.clone(), writer: writer.clone() };
+        (LogLane { work, wake_up, needs_wake: false, pending, writer, unsettled: None }, thread)
     }
 
     /// Queues a job for the thread, which must then be woken.
@@ -82,21 +82,21 @@ impl LogLane {
 
     fn queue(&mut self, work: Work) {
         let _ = self.work.send(work); // the thread is gone only when everything stops
-        self.unrung = true;
+        self.needs_wake = true;
     }
 
     /// Wakes the thread if there is new work for it.
-    pub(super) fn ring(&mut self) {
-        if std::mem::take(&mut self.unrung) {
-            let _ = self.bell.try_send(()); // if the bell has rung already, the thread will see this work, too
+    pub(super) fn wake(&mut self) {
+        if std::mem::take(&mut self.needs_wake) {
+            let _ = self.wake_up.try_send(()); // if a wake-up is pending, the thread will see this work, too
         }
     }
 
-    /// Like [`ring`](Self::ring), but after the tasks that are ready now, such as those that write messages to peers.
-    pub(super) fn ring_after_messages(&mut self) {
-        if std::mem::take(&mut self.unrung) {
-            let bell = self.bell.clone();
-            tokio::spawn(async move { bell.try_send(()) });
+    /// Like [`wake`](Self::wake), but after the tasks that are ready now, such as those that write messages to peers.
+    pub(super) fn wake_after_messages(&mut self) {
+        if std::mem::take(&mut self.needs_wake) {
+            let wake_up = self.wake_up.clone();
+            tokio::spawn(async move { wake_up.try_send(()) });
         }
     }
 
@@ -187,7 +187,7 @@ impl Writer {
 /// The thread's end of a lane.
 pub(super) struct LogThread {
     work: Receiver<Work>,
-    rung: Receiver<()>,
+    woken: Receiver<()>,
     pending: Arc<AtomicUsize>,
     writer: Arc<Mutex<Writer>>,
 }
@@ -216,11 +216,11 @@ impl LogThread {
             if let Ok(work) = self.work.try_recv() {
                 return Ok(work);
             }
-            let rung = match wait {
-                Some(wait) => self.rung.recv_timeout(wait),
-                None => self.rung.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            let woken = match wait {
+                Some(wait) => self.woken.recv_timeout(wait),
+                None => self.woken.recv().map_err(|_| RecvTimeoutError::Disconnected),
             };
-            match rung {
+            match woken {
                 Ok(()) => {}
                 Err(RecvTimeoutError::Timeout) => return Err(RecvTimeoutError::Timeout),
                 // The lane is gone. What it queued just before is still to be done.
