@@ -1,7 +1,7 @@
 //! A lock: fair, with a fencing token, and lost as soon as its lease is.
 
 use super::keep_alive::KeepAlive;
-use super::session::Session;
+use super::kept_lease::KeptLease;
 use crate::boot_clock::BootInstant;
 use crate::client::{Client, RequestFuture, with_json};
 use crate::error::{Cause, WriteError};
@@ -32,7 +32,7 @@ pub struct LockRequest {
     asked: AcquireLock,
     ttl: Duration,
     wait: Duration,
-    session: Option<Arc<KeepAlive>>,
+    given: Option<Arc<KeepAlive>>,
     owner: Option<String>,
     invalid: Option<String>,
 }
@@ -40,7 +40,7 @@ pub struct LockRequest {
 impl LockRequest {
     pub(crate) fn new(client: Client, name: String) -> LockRequest {
         let (asked, ttl, wait) = (AcquireLock::default(), TTL, Duration::ZERO);
-        LockRequest { client, name, asked, ttl, wait, session: None, owner: None, invalid: None }
+        LockRequest { client, name, asked, ttl, wait, given: None, owner: None, invalid: None }
     }
 
     /// How long the lock stays taken if its holder dies. Default: 10 s.
@@ -61,9 +61,9 @@ impl LockRequest {
         self
     }
 
-    /// Ties the lock to this session instead of a lease of its own.
-    pub fn session(mut self, session: &Session) -> LockRequest {
-        self.session = Some(session.keep_alive());
+    /// Ties the lock to this lease instead of one of its own.
+    pub fn session(mut self, lease: &KeptLease) -> LockRequest {
+        self.given = Some(lease.keep_alive());
         self
     }
 
@@ -81,7 +81,7 @@ impl LockRequest {
         if let Some(why) = self.invalid.take() {
             return Err(WriteError::NotApplied(Cause::Invalid(why)));
         }
-        if self.session.is_some() || self.wait.is_zero() {
+        if self.given.is_some() || self.wait.is_zero() {
             // In a task, so that it runs to its end if the caller is cancelled: a lock that is granted then is released.
             let asking = tokio::spawn(self.ask(None));
             return asking
@@ -90,13 +90,13 @@ impl LockRequest {
         }
         // The lease is kept alive while waiting, too: the place in the queue goes with it if the caller dies or is
         // cancelled.
-        let own = Session::open(self.client.clone(), self.ttl).await?;
+        let own = KeptLease::open(self.client.clone(), self.ttl).await?;
         self.ask(Some(own)).await
     }
 
-    async fn ask(mut self, own: Option<Session>) -> Result<Lock, WriteError> {
+    async fn ask(mut self, own: Option<KeptLease>) -> Result<Lock, WriteError> {
         let lease =
-            own.as_ref().map(Session::lease).or(self.session.as_ref().map(|keep_alive| keep_alive.lease()));
+            own.as_ref().map(KeptLease::lease).or(self.given.as_ref().map(|keep_alive| keep_alive.lease()));
         self.asked.lease = lease;
         self.asked.ttl = lease.is_none().then(|| duration_text(self.ttl));
         self.asked.wait = (!self.wait.is_zero()).then(|| duration_text(self.wait));
@@ -107,25 +107,24 @@ impl LockRequest {
         }
         request.patience = self.wait;
         // See `give_up`.
-        request.lingers = self.session.is_some() || !self.wait.is_zero();
+        request.lingers = self.given.is_some() || !self.wait.is_zero();
         let deadline = deadline(&self.client, self.wait);
         let begun = BootInstant::now();
         let transport = self.client.transport();
         let told = |(outcome, cause)| WriteError::of(outcome, cause);
         let mut progress = transport.prepare(&request, deadline).await.map_err(told)?;
         let answered = transport.go_on(&mut progress, &request, deadline).await;
-        if let (Err((Outcome::Unknown | Outcome::Applied, _)), Some(keep_alive)) = (&answered, &self.session)
-        {
+        if let (Err((Outcome::Unknown | Outcome::Applied, _)), Some(keep_alive)) = (&answered, &self.given) {
             let giving_up =
                 give_up(self.client.clone(), self.name.clone(), keep_alive.clone(), progress, request);
             keep_alive.in_background(giving_up);
         }
         let held: LockAnswer = parse(&answered.map_err(told)?).map_err(WriteError::Applied)?;
-        let (keep_alive, own) = match self.session {
+        let (keep_alive, own) = match self.given {
             Some(keep_alive) => (keep_alive, None),
             None => {
                 let own =
-                    own.unwrap_or_else(|| Session::of(self.client.clone(), held.lease, self.ttl, begun));
+                    own.unwrap_or_else(|| KeptLease::of(self.client.clone(), held.lease, self.ttl, begun));
                 (own.keep_alive(), Some(own))
             }
         };
@@ -147,7 +146,7 @@ fn deadline(client: &Client, wait: Duration) -> Instant {
 }
 
 /// Finds out what became of a request for a lock whose answer never came, and releases the lock if it was granted.
-/// Otherwise it would stay taken for as long as the session lives.
+/// Otherwise it would stay taken for as long as the lease lives.
 async fn give_up(
     client: Client,
     name: String,
@@ -191,8 +190,8 @@ pub struct Lock {
     name: String,
     token: u64,
     keep_alive: Arc<KeepAlive>,
-    /// The lock's own session, if it was not given one.
-    own: Option<Session>,
+    /// The lock's own lease, if it was not given one.
+    own: Option<KeptLease>,
     is_released: bool,
 }
 
@@ -250,12 +249,12 @@ impl Lock {
 impl Drop for Lock {
     fn drop(&mut self) {
         if self.is_released || self.own.is_some() {
-            return; // released already, or by dropping its own session
+            return; // released already, or by dropping its own lease
         }
         let (client, name, token) = (self.client.clone(), std::mem::take(&mut self.name), self.token);
         let lost = self.keep_alive.lost();
         self.keep_alive.in_background(async move {
-            // The session lives on, and keeps the lock until the cluster has released it.
+            // The lease lives on, and keeps the lock until the cluster has released it.
             let releasing = async {
                 while client.release_lock(&name, token).await.is_err() {
                     tokio::time::sleep(PAUSE).await;

@@ -1,4 +1,4 @@
-//! Built on leases and locks: a [`Session`] that lives as long as its owner, a [`Lock`], an [`Election`].
+//! Built on leases and locks: a [`KeptLease`] that lives as long as its owner, a [`Lock`], an [`Election`].
 //!
 //! Each is a guard that keeps its lease alive in the background and says at once when it can no longer rely on it. It
 //! counts the lease's time from when the last keep-alive was *sent*, by its own clock, so it never trusts the lease for
@@ -7,9 +7,12 @@
 
 mod election;
 mod keep_alive;
+mod kept_lease;
 mod lock;
-mod session;
 
 pub use election::{Election, Leadership};
+pub use kept_lease::KeptLease;
 pub use lock::{Lock, LockRequest};
-pub use session::Session;
+
+/// Another name for [`KeptLease`]. It has nothing to do with the sessions that make writes safe to repeat.
+pub use kept_lease::KeptLease as Session;

@@ -1,4 +1,4 @@
-//! A session: a lease that lives as long as its owner, for keys and locks that should end with it.
+//! A lease that lives as long as its owner, for keys and locks that should end with it.
 
 use super::keep_alive::KeepAlive;
 use crate::boot_clock::BootInstant;
@@ -10,23 +10,23 @@ use std::time::Duration;
 /// A lease that is kept alive as long as this value exists. Dropping it revokes the lease in the background, and with it its
 /// keys and locks.
 #[derive(Debug)]
-pub struct Session {
+pub struct KeptLease {
     client: Client,
     keep_alive: Arc<KeepAlive>,
     is_closed: bool,
 }
 
-impl Session {
-    pub(crate) async fn open(client: Client, ttl: Duration) -> Result<Session, WriteError> {
+impl KeptLease {
+    pub(crate) async fn open(client: Client, ttl: Duration) -> Result<KeptLease, WriteError> {
         let asked = BootInstant::now();
         let granted = client.grant_lease(ttl).await?;
-        Ok(Session::of(client, granted.lease, ttl, asked))
+        Ok(KeptLease::of(client, granted.lease, ttl, asked))
     }
 
     /// Takes over a lease. `asked`: when the request that granted it was sent.
-    pub(super) fn of(client: Client, lease: u64, ttl: Duration, asked: BootInstant) -> Session {
+    pub(super) fn of(client: Client, lease: u64, ttl: Duration, asked: BootInstant) -> KeptLease {
         let keep_alive = Arc::new(KeepAlive::start(client.clone(), lease, ttl, asked));
-        Session { client, keep_alive, is_closed: false }
+        KeptLease { client, keep_alive, is_closed: false }
     }
 
     /// The lease: give it to [`crate::Put::lease`], or to [`super::LockRequest::session`].
@@ -57,7 +57,7 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for KeptLease {
     fn drop(&mut self) {
         if self.is_closed {
             return;
