@@ -1,12 +1,15 @@
 //! Whether a caller on this machine counts as an administrator (`local_access`).
 //!
 //! That is for Pods, where only Kubernetes' administrators can open a connection from inside (`kubectl port-forward`). A proxy in
-//! the same Pod would make strangers local, so nobody counts while another program there listens for other machines.
+//! the same Pod would make strangers local, so nobody counts while another program there listens for other machines. Nor
+//! does anybody where that cannot be found out.
 
 use super::origin::is_nobodys_name;
 use hyper::header::{HOST, HeaderMap};
-use std::fs;
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, ErrorKind};
+use std::os::fd::AsFd;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -14,12 +17,16 @@ use std::time::{Duration, Instant};
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The state of a listening socket.
 const LISTENS: &str = "0A";
+/// Where Linux has its tables of sockets. `/proc/net` is missing under systemd's `ProcSubset=pid`.
+const TABLES: &str = "/proc/self/net";
+/// About one row. The kernel searches its connections for as many rows as are asked for.
+const READ_BYTES: usize = 256;
 
 /// See above.
 #[derive(Debug)]
 pub struct LocalAccess {
-    /// The ports on which this node listens.
-    own_ports: Vec<u16>,
+    /// The inodes of the sockets on which this node listens. Another program may have the same ports at another address.
+    own: Vec<u64>,
     since: Instant,
     /// When the next look is due, in ms after `since`.
     due_ms: AtomicU64,
@@ -27,10 +34,14 @@ pub struct LocalAccess {
 }
 
 impl LocalAccess {
-    /// For a node that listens on these ports.
-    pub fn new(own_ports: Vec<u16>) -> LocalAccess {
+    /// For a node that listens on these sockets.
+    pub fn new(listeners: impl IntoIterator<Item = impl AsFd>) -> LocalAccess {
+        let own: Vec<u64> = listeners.into_iter().flat_map(rustix::fs::fstat).map(|it| it.st_ino).collect();
+        if let Err(error) = has_foreign_listener(Path::new(TABLES), &own) {
+            tracing::warn!(%error, "local_access admits nobody: cannot read in {TABLES} which programs listen here");
+        }
         let (due_ms, is_alone) = (AtomicU64::new(0), AtomicBool::new(false));
-        LocalAccess { own_ports, since: Instant::now(), due_ms, is_alone }
+        LocalAccess { own, since: Instant::now(), due_ms, is_alone }
     }
 
     /// Whether a local caller with these headers is an administrator.
@@ -41,12 +52,7 @@ impl LocalAccess {
     fn is_alone(&self) -> bool {
         let now_ms = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
         if now_ms >= self.due_ms.load(Ordering::Relaxed) {
-            let alone = ["/proc/net/tcp", "/proc/net/tcp6"].iter().all(|path| {
-                match fs::read_to_string(path) {
-                    Ok(table) => !has_foreign_listener(&table, &self.own_ports),
-                    Err(error) => error.kind() == ErrorKind::NotFound, // the kernel has no such sockets
-                }
-            });
+            let alone = matches!(has_foreign_listener(Path::new(TABLES), &self.own), Ok(false));
             self.is_alone.store(alone, Ordering::Relaxed);
             self.due_ms.store(now_ms + LOOK_INTERVAL.as_millis() as u64, Ordering::Relaxed);
         }
@@ -54,17 +60,29 @@ impl LocalAccess {
     }
 }
 
-/// Whether a table of sockets, as the kernel writes it, has one that listens for other machines, on none of these ports.
-fn has_foreign_listener(table: &str, own_ports: &[u16]) -> bool {
-    table.lines().skip(1).any(|line| {
-        let mut columns = line.split_whitespace().skip(1);
-        let (Some(local), _, Some(state)) = (columns.next(), columns.next(), columns.next()) else {
-            return false;
+/// Whether the tables in this folder have a socket that listens for other machines, and is none of these.
+fn has_foreign_listener(tables: &Path, own: &[u64]) -> io::Result<bool> {
+    for name in ["tcp", "tcp6"] {
+        let table = match File::open(tables.join(name)) {
+            Err(error) if name == "tcp6" && error.kind() == ErrorKind::NotFound => break, // a kernel without IPv6
+            table => BufReader::with_capacity(READ_BYTES, table?),
         };
-        let Some((address, port)) = local.split_once(':') else { return false };
-        let is_own = u16::from_str_radix(port, 16).is_ok_and(|port| own_ports.contains(&port));
-        state == LISTENS && !is_own && !is_loopback(address)
-    })
+        for row in table.lines().skip(1) {
+            let row = row?;
+            let columns: Vec<&str> = row.split_whitespace().collect();
+            let [_, local, _, state, _, _, _, _, _, inode, ..] = columns[..] else {
+                return Err(ErrorKind::InvalidData.into());
+            };
+            if state != LISTENS {
+                break; // listeners come first, and thousands of connections may follow
+            }
+            let is_own = inode.parse().is_ok_and(|inode| own.contains(&inode));
+            if !is_own && !local.split_once(':').is_some_and(|(address, _)| is_loopback(address)) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// Whether an address in such a table is one of the machine itself. Each group of four bytes is reversed.
@@ -79,29 +97,55 @@ fn is_loopback(address: &str) -> bool {
 mod tests {
     use super::*;
 
+    const OWN: u64 = 7;
+
+    fn row(address: &str, state: &str, inode: u64) -> String {
+        format!(
+            "   0: {address}:0BB8 00000000:0000 {state} 00000000:00000000 00:00000000 00000000  0  0 {inode} 1\n"
+        )
+    }
+
+    /// What is found where there is only this table.
+    fn found(name: &str, rows: &str) -> Option<bool> {
+        let tables = tempfile::tempdir().unwrap();
+        std::fs::write(tables.path().join(name), format!("  sl  local_address rem_address st\n{rows}"))
+            .unwrap();
+        has_foreign_listener(tables.path(), &[OWN]).ok()
+    }
+
     #[test]
-    fn other_programs_count_if_other_machines_can_reach_them() {
-        let row = |address: &str, port: u16, state: &str| {
-            format!(
-                "  sl  local_address rem_address st\n   0: {address}:{port:04X} 00000000:0000 {state} 00000000:00000000 00:0\n"
-            )
-        };
-        for (address, port, state, counts) in [
-            ("00000000", 15_001, "0A", true),
-            ("0100000A", 80, "0A", true),
-            ("00000000000000000000000000000000", 15_001, "0A", true),
-            ("00000000", 3_000, "0A", false),
-            ("0100007F", 15_000, "0A", false),
-            ("0600007F", 15_000, "0A", false),
-            ("00000000000000000000000001000000", 15_000, "0A", false),
-            ("0000000000000000FFFF00000100007F", 15_000, "0A", false),
-            ("0100000A", 41_000, "01", false),
+    fn other_programs_count_if_other_machines_can_reach_them_even_on_the_nodes_port() {
+        for (address, state, inode, counts) in [
+            ("00000000", "0A", 8, true),
+            ("0500000A", "0A", 8, true),
+            ("00000000000000000000000000000000", "0A", 8, true),
+            ("00000000", "0A", OWN, false),
+            ("0100007F", "0A", 8, false),
+            ("0600007F", "0A", 8, false),
+            ("00000000000000000000000001000000", "0A", 8, false),
+            ("0000000000000000FFFF00000100007F", "0A", 8, false),
+            ("0100000A", "01", 8, false),
         ] {
-            assert_eq!(
-                has_foreign_listener(&row(address, port, state), &[3_000, 3_300]),
-                counts,
-                "{address}:{port}"
-            );
+            let rows = row("0100007F", "0A", OWN) + &row(address, state, inode);
+            assert_eq!(found("tcp", &rows), Some(counts), "{rows}");
         }
+    }
+
+    #[test]
+    fn nothing_is_known_without_the_table_and_connections_are_not_read() {
+        assert_eq!(found("tcp6", ""), None);
+        assert_eq!(found("tcp", "no row\n"), None);
+        assert_eq!(found("tcp", &(row("0100000A", "01", 8) + "no row\n")), Some(false));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn the_kernel_names_a_listener_by_its_inode() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = format!(":{:04X} ", listener.local_addr().unwrap().port());
+        let inode = LocalAccess::new([&listener]).own[0].to_string();
+        let table = std::fs::read_to_string(Path::new(TABLES).join("tcp")).unwrap();
+        let is_its = |row: &str| row.contains(&port) && row.split_whitespace().nth(9) == Some(&inode[..]);
+        assert!(table.lines().any(is_its), "{inode} in {table}");
     }
 }

@@ -128,8 +128,7 @@ impl Listeners {
         if let Some(key) = &key {
             certificates.spawn(super::certificates::provide(config, key.clients.clone(), metrics.clone())?);
         }
-        let own_ports =
-            [config.listen, config.peer_listen].into_iter().chain(config.etcd_listen).map(|it| it.port());
+        let own = [&client_listener, &peer_listener].into_iter().chain(&etcd_listener);
         let api = ApiState::new(http::Parts {
             handle: handle.clone(),
             hub,
@@ -139,7 +138,7 @@ impl Listeners {
             alive: engine_health.alive(),
             applied_age: engine_health.applied_age(),
             tls: key.as_ref().map(|key| key.clients.clone()),
-            local_access: config.local_access.then(|| LocalAccess::new(own_ports.collect())),
+            local_access: config.local_access.then(|| LocalAccess::new(own)),
             plain_tokens: config.plain_tokens,
             service_accounts: service_accounts.clone(),
             declared_roles: config.roles.iter().flat_map(|roles| roles.0.keys().cloned()).collect(),
