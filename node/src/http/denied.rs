@@ -73,9 +73,11 @@ impl Denied {
     /// The same for a cluster that accepts tokens of service accounts.
     pub(super) fn in_kubernetes(mut self, accounts: &ServiceAccounts) -> Denied {
         if let Denied::Unknown { in_pods, .. } = &mut self {
+            let audience = accounts.audience();
+            let name = audience.split('.').next().unwrap_or_default();
             *in_pods = format!(
-                "; a Pod has one if it mounts a `serviceAccountToken` for the audience {}",
-                accounts.audience()
+                ". A Pod mounts a projected volume at /var/run/secrets/balsa, with `serviceAccountToken: {{audience: {audience}, \
+                 path: token}}` and the `ca.crt` of the ConfigMap {name}-ca. It uses https://, trusts `ca.crt` and sends `token`"
             );
         }
         self
@@ -159,6 +161,17 @@ fn needs(missing: &Forbidden) -> Option<Needs> {
 mod tests {
     use super::*;
     use bytes::Bytes;
+
+    #[test]
+    fn a_pod_learns_all_that_it_needs() {
+        let denied = Denied::Unknown { what: String::new(), in_pods: String::new(), missing: Box::default() };
+        let said = denied.in_kubernetes(&ServiceAccounts::new("kv.db.svc".to_owned())).to_string();
+        for needed in
+            ["/var/run/secrets/balsa", "audience: kv.db.svc, path: token", "ca.crt", "kv-ca", "https://"]
+        {
+            assert!(said.contains(needed), "{said}");
+        }
+    }
 
     #[test]
     fn a_missing_right_is_named_as_a_rule_would_give_it() {
