@@ -1,8 +1,9 @@
 //! Who may do what, on real processes: each caller is judged as itself at every node, and loses its rights everywhere at once.
 
-use balsa_tests::cluster::{Cluster, PATIENCE, eventually};
+use balsa_tests::cluster::{Cluster, OWN_ADDRESS, PATIENCE, eventually};
 use balsa_tests::failure::Outcome;
-use balsa_tests::http::{Answer, Ask, Endless};
+use balsa_tests::http::{self, Answer, Ask, Endless};
+use balsa_tests::keys::KeyFiles;
 use balsa_tls::new_key;
 use serde_json::{Value, json};
 use std::fs;
@@ -79,6 +80,50 @@ async fn a_caller_is_judged_as_itself_through_every_node_until_its_right_is_revo
     }
     cluster.wait_until_digests_agree().await?;
     Ok(())
+}
+
+/// Waits for a line of a node's audit log that has all these parts.
+async fn audited(cluster: &mut Cluster, node: usize, parts: &[&str]) -> Outcome<()> {
+    let is_its = |line: &str| line.contains("audit") && parts.iter().all(|part| line.contains(part));
+    eventually(&format!("node {node} to note {parts:?}"), PATIENCE, async || {
+        Ok(cluster.process(node).said().lines().any(is_its).then_some(()))
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_write_through_any_node_is_audited_there_as_its_client() -> Outcome<()> {
+    let (mut cluster, _folder) = closed().await?;
+    let rules = json!({ "allow": [{ "prefix": "", "can": ["write"] }], "members": ["sweeper"] });
+    administer(&cluster, "PUT", "/v1/roles/sweep", &rules).await?;
+    let sweeper = token(&cluster, "sweeper").await?;
+    for node in 0..3 {
+        assert_eq!(ask(&cluster, node, &sweeper, "POST", "/clear").await?.status, 200);
+        audited(&mut cluster, node, &["/clear", "sweeper", "127.0.0.1"]).await?;
+        assert_eq!(ask(&cluster, node, &sweeper, "GET", "/a").await?.status, 403);
+        audited(&mut cluster, node, &["403", "`sweeper` may not read `a`"]).await?;
+    }
+    for node in 0..3 {
+        assert_eq!(
+            cluster.process(node).said().matches("/clear").count(),
+            1,
+            "nobody notes what was forwarded"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_audit_log_tells_administrators_apart() -> Outcome<()> {
+    let files = KeyFiles::new()?;
+    let key = files.key();
+    let mut cluster =
+        Cluster::start(1, &["--etcd-listen", OWN_ADDRESS, "--cluster-key", key.to_str().unwrap()]).await?;
+    let admin = format!("Bearer {}", files.admin_token()?);
+    let (path, headers) = ("/v3/kv/compaction", [("authorization", admin.as_str())]);
+    let compact = Ask { method: "POST", path, headers: &headers, body: "{\"revision\":1}" };
+    http::send(&cluster.argument(0, "--etcd-listen")?, compact, PATIENCE).await.unwrap();
+    audited(&mut cluster, 0, &[path, "root as tests"]).await
 }
 
 /// Whatever else is not ready yet, nobody without a name gets more than a refusal.

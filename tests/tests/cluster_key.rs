@@ -4,10 +4,11 @@ use balsa_client::Client;
 use balsa_tests::cluster::{Cluster, PATIENCE, eventually};
 use balsa_tests::failure::{Context, Outcome};
 use balsa_tests::http::Ask;
-use balsa_tls::{ClusterKeys, ca_certificates, jwt, new_key};
+use balsa_tls::{ClusterKeys, PeerTls, ca_certificates, jwt, new_key};
 use rustix::process::Signal;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 /// Settings that nodes read when they start, and a folder for keys.
 struct Settings {
@@ -75,6 +76,23 @@ async fn a_cluster_founded_with_a_key_takes_only_nodes_that_have_it() -> Outcome
     cluster.kill(without)?;
     cluster.restart(without)?;
     cluster.wait_until_ready(without).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn strangers_who_pretend_to_be_nodes_are_named_but_cannot_fill_the_log() -> Outcome<()> {
+    let settings = Settings::new();
+    settings.key(Some("ours"));
+    let mut cluster = settings.start(1).await?;
+    let stranger = PeerTls::new(&ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap(), true).unwrap();
+    let since = Instant::now();
+    for _ in 0..100 {
+        assert!(balsa_tls::connect(cluster.address(0).parse().unwrap(), Some(&stranger)).await.is_err());
+    }
+    wait_for_log(&mut cluster, 0, "wants to join").await?;
+    let said = cluster.process(0).said();
+    let lines: Vec<&str> = said.lines().filter(|line| line.contains("wants to join")).collect();
+    assert!(lines.len() as u64 <= since.elapsed().as_secs() + 2 && lines[0].contains("127.0.0.1:"), "{said}");
     Ok(())
 }
 

@@ -105,7 +105,7 @@ impl Call {
     /// Writes that line.
     pub(super) fn audit(&self, path: &str, status: u16) {
         if self.is_noted.load(Ordering::Relaxed) {
-            let (caller, way) = (self.caller.name(), self.whence.way);
+            let (caller, way) = (&self.caller.for_audit()[..], self.whence.way);
             self.etcd.api.audit(&Entry { caller, way, method: &Method::POST, path, status, why: None });
         }
     }

@@ -120,9 +120,9 @@ impl Connection {
         let Some(stream) = Box::pin(opening).await else { return };
         let certificates = stream.certificates().to_vec();
         let name = || self.api.tls()?.name_in(&certificates);
-        // Other nodes have no business here, and their proof would outlast a change of the key.
+        // Other nodes have no business here.
         let whence =
-            Whence { way: Way { is_node: false, ..stream.way() }, certified: name().map(Into::into) };
+            Whence { way: Way { node_key: None, ..stream.way() }, certified: name().map(Into::into) };
         let is_certified = whence.certified.is_some();
         let proof_ends = async {
             loop {

@@ -1,7 +1,8 @@
 //! The audit log: who was refused, and who changed or copied what matters to everybody. Never a value or a secret.
 //!
 //! It is a part of the node's log, with the target `audit`, so `log_filter` can leave it out. Callers decide how much of it there
-//! is, so only so many lines are written in a second; the others are counted.
+//! is, so only so many lines are written in a second; the others are counted. Refusals have a budget of their own, so that
+//! strangers cannot keep a change out of the log.
 
 use super::problem::Failure;
 use super::stream::Way;
@@ -12,7 +13,7 @@ use hyper::Method;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-/// The most lines in a second.
+/// The most lines in a second, for refusals, and for the rest.
 const LINES_PER_SECOND: u64 = 100;
 
 /// A request that is worth a line.
@@ -22,7 +23,7 @@ pub(crate) struct Entry<'a> {
     pub(crate) method: &'a Method,
     pub(crate) path: &'a str,
     pub(crate) status: u16,
-    /// The reason for a refusal, where the answer has no room for it.
+    /// The reason for a refusal.
     pub(crate) why: Option<&'a str>,
 }
 
@@ -30,18 +31,18 @@ pub(crate) struct Entry<'a> {
 #[derive(Debug)]
 pub(super) struct Audit {
     since: Instant,
-    /// The present second, and the lines in it: they fit into one number.
-    second_and_lines: AtomicU64,
+    /// The present second, and the lines in it: they fit into one number. The second of them is for refusals.
+    second_and_lines: [AtomicU64; 2],
 }
 
 impl Audit {
     pub(super) fn new() -> Audit {
-        Audit { since: Instant::now(), second_and_lines: AtomicU64::new(0) }
+        Audit { since: Instant::now(), second_and_lines: Default::default() }
     }
 
     /// Writes a line, unless there are too many.
     pub(super) fn note(&self, metrics: &Metrics, entry: &Entry<'_>) {
-        if !self.has_room(self.since.elapsed().as_secs()) {
+        if !self.has_room(entry, self.since.elapsed().as_secs()) {
             return metrics.audit_dropped.inc();
         }
         let Entry { caller, way, method, path, status, why } = entry;
@@ -49,10 +50,11 @@ impl Audit {
         tracing::info!(target: "audit", caller, from, %method, path, status, why, "audit");
     }
 
-    fn has_room(&self, second: u64) -> bool {
+    fn has_room(&self, entry: &Entry<'_>, second: u64) -> bool {
+        let is_refusal = entry.why.is_some() || (400..500).contains(&entry.status);
+        let lines = &self.second_and_lines[usize::from(is_refusal)];
         let next = |seen: u64| if seen >> 32 == second { seen + 1 } else { second << 32 | 1 };
-        let seen =
-            self.second_and_lines.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |seen| Some(next(seen)));
+        let seen = lines.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |seen| Some(next(seen)));
         next(seen.unwrap_or_default()) & u64::from(u32::MAX) <= LINES_PER_SECOND
     }
 }
@@ -78,10 +80,10 @@ pub(super) fn is_noted(route: Route, method: &Method, query: Option<&str>) -> bo
     }
 }
 
-/// Whom this refuses, if it does so because of who asks.
-pub(super) fn refused(failure: &Failure) -> Option<&str> {
+/// Whom this refuses and why, if it does so because of who asks.
+pub(super) fn refused(failure: &Failure) -> Option<(String, String)> {
     match failure {
-        Failure::Denied(denied) => Some(denied.whom()),
+        Failure::Denied(denied) => Some((denied.whom().to_owned(), denied.to_string())),
         _ => None,
     }
 }
@@ -91,9 +93,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_so_many_lines_are_written_in_a_second() {
+    fn only_so_many_lines_are_written_in_a_second_and_refusals_leave_room_for_changes() {
         let audit = Audit::new();
-        let written = |second| (0..1_000).filter(|_| audit.has_room(second)).count() as u64;
-        assert_eq!([written(0), written(0), written(7)], [LINES_PER_SECOND, 0, LINES_PER_SECOND]);
+        let written = |status, second| {
+            let entry =
+                Entry { caller: "", way: Way::default(), method: &Method::PUT, path: "", status, why: None };
+            (0..1_000).filter(|_| audit.has_room(&entry, second)).count() as u64
+        };
+        assert_eq!(
+            [written(401, 0), written(400, 0), written(401, 7)],
+            [LINES_PER_SECOND, 0, LINES_PER_SECOND]
+        );
+        assert_eq!([written(200, 7), written(200, 7)], [LINES_PER_SECOND, 0]);
     }
 }

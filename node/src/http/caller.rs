@@ -11,8 +11,8 @@ use balsa_engine::request::{ReadError, Unavailable};
 use balsa_store::access::{ADMINISTRATORS, ANONYMOUS, KUBERNETES, Over};
 use balsa_store::command::{self, Can, Forbidden, Operation, RequestId, Steps};
 use balsa_store::{Rights, View};
-use balsa_tls::jwt::NotProven;
-use balsa_tls::{jwt, token};
+use balsa_tls::jwt::{NotProven, Proven};
+use balsa_tls::{HeldKey, jwt, token};
 use balsa_wire::base64;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use std::borrow::Cow;
@@ -34,18 +34,26 @@ pub(crate) struct Caller {
     judged_at: u64,
 }
 
+#[derive(Clone)]
 struct Named {
     name: String,
     /// The ID of its token.
     token: String,
     /// When that ends.
     ends: Option<Instant>,
+    /// The cluster key by which it is an administrator, and what it calls itself.
+    by_key: Option<(HeldKey, String)>,
 }
 
 impl Named {
     /// Somebody whom no token in the log proves.
     fn without_id(name: &str, ends: Option<Instant>) -> Named {
-        Named { name: name.to_owned(), token: String::new(), ends }
+        Named { name: name.to_owned(), token: String::new(), ends, by_key: None }
+    }
+
+    /// An administrator, for as long as this node has that key.
+    fn root(key: HeldKey, called: String, ends: Option<Instant>) -> Named {
+        Named { by_key: Some((key, called)), ..Named::without_id("root", ends) }
     }
 }
 
@@ -66,7 +74,7 @@ impl Caller {
         let view = state.view();
         let judged_at = view.position().access;
         let named = match headers.get(AUTHORIZATION) {
-            _ if way.is_node => Some(Named::without_id("root", None)),
+            _ if way.node_key.is_some() => Some(node(state, way)?),
             Some(shown) if judged_at != 0 || state.tls.is_some() => recognise(state, &view, shown, way)?,
             // Names that only other proofs give are nobody's in a certificate.
             None if certified.is_some() => certified
@@ -106,15 +114,15 @@ impl Caller {
         let named = self.named.as_deref().filter(lives).filter(|_| !self.has_ended());
         let rights =
             named.map_or_else(|| Arc::clone(access.anonymous()), |named| access.rights_of(&named.name));
-        let named = named.map(|named| {
-            Box::new(Named { name: named.name.clone(), token: named.token.clone(), ends: named.ends })
-        });
-        Caller { named, rights, judged_at: view.position().access }
+        Caller { named: named.cloned().map(Box::new), rights, judged_at: view.position().access }
     }
 
-    /// Whether its token has ended.
+    /// Whether its token has ended, or the cluster key that it had was deleted.
     pub(crate) fn has_ended(&self) -> bool {
-        self.named.as_ref().and_then(|named| named.ends).is_some_and(|ends| ends <= Instant::now())
+        self.named.as_ref().is_some_and(|named| {
+            named.ends.is_some_and(|ends| ends <= Instant::now())
+                || named.by_key.as_ref().is_some_and(|(key, _)| key.is_deleted())
+        })
     }
 
     /// Whether it was judged by the roles and tokens that this entry left behind.
@@ -130,6 +138,14 @@ impl Caller {
     /// Its name.
     pub(crate) fn name(&self) -> &str {
         self.named.as_ref().map_or(ANONYMOUS, |named| &named.name)
+    }
+
+    /// Its name in the audit log, which tells administrators apart.
+    pub(crate) fn for_audit(&self) -> String {
+        match self.named.as_ref().and_then(|named| named.by_key.as_ref()) {
+            Some((_, called)) if called != self.name() => format!("{} as {called}", self.name()),
+            _ => self.name().to_owned(),
+        }
     }
 
     /// What it may do.
@@ -212,6 +228,14 @@ impl Caller {
     }
 }
 
+/// A node that comes as a client.
+fn node(state: &Shared, way: Way) -> Result<Named, Denied> {
+    match state.tls.as_ref().zip(way.node_key).map(|(tls, id)| tls.held(id)) {
+        Some(key) if !key.is_deleted() => Ok(Named::root(key, "a node".to_owned(), None)),
+        _ => Err(Denied::Invalid("the cluster key that opened this connection was deleted".to_owned())),
+    }
+}
+
 /// Whom credentials prove. `None`: they are not meant for this cluster, and everybody may do everything here.
 fn recognise(state: &Shared, view: &View, shown: &HeaderValue, way: Way) -> Result<Option<Named>, Denied> {
     let Some(secret) = secret_in(shown) else { return unknown(view) };
@@ -240,7 +264,7 @@ fn recognise(state: &Shared, view: &View, shown: &HeaderValue, way: Way) -> Resu
         )));
     }
     let ends = (token.ends_ms != 0).then(|| Instant::now() + Duration::from_millis(token.ends_ms - now_ms));
-    Ok(Some(Named { name: token.name.clone(), token: id.to_owned(), ends }))
+    Ok(Some(Named { name: token.name.clone(), token: id.to_owned(), ends, by_key: None }))
 }
 
 /// Credentials of another kind, such as those for a proxy in front of this node.
@@ -255,24 +279,26 @@ fn unknown(view: &View) -> Result<Option<Named>, Denied> {
 
 fn signed(state: &Shared, secret: &str) -> Result<Named, Denied> {
     let invalid = |why: NotProven| Denied::Invalid(format!("this is no valid token: {why}"));
-    let administrator = match &state.tls {
-        Some(tls) => tls.administrator(secret).map_err(invalid)?,
-        None => None,
+    let ends = |proven: &Proven| Some(Instant::now() + proven.left());
+    let account = |proven: Proven| Named::without_id(&format!("{KUBERNETES}{}", proven.name), ends(&proven));
+    // First what needs no look into the token.
+    if let Some(proven) = state.service_accounts.as_ref().and_then(|accounts| accounts.remembered(secret)) {
+        return Ok(account(proven));
+    }
+    if let Some(tls) = &state.tls
+        && let Some(proven) = tls.administrator(secret).map_err(invalid)?
+        && let Some(id) = proven.key
+    {
+        let ends = ends(&proven);
+        return Ok(Named::root(tls.held(id), proven.name, ends));
+    }
+    let Some(accounts) = &state.service_accounts else {
+        return Err(Denied::Invalid("nobody here checks tokens of this issuer".to_owned()));
     };
-    let (name, proven) = match (administrator, &state.service_accounts) {
-        (Some(proven), _) => ("root".to_owned(), proven),
-        (None, Some(accounts)) => {
-            let proven = accounts.check(secret).map_err(|unproven| match unproven {
-                Unproven::Invalid(why) => invalid(why),
-                Unproven::Unchecked => Denied::Unchecked,
-            })?;
-            (format!("{KUBERNETES}{}", proven.name), proven)
-        }
-        (None, None) => {
-            return Err(Denied::Invalid("nobody here checks tokens of this issuer".to_owned()));
-        }
-    };
-    Ok(Named::without_id(&name, Some(Instant::now() + proven.left())))
+    accounts.check(secret).map(account).map_err(|unproven| match unproven {
+        Unproven::Invalid(why) => invalid(why),
+        Unproven::Unchecked => Denied::Unchecked,
+    })
 }
 
 /// The secret in an `Authorization` header: what follows `Bearer`, or the password of `Basic`.

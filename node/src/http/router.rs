@@ -70,11 +70,12 @@ impl Api {
             let Ok(_) = self.router.call(request).await;
             CONTEXT.with(|context| (context.returned.take(), context.noted.take()))
         });
-        let (returned, mut noted) = routed.await;
+        let (returned, noted) = routed.await;
         let returned = returned.unwrap_or(Err(Failure::Misfit));
-        if let Err(failure) = &returned {
-            noted = audit::refused(failure).map(str::to_owned).or(noted);
-        }
+        let (noted, why) = match returned.as_ref().err().and_then(audit::refused) {
+            Some((whom, why)) => (Some(whom), Some(why)),
+            None => (noted, None),
+        };
         let answered = returned.and_then(|mut answer| {
             if let AnswerBody::Whole(body) = answer.body {
                 let changes = !only_reads(&method) && !answer.only_read;
@@ -96,8 +97,8 @@ impl Api {
         };
         let status = answer.status.as_u16();
         if let Some(caller) = &noted {
-            let entry =
-                Entry { caller, way: activity.way, method: &method, path: uri.path(), status, why: None };
+            let why = why.as_deref();
+            let entry = Entry { caller, way: activity.way, method: &method, path: uri.path(), status, why };
             state.audit.note(&state.metrics, &entry);
         }
         state.metrics.observe_http(activity.route(), method_label(&method), status, started.elapsed());

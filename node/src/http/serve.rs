@@ -298,8 +298,6 @@ impl Connection {
         // A client that closes its sending side still wants its answer. Hyper's own timeout would need a timer for each
         // request.
         http.half_close(true).max_buf_size(HEAD_BYTES_MAX).header_read_timeout(None);
-        // A node has proved that it has the cluster key as it is now. The next request may come after that key was replaced.
-        http.keep_alive(!activity.way.is_node);
         let mut talk = http.serve_connection(io, service);
 
         // The server may have begun to stop before the first byte arrived.

@@ -55,6 +55,11 @@ impl ServiceAccounts {
         self.wanted.notified().await;
     }
 
+    /// What a token proves that was checked lately.
+    pub(super) fn remembered(&self, token: &str) -> Option<Proven> {
+        self.known.load().as_ref()?.keys.remembered(token)
+    }
+
     /// Checks a token.
     pub(super) fn check(&self, token: &str) -> Result<Proven, Unproven> {
         let known = self.known.load();

@@ -1,11 +1,12 @@
 //! A client's connection, plain or with TLS.
 
-use balsa_tls::{ClientTls, Protocols, Socket};
+use balsa_tls::{ClientTls, KeyId, Protocols, Socket};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -17,8 +18,8 @@ use tokio_rustls::server::TlsStream;
 pub(crate) struct Way {
     /// Nobody on the way can read along.
     pub(crate) is_encrypted: bool,
-    /// It is a node of the cluster, which has proved to have its key.
-    pub(crate) is_node: bool,
+    /// It is a node of the cluster, which has proved to have this key.
+    pub(crate) node_key: Option<KeyId>,
     /// It is on this machine.
     pub(crate) is_local: bool,
     /// Its address.
@@ -29,8 +30,8 @@ pub(crate) struct Way {
 #[derive(Debug)]
 pub(crate) enum ClientStream {
     Plain(Socket),
-    /// `bool`: it comes from a node that has the cluster key.
-    Tls(Box<TlsStream<Socket>>, bool),
+    /// With [`Way::node_key`].
+    Tls(Box<TlsStream<Socket>>, Option<KeyId>),
 }
 
 impl ClientStream {
@@ -55,14 +56,15 @@ impl ClientStream {
             (ClientStream::Plain(stream), Some(tls)) if ClientTls::begins_with(first) => (stream, tls),
             (stream, _) => return Some(stream),
         };
+        let from = stream.0.peer_addr().ok().map(tracing::field::display);
         let opened = timeout(limit, tls.accept(stream.0, protocols)).await.ok()?;
         let opened = opened.inspect_err(|error| match error.kind() {
-            io::ErrorKind::PermissionDenied => {
-                tracing::warn!(%error, "a node that wants to join was refused")
+            io::ErrorKind::PermissionDenied if may_warn() => {
+                tracing::warn!(from, %error, "a node that wants to join was refused")
             }
-            _ => tracing::debug!(%error, "a client's TLS failed"),
+            _ => tracing::debug!(from, %error, "a client's TLS failed"),
         });
-        opened.ok().map(|opened| ClientStream::Tls(Box::new(opened.stream), opened.is_node))
+        opened.ok().map(|opened| ClientStream::Tls(Box::new(opened.stream), opened.node_key))
     }
 
     /// The certificates that the client has shown.
@@ -79,7 +81,7 @@ impl ClientStream {
         let ends = [tcp.peer_addr(), tcp.local_addr()];
         Way {
             is_encrypted: matches!(self, ClientStream::Tls(..)),
-            is_node: matches!(self, ClientStream::Tls(_, true)),
+            node_key: if let ClientStream::Tls(_, key) = self { *key } else { None },
             from: ends[0].as_ref().ok().copied(),
             is_local: ends
                 .iter()
@@ -94,6 +96,13 @@ impl ClientStream {
         let peeked = self.tcp().poll_peek(cx, &mut ReadBuf::new(&mut [0]));
         peeked.map(|peeked| matches!(self, ClientStream::Tls(..)) || matches!(peeked, Ok(0) | Err(_)))
     }
+}
+
+/// Whether this is the first warning in this second. Anybody can pretend to be a node, as often as they like.
+fn may_warn() -> bool {
+    static WARNED_AT: AtomicU64 = AtomicU64::new(u64::MAX);
+    let second = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    WARNED_AT.swap(second, Ordering::Relaxed) != second
 }
 
 impl AsyncRead for ClientStream {

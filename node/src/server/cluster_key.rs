@@ -13,6 +13,7 @@ use balsa_tls::{ClientTls, ClusterKeys, PeerTls};
 use std::error::Error;
 use std::fmt::Display;
 use std::fs;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -78,6 +79,8 @@ impl ClusterKey {
         let keys = ClusterKeys::parse(&file).map_err(|error| refused(&error))?;
         let tls = PeerTls::new(&keys, is_closed(&config.data)).map_err(|error| refused(&error))?;
         let clients = ClientTls::new(&keys, tls.clone()).map_err(|error| refused(&error))?;
+        let advertised = config.client_address().parse().ok().map(|address: SocketAddr| address.ip());
+        let clients = clients.advertising(advertised.filter(|address| !address.is_unspecified()));
         Ok(Some(ClusterKey { tls, clients, source, file }))
     }
 

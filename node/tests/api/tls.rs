@@ -1,8 +1,9 @@
 //! Clients that speak TLS, on the same port as the others.
 
 use crate::access::with_key;
-use crate::server::Server;
-use balsa_tls::{ClusterKeys, ca_certificates, new_key};
+use crate::server::{Server, Setup, start_with};
+use balsa_store::command::{Operation, SetFeatureLevel};
+use balsa_tls::{ClientTls, ClusterKeys, PeerTls, Stream, ca_certificates, jwt, new_key};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -124,4 +125,52 @@ async fn what_only_begins_like_tls_is_closed_and_hurts_nobody() {
     let mut tls = clients.connect().await;
     tls.write_all(PUT.as_bytes()).await.unwrap();
     read_until(&mut tls, "\"revision\":1").await;
+}
+
+#[tokio::test]
+async fn whoever_holds_a_deleted_key_is_shut_out_at_once() {
+    let (old, new) = (new_key().unwrap(), new_key().unwrap());
+    let keys = |files: &[&str]| ClusterKeys::parse(files.concat().as_bytes()).unwrap();
+    let tls = ClientTls::new(&keys(&[&old]), PeerTls::new(&keys(&[&old]), true).unwrap()).unwrap();
+    let server = start_with(Setup { tls: Some(tls.clone()), ..Setup::default() }).await;
+    for _ in 0..3 {
+        server.apply(Operation::SetFeatureLevel(SetFeatureLevel { level: 3 })).await;
+    }
+    let replace = |files: &[&str]| {
+        tls.peers().replace(&keys(files)).unwrap();
+        tls.replace(&keys(files)).unwrap();
+    };
+    // It shows the old key, and believes either.
+    let holder = PeerTls::new(&keys(&[&old, &new]), true).unwrap();
+    let as_node = async || balsa_tls::connect(server.address, Some(&holder)).await.unwrap().0;
+    let watch = async |mut stream: Stream, header: &str| {
+        let request = format!("GET /v1/watch?prefix= HTTP/1.1\r\nhost: a\r\n{header}\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        read_until(&mut stream, "event: progress").await;
+        stream
+    };
+    let with_token = async |key: &str| {
+        let header = format!("authorization: Bearer {}\r\n", jwt::admin_token(&keys(&[key]), "a").unwrap());
+        watch(Box::new(TcpStream::connect(server.address).await.unwrap()), &header).await
+    };
+    let mut ending = [watch(as_node().await, "").await, with_token(&old).await];
+    let opened_before = as_node().await;
+
+    replace(&[&new, &old]);
+    let mut staying = with_token(&new).await;
+    server.put("/a", "\"between\"").await;
+    for watch in &mut ending {
+        read_until(watch, "between").await;
+    }
+
+    replace(&[&new]);
+    server.put("/a", "\"after\"").await;
+    read_until(&mut staying, "after").await;
+    for watch in &mut ending {
+        assert!(!read_until(watch, "has ended").await.contains("after"));
+    }
+    for mut stream in [opened_before, as_node().await] {
+        stream.write_all(PUT.as_bytes()).await.unwrap();
+        assert!(read_until(&mut stream, "was deleted").await.starts_with("HTTP/1.1 401"));
+    }
 }

@@ -4,7 +4,7 @@
 //! Since a node signs any name, these certificates belong to the programs that use Balsa, and not into a system's trust store.
 
 use crate::jwt::{self, Checked, NotProven, Proven};
-use crate::key::{ClusterKeys, Key};
+use crate::key::{ClusterKeys, Key, KeyId};
 use crate::peers::{FIRST_BYTE_OF_TLS, PROTOCOL, PeerTls};
 use crate::provided::Provided;
 use crate::socket::Socket;
@@ -13,13 +13,16 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm, SigningKey, date_time_ymd,
 };
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::io;
+use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -35,6 +38,15 @@ const VALID_FOR: Duration = Duration::from_secs(90 * 86_400);
 const USED_FOR: Duration = Duration::from_secs(86_400);
 /// For how many names certificates are kept. Beyond that, all are made anew.
 const NAMES_MAX: usize = 256;
+/// Every certificate is for these, too. Clients do not say which address they have dialled, and a port mapping hides it.
+const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+/// The most handshakes under way; further ones wait for their turn. One counts from its complete hello on, so that half hellos keep
+/// nobody out.
+const HANDSHAKES_MAX: usize = 256;
+/// How long a client may take for its hello, and for the rest once it is its turn.
+const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
+/// How long it may take for the rest while others wait.
+const HANDSHAKE_TIME_IN_A_CROWD: Duration = Duration::from_secs(1);
 
 /// How this node speaks TLS with clients, and with nodes that come as clients. Clones share everything.
 #[derive(Clone)]
@@ -42,6 +54,24 @@ pub struct ClientTls {
     signer: Arc<ArcSwap<Signer>>,
     peers: PeerTls,
     provided: Arc<ArcSwap<Provided>>,
+    /// One permit for each handshake under way.
+    turns: Arc<Semaphore>,
+    advertised: Option<IpAddr>,
+}
+
+/// A key that a caller has proved to have.
+#[derive(Clone)]
+pub struct HeldKey {
+    id: KeyId,
+    signer: Arc<ArcSwap<Signer>>,
+}
+
+impl HeldKey {
+    /// Whether it is missing from this node's keys. Then it proves nothing to the clients' listener, although peers are believed for a
+    /// while.
+    pub fn is_deleted(&self) -> bool {
+        self.signer.load().keys.all().iter().all(|key| key.id != self.id)
+    }
 }
 
 /// What a listener speaks within TLS.
@@ -57,8 +87,8 @@ pub enum Protocols {
 pub struct AcceptedClient {
     /// The connection.
     pub stream: TlsStream<Socket>,
-    /// It comes from a node that has the cluster key.
-    pub is_node: bool,
+    /// It comes from a node, which has proved to have this key. See [`ClientTls::held`].
+    pub node_key: Option<KeyId>,
 }
 
 /// The settings for one name and protocols.
@@ -124,7 +154,19 @@ impl ClientTls {
             signer: Arc::new(ArcSwap::from_pointee(Signer::new(keys)?)),
             peers,
             provided: Arc::default(),
+            turns: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+            advertised: None,
         })
+    }
+
+    /// The same with certificates that are also for this address, which may be translated on the way to the node.
+    pub fn advertising(self, advertised: Option<IpAddr>) -> ClientTls {
+        ClientTls { advertised, ..self }
+    }
+
+    /// Follows what becomes of a key.
+    pub fn held(&self, id: KeyId) -> HeldKey {
+        HeldKey { id, signer: Arc::clone(&self.signer) }
     }
 
     /// The same from now on, for new connections.
@@ -153,20 +195,44 @@ impl ClientTls {
         first == FIRST_BYTE_OF_TLS
     }
 
-    /// Opens TLS on a connection. It may take as long as the client wants. If a node cannot prove that it has the cluster key, the
-    /// error is [`io::ErrorKind::PermissionDenied`].
+    /// Opens TLS on a connection. If a node cannot prove that it has the cluster key, the error is
+    /// [`io::ErrorKind::PermissionDenied`].
     pub async fn accept(&self, stream: TcpStream, protocols: Protocols) -> io::Result<AcceptedClient> {
         let address = stream.local_addr()?.ip().to_canonical();
-        let hello = LazyConfigAcceptor::new(Acceptor::default(), Socket(stream)).await?;
-        if hello.client_hello().alpn().is_some_and(|mut said| said.any(|said| said == PROTOCOL)) {
-            let refused = |error| io::Error::new(io::ErrorKind::PermissionDenied, error);
-            let stream = hello.into_stream(self.peers.server()).await.map_err(refused)?;
-            return Ok(AcceptedClient { stream, is_node: true });
+        let hello =
+            timeout(HANDSHAKE_TIME, LazyConfigAcceptor::new(Acceptor::default(), Socket(stream))).await??;
+        self.in_turn(async {
+            if hello.client_hello().alpn().is_some_and(|mut said| said.any(|said| said == PROTOCOL)) {
+                let refused = |error| io::Error::new(io::ErrorKind::PermissionDenied, error);
+                let stream = hello.into_stream(self.peers.server()).await.map_err(refused)?;
+                let shown = stream.get_ref().1.peer_certificates().and_then(|shown| shown.first());
+                let node_key = shown.map(|public| KeyId::of(public));
+                return Ok(AcceptedClient { stream, node_key });
+            }
+            let name = hello.client_hello().server_name().map_or_else(|| address.to_string(), str::to_owned);
+            let now = SystemTime::now();
+            let config =
+                self.signer.load().config(name, self.advertised, protocols, &self.provided.load(), now);
+            let config = config.map_err(io::Error::other)?;
+            Ok(AcceptedClient { stream: hello.into_stream(config).await?, node_key: None })
+        })
+        .await
+    }
+
+    /// Runs a handshake once there is room for it, until it ends or has had its time.
+    async fn in_turn<T>(&self, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let _turn = self.turns.acquire().await;
+        let is_in_the_way = async {
+            sleep(HANDSHAKE_TIME_IN_A_CROWD).await;
+            while self.turns.available_permits() > 0 {
+                sleep(HANDSHAKE_TIME_IN_A_CROWD).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            ended = timeout(HANDSHAKE_TIME, handshake) => ended?,
+            () = is_in_the_way => Err(io::ErrorKind::TimedOut.into()),
         }
-        let name = hello.client_hello().server_name().map_or_else(|| address.to_string(), str::to_owned);
-        let config = self.signer.load().config(name, protocols, &self.provided.load(), SystemTime::now());
-        let config = config.map_err(io::Error::other)?;
-        Ok(AcceptedClient { stream: hello.into_stream(config).await?, is_node: false })
     }
 
     /// Checks an administrator's token, which one of the cluster's keys has signed. `Ok(None)`: it is another kind of token.
@@ -194,6 +260,7 @@ impl Signer {
     fn config(
         &self,
         name: String,
+        advertised: Option<IpAddr>,
         protocols: Protocols,
         provided: &Arc<Provided>,
         now: SystemTime,
@@ -207,7 +274,7 @@ impl Signer {
         }
         let (certified, until) = match provided.certificate.as_ref().filter(|own| own.serves(&name, now)) {
             Some(own) => (Arc::clone(&own.certified), own.ends),
-            None => (Arc::new(self.sign(&name, now)?), now + USED_FOR),
+            None => (Arc::new(self.sign(&name, advertised, now)?), now + USED_FOR),
         };
         let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(DEFAULT_VERSIONS)?;
@@ -231,13 +298,16 @@ impl Signer {
         Ok(config)
     }
 
-    /// A certificate for this name.
+    /// A certificate for this name, and for those that clients may mean without saying so.
     fn sign(
         &self,
         name: &str,
+        advertised: Option<IpAddr>,
         now: SystemTime,
     ) -> Result<CertifiedKey, Box<dyn std::error::Error + Send + Sync>> {
-        let mut params = CertificateParams::new([name.to_owned()])?;
+        let mut names = BTreeSet::from(LOOPBACK.map(str::to_owned));
+        names.extend(advertised.iter().map(IpAddr::to_string).chain([name.to_owned()]));
+        let mut params = CertificateParams::new(Vec::from_iter(names))?;
         params.distinguished_name = rcgen::DistinguishedName::new();
         let begins = date_time_ymd(1970, 1, 1) + (now.duration_since(SystemTime::UNIX_EPOCH)? - VALID_BEFORE);
         (params.not_before, params.not_after) = (begins, begins + VALID_FOR);
@@ -254,7 +324,9 @@ impl Signer {
 mod tests {
     use super::*;
     use crate::key::new_key;
-    use std::net::{IpAddr, Ipv4Addr};
+    use std::net::Ipv4Addr;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::time::Instant;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
     use tokio_rustls::TlsConnector;
@@ -310,6 +382,40 @@ mod tests {
         tls.replace(&keys(&[&two])).unwrap();
         reaches(&tls, &both, local()).await.unwrap();
         assert!(reaches(&tls, &trusted, local()).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn loopback_and_the_advertised_address_may_be_translated_on_the_way() {
+        let keys = ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap();
+        let tls = ClientTls::new(&keys, PeerTls::new(&keys, true).unwrap()).unwrap();
+        let (tls, trusted) = (tls.advertising("192.0.2.1".parse().ok()), ca_certificates(&keys).unwrap());
+        // Only the name differs: each of them connects to 127.0.0.1.
+        for (name, is_reached) in [("::1", true), ("192.0.2.1", true), ("192.0.2.2", false)] {
+            let reached = reaches(&tls, &trusted, ServerName::try_from(name).unwrap()).await;
+            assert_eq!(reached.is_ok(), is_reached, "{name}: {reached:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn few_handshakes_are_under_way_and_those_that_stall_give_way() {
+        let keys = ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap();
+        let tls = ClientTls::new(&keys, PeerTls::new(&keys, true).unwrap()).unwrap();
+        let (begun, since) = (Arc::new(AtomicUsize::new(0)), Instant::now());
+        for _ in 0..HANDSHAKES_MAX + 50 {
+            let (tls, begun) = (tls.clone(), Arc::clone(&begun));
+            let stalls = async move {
+                begun.fetch_add(1, Ordering::Relaxed);
+                std::future::pending::<io::Result<()>>().await
+            };
+            tokio::spawn(async move { tls.in_turn(stalls).await });
+        }
+        while begun.load(Ordering::Relaxed) <= HANDSHAKES_MAX {
+            tokio::task::yield_now().await;
+        }
+        assert!(since.elapsed() >= HANDSHAKE_TIME_IN_A_CROWD, "one more began before any gave way");
+        let name = ServerName::try_from("localhost").unwrap();
+        reaches(&tls, &ca_certificates(&keys).unwrap(), name).await.unwrap();
+        assert!(since.elapsed() < HANDSHAKE_TIME, "a good client waited until they had had all their time");
     }
 
     #[tokio::test]
@@ -373,7 +479,8 @@ mod tests {
     fn certificates_are_renewed_daily_and_few_are_kept() {
         let signer = Signer::new(&ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap()).unwrap();
         let (now, provided) = (SystemTime::now(), Arc::default());
-        let of = |name: &str, at| signer.config(name.to_owned(), Protocols::Http1, &provided, at).unwrap();
+        let of =
+            |name: &str, at| signer.config(name.to_owned(), None, Protocols::Http1, &provided, at).unwrap();
         let first = of("a", now);
         assert!(Arc::ptr_eq(&first, &of("a", now + USED_FOR / 2)));
         assert!(!Arc::ptr_eq(&first, &of("a", now + USED_FOR)));

@@ -1,7 +1,7 @@
 //! Signed tokens that nobody has to store (JSON Web Tokens): those that the cluster key makes for administrators, and those of
 //! Kubernetes' service accounts.
 
-use crate::key::{ClusterKeys, Key};
+use crate::key::{ClusterKeys, Key, KeyId};
 use crate::token::{Digest, digest_of};
 use balsa_wire::base64;
 use jsonwebtoken::crypto::{CryptoProvider, JwtSigner, JwtVerifier, KeyUtils};
@@ -18,7 +18,7 @@ use ring::signature::{
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio_rustls::rustls::SignatureScheme;
 
@@ -42,6 +42,8 @@ pub struct Proven {
     pub name: String,
     /// When it ends, in seconds since 1970.
     pub ends: u64,
+    /// The cluster key that signed it, if it is an administrator's.
+    pub key: Option<KeyId>,
 }
 
 impl Proven {
@@ -61,6 +63,14 @@ impl Proven {
 pub(crate) struct Checked(Mutex<HashMap<Digest, Proven>>);
 
 impl Checked {
+    fn known(&self) -> MutexGuard<'_, HashMap<Digest, Proven>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn remembered(&self, digest: &Digest) -> Option<Proven> {
+        self.known().get(digest).filter(|proven| !proven.has_ended()).cloned()
+    }
+
     /// What `token` proves, from memory or by `check`. It holds for as long as the keys that were used for that.
     pub(crate) fn or(
         &self,
@@ -68,14 +78,12 @@ impl Checked {
         check: impl FnOnce() -> Result<Option<Proven>, NotProven>,
     ) -> Result<Option<Proven>, NotProven> {
         let digest = digest_of(token);
-        let known = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let remembered = known().get(&digest).filter(|proven| !proven.has_ended()).cloned();
-        if remembered.is_some() {
-            return Ok(remembered);
+        if let Some(proven) = self.remembered(&digest) {
+            return Ok(Some(proven));
         }
         let proven = check()?;
         if let Some(proven) = &proven {
-            let mut known = known();
+            let mut known = self.known();
             if known.len() >= CHECKED_MAX {
                 known.clear();
             }
@@ -130,10 +138,12 @@ pub(crate) fn administrator(keys: &[Key], token: &str) -> Result<Option<Proven>,
     }
     let signed_by = decode_header(token).map_err(wrong)?.kid;
     let key = keys.iter().find(|key| signed_by.as_deref() == Some(&crate::key::name(&key.public)));
-    let key = DecodingKey::from_ec_der(key.ok_or(NotProven::UnknownKey)?.point());
+    let key = key.ok_or(NotProven::UnknownKey)?;
     let mut validation = Validation::new(Algorithm::ES256);
     validation.set_issuer(&[ISSUER]);
-    check(token, &key, &validation).map(|Claims { sub, exp, .. }| Some(Proven { name: sub, ends: exp }))
+    validation.validate_nbf = true;
+    let Claims { sub, exp, .. } = check(token, &DecodingKey::from_ec_der(key.point()), &validation)?;
+    Ok(Some(Proven { name: sub, ends: exp, key: Some(key.id) }))
 }
 
 /// The keys of a Kubernetes cluster, and for whom its tokens must be.
@@ -162,6 +172,11 @@ impl ServiceAccountKeys {
         proven.ok_or(NotProven::UnknownKey)
     }
 
+    /// What a token proves that has passed [`ServiceAccountKeys::check`] lately.
+    pub fn remembered(&self, token: &str) -> Option<Proven> {
+        self.checked.remembered(&digest_of(token))
+    }
+
     fn check_anew(&self, token: &str) -> Result<Proven, NotProven> {
         let header = decode_header(token).map_err(wrong)?;
         let key = header.kid.as_deref().and_then(|kid| self.keys.find(kid)).ok_or(NotProven::UnknownKey)?;
@@ -176,7 +191,7 @@ impl ServiceAccountKeys {
         let account = sub.strip_prefix("system:serviceaccount:").and_then(|name| name.split_once(':'));
         let (namespace, account) = account
             .ok_or_else(|| NotProven::Wrong(format!("it belongs to `{sub}`, which is no service account")))?;
-        Ok(Proven { name: format!("{namespace}/{account}"), ends: exp })
+        Ok(Proven { name: format!("{namespace}/{account}"), ends: exp, key: None })
     }
 }
 
@@ -307,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_is_bent_ended_or_too_long_lived_proves_nothing() {
+    fn a_token_that_is_bent_early_ended_or_too_long_lived_proves_nothing() {
         let own = keys();
         let kid = &own.names()[0];
         let now = get_current_timestamp();
@@ -317,7 +332,9 @@ mod tests {
         assert!(administrator(own.all(), &good).unwrap().is_some());
         let bent =
             good.replace(&url_safe(claims(now + 60).as_bytes()), &url_safe(claims(now + 61).as_bytes()));
+        let early = claims(now + 900).replace('}', &format!(",\"nbf\":{}}}", now + 600));
         for (token, says) in [
+            (signed(&own, &head("ES256"), &early), "it is not valid yet"),
             (bent, "its signature is wrong"),
             (signed(&own, &head("ES256"), &claims(now - 120)), "it has ended"),
             (signed(&own, &head("ES256"), &claims(now + 2 * LONGEST)), "more than 24 hours"),
@@ -351,7 +368,13 @@ mod tests {
         let accounts =
             ServiceAccountKeys::new(jwks.as_bytes(), &token("k", "https://k8s", "api", web), "balsa.db.svc")
                 .unwrap();
-        assert_eq!(accounts.check(&token("k", "https://k8s", "balsa.db.svc", web)).unwrap().name, "shop/web");
+        let good = token("k", "https://k8s", "balsa.db.svc", web);
+        assert_eq!(accounts.remembered(&good), None);
+        assert_eq!(accounts.check(&good).unwrap().name, "shop/web");
+        assert_eq!(accounts.remembered(&good).unwrap().name, "shop/web");
+        let (nbf, exp) = (now + 600, now + 900);
+        let early = serde_json::json!({ "iss": "https://k8s", "aud": "balsa.db.svc", "sub": web, "nbf": nbf, "exp": exp });
+        let early = signed(&own, "{\"alg\":\"ES256\",\"kid\":\"k\"}", &early.to_string());
         assert_eq!(
             accounts.check(&token("l", "https://k8s", "balsa.db.svc", web)),
             Err(NotProven::UnknownKey)
@@ -361,11 +384,12 @@ mod tests {
                 token("k", "https://k8s", "api", web),
                 "for the audience [\"api\"], and must be for balsa.db.svc",
             ),
+            (early, "it is not valid yet"),
             (token("k", "https://other", "balsa.db.svc", web), "another Kubernetes cluster"),
             (token("k", "https://k8s", "balsa.db.svc", "alice"), "no service account"),
         ] {
             let why = accounts.check(&token).unwrap_err().to_string();
-            assert!(why.contains(says), "{why}");
+            assert!(why.contains(says) && accounts.remembered(&token).is_none(), "{why}");
         }
     }
 }

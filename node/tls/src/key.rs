@@ -41,9 +41,21 @@ pub enum KeyError {
 #[derive(Clone)]
 pub struct ClusterKeys(Vec<Key>);
 
+/// Tells the keys of a cluster apart: the beginning of a digest. It proves nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct KeyId([u8; 4]);
+
+impl KeyId {
+    pub(crate) fn of(public: &[u8]) -> KeyId {
+        let digest = digest(&SHA256, public);
+        KeyId(std::array::from_fn(|at| digest.as_ref()[at]))
+    }
+}
+
 /// One of them.
 #[derive(Clone)]
 pub(crate) struct Key {
+    pub(crate) id: KeyId,
     pub(crate) public: SubjectPublicKeyInfoDer<'static>,
     pub(crate) private: Arc<dyn SigningKey>,
 }
@@ -81,7 +93,7 @@ impl ClusterKeys {
                 private.filter(|key| key.choose_scheme(&[SignatureScheme::ECDSA_NISTP256_SHA256]).is_some());
             let private = private.ok_or(KeyError::Kind(keys.len() + 1))?;
             let public = private.public_key().ok_or(KeyError::Kind(keys.len() + 1))?.into_owned();
-            keys.push(Key { public, private });
+            keys.push(Key { id: KeyId::of(&public), public, private });
         }
         if keys.is_empty() { Err(KeyError::None) } else { Ok(ClusterKeys(keys)) }
     }
@@ -112,7 +124,7 @@ impl fmt::Debug for ClusterKeys {
 
 /// The name of a public key for people.
 pub(crate) fn name(public: &[u8]) -> String {
-    digest(&SHA256, public).as_ref()[..4].iter().map(|byte| format!("{byte:02x}")).collect()
+    KeyId::of(public).0.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -16,8 +16,8 @@ pub mod provided;
 pub mod socket;
 pub mod token;
 
-pub use clients::{ClientTls, Protocols, ca_certificates};
-pub use key::{ClusterKeys, KeyError, new_key};
+pub use clients::{ClientTls, HeldKey, Protocols, ca_certificates};
+pub use key::{ClusterKeys, KeyError, KeyId, new_key};
 pub use peers::{Accepted, PeerTls, Stream, accept, connect};
 pub use provided::{Authorities, OwnCertificate, Provided};
 pub use socket::Socket;
