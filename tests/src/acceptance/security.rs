@@ -7,14 +7,17 @@ use crate::failure::{Context, Failure, Outcome, ensure};
 use crate::http::{Ask, Connection};
 use crate::keys::{KeyFiles, Load, let_load_in};
 use crate::nemesis::network::Network;
-use balsa_tls::new_key;
+use balsa_client::{Client, WatchEvent};
+use balsa_tls::{ClusterKeys, PeerTls, new_key};
 use clap::ValueEnum;
 use serde_json::{Value, json};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
+use tokio::time::timeout;
 
 /// What is tried.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -31,11 +34,21 @@ pub enum Row {
     Clocks,
     /// Thousands of bad handshakes.
     Handshakes,
+    /// What thousands of watchers with TLS need of a node's memory.
+    Watchers,
 }
 
 /// Where Debian has the library that shifts a program's clock.
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 const MEMORY_MAX: u64 = 64 << 20;
+/// How many bad handshakes are open at once.
+const CROWD: usize = 1_000;
+/// How many such crowds come after the flood, and how much they may add: less than half of the 4 KiB that each connection buffers.
+const LATER_CROWDS: usize = 4;
+const LATER_MEMORY_MAX: u64 = (LATER_CROWDS * CROWD * 2_000) as u64;
+/// The beginning of a hello.
+const HALF_HELLO: &[u8] = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xFC, 3, 3, 7, 7, 7, 7];
+const WATCHER_BYTES_MAX: u64 = 32 << 10;
 
 /// Tries it, and returns its measurements.
 pub async fn run(row: Row, quick: bool) -> Outcome<String> {
@@ -47,6 +60,7 @@ pub async fn run(row: Row, quick: bool) -> Outcome<String> {
         Row::Downgrade => downgrade().await,
         Row::Clocks => clocks().await,
         Row::Handshakes => handshakes(if quick { 10 } else { 60 }).await,
+        Row::Watchers => watchers(if quick { 2_000 } else { 10_000 }).await,
     }
 }
 
@@ -244,10 +258,72 @@ fn percentile_99(times: &[Duration]) -> Duration {
     times.get(times.len() * 99 / 100).copied().unwrap_or_default()
 }
 
+/// An administrator who speaks TLS with this node.
+fn encrypted(cluster: &Cluster, node: usize, files: &KeyFiles) -> Outcome<Client> {
+    let ca = std::fs::read_to_string(files.ca()).context("read the certificates")?;
+    let client = Client::builder().endpoints([format!("https://{}", cluster.address(node))]).ca(ca);
+    client.token(files.admin_token()?).build().context("make a client")
+}
+
+async fn gauge(cluster: &Cluster, node: usize, name: &str) -> Outcome<usize> {
+    let metrics = cluster.ask_well(node, Ask::get("/metrics")).await?.text();
+    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+    value.ok_or_else(|| Failure(format!("there is no metric {name}")))
+}
+
+/// A node that shows a wrong key. It believes the right one, so that its handshakes go on until they are refused.
+fn impostor(files: &KeyFiles) -> Outcome<PeerTls> {
+    let right = std::fs::read_to_string(files.key()).context("read the key")?;
+    let keys = ClusterKeys::parse((new_key().context("make a key")? + &right).as_bytes());
+    PeerTls::new(&keys.context("parse the keys")?, true).context("use the keys")
+}
+
+/// What it says first.
+async fn hello_of(impostor: &PeerTls) -> Outcome<Vec<u8>> {
+    let listener = TcpListener::bind("127.0.0.1:0").await.context("listen")?;
+    let address = listener.local_addr().context("listen")?;
+    let hearing = async {
+        let (mut stream, mut hello) = (listener.accept().await?.0, vec![0; 5]);
+        stream.read_exact(&mut hello).await?;
+        hello.resize(5 + usize::from(u16::from_be_bytes([hello[3], hello[4]])), 0);
+        stream.read_exact(&mut hello[5..]).await.map(|_| hello)
+    };
+    tokio::join!(hearing, balsa_tls::connect(address, Some(impostor))).0.context("hear a hello")
+}
+
+/// Holds [`CROWD`] handshakes open at one node, until it has closed them all. More of them stall after a complete hello than may be under
+/// way. A new client must get through meanwhile.
+async fn crowd(cluster: &Cluster, node: usize, files: &KeyFiles, hello: &[u8]) -> Outcome<()> {
+    let mut held = Vec::new();
+    while held.len() < CROWD {
+        held.push(TcpStream::connect(cluster.address(node)).await.context("connect")?);
+        if held.len() % 100 == 0 {
+            gauge(cluster, node, "balsa_http_connections").await?; // it has accepted those before
+        }
+    }
+    for (number, stream) in held.iter_mut().enumerate() {
+        stream
+            .write_all(if number % 3 == 0 { hello } else { HALF_HELLO })
+            .await
+            .context("begin a handshake")?;
+    }
+    let open = gauge(cluster, node, "balsa_http_connections").await?;
+    ensure(open >= CROWD, || format!("only {open} connections are open at once"))?;
+    let client = encrypted(cluster, node, files)?;
+    let served = timeout(Duration::from_secs(3), async { client.put("new", &1).await }).await;
+    served.context("get through the crowd")?.context("put")?;
+    for mut stream in held {
+        let ended = timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
+        ensure(ended.is_ok(), || "the node keeps a stalled handshake open".to_owned())?;
+    }
+    Ok(())
+}
+
 async fn handshakes(seconds: u64) -> Outcome<String> {
-    const OPEN: usize = 1_000;
     let per_second = 10_000 / 60 + 1;
-    let (mut cluster, _files) = closed(&[]).await?;
+    let (mut cluster, files) = closed(&[]).await?;
+    let impostor = impostor(&files)?;
+    let (hello, leader) = (hello_of(&impostor).await?, cluster.wait_for_leader(&cluster.running()).await?);
     let span = Duration::from_secs(seconds);
     let calm = good_clients(&cluster, Instant::now() + span / 2).await?;
     let before = cluster.look(0).await?.ok_or_else(|| Failure("no node answers".into()))?;
@@ -257,31 +333,45 @@ async fn handshakes(seconds: u64) -> Outcome<String> {
     for node in 0..3 {
         addresses.extend([cluster.address(node).to_owned(), cluster.argument(node, "--peer-listen")?]);
     }
+    let addresses: Vec<SocketAddr> = addresses.iter().flat_map(|address| address.parse()).collect();
     let until = Instant::now() + span;
-    let bad = async {
-        // Half a greeting that goes no further, and things that are none.
-        let half = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xFC, 3, 3][..], &[7; 40]].concat();
-        let (mut held, mut tried) = (Vec::new(), 0u64);
+    let bad = tokio::spawn(async move {
+        let (mut held, mut tried) = (Vec::new(), 0);
         let mut tick = tokio::time::interval(Duration::from_secs(1) / per_second);
         while Instant::now() < until {
             tick.tick().await;
-            let address = &addresses[tried as usize % addresses.len()];
-            let Ok(mut stream) = TcpStream::connect(address).await else { continue };
+            // Each kind at each address: a wrong key, half a hello that goes no further, and what is none.
+            let (kind, address) = (tried % 3, addresses[tried / 3 % addresses.len()]);
             tried += 1;
-            if tried % 3 == 0 {
-                let _ = stream.write_all(&half).await; // the node may have closed it
+            if kind == 0 {
+                if let Ok((mut stream, _)) = balsa_tls::connect(address, Some(&impostor)).await {
+                    let _ = stream.write_all(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n").await; // it may be closed
+                    ensure(stream.read_u8().await.is_err(), || format!("{address} answers a wrong key"))?;
+                }
+                continue;
+            }
+            let mut stream = TcpStream::connect(address).await.context("connect")?;
+            if kind == 1 {
+                let _ = stream.write_all(HALF_HELLO).await; // the node may have closed it
                 held.push(stream);
-                if held.len() > OPEN {
+                if held.len() > CROWD {
                     held.remove(0);
                 }
             } else {
                 let _ = stream.write_all(&[&[0x16, 3, 1, 0, 60][..], &[tried as u8; 60]].concat()).await;
             }
         }
-        tried
-    };
-    let (tried, busy) = tokio::join!(bad, good_clients(&cluster, until));
-    let busy = busy?;
+        Outcome::Ok(tried)
+    });
+    let (crowded, busy) =
+        tokio::join!(crowd(&cluster, leader, &files, &hello), good_clients(&cluster, until));
+    let (busy, tried) = (crowded.and(busy)?, bad.await.context("send bad handshakes")??);
+    // The allocator keeps free memory for a while. That it is free shows in that later crowds need no more.
+    let flooded = cluster.process(leader).resident_bytes_peak()?;
+    for _ in 0..LATER_CROWDS {
+        crowd(&cluster, leader, &files, &hello).await?;
+    }
+    let kept = cluster.process(leader).resident_bytes()?.saturating_sub(flooded);
     let after = cluster.look(0).await?.ok_or_else(|| Failure("no node answers".into()))?;
     let mut grown = 0;
     for (node, before) in memory.iter().enumerate() {
@@ -289,14 +379,40 @@ async fn handshakes(seconds: u64) -> Outcome<String> {
     }
     let (calm, busy) = (percentile_99(&calm), percentile_99(&busy));
     let figures = format!(
-        "{tried} bad handshakes in {seconds} s, p99 of puts {:.1} ms instead of {:.1} ms, {} MiB more memory, no election",
+        "{tried} bad handshakes in {seconds} s and {CROWD} at once, p99 of puts {:.1} ms instead of {:.1} ms, {} MiB more memory, \
+         {} MiB of it for {LATER_CROWDS} more crowds, no election",
         busy.as_secs_f64() * 1e3,
         calm.as_secs_f64() * 1e3,
-        grown >> 20
+        grown >> 20,
+        kept >> 20
     );
     println!("{figures}");
     ensure(after.term == before.term, || format!("an election: term {} after {}", after.term, before.term))?;
     ensure(busy <= 2 * calm.max(Duration::from_millis(2)), || format!("good clients wait: {figures}"))?;
     ensure(grown <= MEMORY_MAX, || format!("too much memory: {figures}"))?;
+    ensure(kept <= LATER_MEMORY_MAX, || format!("memory is not released: {figures}"))?;
+    Ok(figures)
+}
+
+async fn watchers(count: usize) -> Outcome<String> {
+    let (mut cluster, files) = closed(&[]).await?;
+    let client = encrypted(&cluster, 0, &files)?;
+    client.put("a", &0).await.context("put")?;
+    let before = cluster.process(0).resident_bytes()?;
+    let mut watches = Vec::new();
+    while watches.len() < count {
+        let mut watch = client.watch_key("a");
+        watch.next().await.context("begin a watch")?;
+        watches.push(watch);
+    }
+    client.put("a", &1).await.context("put")?;
+    for watch in &mut watches {
+        while !matches!(watch.next().await.context("watch")?, WatchEvent::Put { .. }) {}
+    }
+    let each = cluster.process(0).resident_bytes()?.saturating_sub(before) / count as u64;
+    let open = gauge(&cluster, 0, "balsa_watchers").await?;
+    let figures = format!("{open} watchers with TLS, {:.1} KiB each", each as f64 / 1024.0);
+    ensure(open == count, || format!("not all of {count} are at the node: {figures}"))?;
+    ensure(each <= WATCHER_BYTES_MAX, || format!("too much memory: {figures}"))?;
     Ok(figures)
 }
