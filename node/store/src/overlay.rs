@@ -16,12 +16,13 @@
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::collections::HashMap;
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
 use bytes::{Bytes, BytesMut};
 use crossbeam_skiplist::SkipMap;
+use crossbeam_skiplist::map::Entry;
 
 use crate::rows::ChangeAt;
 use crate::store::ClearChange;
@@ -210,16 +211,19 @@ impl Overlay {
         Some((link.revision, link.row.clone()))
     }
 
-    /// The first key at or above `start` that has a change at or below `revision`, and the newest such change.
-    pub(crate) fn first_from(&self, start: Bound<&[u8]>, revision: u64) -> Option<(Bytes, u64, OverlayRow)> {
+    /// The keys from `start` to `end` that have a change at or below `revision`, in order.
+    pub(crate) fn keys_at(
+        &self,
+        start: Bound<&[u8]>,
+        end: Bound<Bytes>,
+        revision: u64,
+    ) -> impl Iterator<Item = Bytes> + use<'_> {
         let first = self.keys.lower_bound(start.map(Place::new).as_ref().map(|place| place as &dyn Probe));
-        let mut entry = first?;
-        loop {
-            if let Some(link) = self.link_at(*entry.value(), revision) {
-                return Some((entry.key().key.clone(), link.revision, link.row.clone()));
-            }
-            entry = entry.next()?;
-        }
+        let within = (Bound::Unbounded, end);
+        std::iter::successors(first, Entry::next)
+            .take_while(move |entry| within.contains(&entry.key().key))
+            .filter(move |entry| self.link_at(*entry.value(), revision).is_some())
+            .map(|entry| entry.key().key.clone())
     }
 
     /// The last key before `end` that has a change, at any revision.
@@ -405,12 +409,12 @@ mod tests {
         assert_eq!(newest("b", u64::MAX), Some(2));
         assert_eq!(newest("c", u64::MAX), None);
 
-        let first = |start, at| overlay.first_from(start, at).map(|(key, revision, _)| (key, revision));
-        assert_eq!(first(Bound::Unbounded, 9), Some((Bytes::from("a"), 5)));
-        assert_eq!(first(Bound::Included(&b"a"[..]), 3), Some((Bytes::from("a"), 3)));
-        assert_eq!(first(Bound::Excluded(&b"a"[..]), 3), Some((Bytes::from("b"), 2)));
-        assert_eq!(first(Bound::Excluded(&b"a"[..]), 9), Some((Bytes::from("ab"), 4)));
-        assert_eq!(first(Bound::Excluded(&b"b"[..]), 9), None);
+        let keys = |start, end, at| overlay.keys_at(start, end, at).collect::<Vec<_>>();
+        assert_eq!(keys(Bound::Unbounded, Bound::Unbounded, 9), ["a", "ab", "b"]);
+        assert_eq!(keys(Bound::Included(&b"a"[..]), Bound::Included("b".into()), 3), ["a", "b"]);
+        assert_eq!(keys(Bound::Excluded(&b"a"[..]), Bound::Unbounded, 3), ["b"]);
+        assert_eq!(keys(Bound::Excluded(&b"a"[..]), Bound::Excluded("b".into()), 9), ["ab"]);
+        assert!(keys(Bound::Excluded(&b"b"[..]), Bound::Unbounded, 9).is_empty());
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! A [`View`] does not change while it is held: it limits its walk of the overlays to its revision, and holds the
 //! row store's snapshot that belongs to them. While it is held, that overlay and that snapshot stay in memory.
 
+use std::iter::Peekable;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -243,6 +244,8 @@ pub(crate) struct Walk<'a> {
     row_store: RowIter,
     /// The row store's next row, not yet returned.
     row_store_next: Option<(Bytes, Bytes)>,
+    /// The keys of each overlay that are still to come.
+    overlays: Vec<Peekable<Box<dyn Iterator<Item = Bytes> + 'a>>>,
     from: Bound<Bytes>,
     end: Bound<Bytes>,
 }
@@ -256,10 +259,15 @@ impl<'a> Walk<'a> {
         values: Values,
     ) -> Self {
         let (row_start, row_end) = rows::range_of(TABLE_KEYS, start, end);
+        let overlays = state.layers.frozen.iter().chain([&state.layers.active]).map(|overlay| {
+            let keys = overlay.keys_at(start, end.map(Bytes::copy_from_slice), moment.revision);
+            (Box::new(keys) as Box<dyn Iterator<Item = Bytes>>).peekable()
+        });
         Self {
             state,
             moment,
             values,
+            overlays: overlays.collect(),
             row_store: state
                 .layers
                 .row_store
@@ -284,7 +292,6 @@ impl<'a> Walk<'a> {
     /// The next key in any layer, and its newest change; `None` instead of a change that is obviously dead.
     fn next_change(&mut self) -> Result<Option<(Bytes, Option<Resolved>)>, StoreError> {
         let layers = &self.state.layers;
-        let from = self.from.as_ref().map(|key| &key[..]);
         let Moment { revision, clear } = self.moment;
         while self.row_store_next.as_ref().is_none_or(|(key, _)| is_before(&key[1..], &self.from)) {
             self.row_store_next = self.row_store.next().transpose()?;
@@ -292,11 +299,9 @@ impl<'a> Walk<'a> {
                 break;
             }
         }
-        let active = layers.active.first_from(from, revision).map(|(key, ..)| key);
-        let frozen =
-            layers.frozen.as_ref().and_then(|frozen| frozen.first_from(from, revision)).map(|(key, ..)| key);
+        let changed = self.overlays.iter_mut().filter_map(Peekable::peek).min().cloned();
         let row_store = self.row_store_next.as_ref().map(|(key, _)| key.slice(1..));
-        let Some(key) = [&active, &frozen, &row_store].into_iter().flatten().min().cloned() else {
+        let Some(key) = [&changed, &row_store].into_iter().flatten().min().cloned() else {
             return Ok(None);
         };
         let in_bounds = match &self.end {
@@ -307,7 +312,8 @@ impl<'a> Walk<'a> {
         if !in_bounds {
             return Ok(None);
         }
-        if active.as_ref() == Some(&key) || frozen.as_ref() == Some(&key) {
+        if changed.as_ref() == Some(&key) {
+            self.overlays.iter_mut().for_each(|keys| drop(keys.next_if_eq(&key)));
             return Ok(Some((key.clone(), layers.at(&key, revision, self.values)?)));
         }
         let Some((row_key, row)) = self.row_store_next.take() else { return Ok(None) };
