@@ -6,6 +6,7 @@ use super::messages::{
     PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use super::refusal::Refusal;
+use super::txn_size;
 use crate::http::problem::Failure;
 use balsa_store::access::ALL;
 use balsa_store::command::{
@@ -20,13 +21,6 @@ use std::sync::Arc;
 
 /// The largest request, in bytes.
 const REQUEST_BYTES_MAX: usize = 1536 * 1024;
-/// The most comparisons, or operations in a branch, of a transaction and those in it.
-const OPS_MAX: usize = 128;
-/// The same for all branches at all depths together.
-const ALL_OPS_MAX: usize = 4_096;
-/// How many transactions may lie within each other. Each is two levels of the log's entry, and every node stops at an entry with more
-/// than the 100 levels that it can decode.
-const DEPTH_MAX: usize = 32;
 
 /// Reads keys.
 pub(super) async fn range(call: Arc<Call>, request: RangeRequest) -> Result<RangeResponse, Refusal> {
@@ -97,9 +91,7 @@ pub(super) async fn delete(
 /// A transaction.
 pub(super) async fn txn(call: Arc<Call>, request: TxnRequest) -> Result<TxnResponse, Refusal> {
     let size = request.encoded_len();
-    if parts(&request, OPS_MAX, DEPTH_MAX).is_none_or(|parts| parts > ALL_OPS_MAX) {
-        return Err(Refusal::invalid("too many operations in txn request"));
-    }
+    txn_size::check(&request)?;
     let is_stale = reads_only_stale(&request);
     let choice = choice(request)?;
     for branch in [&choice.then, &choice.otherwise] {
@@ -128,10 +120,11 @@ pub(super) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Resu
     }
     // The state at the revision stays readable there, and so do its changes here: the store forgets one revision less.
     let kept = wanted.checked_sub(1).and_then(|kept| u64::try_from(kept).ok());
-    let kept =
-        kept.filter(|kept| *kept > view.compacted_revision() || *kept == 0 && view.compacted_revision() == 0);
     let revision = kept.ok_or(Refusal::from(Unfit::Compacted))?;
+    // Also if it comes too late: only this entry makes compaction by count wait, so that the next one comes in time.
+    let is_late = view.compacted_revision() >= revision.max(1);
     match call.apply(Operation::Compact(Compact { revision, is_regular: true }), 0).await? {
+        Answer::Compacted(_) if is_late => Err(Unfit::Compacted.into()),
         Answer::Compacted(_) => Ok(Done { header: call.header(newest) }),
         other => Err(Refusal::of_answer(other)),
     }
@@ -225,19 +218,10 @@ fn step_delete(request: DeleteRangeRequest) -> Result<StepDelete, Refusal> {
     Ok(StepDelete { span: span(&request.key, &request.range_end)?, want_previous: request.prev_kv })
 }
 
-/// The number of comparisons and operations in a transaction; `None` if it is wider or deeper than this.
-fn parts(txn: &TxnRequest, width: usize, depth: usize) -> Option<usize> {
-    let widths = [txn.compare.len(), txn.success.len(), txn.failure.len()];
-    let (width, depth) = (width.checked_sub(*widths.iter().max()?)?, depth.checked_sub(1)?);
-    let inner = txn.success.iter().chain(&txn.failure).filter_map(|op| op.request_txn.as_ref());
-    inner.map(|txn| parts(txn, width, depth)).chain(widths.map(Some)).sum()
-}
-
+/// Whether it has operations, and all ask for a stale read.
 fn reads_only_stale(txn: &TxnRequest) -> bool {
-    txn.success.iter().chain(&txn.failure).all(|op| {
-        op.request_range.as_ref().is_some_and(|range| range.serializable)
-            || op.request_txn.as_ref().is_some_and(reads_only_stale)
-    })
+    let mut ops = txn.success.iter().chain(&txn.failure).peekable();
+    ops.peek().is_some() && ops.all(|op| op.request_range.as_ref().is_some_and(|range| range.serializable))
 }
 
 fn choice(txn: TxnRequest) -> Result<Choice, Refusal> {

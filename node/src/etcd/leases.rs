@@ -20,6 +20,8 @@ const TTL_SECONDS_MIN: i64 = 2;
 /// The longest lease, in seconds.
 const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
+/// How many keys of a revoked lease are deleted at once; the others follow, as after its time.
+const REVOKED_AT_ONCE: u32 = 100_000;
 /// How many leases of a stream are kept alive at once.
 const KEPT_AT_ONCE: usize = 64;
 
@@ -59,7 +61,7 @@ fn random_number() -> Result<u64, Refusal> {
 
 /// Ends a lease with all its keys.
 pub(super) async fn revoke(call: Arc<Call>, request: LeaseRequest) -> Result<Done, Refusal> {
-    let revoke = RevokeLease { lease: lease_of_id(request.ID), keys_max: u32::MAX };
+    let revoke = RevokeLease { lease: lease_of_id(request.ID), keys_max: REVOKED_AT_ONCE };
     match call.apply(Operation::RevokeLease(revoke), 0).await? {
         Answer::LeaseEnded(ended) => Ok(Done { header: call.header(ended.revision) }),
         other => Err(Refusal::of_answer(other)),

@@ -11,7 +11,6 @@ use balsa_engine::request::AdminRequest;
 use balsa_engine::status::Role;
 use balsa_raft::NodeId;
 use balsa_store::access::ANONYMOUS;
-use balsa_store::command::Unfit;
 use balsa_wire::address::host_and_port;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use std::sync::Arc;
@@ -102,13 +101,8 @@ pub(super) async fn hash(call: Arc<Call>, request: HashKVRequest) -> Result<Hash
     call.begin().await?;
     call.confirm_read().await?;
     let view = call.view();
-    let (newest, asked) = (view.revision(), u64::try_from(request.revision).unwrap_or_default());
-    if asked > newest {
-        return Err(Unfit::Future.into());
-    }
-    if asked != 0 && asked < view.first_revision() {
-        return Err(Unfit::Compacted.into());
-    }
+    let newest = view.revision();
+    view.check_revision(u64::try_from(request.revision).unwrap_or_default())?;
     Ok(HashKVResponse {
         header: call.header(newest),
         hash: (view.digest() >> 96) as u32,

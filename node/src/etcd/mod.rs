@@ -3,7 +3,7 @@
 //! In reading order:
 //! - [`serve`](fn@serve): connections; `router`: the table of calls; `protocol`: how they travel, by gRPC and by the JSON gateway
 //! - `call`: who asks, and what all answers say; `refusal`: errors in the words that clients look for
-//! - `kv`: reads, writes and transactions, which are all steps of the store; `leases`, `members`
+//! - `kv`: reads, writes and transactions, which are all steps of the store; `txn_size`: their limits; `leases`, `members`
 //! - `watch`: any number of watches on one stream
 //! - `messages`: the protocol, once for both forms; `json`: how it looks in JSON
 //!
@@ -20,6 +20,7 @@ mod protocol;
 mod refusal;
 mod router;
 mod serve;
+mod txn_size;
 mod watch;
 
 pub use serve::serve;

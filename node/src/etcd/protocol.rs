@@ -6,6 +6,7 @@
 use super::call::Call;
 use super::json;
 use super::refusal::Refusal;
+use super::txn_size;
 use crate::http::problem::Failure;
 use axum::Json;
 use axum::body::Body;
@@ -52,19 +53,24 @@ impl Protocol {
         if is_service { Protocol::Grpc } else { Protocol::Gateway }
     }
 
-    /// The only message of a request.
+    /// The only message of a request. `is_txn`: it is a transaction.
     pub(super) async fn read<Q: Message>(
         self,
         call: &Call,
         body: Body,
         bytes_max: usize,
+        is_txn: bool,
     ) -> Result<Q, Refusal> {
         let bytes = whole(call, body, bytes_max).await?;
         if self == Protocol::Gateway {
+            txn_size::check_json(&bytes)?;
             return json::read(&bytes).map_err(unreadable);
         }
         match bytes.split_first_chunk::<PREFIX_BYTES>() {
             Some(([0, length @ ..], rest)) if u32::from_be_bytes(*length) as usize == rest.len() => {
+                if is_txn {
+                    txn_size::check_encoded(rest)?;
+                }
                 Q::decode(bytes.slice(PREFIX_BYTES..)).map_err(unreadable)
             }
             Some(([1, ..], _)) => Err(Refusal::plain(Code::Unimplemented, "requests cannot be compressed")),

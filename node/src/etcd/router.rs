@@ -6,16 +6,21 @@ use super::refusal::Refusal;
 use super::{kv, leases, members, watch};
 use crate::http::problem::Failure;
 use crate::metrics::EtcdCall::{self, Delete, Lease, Other, Put, Range, Txn, Watch};
+use axum::Json;
 use axum::body::Body;
-use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
-use axum::{Json, Router};
+use axum::routing::get;
 use balsa_store::access::Over;
 use balsa_store::command::Can;
 use futures_util::future::BoxFuture;
-use hyper::{StatusCode, Uri};
+use hyper::body::Incoming;
+use hyper::header::ALLOW;
+use hyper::service::Service;
+use hyper::{Method, Request, StatusCode, Uri};
+use hyper_util::service::TowerToHyperService;
 use serde_json::json;
+use std::collections::HashMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -34,13 +39,35 @@ const ELSEWHERE: [([&str; 2], &str, &str); 7] = [
     (["/v3electionpb.", "/v3/election/"], "elections", "balsa elect"),
 ];
 
+/// What answers requests.
+pub(super) struct Router {
+    /// By their names, which have no variable parts. To pass them through axum would add a tenth to the cost of a read.
+    calls: HashMap<String, Route>,
+    others: TowerToHyperService<axum::Router>,
+}
+
+impl Router {
+    /// Answers a request of this client.
+    pub(super) async fn answer(
+        self: Arc<Router>,
+        request: Request<Incoming>,
+        whence: Whence,
+    ) -> Result<Response, Infallible> {
+        match self.calls.get(request.uri().path()) {
+            Some(route) if request.method() == Method::POST => Ok(route.answer(request, whence).await),
+            Some(_) => Ok((StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "POST")]).into_response()),
+            None => self.others.call(request).await,
+        }
+    }
+}
+
 /// All calls. Older clients know some by a second path of the gateway.
 #[rustfmt::skip]
 pub(super) fn router(etcd: Etcd) -> Router {
     let version = json!({"etcdserver": members::VERSION, "etcdcluster": "3.6.0", "storage": "3.6.0"});
     let asked = etcd.clone();
     let health = get(move || is_healthy(asked));
-    Calls { etcd, router: Router::new(), needs_right: true }
+    let calls = Calls { etcd, routes: HashMap::new(), needs_right: true }
         .unary(Range, "/etcdserverpb.KV/Range /v3/kv/range", kv::range)
         .unary(Put, "/etcdserverpb.KV/Put /v3/kv/put", kv::put)
         .unary(Delete, "/etcdserverpb.KV/DeleteRange /v3/kv/deleterange", kv::delete)
@@ -63,13 +90,15 @@ pub(super) fn router(etcd: Etcd) -> Router {
         .unary(Other, "/etcdserverpb.Auth/Authenticate /v3/auth/authenticate", members::authenticate)
         .unary(Other, "/etcdserverpb.Auth/AuthStatus /v3/auth/status", members::auth_status)
         .unary(Other, "/grpc.health.v1.Health/Check /v3/health", members::health)
-        .router
+        .routes;
+    let others = axum::Router::new()
         .route("/version", get(move || std::future::ready(Json(version))))
         .route("/livez", get("ok\n"))
         .route("/readyz", health.clone())
         .route("/health", health)
         .fallback(unknown)
-        .with_state(()) // makes the routes once, instead of for each request
+        .with_state(()); // makes the routes once, instead of for each request
+    Router { calls, others: TowerToHyperService::new(others) }
 }
 
 /// `GET /health`. Nobody looks who asks.
@@ -101,7 +130,7 @@ async fn unknown(uri: Uri) -> Response {
 /// The routes so far.
 struct Calls {
     etcd: Etcd,
-    router: Router,
+    routes: HashMap<String, Route>,
     /// Whether the next ones are only for callers who may do anything at all.
     needs_right: bool,
 }
@@ -128,7 +157,7 @@ impl Calls {
             paths,
             Arc::new(move |protocol, call, body| {
                 Box::pin(async move {
-                    let request = protocol.read(&call, body, bytes_max).await?;
+                    let request = protocol.read(&call, body, bytes_max, matches!(kind, Txn)).await?;
                     protocol.answer(&call, &handler(Arc::clone(&call), request).await?)
                 })
             }),
@@ -158,12 +187,8 @@ impl Calls {
         for path in paths.split(' ') {
             let older = path.strip_prefix("/v3/").map(|rest| format!("/v3beta/{rest}"));
             let (etcd, needs_right, handler) = (self.etcd.clone(), self.needs_right, Arc::clone(&handler));
-            let route =
-                Arc::new(Route { etcd, path, protocol: Protocol::of(path), kind, needs_right, handler });
-            let methods = post(move |request| route.answer(request));
-            for path in older.as_deref().into_iter().chain([path]) {
-                self.router = self.router.route(path, methods.clone());
-            }
+            let route = Route { etcd, path, protocol: Protocol::of(path), kind, needs_right, handler };
+            self.routes.extend(older.into_iter().chain([path.to_owned()]).map(|path| (path, route.clone())));
         }
         self
     }
@@ -174,6 +199,7 @@ type Handler =
     Arc<dyn Fn(Protocol, Arc<Call>, Body) -> BoxFuture<'static, Result<Response, Refusal>> + Send + Sync>;
 
 /// A call by one of its paths.
+#[derive(Clone)]
 struct Route {
     etcd: Etcd,
     path: &'static str,
@@ -185,15 +211,14 @@ struct Route {
 
 impl Route {
     /// Finds out who asks before anything is read, and afterwards tells metrics and audit log.
-    async fn answer(self: Arc<Route>, request: Request) -> Response {
-        let (started, (mut parts, body)) = (Instant::now(), request.into_parts());
-        let whence = parts.extensions.remove::<Whence>().unwrap_or_default();
-        let way = whence.way;
+    async fn answer(&self, mut request: Request<Incoming>, whence: Whence) -> Response {
+        let (started, way) = (Instant::now(), whence.way);
+        let (headers, body) = (std::mem::take(request.headers_mut()), Body::new(request.into_body()));
         let status = |answered: &Result<_, Refusal>| {
             answered.as_ref().err().map_or(200, |it| it.http_status().as_u16())
         };
         let answering = async {
-            let call = Arc::new(Call::new(&self.etcd, parts.headers, whence).await?);
+            let call = Arc::new(Call::new(&self.etcd, headers, whence).await?);
             if self.needs_right {
                 call.caller.check(Can::Anything, Over::Any).map_err(Failure::from)?;
             }

@@ -1,18 +1,16 @@
 //! Connections: HTTP/2 for gRPC, HTTP/1.1 for the gateway, both with or without TLS on the same port.
 
 use super::call::{Etcd, Whence};
-use super::router::router;
+use super::router::{Router, router};
 use crate::http::serve::is_of_the_connection;
 use crate::http::stream::{ClientStream, Way};
 use crate::http::{ApiState, ConnectionLimits, Spawn};
 use crate::metrics::Rejected;
-use axum::Router;
 use balsa_tls::{Protocols, Socket};
 use hyper::rt::Executor;
-use hyper::service::{Service, service_fn};
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use hyper_util::service::TowerToHyperService;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -58,7 +56,7 @@ pub async fn serve(
     let places_max = u32::try_from(limits.connections).unwrap_or(u32::MAX).min(1 << 24);
     let places = Arc::new(Semaphore::new(places_max as usize));
     let (stop, stopped) = watch::channel(false);
-    let router = router(Etcd { api: api.clone(), port_offset });
+    let router = Arc::new(router(Etcd { api: api.clone(), port_offset }));
     let clients = OnClients(Arc::new(spawn));
     let accepting = async {
         loop {
@@ -102,7 +100,7 @@ pub async fn serve(
 /// A client's connection.
 struct Connection {
     api: ApiState,
-    router: Router,
+    router: Arc<Router>,
     limits: ConnectionLimits,
     clients: OnClients,
     stopped: watch::Receiver<bool>,
@@ -132,16 +130,14 @@ impl Connection {
                 }
             }
         };
-        let router = TowerToHyperService::new(self.router.clone());
         let is_used = &AtomicBool::new(false);
         let stays_unused = async {
             tokio::time::sleep(self.limits.idle_timeout).await;
             !is_used.load(Ordering::Relaxed)
         };
-        let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
+        let service = service_fn(move |request| {
             is_used.store(true, Ordering::Relaxed);
-            request.extensions_mut().insert(whence.clone());
-            router.call(request)
+            Arc::clone(&self.router).answer(request, whence.clone())
         });
         let mut builder = auto::Builder::new(self.clients.clone());
         builder.http1().timer(TokioTimer::new()).header_read_timeout(self.limits.head_timeout);

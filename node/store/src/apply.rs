@@ -37,6 +37,9 @@ impl Put {
     }
 }
 
+/// A client that compacts more seldom than this does not do so regularly.
+const REGULARLY_MS: u64 = 15 * 60_000;
+
 impl Store {
     /// Applies an operation for a caller; an empty name: none.
     pub(crate) fn apply_operation(
@@ -328,7 +331,7 @@ impl Store {
         let revision = compact.revision.min(self.position.revision).max(self.position.compacted);
         self.position.compacted = revision;
         if compact.is_regular {
-            self.compacted_regularly_ms = Some(self.position.time_ms);
+            self.position.client_compacts_until_ms = self.position.time_ms + REGULARLY_MS;
         }
         Answer::Compacted(Compact::at(revision))
     }

@@ -35,6 +35,8 @@ pub struct Position {
     pub feature_level: u32,
     /// The last entry that changed roles or tokens; 0: none.
     pub access: u64,
+    /// Until when compaction by count is left to a client that compacts regularly, in milliseconds of cluster time.
+    pub client_compacts_until_ms: u64,
 }
 
 impl Position {
@@ -82,6 +84,7 @@ impl Durable {
             last_clear: self.position.last_clear,
             feature_level: self.position.feature_level,
             access: self.position.access,
+            client_compacts_until_ms: self.position.client_compacts_until_ms,
             live_keys: self.live_keys,
             swept: self.sweep.swept,
             clear_swept: self.sweep.clear_swept,
@@ -113,6 +116,7 @@ impl Durable {
                 last_clear: row.last_clear,
                 feature_level: row.feature_level,
                 access: row.access,
+                client_compacts_until_ms: row.client_compacts_until_ms,
             },
             live_keys: row.live_keys,
             sweep: Sweep {
@@ -141,6 +145,7 @@ mod tests {
                 last_clear: 6,
                 feature_level: FEATURE_LEVEL,
                 access: 11,
+                client_compacts_until_ms: 12,
             },
             live_keys: 7,
             sweep: Sweep { swept: 8, clear_swept: 9, clear: Some((10, Bytes::from("next"))) },

@@ -305,6 +305,9 @@ pub(crate) struct MetaRow {
     /// The last entry that changed roles or tokens.
     #[prost(uint64, tag = "14")]
     pub(crate) access: u64,
+    /// Until when compaction by count is left to a client, in milliseconds.
+    #[prost(uint64, tag = "15")]
+    pub(crate) client_compacts_until_ms: u64,
 }
 
 /// Decodes a row. If that fails, the error contains the row's key.

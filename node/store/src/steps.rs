@@ -24,14 +24,21 @@ use crate::store::Store;
 const PAGE_KEYS: usize = 1_000;
 /// The approximate size of what is read together.
 const PAGE_BYTES: usize = 1 << 20;
-/// The most memory for the keys that steps delete, or look at after a change. Every node needs it at once, and again after a restart.
+/// The most memory for the keys that steps write, or look at after a change. Every node needs it at once, and again after a restart.
 const HELD_BYTES_MAX: usize = 64 << 20;
 /// What such a key needs besides its bytes.
 const HELD_KEY_BYTES: usize = 256;
+/// Steps in the log begin no further range once their ranges had this many keys, about a second's work: all later entries wait for them.
+const RANGED_KEYS_MAX: u64 = 1_000_000;
 
 /// What an item adds to results, at most.
 pub(crate) fn item_bytes(key: &[u8], value: &Value) -> usize {
     64 + key.len() + value.value.len() + value.content_type.as_ref().map_or(0, String::len)
+}
+
+/// The memory for a key that steps hold.
+fn held_bytes(key: &[u8], value: Option<&Value>) -> usize {
+    HELD_KEY_BYTES + key.len() + value.map_or(0, |value| value.value.len())
 }
 
 /// Why steps were not run.
@@ -80,8 +87,8 @@ impl Store {
     }
 
     fn run_on(&mut self, before: &View, steps: &[Step], by: &str) -> Result<Answer, StepsError> {
-        let taken = take(before, steps, &|lease| self.usable_lease(lease, by).is_some())?;
-        let mut run = Run::new(before, TXN_RESULT_BYTES_MAX);
+        let mut run = Run { keys_left: RANGED_KEYS_MAX, ..Run::new(before, TXN_RESULT_BYTES_MAX) };
+        let taken = run.take(steps, &|lease| self.usable_lease(lease, by).is_some())?;
         let results = run.steps(&taken)?;
         let leased =
             run.written.values().filter(|(_, value)| value.as_ref().is_some_and(|value| value.lease != 0));
@@ -103,14 +110,25 @@ impl Store {
 impl View {
     /// Runs steps that change nothing. Their results have `bytes_max` bytes at most: a page in order of keys ends early for that.
     pub fn run(&self, steps: &Steps, bytes_max: usize) -> Result<StepsDone, StepsError> {
-        let taken = take(self, &steps.steps, &|_| false)?;
-        let results = Run { ends_pages_early: true, ..Run::new(self, bytes_max) }.steps(&taken)?;
-        Ok(StepsDone { revision: self.revision(), results })
+        let mut run = Run { ends_pages_early: true, ..Run::new(self, bytes_max) };
+        let taken = run.take(&steps.steps, &|_| false)?;
+        Ok(StepsDone { revision: self.revision(), results: run.steps(&taken)? })
     }
 
-    /// The oldest revision at which keys can be read, and from which on changes can be watched.
+    /// The oldest revision from which on changes can be watched.
     pub fn first_revision(&self) -> u64 {
         self.compacted_revision() + 1
+    }
+
+    /// Refuses a revision at which steps cannot read. 0 stands for the newest, which is always readable.
+    pub fn check_revision(&self, revision: u64) -> Result<(), Unfit> {
+        if revision > self.revision() {
+            return Err(Unfit::Future);
+        }
+        if revision != 0 && revision < self.first_revision().min(self.revision()) {
+            return Err(Unfit::Compacted);
+        }
+        Ok(())
     }
 }
 
@@ -120,74 +138,6 @@ enum Taken<'a> {
     Put(&'a StepPut),
     Delete(&'a StepDelete),
     Choose(bool, Vec<Taken<'a>>),
-}
-
-/// Makes all choices, and checks what depends on the state before, in the order of the steps.
-fn take<'a>(
-    before: &View,
-    steps: &'a [Step],
-    has_lease: &dyn Fn(u64) -> bool,
-) -> Result<Vec<Taken<'a>>, StepsError> {
-    let kinds = steps.iter().filter_map(|step| step.kind.as_ref());
-    kinds.map(|kind| take_one(before, kind, has_lease)).collect()
-}
-
-fn take_one<'a>(
-    before: &View,
-    kind: &'a StepKind,
-    has_lease: &dyn Fn(u64) -> bool,
-) -> Result<Taken<'a>, StepsError> {
-    Ok(match kind {
-        StepKind::Read(select) => {
-            if select.revision > before.revision() {
-                return Err(StepsError::Unfit(Unfit::Future));
-            }
-            if select.revision != 0 && select.revision < before.first_revision() {
-                return Err(StepsError::Unfit(Unfit::Compacted));
-            }
-            Taken::Read(select)
-        }
-        StepKind::Put(put) => {
-            if (put.keep_value || put.keep_lease) && before.get(&put.key)?.is_none() {
-                return Err(StepsError::Unfit(Unfit::NoKey));
-            }
-            if put.lease != 0 && !put.keep_lease && !has_lease(put.lease) {
-                return Err(StepsError::NoLease(put.lease));
-            }
-            Taken::Put(put)
-        }
-        StepKind::Delete(delete) => Taken::Delete(delete),
-        StepKind::Choose(Choice { comparisons, then, otherwise }) => {
-            let mut held = true;
-            for comparison in comparisons {
-                held = held && holds(before, comparison)?;
-            }
-            Taken::Choose(held, take(before, if held { then } else { otherwise }, has_lease)?)
-        }
-    })
-}
-
-/// Whether a comparison holds for every key in its range, or for an absent one if there are none.
-fn holds(before: &View, comparison: &Comparison) -> Result<bool, StepsError> {
-    let Comparison { span, given, .. } = comparison;
-    let Some(given) = given else { return Ok(false) };
-    let compare = |value: Option<&Value>| holds_for(comparison.relation(), given, value);
-    if span.end.is_none() {
-        return Ok(compare(before.get(&span.start)?.as_ref()));
-    }
-    let values = Values::if_wanted(matches!(given, Given::Value(_)));
-    let mut pages = Pages::new(before, before.revision(), span);
-    let mut page = pages.next(values, PAGE_KEYS)?;
-    if page.is_empty() {
-        return Ok(compare(None));
-    }
-    while !page.is_empty() {
-        if !page.iter().all(|(_, value)| compare(Some(value))) {
-            return Ok(false);
-        }
-        page = pages.next(values, PAGE_KEYS)?;
-    }
-    Ok(true)
 }
 
 /// Whether this relation is true between what a key has and what is given.
@@ -220,10 +170,6 @@ struct Pages<'a> {
 }
 
 impl<'a> Pages<'a> {
-    fn new(view: &'a View, revision: u64, span: &'a Span) -> Pages<'a> {
-        Pages { view, revision, left: bounds(span) }
-    }
-
     /// The next ones, at most `keys_max`; none at the end.
     fn next(&mut self, values: Values, keys_max: usize) -> Result<Vec<(Bytes, Value)>, PastError> {
         let Some((start, end)) = &self.left else { return Ok(Vec::new()) };
@@ -258,11 +204,15 @@ struct Run<'a> {
     before: &'a View,
     /// By key: which step wrote it last, and what it has since; `None`: it does not exist.
     written: BTreeMap<Bytes, (u32, Option<Value>)>,
+    /// The memory for these, by [`held_bytes`].
+    held: usize,
     has_changed: bool,
     /// How many steps have begun.
     steps: u32,
     /// How many bytes the results may still have.
     bytes_left: usize,
+    /// How many keys its ranges may still have. The last range may have any number.
+    keys_left: u64,
     /// A page that needs more has fewer items than its limit, instead of being refused.
     ends_pages_early: bool,
 }
@@ -272,11 +222,109 @@ impl<'a> Run<'a> {
         Run {
             before,
             written: BTreeMap::new(),
+            held: 0,
             has_changed: false,
             steps: 0,
             bytes_left,
+            keys_left: u64::MAX,
             ends_pages_early: false,
         }
+    }
+
+    /// Makes all choices, and checks what depends on the state before, in the order of the steps.
+    fn take<'s>(
+        &mut self,
+        steps: &'s [Step],
+        has_lease: &dyn Fn(u64) -> bool,
+    ) -> Result<Vec<Taken<'s>>, StepsError> {
+        let kinds = steps.iter().filter_map(|step| step.kind.as_ref());
+        kinds.map(|kind| self.take_one(kind, has_lease)).collect()
+    }
+
+    fn take_one<'s>(
+        &mut self,
+        kind: &'s StepKind,
+        has_lease: &dyn Fn(u64) -> bool,
+    ) -> Result<Taken<'s>, StepsError> {
+        Ok(match kind {
+            StepKind::Read(select) => {
+                self.before.check_revision(select.revision).map_err(StepsError::Unfit)?;
+                Taken::Read(select)
+            }
+            StepKind::Put(put) => {
+                if (put.keep_value || put.keep_lease) && self.before.get(&put.key)?.is_none() {
+                    return Err(StepsError::Unfit(Unfit::NoKey));
+                }
+                if put.lease != 0 && !put.keep_lease && !has_lease(put.lease) {
+                    return Err(StepsError::NoLease(put.lease));
+                }
+                Taken::Put(put)
+            }
+            StepKind::Delete(delete) => Taken::Delete(delete),
+            StepKind::Choose(Choice { comparisons, then, otherwise }) => {
+                let mut held = true;
+                for comparison in comparisons {
+                    held = held && self.holds(comparison)?;
+                }
+                Taken::Choose(held, self.take(if held { then } else { otherwise }, has_lease)?)
+            }
+        })
+    }
+
+    /// Whether a comparison holds for every key in its range, or for an absent one if there are none.
+    fn holds(&mut self, comparison: &Comparison) -> Result<bool, StepsError> {
+        let Comparison { span, given, .. } = comparison;
+        let Some(given) = given else { return Ok(false) };
+        let compare = |value: Option<&Value>| holds_for(comparison.relation(), given, value);
+        if span.end.is_none() {
+            return Ok(compare(self.before.get(&span.start)?.as_ref()));
+        }
+        let values = Values::if_wanted(matches!(given, Given::Value(_)));
+        let mut pages = self.pages(self.before.revision(), span)?;
+        let mut page = pages.next(values, PAGE_KEYS)?;
+        if page.is_empty() {
+            return Ok(compare(None));
+        }
+        while !page.is_empty() {
+            self.passed(page.len() as u64);
+            if !page.iter().all(|(_, value)| compare(Some(value))) {
+                return Ok(false);
+            }
+            page = pages.next(values, PAGE_KEYS)?;
+        }
+        Ok(true)
+    }
+
+    /// Begins a range, unless earlier ones had too many keys.
+    fn pages<'s>(&self, revision: u64, span: &'s Span) -> Result<Pages<'s>, StepsError>
+    where
+        'a: 's,
+    {
+        if self.keys_left == 0 {
+            return Err(StepsError::Unfit(Unfit::TooLarge));
+        }
+        Ok(Pages { view: self.before, revision, left: bounds(span) })
+    }
+
+    /// Counts keys of a range. Every node must count the same, whatever it remembers or has flushed.
+    fn passed(&mut self, keys: u64) {
+        self.keys_left = self.keys_left.saturating_sub(keys);
+    }
+
+    /// Notes what the present step does to a key.
+    fn write(&mut self, key: Bytes, value: Option<Value>) -> Result<(), StepsError> {
+        self.held += held_bytes(&key, value.as_ref());
+        match self.written.insert(key, (self.steps, value)) {
+            Some(_) => Err(StepsError::Unfit(Unfit::Twice)),
+            None if self.held > HELD_BYTES_MAX => Err(StepsError::Unfit(Unfit::TooLarge)),
+            None => Ok(()),
+        }
+    }
+
+    /// What steps have written within a range.
+    fn written_in<'s>(&'s self, span: &'s Span) -> impl Iterator<Item = (&'s Bytes, &'s Option<Value>)> {
+        let from = self.written.range::<Bytes, _>(&span.start..);
+        from.take_while(|(key, _)| span.contains(key)).map(|(key, (_, value))| (key, value))
     }
 
     fn steps(&mut self, taken: &[Taken<'_>]) -> Result<Vec<StepResult>, StepsError> {
@@ -320,9 +368,6 @@ impl<'a> Run<'a> {
     }
 
     fn put(&mut self, put: &StepPut) -> Result<StepPutDone, StepsError> {
-        if self.written.contains_key(&put.key) {
-            return Err(StepsError::Unfit(Unfit::Twice));
-        }
         let before = self.before.get(&put.key)?;
         self.has_changed = true;
         let revision = self.revision();
@@ -334,7 +379,7 @@ impl<'a> Run<'a> {
         let (create_revision, version) =
             before.as_ref().map_or((revision, 1), |before| (before.create_revision, before.version + 1));
         let new = Value { value, content_type, revision, create_revision, version, lease };
-        self.written.insert(put.key.clone(), (self.steps, Some(new)));
+        self.write(put.key.clone(), Some(new))?;
         let previous = before.filter(|_| put.want_previous).map(|previous| self.item(&put.key, previous));
         Ok(StepPutDone { previous: previous.transpose()? })
     }
@@ -351,35 +396,32 @@ impl<'a> Run<'a> {
         self.has_changed |= deleted > 0;
         let mut previous = Vec::new();
         for (key, value) in gone {
-            if self.written.contains_key(&key) {
-                return Err(StepsError::Unfit(Unfit::Twice));
-            }
+            self.write(key.clone(), None)?;
             if delete.want_previous {
                 previous.push(self.item(&key, value)?);
             }
-            self.written.insert(key, (self.steps, None));
         }
         Ok(StepDeleted { deleted, previous })
     }
 
     /// The keys of a range as they are by now.
-    fn keys_in(&self, span: &Span, values: Values) -> Result<BTreeMap<Bytes, Value>, StepsError> {
+    fn keys_in(&mut self, span: &Span, values: Values) -> Result<BTreeMap<Bytes, Value>, StepsError> {
         let mut found = BTreeMap::new();
-        let mut bytes: usize = self.written.keys().map(|key| HELD_KEY_BYTES + key.len()).sum();
-        let mut pages = Pages::new(self.before, self.before.revision(), span);
+        let mut bytes = self.held;
+        let mut pages = self.pages(self.before.revision(), span)?;
         loop {
             let page = pages.next(values, PAGE_KEYS)?;
             if page.is_empty() {
                 break;
             }
-            bytes +=
-                page.iter().map(|(key, value)| HELD_KEY_BYTES + key.len() + value.value.len()).sum::<usize>();
+            self.passed(page.len() as u64);
+            bytes += page.iter().map(|(key, value)| held_bytes(key, Some(value))).sum::<usize>();
             if bytes > HELD_BYTES_MAX {
                 return Err(StepsError::Unfit(Unfit::TooLarge));
             }
             found.extend(page);
         }
-        for (key, (_, value)) in self.written.iter().filter(|(key, _)| span.contains(key)) {
+        for (key, value) in self.written_in(span) {
             match value {
                 Some(value) => drop(found.insert(key.clone(), value.clone())),
                 None => drop(found.remove(key)),
@@ -402,10 +444,10 @@ impl<'a> Run<'a> {
     }
 
     /// Reads a range that these steps have not changed, page by page.
-    fn read_unchanged(&self, select: &Select) -> Result<Found, StepsError> {
+    fn read_unchanged(&mut self, select: &Select) -> Result<Found, StepsError> {
         let revision = if select.revision == 0 { self.before.revision() } else { select.revision };
         let mut gather = Gather::new(select);
-        let mut pages = Pages::new(self.before, revision, &select.span);
+        let mut pages = self.pages(revision, &select.span)?;
         while gather.wants() > 0 {
             let page =
                 pages.next(gather.values(), if has_filter(select) { PAGE_KEYS } else { gather.wants() })?;
@@ -421,6 +463,7 @@ impl<'a> Run<'a> {
             }
         }
         gather.count = self.count(&select.span, revision, gather.count, pages)?;
+        self.passed(gather.count);
         if let Some((last, _)) = gather.last_of_page() {
             // The next page is likely to begin there.
             let next = Span { start: [last, &b"\0"[..]].concat().into(), end: select.span.end.clone() };
@@ -433,7 +476,7 @@ impl<'a> Run<'a> {
         let (span, gather) = (&select.span, Gather::new(select));
         let Found { items, count, more } = match (select.revision, &span.end) {
             (0, None) => gather.of(self.value_of(&span.start)?.map(|value| (span.start.clone(), value))),
-            (0, _) if self.written.keys().any(|key| span.contains(key)) => {
+            (0, _) if self.written_in(span).next().is_some() => {
                 let found = self.keys_in(span, gather.values())?;
                 gather.of(found)
             }

@@ -57,8 +57,6 @@ pub struct Store {
     pub(crate) access: Arc<Access>,
     pub(crate) counts: Arc<Counts>,
     ages: Ages,
-    /// When a client last compacted that does so regularly, in milliseconds of cluster time.
-    pub(crate) compacted_regularly_ms: Option<u64>,
     published: Arc<ArcSwap<Published>>,
     flushes: u64,
     scratch: Vec<u8>,
@@ -66,9 +64,6 @@ pub struct Store {
 
 /// The overlay is flushed after entries of this many times its maximum size, however little they added to it.
 const LOG_TO_OVERLAY: usize = 2;
-
-/// A client that compacts more seldom than this does not do so regularly.
-const REGULARLY_MS: u64 = 15 * 60_000;
 
 /// The writer's side of the active overlay.
 #[derive(Default)]
@@ -144,7 +139,6 @@ impl Store {
             access,
             counts,
             ages: Ages::default(),
-            compacted_regularly_ms: None,
             published,
             flushes: 0,
             scratch: Vec::new(),
@@ -366,9 +360,9 @@ impl Store {
     /// The revision that the leader should propose to compact up to. `None` unless there is clearly more history than is
     /// to be kept, or some of it is too old. While a client compacts regularly, its number does not count.
     pub fn wants_compaction(&self) -> Option<u64> {
-        let Position { revision, compacted, time_ms, .. } = self.position;
+        let Position { revision, compacted, time_ms, client_compacts_until_ms, .. } = self.position;
         let kept = self.config.history_revisions;
-        let is_left = self.compacted_regularly_ms.is_none_or(|at| time_ms >= at + REGULARLY_MS);
+        let is_left = time_ms >= client_compacts_until_ms;
         let many = (is_left && revision - compacted > kept + kept / 5).then(|| revision - kept);
         let old = self.ages.old(time_ms, self.config.history_age_ms).filter(|old| *old > compacted);
         many.max(old)

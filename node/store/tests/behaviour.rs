@@ -365,6 +365,19 @@ fn compaction_is_wanted_with_some_slack_and_never_goes_back() {
 }
 
 #[test]
+fn compaction_by_count_is_left_to_a_client_for_a_while_even_after_a_restart() {
+    let mut bench = Bench::new(small_config());
+    bench.do_all((0..20).map(|n| put("a", &n.to_string())));
+    bench.apply(1_000, &command(Operation::Compact(command::Compact { revision: 1, is_regular: true })));
+    bench.flush().unwrap();
+    bench.store = Store::open(Arc::new(bench.row_store.clone()), bench.config.clone()).unwrap();
+    for (time_ms, is_wanted) in [(900_999, false), (901_000, true)] {
+        bench.apply(time_ms, &command(put("a", "later")));
+        assert_eq!(bench.store.wants_compaction().is_some(), is_wanted);
+    }
+}
+
+#[test]
 fn a_flush_that_fails_leaves_the_engine_as_it_was() {
     for calls in 0..2 {
         let mut bench = Bench::new(StoreConfig::default());

@@ -6,16 +6,17 @@ mod common;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
 
 use balsa_store::command::{
     Answer, Clear, Command, Condition, ConditionKind, Delete, DeleteRange, Expire, GrantLease, KeepLease,
-    Nothing, OpenSession, Operation, Put, Span, StepDelete, StepKind, StepPut, Steps, Txn, TxnCondition,
-    TxnOp, TxnOpKind, TxnTest,
+    Nothing, OpenSession, Operation, Put, Select, Span, StepDelete, StepKind, StepPut, Steps, Txn,
+    TxnCondition, TxnOp, TxnOpKind, TxnTest,
 };
 use balsa_store::{Order, Scan, Store, StoreConfig, Values, command};
 use bytes::Bytes;
 use common::probe::Probe;
-use common::{command, text, with_key};
+use common::{command, put, text, with_key};
 
 const VALUE_BYTES: usize = 10_000;
 
@@ -204,6 +205,61 @@ fn steps_delete_no_more_keys_than_fit_into_memory() {
     };
     assert!(!delete(&[("x", "y")]) && !delete(&[("x", "x2"), ("x2", "y")]));
     assert!(delete(&[("x", "x2")]) && delete(&[("x", "y")]));
+}
+
+#[test]
+fn steps_keep_no_more_values_than_fit_into_memory() {
+    let mut bench = Bench::new(false);
+    let key = |number| text(&format!("x{number}"));
+    for number in 0..65 {
+        bench.apply(Operation::Put(Put {
+            key: key(number),
+            value: vec![b'v'; 1 << 20].into(),
+            ..Put::default()
+        }));
+    }
+    for (keys, fits) in [(65, false), (10, true)] {
+        let keep =
+            |number| StepKind::Put(StepPut { key: key(number), keep_value: true, ..StepPut::default() });
+        let answer = bench.apply(Operation::Steps(Steps::of((0..keys).map(keep))));
+        assert_eq!(matches!(answer, Answer::Steps(_)), fits);
+    }
+}
+
+#[test]
+fn steps_that_write_begin_no_range_after_a_million_keys() {
+    let mut bench = Bench::new(false);
+    for number in 0..10_000 {
+        bench.apply(put(&format!("x{number}"), "1"));
+    }
+    let span = Span { start: text("x"), end: Some(text("y")) };
+    let count = StepKind::Read(Select { span, count_only: true, ..Select::default() });
+    // The second time, counts are remembered.
+    for (ranges, fits) in [(101, false), (100, true), (101, false)] {
+        let write = StepKind::Put(StepPut { key: text("a"), ..StepPut::default() });
+        let steps = Steps::of(std::iter::repeat_n(count.clone(), ranges).chain([write]));
+        assert_eq!(matches!(bench.apply(Operation::Steps(steps)), Answer::Steps(_)), fits);
+    }
+}
+
+/// As Kubernetes reads a list, page by page. With a look at every newer key for each older one, this takes minutes.
+#[test]
+fn a_page_of_the_past_passes_newer_keys_once() {
+    const KEYS: usize = 20_000;
+    let mut bench = Bench::new(false);
+    let write = |bench: &mut Bench, folder| {
+        (0..KEYS).for_each(|number| drop(bench.apply(put(&format!("{folder}/{number}"), "1"))));
+    };
+    write(&mut bench, "a");
+    bench.store.flush().unwrap();
+    let revision = bench.store.position().revision;
+    let started = Instant::now();
+    write(&mut bench, "z");
+    let writing = started.elapsed();
+    let scan = Scan::new(Bound::Unbounded, Bound::Unbounded);
+    let count = bench.store.reader().view().count_at(revision, scan, usize::MAX).unwrap();
+    assert_eq!(count.keys, KEYS + 20);
+    assert!(started.elapsed() < 50 * writing, "{:?}, of that {writing:?} to write", started.elapsed());
 }
 
 #[test]

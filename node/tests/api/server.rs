@@ -65,6 +65,7 @@ pub(crate) struct Server {
     pub(crate) etcd: SocketAddr,
     pub(crate) engine: Arc<Engine>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) store: balsa_store::Reader,
     handle: Handle,
     stop: Option<oneshot::Sender<()>>,
     pub(crate) served: tokio::task::JoinHandle<()>,
@@ -148,7 +149,7 @@ pub(crate) async fn start_with(setup: Setup) -> Server {
         taken: AtomicU64::new(0),
     });
     let store = Store::open(Arc::new(MemoryRows::new()), setup.store).unwrap();
-    let reader = Arc::new(ArcSwap::from_pointee(store.reader()));
+    let (reader, own_reader) = (Arc::new(ArcSwap::from_pointee(store.reader())), store.reader());
     let (requests, received) = mpsc::channel(setup.queue);
     let metrics = Arc::new(Metrics::new().unwrap());
     let (asked, told) = (Arc::clone(&engine), Arc::clone(&engine));
@@ -194,7 +195,7 @@ pub(crate) async fn start_with(setup: Setup) -> Server {
         let _ = stopped.await;
     });
     let served = tokio::spawn(async move { serving.await.unwrap() });
-    Server { address, etcd, engine, metrics, handle, stop: Some(stop), served }
+    Server { address, etcd, engine, metrics, store: own_reader, handle, stop: Some(stop), served }
 }
 
 /// The engine's thread, which applies proposals immediately.

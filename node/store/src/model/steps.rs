@@ -70,7 +70,9 @@ impl Now<'_> {
                 Some(StepKind::Read(select)) if select.revision > *revision => {
                     return Err(unfit(Unfit::Future));
                 }
-                Some(StepKind::Read(select)) if select.revision != 0 && select.revision <= *compacted => {
+                Some(StepKind::Read(select))
+                    if ![0, *revision].contains(&select.revision) && select.revision <= *compacted =>
+                {
                     return Err(unfit(Unfit::Compacted));
                 }
                 Some(StepKind::Put(put)) => {
