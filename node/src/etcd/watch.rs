@@ -9,13 +9,13 @@ use super::messages::{Event, KeyValue, WatchCreateRequest, WatchRequest, WatchRe
 use super::protocol::Messages;
 use super::refusal::Refusal;
 use crate::watch::hub::STOPPING;
-use crate::watch::{self, Cursor, Filter, Head, Keys, Multiplex, RegisterError, Registration, Step, What};
+use crate::watch::{self, Cursor, Filter, Head, Keys, Multiplex, News, RegisterError, Step, What};
 use balsa_store::PastError;
 use balsa_store::access::end_of_prefix;
 use balsa_store::command::{Can, Span, Unfit};
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::stream::{self, AbortHandle, BoxStream, SelectAll, StreamExt, abortable};
+use futures_util::stream::{self, StreamExt};
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(super) fn serve(call: Call, requests: Messages<WatchRequest>) -> Messages<Wa
         multiplex: Multiplex::default(),
         watches: BTreeMap::new(),
         next_id: 0,
-        news: SelectAll::new(),
+        news: News::default(),
         head,
         seen,
     });
@@ -56,8 +56,7 @@ struct Session {
     multiplex: Multiplex,
     watches: BTreeMap<i64, Watch>,
     next_id: i64,
-    /// The IDs of watches whose keys have changed.
-    news: SelectAll<BoxStream<'static, i64>>,
+    news: News,
     head: Receiver<Head>,
     /// The hub's state when it last woke all watches.
     seen: Head,
@@ -69,8 +68,6 @@ struct Watch {
     with_prev: bool,
     with_progress: bool,
     with_fragments: bool,
-    /// Ends its registration at the hub.
-    registration: AbortHandle,
 }
 
 impl Session {
@@ -94,13 +91,14 @@ impl Session {
 
     /// Begins a round, and takes a request if there is one. Waits for anything new if the round has nothing to do.
     async fn begin_round(&mut self) -> Result<(), Refusal> {
-        while let Some(Some(id)) = self.news.next().now_or_never() {
-            self.multiplex.wake(id);
+        while let Some(Some(ids)) = self.news.next().now_or_never() {
+            ids.for_each(|id| self.multiplex.wake(id));
         }
         let followed = self.call.hub().followed();
         let has_work = self.multiplex.begin_round(self.head.borrow().newest);
         self.judge_again()?;
-        let has_work = has_work || !self.answers.is_empty();
+        let (has_work, owes_progress) =
+            (has_work || !self.answers.is_empty(), self.multiplex.owes_progress());
         tokio::select! {
             biased;
             _ = self.head.changed() => self.follow_hub()?,
@@ -110,8 +108,8 @@ impl Session {
                 }
             }
             () = tokio::task::coop::consume_budget(), if has_work => {}
-            Some(id) = self.news.next() => self.multiplex.wake(id),
-            () = followed, if self.multiplex.owes_progress() => {}
+            Some(()) = async { self.news.next().await.map(|ids| ids.for_each(|id| self.multiplex.wake(id))) } => {}
+            () = followed, if owes_progress => {}
         }
         Ok(())
     }
@@ -185,8 +183,8 @@ impl Session {
             with_prev: create.prev_kv,
             with_progress: create.progress_notify,
             with_fragments: create.fragment,
-            registration: self.listen(id, registration),
         };
+        self.news.add(id, registration);
         self.watches.insert(id, watch);
         Ok(self.answer(id, newest))
     }
@@ -197,18 +195,6 @@ impl Session {
         }
         self.next_id += 1;
         self.next_id - 1
-    }
-
-    /// Listens for the news of a watch: anew before it is woken, so that none are missed.
-    fn listen(&mut self, id: i64, registration: Registration) -> AbortHandle {
-        let news =
-            stream::unfold((registration.listen(), registration), move |(news, registration)| async move {
-                news.await;
-                Some((id, (registration.listen(), registration)))
-            });
-        let (news, handle) = abortable(news);
-        self.news.push(Box::pin(news));
-        handle
     }
 
     /// Ends the watches that the caller may no longer have. Comes after each look at newer changes, and before they are sent.
@@ -250,8 +236,10 @@ impl Session {
 
     /// Ends a watch. `first`: the first revision that can be watched, if that is the reason.
     fn cancel(&mut self, id: i64, first: u64, why: &str) {
-        let Some(watch) = self.watches.remove(&id) else { return };
-        watch.registration.abort();
+        if self.watches.remove(&id).is_none() {
+            return;
+        }
+        self.news.remove(id);
         self.multiplex.remove(id);
         self.answers
             .push_back(WatchResponse { compact_revision: first.cast_signed(), ..self.canceled(id, why) });

@@ -196,7 +196,12 @@ impl Registration {
 
     /// Listens for new changes from now on. Call this before [`Registration::head`].
     pub fn listen(&self) -> OwnedNotified {
-        Arc::clone(&self.interest.news).notified_owned()
+        self.notify().notified_owned()
+    }
+
+    /// What is notified of its changes, and of those for other watchers of the same keys.
+    pub(super) fn notify(&self) -> Arc<Notify> {
+        Arc::clone(&self.interest.news)
     }
 
     /// Waits until there are changes for this watcher, or until the hub's state has changed since [`Registration::head`].

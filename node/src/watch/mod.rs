@@ -8,7 +8,7 @@
 //! In reading order: [`filter`], what a watcher wants; [`event`], what it gets; [`cursor`], a watcher's position, pure and
 //! also used by the simulator; [`feed`] and [`ring`], the newest changes, prepared once for all watchers; [`hub`], the
 //! thread that feeds the ring, proves progress and ends watches; [`Signal`](crate::shell::Signal), which tells it about new states;
-//! [`multiplex`], many cursors on one stream.
+//! [`multiplex`], many cursors on one stream; [`news`], which of them to wake.
 //!
 //! This module does not know HTTP, the format of events, or Raft.
 //!
@@ -22,6 +22,7 @@ pub mod feed;
 pub mod filter;
 pub mod hub;
 pub mod multiplex;
+pub mod news;
 pub mod ring;
 #[cfg(test)]
 mod tests;
@@ -32,4 +33,5 @@ pub use feed::{Fed, Feed};
 pub use filter::{Filter, Interest, Interests, Keys};
 pub use hub::{Head, Hub, HubConfig, RegisterError, Registration};
 pub use multiplex::{Multiplex, Step};
+pub use news::News;
 pub use ring::Ring;

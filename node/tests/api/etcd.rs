@@ -78,6 +78,10 @@ async fn failures_are_in_the_words_that_clients_look_for() {
     assert_eq!(ask(&server, &[], "kv/range", json!({"key": text("a")})).await.status, 503);
     let stale = ask(&server, &[], "kv/range", json!({"key": text("a"), "serializable": true})).await;
     assert_eq!(stale.status, 200);
+    let comparing = json!({"compare": [{"key": text("a")}]});
+    for txn in [json!({"success": [{"request_txn": comparing}]}), comparing] {
+        assert_eq!(ask(&server, &[], "kv/txn", txn).await.status, 503, "nobody has asked for a stale answer");
+    }
     server.set_mood(Mood::Works);
     for (path, body, message) in [
         ("kv/put", json!({"key": text("a"), "value": "?"}), "this is not base64"),
@@ -93,6 +97,32 @@ async fn failures_are_in_the_words_that_clients_look_for() {
         let refused = ask(&server, &[], path, body).await;
         assert_eq!((refused.status, refused.json::<Value>()["message"].as_str()), (400, Some(message)));
     }
+}
+
+/// Clients read further pages at the revision of the first, also from a store that was just restored.
+#[tokio::test]
+async fn the_newest_revision_is_readable_however_far_history_is_compacted() {
+    let server = start().await;
+    for value in ["1", "2", "3"] {
+        server.put("/a", value).await;
+    }
+    server.send("POST", "/v1/compact", &[], "{\"revision\":3}").await;
+    for (revision, status) in [(2, 400), (3, 200), (4, 400)] {
+        let read = ask(&server, &[], "kv/range", json!({"key": text("a"), "revision": revision})).await;
+        assert_eq!(read.status, status, "{revision}");
+    }
+}
+
+/// On a busy cluster, compaction by count has always passed the revision that Kubernetes asks for.
+#[tokio::test]
+async fn a_compaction_that_comes_too_late_still_leaves_the_next_one_to_its_client() {
+    let server = start().await;
+    for value in ["1", "2", "3"] {
+        server.put("/a", value).await;
+    }
+    server.send("POST", "/v1/compact", &[], "{\"revision\":2}").await;
+    assert_eq!(ask(&server, &[], "kv/compaction", json!({"revision": 2})).await.status, 400);
+    assert_ne!(server.store.view().position().client_compacts_until_ms, 0);
 }
 
 #[tokio::test]
@@ -370,6 +400,28 @@ async fn a_watch_ends_alone_and_its_id_can_be_used_again() {
     assert_eq!((event.watch_id, event.events[0].kv.as_ref().unwrap().revision), (1, 3));
     watches.ask(&Asked { cancel: Some(Id { id: 1 }), ..Asked::default() });
     assert_eq!((watches.next().await.canceled, event.watch_id), (true, 1));
+}
+
+#[tokio::test]
+async fn a_watch_goes_on_when_another_one_of_the_same_key_ends() {
+    let server = start().await;
+    let mut watches = Watches::open(&server).await;
+    for (ended, left) in [(0, Some(1)), (1, None), (2, Some(3))] {
+        if left.is_some() {
+            for _ in 0..2 {
+                watches.create("a", "", 0);
+                assert!(watches.next().await.created);
+            }
+        }
+        watches.ask(&Asked { cancel: Some(Id { id: ended }), ..Asked::default() });
+        assert!(watches.next().await.canceled);
+        assert_eq!(server.metrics.watchers.get(), i64::from(left.is_some()));
+        server.put("/a", "1").await;
+        if let Some(left) = left {
+            let said = watches.next().await;
+            assert_eq!((said.watch_id, said.events.len()), (left, 1));
+        }
+    }
 }
 
 #[tokio::test]
