@@ -85,6 +85,9 @@ pub enum Command {
         /// How many replicas to start; default: the chart's initial size
         #[arg(long)]
         replicas: Option<u32>,
+        /// Leave out the tokens in the backup: some may have been revoked since
+        #[arg(long)]
+        without_tokens: bool,
     },
     /// If the quorum is lost for good: show what can be saved, and save it with --yes
     Recover {
@@ -144,9 +147,15 @@ pub async fn run(args: Args) -> Outcome<()> {
             }
             Ok(())
         }
-        Command::Restore { file, yes, replicas } => {
-            println!("{}", about(&file, &restore::check(&file)?));
-            let plan = restore::plan(&context.observe().await?, replicas)?;
+        Command::Restore { file, yes, replicas, without_tokens } => {
+            let whole = restore::check(&file)?;
+            println!("{}", about(&file, &whole));
+            let plan = restore::plan(
+                &context.observe().await?,
+                whole.backup.feature_level,
+                replicas,
+                without_tokens,
+            )?;
             match yes {
                 true => restore::execute(&context, &plan, &file, patience, &mut Progress::start()).await,
                 false => {

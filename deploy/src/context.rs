@@ -282,6 +282,11 @@ impl Context {
         self.write_mark(json!({"given_up": given_up.join(","), "heir": heir})).await
     }
 
+    /// Records whether the data needs a cluster key, whatever the settings say. Its member then makes one, if there is none.
+    pub async fn set_needs_key(&self, needs_key: bool) -> Outcome<()> {
+        self.write_mark(json!({"needs_key": needs_key.then_some("true")})).await
+    }
+
     async fn write_mark(&self, data: Value) -> Outcome<()> {
         let (marks, name) = (self.marks(), self.mark_name());
         let (how, patch) = (patch_params(), Patch::Merge(json!({"data": data})));

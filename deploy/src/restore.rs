@@ -6,7 +6,7 @@
 //! 3. On the volume of slot 0 (claimed first if it does not exist), a Pod runs the node's own `restore` and receives the
 //!    backup through the API server.
 //! 4. The founding mark names the new cluster and records that the old one is given up. The Pods start, and the others join
-//!    by themselves.
+//!    by themselves. If the backup may have roles, they need a cluster key for that, which slot 0 makes if there is none.
 //!
 //! It can be interrupted at any moment and run again with the same backup.
 
@@ -24,6 +24,8 @@ use std::time::Duration;
 
 /// The slot whose volume receives the backup.
 const SLOT: u32 = 0;
+/// From this feature level on, a backup may have roles and tokens.
+const ACCESS_LEVEL: u32 = 3;
 
 /// What the restore will do.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,6 +34,18 @@ pub struct Plan {
     pub claims: Vec<(u32, String)>,
     /// Replicas afterwards.
     pub replicas: u32,
+    /// The backup may have roles and tokens.
+    pub may_have_roles: bool,
+    /// Its tokens are left out.
+    pub without_tokens: bool,
+}
+
+impl Plan {
+    /// The node's command that does it.
+    fn command(&self) -> Vec<&'static str> {
+        let more = self.without_tokens.then_some("--without-tokens");
+        ["restore", "-", "--json", "--yes"].into_iter().chain(more).collect()
+    }
 }
 
 impl fmt::Display for Plan {
@@ -39,13 +53,20 @@ impl fmt::Display for Plan {
         let claims: Vec<&str> = self.claims.iter().map(|(_, claim)| claim.as_str()).collect();
         let claims = if claims.is_empty() { "there are none".to_owned() } else { claims.join(", ") };
         writeln!(f, "1. check that all volumes are empty: {claims};")?;
-        writeln!(f, "2. create a new cluster from the backup on the volume of slot {SLOT};")?;
+        let tokens = match (self.may_have_roles, self.without_tokens) {
+            (false, _) => "",
+            (true, true) => ", without its tokens",
+            (true, false) => {
+                ". Its tokens are valid again, also those revoked since, unless you add --without-tokens"
+            }
+        };
+        writeln!(f, "2. create a new cluster from the backup on the volume of slot {SLOT}{tokens};")?;
         write!(f, "3. start {} Pods, which join it. To do it, run this again with --yes.", self.replicas)
     }
 }
 
-/// What restoring a backup into this installation takes, or why it is refused.
-pub fn plan(observed: &Observed, replicas: Option<u32>) -> Outcome<Plan> {
+/// What restoring a backup of this feature level into this installation takes, or why it is refused.
+pub fn plan(observed: &Observed, level: u32, replicas: Option<u32>, without_tokens: bool) -> Outcome<Plan> {
     let Some(set) = &observed.set else {
         return Err(Failure(
             "there is no such StatefulSet: install the chart with replicaCount=0 and initialSize=3 first"
@@ -69,7 +90,8 @@ pub fn plan(observed: &Observed, replicas: Option<u32>) -> Outcome<Plan> {
     if replicas == Some(0) {
         return Err(Failure("--replicas 0: must be at least 1".into()));
     }
-    Ok(Plan { claims: observed.volumes(), replicas: replicas.or(set.initial_size).unwrap_or(1).max(1) })
+    let replicas = replicas.or(set.initial_size).unwrap_or(1).max(1);
+    Ok(Plan { claims: observed.volumes(), replicas, may_have_roles: level >= ACCESS_LEVEL, without_tokens })
 }
 
 /// Reads and checks the whole backup, and returns its description.
@@ -106,15 +128,26 @@ pub async fn execute(
     }
     let mark = context.mark().await?;
     context.give_up(&mark.with_given_up(mark.cluster.iter().chain(&mark.heir), None), None).await?; // they have no volumes left
+    context.set_needs_key(plan.may_have_roles).await?;
     let claim = context.ensure_claim(SLOT).await?;
     progress.say(&format!("restoring into {claim}"));
-    let arguments = ["restore", "-", "--json", "--yes"];
-    let said = Errand::new(context, SLOT, &claim).run_on(&arguments, file, patience, progress).await?;
+    let said = Errand::new(context, SLOT, &claim).run_on(&plan.command(), file, patience, progress).await?;
     let done: RestorationAnswer = serde_json::from_str(&said)
         .map_err(|error| Failure(format!("cannot parse the restore's answer ({error}): {said}")))?;
     let new = done.new_cluster.ok_or_else(|| Failure(format!("nothing was restored: {said}")))?;
     context.set_mark(&new).await?;
     progress.say(&format!("slot {SLOT} holds cluster {new}, at revision {}", done.new_revision));
+    if !done.token_owners.is_empty() {
+        let owners = done.token_owners.join(", ");
+        progress.say(&format!("the tokens of {owners} are valid again; `balsa token delete` revokes them"));
+    }
+    if plan.may_have_roles {
+        // A blank disk does not wait for the key for ever, and would be refused without it.
+        context.set_replicas(1).await?;
+        progress
+            .wait(context, &format!("slot {SLOT} to start"), patience, |seen| seen.leader().is_some())
+            .await?;
+    }
     wake(context, plan.replicas, &[], patience, progress).await
 }
 
@@ -142,6 +175,7 @@ mod tests {
 
     #[test]
     fn a_backup_goes_only_where_all_sleep() {
+        let plan = |observed: &Observed, replicas| plan(observed, 2, replicas, false);
         let awake = plan(&installation(3, "0 1 2", Some(0)), None).unwrap_err().to_string();
         assert!(awake.contains("3 Pods are wanted"), "{awake}");
         let mut asleep = installation(3, "0 1 2", None);
@@ -157,6 +191,22 @@ mod tests {
         let text = plan(&asleep, None).unwrap().to_string();
         assert!(text.contains("there are none") && text.contains("again with --yes"), "{text}");
         assert!(plan(&Observed::default(), None).is_err());
+    }
+
+    #[test]
+    fn tokens_come_back_unless_they_are_left_out() {
+        let asleep = installation(0, "", None);
+        let old = plan(&asleep, 2, None, false).unwrap();
+        assert!(!old.may_have_roles && !old.to_string().contains("tokens"), "{old}");
+        let with = plan(&asleep, 3, None, false).unwrap();
+        assert!(
+            with.may_have_roles && with.to_string().contains("unless you add --without-tokens"),
+            "{with}"
+        );
+        assert_eq!(with.command(), ["restore", "-", "--json", "--yes"]);
+        let without = plan(&asleep, 3, None, true).unwrap();
+        assert!(without.to_string().contains("without its tokens"), "{without}");
+        assert_eq!(without.command().last(), Some(&"--without-tokens"));
     }
 
     #[test]

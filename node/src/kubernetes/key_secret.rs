@@ -12,6 +12,8 @@ use std::collections::HashMap;
 
 /// The key's name in the Secret.
 const KEY: &str = "cluster.key";
+/// What `kubectl balsa restore` notes beside the founding mark if the backup may have roles: they would keep out nodes without a key.
+const NEEDS_KEY: &str = "needs_key";
 
 /// A Secret or ConfigMap.
 #[derive(Deserialize)]
@@ -56,7 +58,7 @@ impl Api {
                 Some(copy) => copy.to_owned(),
                 None => {
                     let is_founded = claim.is_member || self.mark().await?.cluster.is_some();
-                    if is_founded && !claim.needs_key {
+                    if is_founded && !claim.needs_key && !self.data_needs_key().await? {
                         return Ok(None);
                     }
                     // Only a member knows that its cluster has no key: whoever has one fills the Secret within seconds.
@@ -96,6 +98,11 @@ impl Api {
         self.patch(&path, patch).await.map(drop) // after a conflict, the next look decides
     }
 
+    async fn data_needs_key(&self) -> Result<bool, String> {
+        let mark = self.object(&self.object_path("configmaps", &self.mark_name())?).await?;
+        Ok(mark.get(NEEDS_KEY).is_some())
+    }
+
     async fn patch(&self, path: &str, patch: Value) -> Result<Marked, String> {
         match self.call(Method::PATCH, path, Some(patch)).await? {
             (StatusCode::OK, _) => Ok(Marked::Done),
@@ -111,5 +118,40 @@ impl Api {
             }
             (status, body) => Err(refusal(status, &body)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use axum::extract::Request;
+
+    /// What a node without a copy gets from an empty Secret, beside this mark.
+    async fn key_beside(mark: Value, is_member: bool) -> Result<Option<Vec<u8>>, String> {
+        let mark = json!({"metadata": {}, "data": mark}).to_string();
+        let routes = axum::Router::new().fallback(async move |request: Request| {
+            let is_mark = request.uri().path().ends_with("/configmaps/kv-founding");
+            if is_mark { mark } else { json!({"metadata": {}}).to_string() }
+        });
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move { axum::serve(listener, routes).await.unwrap() });
+        let account = tempfile::tempdir().unwrap();
+        for name in ["token", "namespace"] {
+            std::fs::write(account.path().join(name), name).unwrap();
+        }
+        let claim = Claim { copy: None, is_member, is_first: is_member, needs_key: false };
+        Api::new(&url, account.path().into(), "kv").cluster_key("kv-key", claim).await
+    }
+
+    #[tokio::test]
+    async fn a_cluster_that_exists_gets_a_key_only_if_its_restored_data_needs_one() {
+        for is_member in [true, false] {
+            assert_eq!(key_beside(json!({"cluster": "c1"}), is_member).await, Ok(None));
+        }
+        let restored = || json!({"cluster": "c1", "needs_key": "true"});
+        ClusterKeys::parse(&key_beside(restored(), true).await.unwrap().unwrap()).unwrap();
+        let waits = key_beside(restored(), false).await.unwrap_err();
+        assert!(waits.contains("no other node has written the key"), "{waits}");
     }
 }
