@@ -6,6 +6,7 @@
 use crate::context::Context;
 use crate::{Failure, Outcome};
 use balsa_client::failover::{self, Plan, Striker};
+use balsa_wire::access::{Anonymous, Security};
 use balsa_wire::cluster::Member;
 
 /// Deletes the leader's Pod; the StatefulSet creates a new one.
@@ -43,7 +44,11 @@ pub async fn run(context: &Context, options: &Options) -> Outcome<()> {
         false => options.endpoints.clone(),
         true => {
             let observed = context.observe().await?;
-            observed.members().iter().map(|member| format!("http://{}", member.client_address)).collect()
+            let security = match observed.pods.iter().find(|pod| pod.told.is_some()) {
+                Some(pod) => context.ask_security(pod.ordinal).await?,
+                None => None,
+            };
+            endpoints_of(observed.members(), security)
         }
     };
     if endpoints.is_empty() {
@@ -60,4 +65,32 @@ pub async fn run(context: &Context, options: &Options) -> Outcome<()> {
     let report = failover::run(&plan, &mut striker).await.map_err(|failure| Failure(failure.0))?;
     println!("{report}");
     report.judge().map_err(|failure| Failure(failure.0))
+}
+
+/// Where the members serve clients: with TLS if the test needs a name, since the client sends no token in the clear.
+fn endpoints_of(members: &[Member], security: Option<Security>) -> Vec<String> {
+    let is_open = security.is_none_or(|security| security.anonymous == Anonymous::Everything);
+    let scheme = if is_open { "http" } else { "https" };
+    members.iter().map(|member| format!("{scheme}://{}", member.client_address)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::installation;
+    use balsa_wire::access::Peers;
+
+    #[test]
+    fn a_closed_cluster_is_asked_with_tls() {
+        for (anonymous, endpoint) in [
+            (None, "http://balsa-0:3000"),
+            (Some(Anonymous::Everything), "http://balsa-0:3000"),
+            (Some(Anonymous::Some), "https://balsa-0:3000"),
+            (Some(Anonymous::Nothing), "https://balsa-0:3000"),
+        ] {
+            let security =
+                anonymous.map(|anonymous| Security { peers: Peers::Tls, anonymous, keys: Vec::new() });
+            assert_eq!(endpoints_of(installation(1, "0", Some(0)).members(), security), [endpoint]);
+        }
+    }
 }

@@ -1,11 +1,12 @@
 //! Requests to the nodes in their Pods, from wherever `kubectl` works.
 //!
 //! They go through a port-forward, where the node takes the caller for an administrator (`local_access`), or else the token in
-//! `BALSA_TOKEN`. Where Kubernetes does not grant that, they go through the API server's proxy, which passes on no token: that is
-//! enough for a cluster that serves everybody.
+//! `BALSA_TOKEN` or `BALSA_TOKEN_FILE`. Where Kubernetes does not grant that, they go through the API server's proxy, which passes on
+//! no token: that is enough for a cluster that serves everybody.
 
 use crate::context::{Context, failed};
 use crate::{Failure, Outcome};
+use balsa_wire::access::Security;
 use balsa_wire::cluster::{ClusterAnswer, TransferLeadership};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
@@ -15,6 +16,8 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use kube::client::Body;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -50,6 +53,19 @@ impl Stream {
 impl Context {
     /// Asks a node for its view of the cluster.
     pub async fn ask(&self, ordinal: u32) -> Outcome<ClusterAnswer> {
+        self.view(ordinal).await
+    }
+
+    /// Asks a node who can reach the cluster. `None`: its build knows nothing of that, so everybody can.
+    pub async fn ask_security(&self, ordinal: u32) -> Outcome<Option<Security>> {
+        #[derive(Deserialize)]
+        struct Part {
+            security: Option<Security>,
+        }
+        Ok(self.view::<Part>(ordinal).await?.security)
+    }
+
+    async fn view<T: DeserializeOwned>(&self, ordinal: u32) -> Outcome<T> {
         let text = self.call(ordinal, Method::GET, "v1/cluster", Vec::new()).await?;
         serde_json::from_slice(&text).map_err(|error| failed("parse a node's answer", &error))
     }
@@ -123,7 +139,7 @@ impl Context {
             .uri(format!("/{path}"))
             .header(HOST, "localhost")
             .header(CONTENT_TYPE, "application/json");
-        if let Ok(token) = std::env::var("BALSA_TOKEN") {
+        if let Some(token) = token(|name| std::env::var(name).ok())? {
             request = request.header(AUTHORIZATION, format!("Bearer {}", token.trim()));
         }
         let request =
@@ -139,6 +155,18 @@ impl Context {
     }
 }
 
+/// The token in these variables, as `balsa` reads them. A file is read for each request, because it may be replaced.
+fn token(variable: impl Fn(&str) -> Option<String>) -> Outcome<Option<String>> {
+    let has_text = |text: &String| !text.trim().is_empty();
+    match ["BALSA_TOKEN", "BALSA_TOKEN_FILE"].map(|name| variable(name).filter(has_text)) {
+        [None, Some(file)] => match std::fs::read_to_string(&file) {
+            Ok(token) => Ok(Some(token).filter(has_text)),
+            Err(error) => Err(failed(&format!("read the token in {file}"), &error)),
+        },
+        [token, _] => Ok(token),
+    }
+}
+
 fn stream_of<B>(answer: Response<B>, pod: &str) -> (StatusCode, Stream)
 where
     B: hyper::body::Body<Data = Bytes, Error: Display> + Send + 'static,
@@ -147,4 +175,24 @@ where
     let (status, body) = (answer.status(), answer.into_body());
     let body = body.map_err(move |error| failed(&doing, &error)).boxed_unsync();
     (status, Stream { body, pod: pod.to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_given_or_in_a_file() {
+        let of = |given: &str, file: &str| {
+            token(|name| Some(if name == "BALSA_TOKEN" { given } else { file }.into()))
+        };
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "filed").unwrap();
+        let path = file.path().display().to_string();
+        assert_eq!(of("given", &path), Ok(Some("given".into())));
+        assert_eq!(of("", &path), Ok(Some("filed".into())));
+        assert_eq!(of("", ""), Ok(None));
+        drop(file);
+        assert!(of("", &path).unwrap_err().to_string().contains(&path));
+    }
 }
