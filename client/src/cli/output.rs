@@ -6,7 +6,7 @@ use super::table::{Cell, table};
 use super::terminal::{self, Look};
 use crate::client::Told;
 use crate::failover::Report;
-use balsa_wire::access::{Peers, Security};
+use balsa_wire::access::Security;
 use balsa_wire::backup::BackupAnswer;
 use balsa_wire::cluster::{ClusterAnswer, Member, MemberAddress};
 use balsa_wire::duration::format_ms;
@@ -242,8 +242,8 @@ impl Output {
         });
     }
 
-    /// As [`Output::bytes`].
-    pub(super) fn status(&self, Told { seen, whole }: &Told) -> bool {
+    /// As [`Output::bytes`]. `keys`: which member has which cluster keys, if any has one.
+    pub(super) fn status(&self, Told { seen, whole }: &Told, keys: Option<String>) -> bool {
         self.print(whole, || {
             let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "none".to_owned());
             let mut lines = format!(
@@ -259,10 +259,8 @@ impl Output {
                 name(&seen.role),
                 name(&seen.phase),
             );
-            if let Ok(Security { peers: Peers::Tls | Peers::Mixed, anonymous, keys }) =
-                Security::deserialize(&whole["security"])
-            {
-                lines += &format!("keys      {}; without a name: {}\n", keys.join(", "), name(&anonymous));
+            if let (Some(keys), Ok(Security { anonymous, .. })) = (keys, Security::deserialize(&whole["security"])) {
+                lines += &format!("keys      {keys}; without a name: {}\n", name(&anonymous));
             }
             if let Some(waiting) = &seen.waiting_for {
                 lines += &format!("waits for {waiting}\n");

@@ -1,17 +1,18 @@
 //! `balsa status`: asks every node at the same time, and says first how the cluster is.
 
-use super::args::StatusArgs;
+use super::args::{Format, StatusArgs};
 use super::error::CliError;
 use super::output::Output;
 use crate::Client;
 use crate::client::Told;
 use crate::error::Cause;
 use crate::transport::{Answer, Retry, parse, plain};
-use balsa_wire::cluster::{Phase, Role};
+use balsa_wire::access::Security;
+use balsa_wire::cluster::{Member, Phase, Role};
 use balsa_wire::verdict::{Finding, Outlook, Place, Tone, Verdict, judge};
 use reqwest::Method;
 use serde::Deserialize as _;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
@@ -27,7 +28,8 @@ pub(super) const REMOVED: &str =
 
 pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -> Result<(), CliError> {
     loop {
-        let round = ask_all(client).await;
+        let round = ask_all(client, output.format()).await;
+        let mut keys: Keys = round.answers.iter().filter_map(keys_of).collect();
         let told = match best(round.answers) {
             Some(told) => told,
             None if args.watch => {
@@ -42,7 +44,8 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
         }
         let (verdict, findings) = verdict(&told);
         say(output, &told, &verdict, &findings);
-        let is_read = output.status(&told);
+        keys.extend(keys_of(&told));
+        let is_read = output.status(&told, keys_in_words(&told.seen.members, &keys));
         for (address, why) in &round.silent {
             output.note(&format!("{address} does not answer: {why}"));
         }
@@ -70,8 +73,8 @@ struct Round {
 }
 
 /// Asks the endpoints, and the members that they name. It waits for all endpoints, but for other members only as long as no leader
-/// has answered: their addresses may lead nowhere from here.
-async fn ask_all(client: &Client) -> Round {
+/// has answered: their addresses may lead nowhere from here. Only for the text about their keys does it wait for all.
+async fn ask_all(client: &Client, format: Format) -> Round {
     let (transport, limit) = (client.transport(), PATIENCE.min(client.timeout()));
     let given = transport.given();
     let mut known: BTreeSet<String> = given.iter().cloned().collect();
@@ -102,7 +105,9 @@ async fn ask_all(client: &Client) -> Round {
             Err(why) if is_given => round.silent.push((address, why)),
             Err(_) => {}
         }
-        if given_left == 0 && round.answers.iter().any(|told| told.seen.role == Role::Leader) {
+        let needs_all = format == Format::Text
+            && round.answers.iter().filter_map(keys_of).any(|(_, keys)| !keys.is_empty());
+        if given_left == 0 && !needs_all && round.answers.iter().any(|told| told.seen.role == Role::Leader) {
             break;
         }
     }
@@ -115,6 +120,34 @@ fn best(answers: Vec<Told>) -> Option<Told> {
         let is_member = seen.phase == Phase::Running;
         (is_member && seen.leader.is_some(), is_member, seen.term, seen.role == Role::Leader)
     })
+}
+
+/// The names of the cluster keys of the nodes that have answered, by their IDs.
+type Keys = BTreeMap<String, Vec<String>>;
+
+fn keys_of(Told { seen, whole }: &Told) -> Option<(String, Vec<String>)> {
+    let keys = Security::deserialize(&whole["security"]).map(|security| security.keys);
+    Some((seen.node.clone()?, keys.unwrap_or_default()))
+}
+
+/// Which member has which keys; `None`: none is known to have any.
+fn keys_in_words(members: &[Member], keys: &Keys) -> Option<String> {
+    members.iter().filter_map(|member| keys.get(&member.id)).find(|keys| !keys.is_empty())?;
+    let mut slots: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for member in members {
+        let names = match keys.get(&member.id) {
+            None => "unknown".to_owned(),
+            Some(keys) if keys.is_empty() => "none".to_owned(),
+            Some(keys) => keys.join(", "),
+        };
+        slots.entry(names).or_default().push(member.slot.to_string());
+    }
+    let groups = slots.iter().map(|(names, at)| match at.len() {
+        all if all == members.len() => format!("{names} at all members"),
+        1 => format!("{names} at slot {}", at[0]),
+        _ => format!("{names} at slots {}", at.join(", ")),
+    });
+    Some(groups.collect::<Vec<_>>().join("; "))
 }
 
 /// The node's own verdict, or what an older node would say.
@@ -162,6 +195,33 @@ mod tests {
             "commit_index": 1, "caught_up": true, "store": { "applied_index": 1, "revision": 1, "digest": "" }, "members": [],
         });
         Told { seen: ClusterAnswer::deserialize(&whole).unwrap(), whole }
+    }
+
+    #[test]
+    fn the_keys_of_one_member_do_not_speak_for_the_others() {
+        let member = |slot: u32| {
+            json!({
+                "id": slot.to_string(), "slot": slot, "membership": "voter", "leader": false, "peer_address": "p:1",
+                "client_address": "c:1", "match_index": 1, "lag": 0, "health": "healthy", "version": "1",
+            })
+        };
+        let members: Vec<Member> = serde_json::from_value(json!([0, 1, 2].map(member))).unwrap();
+        let answer = |(slot, keys): (usize, &&str)| {
+            let mut told = told(&slot.to_string(), "running", "follower", 1, None);
+            let keys: Vec<&str> = keys.split_whitespace().collect();
+            told.whole["security"] = json!({ "peers": "tls", "anonymous": "nothing", "keys": keys });
+            keys_of(&told)
+        };
+        for (answers, words) in [
+            (&["a b", "a b", "a b"][..], Some("a, b at all members")),
+            (&["a b", "a", "a b"], Some("a at slot 1; a, b at slots 0, 2")),
+            (&["a b", "b a"], Some("a, b at slot 0; b, a at slot 1; unknown at slot 2")),
+            (&["", "", "a"], Some("a at slot 2; none at slots 0, 1")),
+            (&["", ""], None),
+        ] {
+            let keys = answers.iter().enumerate().filter_map(answer).collect();
+            assert_eq!(keys_in_words(&members, &keys).as_deref(), words);
+        }
     }
 
     #[test]
