@@ -23,7 +23,7 @@ pub use lab::Lab;
 pub use load::{Load, LoadReport, Pause, Steady};
 pub use namespace::Namespace;
 pub use prometheus::Prometheus;
-pub use release::{Pod, Release, chart};
+pub use release::{Pod, Release, chart, is_401};
 pub use tool::deploy;
 
 /// Selects the node Pods of a release.

@@ -65,6 +65,21 @@ impl Release<'_> {
         self.helm("upgrade", &[&["--reuse-values"], settings].concat()).await
     }
 
+    /// Uninstalls the chart, and waits until its Pods are gone. Their volumes stay.
+    pub async fn uninstall(&self, patience: Duration) -> Outcome<()> {
+        let uninstall = ["uninstall", NAME, "--namespace", self.namespace.name()];
+        self.namespace.lab().call("helm", &uninstall, "", HELM_LIMIT).await?;
+        eventually("the Pods to be gone", patience, async || Ok(self.pods().await?.is_empty().then_some(())))
+            .await
+    }
+
+    /// Runs `helm test`.
+    pub async fn test(&self) -> Outcome<()> {
+        let timeout = format!("--timeout={}s", HELM_LIMIT.as_secs());
+        let test = ["test", NAME, "--namespace", self.namespace.name(), &timeout];
+        self.namespace.lab().call("helm", &test, "", HELM_LIMIT + Duration::from_secs(10)).await.map(drop)
+    }
+
     /// Installs another chart, with the image to upgrade from.
     pub async fn install_chart<'a>(namespace: &'a Namespace, chart: &Path) -> Outcome<Release<'a>> {
         let release = Release { namespace, image: namespace.lab().old_image()? };
@@ -122,10 +137,15 @@ impl Release<'_> {
         self.namespace.lab().kubectl(&["get", "--raw", &path]).await
     }
 
+    /// Whether a Pod's node answers strangers with a 401. No answer, or another error, is no refusal.
+    pub async fn refuses_stranger(&self, pod: &str, path: &str) -> bool {
+        self.stranger(pod, path).await.is_err_and(|failure| is_401(&failure))
+    }
+
     /// The view that a Pod's node has of the cluster: what everybody sees, or else who is inside the Pod.
     pub async fn look(&self, pod: &str) -> Outcome<ClusterAnswer> {
         let text = match self.stranger(pod, "v1/cluster").await {
-            Err(Failure(why)) if why.contains("provide credentials") => {
+            Err(failure) if is_401(&failure) => {
                 self.namespace.kubectl(&["exec", pod, "--", "/balsa", "status", "--output", "json"]).await?
             }
             seen => seen?,
@@ -212,6 +232,11 @@ impl Release<'_> {
         })
         .await
     }
+}
+
+/// Whether kubectl has failed with a 401. It has its own words for that, and does not show those of the answer.
+pub fn is_401(Failure(why): &Failure) -> bool {
+    why.contains("provide credentials")
 }
 
 /// The chart in this tree.
