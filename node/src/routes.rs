@@ -12,7 +12,7 @@ macro_rules! routes {
             /// All routes, in the order of their discriminants.
             pub const ALL: &[Route] = &[$(Route::$name,)*];
 
-            /// The path, as metrics name it.
+            /// The path, as metrics and the API's description name it.
             pub fn label(self) -> &'static str {
                 match self { $(Route::$name => $path,)* }
             }
@@ -25,7 +25,7 @@ macro_rules! routes {
     };
 }
 
-// `/livez` is also at `/healthz`; `/` is what balancers check by default; `none` is any other path.
+// `/` is what balancers check by default; `none` is any other path.
 routes! {
     RootKey "/{key}" "GET, HEAD, PUT, DELETE",
     Clear "/clear" "POST",
@@ -73,6 +73,30 @@ pub enum Admission {
 }
 
 impl Route {
+    /// The path as the router reads it, where `{*name}` may contain slashes.
+    pub fn pattern(self) -> String {
+        match self {
+            Route::KvKey | Route::Lock | Route::Ui => self.label().replace('{', "{*"),
+            _ => self.label().to_owned(),
+        }
+    }
+
+    /// Other paths that lead here.
+    pub fn aliases(self) -> &'static [&'static str] {
+        match self {
+            Route::Livez => &["/healthz"],
+            Route::Ui => &["/ui", "/ui/", "/favicon.ico"],
+            _ => &[],
+        }
+    }
+
+    /// What the path has before and after its variable part.
+    pub fn around_variable(self) -> (&'static str, &'static str) {
+        let label = self.label();
+        let (before, after) = label.split_once('{').unwrap_or((label, ""));
+        (before, after.split_once('}').map_or("", |(_, after)| after))
+    }
+
     /// Who may ask for this.
     pub fn admission(self) -> Admission {
         match self {

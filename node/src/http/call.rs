@@ -139,9 +139,7 @@ impl Call {
     /// What the path has in place of the variable part of its route.
     pub(super) fn part(&self) -> &str {
         let path = self.parts.uri.path();
-        let label = self.route.label();
-        let (before, after) = label.split_once('{').unwrap_or((label, ""));
-        let after = after.split_once('}').map_or("", |(_, after)| after);
+        let (before, after) = self.route.around_variable();
         path.strip_prefix(before).and_then(|rest| rest.strip_suffix(after)).unwrap_or_default()
     }
 

@@ -1,7 +1,7 @@
-//! The entry point of all requests: the table of routes, and what every answer has.
+//! The entry point of all requests: the handlers of each route, and what every answer has.
 //!
 //! axum finds the handler. What handlers return goes past its router to the connection ([`CONTEXT`]), because only that can send
-//! an endless answer, and because status, metrics and limits concern all answers alike.
+//! an endless answer, and because status, metrics and limits concern all answers alike (`docs/decisions/0014`).
 
 use super::activity::Activity;
 use super::answer::Answer;
@@ -116,65 +116,61 @@ impl Api {
 
 fn router(shared: &Arc<Shared>) -> axum::Router {
     let at = |route| At { shared: Arc::clone(shared), route };
-    let on = |route, methods: MethodRouter<At>| methods.fallback(wrong_method).with_state(at(route));
     let none = || any(nothing).with_state(at(Route::Nothing));
-    let key = || get(kv::get).put(kv::put).delete(kv::delete);
-    axum::Router::new()
-        .route("/{key}", on(Route::RootKey, key()))
-        .route("/clear", on(Route::Clear, post(kv::clear)))
-        .route("/v1/kv", on(Route::Kv, get(range::get).delete(range::delete)))
-        .route("/v1/kv/", any(name_missing).with_state(at(Route::KvKey)))
-        .route("/v1/kv/{*key}", on(Route::KvKey, key()))
-        .route("/v1/txn", on(Route::Txn, post(txn::post)))
-        .route("/v1/leases", on(Route::Leases, get(leases::list).post(leases::grant)))
-        .route("/v1/leases/{id}", on(Route::Lease, get(leases::get).delete(leases::revoke)))
-        .route("/v1/leases/{id}/keepalive", on(Route::KeepAlive, post(leases::keep)))
-        .route("/v1/locks", on(Route::Locks, get(locks::list)))
-        .route("/v1/locks/", any(name_missing).with_state(at(Route::Lock)))
-        .route(
-            "/v1/locks/{*name}",
-            on(Route::Lock, get(locks::get).post(locks::acquire).delete(locks::release)),
-        )
-        .route("/v1/sessions", on(Route::Sessions, post(sessions::open)))
-        .route("/v1/watch", on(Route::Watch, get(watch::get).head(wrong_method)))
-        .route("/v1/compact", on(Route::Compact, post(history::compact)))
-        .route("/v1/backup", on(Route::Backup, get(backup::get).head(wrong_method)))
-        .route("/v1/cluster", on(Route::Cluster, get(cluster::get)))
-        .route("/v1/samples", on(Route::Samples, get(cluster::samples)))
-        .route("/v1/cluster/members", on(Route::Members, post(cluster::add_member)))
-        .route("/v1/cluster/members/{id}", on(Route::Member, delete(cluster::remove)))
-        .route("/v1/cluster/members/{id}/promote", on(Route::Promote, post(cluster::promote)))
-        .route(
-            "/v1/cluster/transfer-leadership",
-            on(Route::TransferLeadership, post(cluster::transfer_leadership)),
-        )
-        .route("/v1/whoami", on(Route::Whoami, get(access::whoami)))
-        .route("/v1/roles", on(Route::Roles, get(access::list_roles)))
-        .route(
-            "/v1/roles/{name}",
-            on(Route::Role, get(access::get_role).put(access::put_role).delete(access::delete_role)),
-        )
-        .route(
-            "/v1/tokens",
-            on(Route::Tokens, get(access::list_tokens).post(access::new_token).delete(access::revoke_tokens)),
-        )
-        .route("/v1/tokens/{id}", on(Route::Token, delete(access::revoke_token)))
-        .route("/livez", on(Route::Livez, get(health::live)))
-        .route("/healthz", on(Route::Livez, get(health::live)))
-        .route("/readyz", on(Route::Readyz, get(health::ready)))
-        .route("/metrics", on(Route::Metrics, get(health::metrics)))
-        .route("/openapi.json", on(Route::OpenApi, get(openapi::get)))
-        // OPTIONS is the default of HAProxy.
-        .route("/", on(Route::Root, get(health::root).options(health::root)))
-        // For the router, an ID may be empty.
-        .route("/v1/leases//keepalive", none())
-        .route("/v1/cluster/members//promote", none())
-        .route("/v1", none())
-        .route("/ui", on(Route::Ui, get(console::file)))
-        .route("/ui/", on(Route::Ui, get(console::file)))
-        .route("/ui/{*file}", on(Route::Ui, get(console::file)))
-        .route("/favicon.ico", on(Route::Ui, get(console::file)))
-        .fallback_service(none())
+    let mut router = axum::Router::new();
+    for &route in Route::ALL {
+        let Some(methods) = handlers(route) else { continue };
+        let methods = methods.fallback(wrong_method).with_state(at(route));
+        for alias in route.aliases() {
+            router = router.route(alias, methods.clone());
+        }
+        router = router.route(&route.pattern(), methods);
+        let (before, after) = route.around_variable();
+        router = match route {
+            Route::KvKey | Route::Lock => router.route(before, any(name_missing).with_state(at(route))),
+            // For the router, an ID within a path may be empty.
+            _ if !after.is_empty() => router.route(&format!("{before}{after}"), none()),
+            _ => router,
+        };
+    }
+    router.route("/v1", none()).fallback_service(none())
+}
+
+/// Who answers each method of a route.
+fn handlers(route: Route) -> Option<MethodRouter<At>> {
+    Some(match route {
+        Route::RootKey | Route::KvKey => get(kv::get).put(kv::put).delete(kv::delete),
+        Route::Clear => post(kv::clear),
+        Route::Kv => get(range::get).delete(range::delete),
+        Route::Txn => post(txn::post),
+        Route::Leases => get(leases::list).post(leases::grant),
+        Route::Lease => get(leases::get).delete(leases::revoke),
+        Route::KeepAlive => post(leases::keep),
+        Route::Locks => get(locks::list),
+        Route::Lock => get(locks::get).post(locks::acquire).delete(locks::release),
+        Route::Sessions => post(sessions::open),
+        Route::Watch => get(watch::get).head(wrong_method),
+        Route::Compact => post(history::compact),
+        Route::Backup => get(backup::get).head(wrong_method),
+        Route::Cluster => get(cluster::get),
+        Route::Samples => get(cluster::samples),
+        Route::Members => post(cluster::add_member),
+        Route::Member => delete(cluster::remove),
+        Route::Promote => post(cluster::promote),
+        Route::TransferLeadership => post(cluster::transfer_leadership),
+        Route::Whoami => get(access::whoami),
+        Route::Roles => get(access::list_roles),
+        Route::Role => get(access::get_role).put(access::put_role).delete(access::delete_role),
+        Route::Tokens => get(access::list_tokens).post(access::new_token).delete(access::revoke_tokens),
+        Route::Token => delete(access::revoke_token),
+        Route::Livez => get(health::live),
+        Route::Readyz => get(health::ready),
+        Route::Metrics => get(health::metrics),
+        Route::OpenApi => get(openapi::get),
+        Route::Ui => get(console::file),
+        Route::Root => get(health::root).options(health::root), // OPTIONS is the default of HAProxy
+        Route::Nothing => return None,
+    })
 }
 
 /// The path does not support the method.
