@@ -12,6 +12,11 @@
 //! (uncommitted bytes, bytes handed out to apply), so those queues need no bound of their own and can never block each
 //! other.
 //!
+//! The lanes to the log and to the store's writer both have a queue and a short way past it, but are two types, because they
+//! share little else. The log's has one sender, which delays the thread's wake-up, and its thread also wakes by time: to
+//! mark the end of the log, and to try a full disk again. The store's has many senders, each of which wakes the thread at
+//! once, and its short way may take only part of a job. What is common is a counter and a `try_lock`.
+//!
 //! No thread survives a failure of the disk or a broken invariant: the node stops, and never guesses what was on the disk.
 //!
 //! [`Engine`]: balsa_engine::Engine
