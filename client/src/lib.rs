@@ -28,8 +28,9 @@
 //! file for each kind of request: `request` (one key), `range`, `txn`, `leases`, `watch`, `access`, `backup`; [`recipes`], made of
 //! leases and locks; [`failover`], the failover test; [`mod@bench`]; `cli`.
 //!
-//! A program that only talks to a cluster needs no features: with `default-features = false`, command line tool, benchmark and
-//! failover test are left out, and with them a quarter of the crates that are built.
+//! A program that only talks to a cluster needs no features: with `default-features = false`, command line tool, benchmark,
+//! failover test and TLS are left out, and with them more than a third of the crates that are built. For endpoints that begin
+//! with `https://`, add the feature `tls`.
 //!
 //! Deliberately not here: caching, and any rule of the store. Every value comes from a node.
 
