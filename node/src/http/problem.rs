@@ -17,6 +17,7 @@ use balsa_engine::request::{AdminError, ReadError, Unavailable, WriteError};
 use balsa_store::command::{self, Answer as Applied};
 use balsa_wire::access::AccessProblem;
 use balsa_wire::cluster::Check;
+use balsa_wire::header::{TIMEOUT_MS_MAX, TIMEOUT_MS_MIN};
 use balsa_wire::percent::DecodeError;
 use balsa_wire::problem::{CONTENT_TYPE, Code, Outcome, Problem};
 use hyper::StatusCode;
@@ -139,7 +140,7 @@ pub enum Failure {
     #[error("Balsa-Owner must be percent-encoded text of at most 256 bytes")]
     Owner,
     /// `Balsa-Timeout-Ms` is invalid.
-    #[error("Balsa-Timeout-Ms must be a number of milliseconds from 1000 to 9999999")]
+    #[error("Balsa-Timeout-Ms must be a number of milliseconds from {TIMEOUT_MS_MIN} to {TIMEOUT_MS_MAX}")]
     Timeout,
     /// The node accepts no more watchers.
     #[error(transparent)]
