@@ -233,15 +233,14 @@ async fn the_only_founder_joins_again_though_it_was_removed_long_ago() -> Outcom
     cluster.wait_for_phase(0, Phase::Removed).await?;
     cluster.wait_for_voters(1, 2).await?;
     cluster.kill(0)?;
+    let failed_dials = async || -> Outcome<Option<String>> {
+        let metrics = cluster.ask_well(1, Ask::get("/metrics")).await?.text();
+        Ok(metrics.lines().find(|line| line.starts_with("balsa_peer_dial_failures_total")).map(str::to_owned))
+    };
     eventually("nobody to look for it any more", PATIENCE, async || {
-        let mut dials = Vec::new();
-        for _ in 0..2 {
-            let metrics = cluster.ask_well(1, Ask::get("/metrics")).await?.text();
-            let failed = metrics.lines().find(|line| line.starts_with("balsa_peer_dial_failures_total"));
-            dials.push(failed.map(str::to_owned));
-            tokio::time::sleep(Duration::from_secs(2)).await;
-        }
-        Ok((dials[0].is_some() && dials[0] == dials[1]).then_some(()))
+        let before = failed_dials().await?;
+        tokio::time::sleep(Duration::from_secs(2)).await; // longer than the longest pause between two dials
+        Ok((before.is_some() && before == failed_dials().await?).then_some(()))
     })
     .await?;
     cluster.restart(0)?;
