@@ -82,7 +82,7 @@ struct Arguments {
     /// The program cargo-mutants
     #[arg(long, value_name = "FILE")]
     tool: PathBuf,
-    /// The directory for all builds
+    /// The directory for all builds, and for the outcome of each mutant
     #[arg(long, value_name = "FOLDER")]
     work: PathBuf,
 }
@@ -102,7 +102,7 @@ fn run(arguments: &Arguments) -> Result<(bool, String), String> {
         mutants.extend(mutant::list(&arguments.tool, &root, package.name, package.files)?);
     }
     let keys: BTreeSet<&str> = mutants.iter().map(|mutant| mutant.key.as_str()).collect();
-    let mut report = Report::read(&root.join("tests/mutants/report.txt"), |key| keys.contains(key))?;
+    let mut report = Report::read(&arguments.work.join("outcomes.txt"), |key| keys.contains(key))?;
     let limit = arguments.minutes.map(|minutes| Duration::from_secs(60 * minutes));
     let limit = if arguments.quick { Some(QUICK) } else { limit };
     let numbered = || (0..).zip(&mutants);
@@ -144,7 +144,13 @@ fn run(arguments: &Arguments) -> Result<(bool, String), String> {
     }
     report.save()?;
     println!("{} s in total", begun.elapsed().as_secs());
-    verdict(&root, &report, mutants.len(), limit.is_none() && arguments.only.is_none())
+    let is_whole = limit.is_none() && arguments.only.is_none();
+    let (passed, figures) = verdict(&root, &report, mutants.len(), is_whole)?;
+    if report.len() == mutants.len() {
+        let path = root.join("tests/mutants/report.txt");
+        fs::write(&path, report.summary(&figures)).map_err(|error| format!("{}: {error}", path.display()))?;
+    }
+    Ok((passed, figures))
 }
 
 /// Checks that there is a file with each name. cargo-mutants ignores those without one, so nothing would be changed there.

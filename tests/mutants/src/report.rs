@@ -1,4 +1,5 @@
-//! The results so far, as text: `OUTCOME<tab>KEY`, sorted by key.
+//! The results so far, as text: `OUTCOME<tab>KEY`, sorted by key. They stay in the work folder; the repository has only
+//! their [summary](Report::summary).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -39,9 +40,12 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Reads the file, and keeps the mutants that still exist.
+    /// Reads the file, if there is one, and keeps the mutants that still exist.
     pub(crate) fn read(path: &Path, is_there: impl Fn(&str) -> bool) -> Result<Report, String> {
-        let text = std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
+        let text = match std::fs::read_to_string(path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
+            text => text.map_err(|error| format!("{}: {error}", path.display()))?,
+        };
         let mut outcomes = BTreeMap::new();
         for line in text.lines() {
             let known = line
@@ -60,6 +64,12 @@ impl Report {
         std::fs::write(&self.path, text).map_err(|error| format!("{}: {error}", self.path.display()))
     }
 
+    /// The figures, and below them the mutants that survive.
+    pub(crate) fn summary(&self, figures: &str) -> String {
+        let survivors = self.outcomes.iter().filter(|(_, outcome)| **outcome == Outcome::Missed);
+        survivors.fold(format!("{figures}\n\n"), |text, (key, _)| text + key + "\n")
+    }
+
     pub(crate) fn get(&self, key: &str) -> Option<Outcome> {
         self.outcomes.get(key).copied()
     }
@@ -74,5 +84,19 @@ impl Report {
 
     pub(crate) fn count(&self, outcome: Outcome) -> usize {
         self.outcomes.values().filter(|other| **other == outcome).count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_first_run_begins_empty_and_its_summary_names_only_survivors() {
+        let mut report = Report::read(Path::new("/nowhere/outcomes.txt"), |_| true).unwrap();
+        for (outcome, key) in NAMES {
+            report.set(key, outcome);
+        }
+        assert_eq!(report.summary("4 tried"), "4 tried\n\nmissed\n");
     }
 }
