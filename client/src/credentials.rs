@@ -87,11 +87,19 @@ impl Token {
     }
 }
 
-/// The certificates that nodes must show: those in the file `BALSA_CA`, or this Pod's.
+/// The certificates that nodes must show: those in `BALSA_CA` or in the file that it names, or this Pod's.
 #[cfg(feature = "tls")]
 pub(crate) fn ca_of_machine() -> Result<Trusted, String> {
+    ca_in(variable("BALSA_CA"))
+}
+
+#[cfg(feature = "tls")]
+fn ca_in(given: Option<String>) -> Result<Trusted, String> {
+    if let Some(text) = given.as_ref().filter(|text| text.contains("-----BEGIN ")) {
+        return Ok(Trusted { certificates: text.trim().into(), file: None });
+    }
     let of_pod = || Some(Path::new(OF_POD).join("ca.crt")).filter(|path| path.exists());
-    let file = variable("BALSA_CA").map(PathBuf::from).or_else(of_pod);
+    let file = given.map(PathBuf::from).or_else(of_pod);
     let file = file.ok_or("for https://, set BALSA_CA to the file that `balsa-node ca` prints")?;
     let unreadable = |error| format!("the certificates {} cannot be read: {error}", file.display());
     let certificates = fs::read(&file).map_err(unreadable)?;
@@ -129,6 +137,18 @@ mod tests {
                 "{endpoint} {is_encrypted}"
             );
         }
+    }
+
+    #[cfg(feature = "tls")]
+    #[test]
+    fn certificates_are_given_as_text_or_as_a_file() {
+        let text = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----";
+        let given = ca_in(Some(format!(" {text}\n"))).unwrap();
+        assert_eq!((&given.certificates[..], given.file), (text.as_bytes(), None));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, text).unwrap();
+        let named = ca_in(Some(file.path().display().to_string())).unwrap();
+        assert_eq!((&named.certificates[..], named.file.as_deref()), (text.as_bytes(), Some(file.path())));
     }
 
     #[test]

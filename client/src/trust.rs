@@ -47,7 +47,7 @@ fn verifier(
         roots.add(certificate.map_err(|error| damaged(&error))?).map_err(|error| damaged(&error))?;
     }
     if roots.is_empty() {
-        return Err("BALSA_CA names a file without certificates; `balsa-node ca` prints them".to_owned());
+        return Err("BALSA_CA has no certificates; `balsa-node ca` prints them".to_owned());
     }
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
     verifier.build().map_err(|error| damaged(&error))
