@@ -2,6 +2,7 @@
 
 #[cfg(feature = "tls")]
 use crate::trust::Trusted;
+use balsa_wire::problem::Problem;
 use std::env;
 use std::fs;
 use std::net::IpAddr;
@@ -79,6 +80,15 @@ impl Token {
         }
     }
 
+    /// Adds to a node's problem that it comes from a token that was not sent, which the node cannot know.
+    pub(crate) fn explain(&self, problem: &mut Problem, endpoint: &str, is_encrypted: bool) {
+        if problem.status == 401 && !matches!(self, Token::None) && !is_encrypted && !is_local(endpoint) {
+            problem.detail += &format!(
+                ". This client has a token, but does not send it to another machine in the clear: use https://{endpoint}"
+            );
+        }
+    }
+
     /// A node has refused the token: the file may have another one by now.
     pub(crate) fn refused(&self) {
         if let Token::File(_, read) = self {
@@ -136,6 +146,23 @@ mod tests {
                 shown,
                 "{endpoint} {is_encrypted}"
             );
+        }
+    }
+
+    #[test]
+    fn a_401_says_that_the_token_was_not_sent() {
+        let given = Token::Given("secret".into());
+        for (token, status, endpoint, is_encrypted, is_said) in [
+            (&given, 401, "a.example:3000", false, true),
+            (&given, 404, "a.example:3000", false, false),
+            (&given, 401, "a.example:3000", true, false),
+            (&given, 401, "localhost:3000", false, false),
+            (&Token::None, 401, "a.example:3000", false, false),
+        ] {
+            let code = balsa_wire::problem::Code::Other;
+            let mut problem = Problem { status, ..Problem::new(code, "no".to_owned()) };
+            token.explain(&mut problem, endpoint, is_encrypted);
+            assert_eq!(problem.detail.contains(&format!("use https://{endpoint}")), is_said, "{problem:?}");
         }
     }
 
