@@ -79,7 +79,8 @@ impl Builder {
     }
 
     /// For endpoints that begin with `https://`: the certificates that `balsa-node ca` prints (PEM). Default: those in the file that
-    /// the variable `BALSA_CA` names, or in `/var/run/secrets/balsa/ca.crt`, which is read again for each connection. Needs the feature `tls`.
+    /// the variable `BALSA_CA` names, or in `/var/run/secrets/balsa/ca.crt`, which is read again for each connection. The variable may also
+    /// hold the text itself. Needs the feature `tls`.
     pub fn ca(mut self, certificates: impl Into<Vec<u8>>) -> Builder {
         self.ca = Some(certificates.into());
         self

@@ -364,7 +364,10 @@ impl Transport {
         };
         let is_problem = text(&headers, "content-type").is_some_and(|kind| kind.starts_with(CONTENT_TYPE));
         match serde_json::from_slice::<Problem>(&body) {
-            Ok(problem) if is_problem => Attempt::Problem(Box::new(problem)),
+            Ok(mut problem) if is_problem => {
+                self.token.explain(&mut problem, endpoint, self.scheme == "https");
+                Attempt::Problem(Box::new(problem))
+            }
             _ => {
                 let start = String::from_utf8_lossy(&body[..body.len().min(200)]).into_owned();
                 let cause =

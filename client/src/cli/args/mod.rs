@@ -43,8 +43,8 @@ Examples:
   balsa --endpoints http://a:3000,http://b:3000 status
 
 Any node takes any request, so one endpoint is enough. With several, the client fails over when a node is down.
-For https://, BALSA_CA names the file that `balsa-node ca` prints. BALSA_TOKEN, or the file that BALSA_TOKEN_FILE names, proves
-who asks.
+For https://, BALSA_CA names the file that `balsa-node ca` prints, or holds its text. BALSA_TOKEN, or the file that
+BALSA_TOKEN_FILE names, proves who asks.
 A call is retried until its deadline. A write is applied at most once, however often it is sent.
 
 Exit codes:
