@@ -123,7 +123,9 @@ async fn the_audit_log_tells_administrators_apart() -> Outcome<()> {
     let (path, headers) = ("/v3/kv/compaction", [("authorization", admin.as_str())]);
     let compact = Ask { method: "POST", path, headers: &headers, body: "{\"revision\":1}" };
     http::send(&cluster.argument(0, "--etcd-listen")?, compact, PATIENCE).await.unwrap();
-    audited(&mut cluster, 0, &[path, "root as tests"]).await
+    audited(&mut cluster, 0, &[path, "root as tests"]).await?;
+    token(&cluster, "web").await?;
+    audited(&mut cluster, 0, &["/v1/tokens", "root as tests"]).await
 }
 
 /// Whatever else is not ready yet, nobody without a name gets more than a refusal.

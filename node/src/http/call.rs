@@ -110,7 +110,7 @@ impl FromRequest<At> for WithBody {
             asker.caller.check(Can::Anything, Over::Any)?;
         }
         if asker.state.tls.is_some() && audit::is_noted(route, &parts.method, parts.uri.query()) {
-            let _ = CONTEXT.try_with(|context| context.noted.set(Some(asker.caller.name().to_owned())));
+            let _ = CONTEXT.try_with(|context| context.noted.set(Some(asker.caller.for_audit())));
         }
         Ok(WithBody(Call { asker, route, parts: Box::new(parts), activity }, body))
     }
