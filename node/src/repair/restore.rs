@@ -61,7 +61,7 @@ pub struct Restoration {
     pub backup: Header,
     /// Its length, in bytes.
     pub bytes: u64,
-    /// Whose tokens are valid again, one for each.
+    /// Whose tokens are valid again, one for each; of many, the last item is the number of the others.
     pub token_owners: Vec<String>,
     /// The revision at which the new cluster begins.
     pub new_revision: u64,
@@ -168,7 +168,7 @@ fn restore_file(
     let mut sink = SnapshotSink::checking();
     let (backup, bytes) = backup_file::read_into(file, &mut sink)?;
     let token_owners = match tokens {
-        Tokens::Kept => sink.token_owners().to_vec(),
+        Tokens::Kept => in_brief(sink.token_owners()),
         Tokens::Dropped => Vec::new(),
     };
     let Some(to) = Succession::of(backup.index, backup.revision, now_ms()) else {
@@ -293,6 +293,13 @@ impl Work<'_> {
         }
         Ok(store.install_snapshot(sink.stage()?)?)
     }
+}
+
+/// The first names, and how many others there are. On Kubernetes, the whole answer must fit into the 4 KiB of a Pod's last message.
+fn in_brief(names: &[String]) -> Vec<String> {
+    const NAMED_MAX: usize = 16;
+    let others = (names.len() > NAMED_MAX).then(|| format!("{} others", names.len() - NAMED_MAX));
+    names.iter().take(NAMED_MAX).cloned().chain(others).collect()
 }
 
 #[cfg(test)]

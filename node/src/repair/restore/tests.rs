@@ -229,3 +229,10 @@ fn tokens_come_back_only_if_they_are_wanted() {
         assert_eq!(restored.reader().view().access().tokens().len(), left);
     }
 }
+
+#[test]
+fn of_many_owners_of_tokens_only_the_first_are_named() {
+    let names: Vec<String> = (0..10_000).map(|number| format!("web-{number}")).collect();
+    assert_eq!(in_brief(&names[..16]), names[..16]);
+    assert_eq!(in_brief(&names)[15..], ["web-15", "9984 others"]);
+}
