@@ -110,7 +110,7 @@ async fn serve_those_who_may(release: &Release<'_>) -> Outcome<String> {
     release.wait_for_writes(CALM_WRITES, LIMIT).await?;
     // Without TLS, the client keeps its token to itself: it is a stranger, and hears what a Pod needs.
     let service = format!("{NAME}.{}.svc", namespace.name());
-    let needs = format!("for the audience {service}");
+    let needs = format!("audience: {service}");
     for (scheme, words) in
         [("https", ["may not read", "forbidden"]), ("http", [&needs, "credentials_required"])]
     {
