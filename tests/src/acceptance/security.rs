@@ -396,9 +396,10 @@ async fn handshakes(seconds: u64) -> Outcome<String> {
 
 async fn watchers(count: usize) -> Outcome<String> {
     let (mut cluster, files) = closed(&[]).await?;
-    let client = encrypted(&cluster, 0, &files)?;
+    let leader = cluster.wait_for_leader(&cluster.running()).await?; // where the client goes
+    let client = encrypted(&cluster, leader, &files)?;
     client.put("a", &0).await.context("put")?;
-    let before = cluster.process(0).resident_bytes()?;
+    let before = cluster.process(leader).resident_bytes()?;
     let mut watches = Vec::new();
     while watches.len() < count {
         let mut watch = client.watch_key("a");
@@ -409,8 +410,8 @@ async fn watchers(count: usize) -> Outcome<String> {
     for watch in &mut watches {
         while !matches!(watch.next().await.context("watch")?, WatchEvent::Put { .. }) {}
     }
-    let each = cluster.process(0).resident_bytes()?.saturating_sub(before) / count as u64;
-    let open = gauge(&cluster, 0, "balsa_watchers").await?;
+    let each = cluster.process(leader).resident_bytes()?.saturating_sub(before) / count as u64;
+    let open = gauge(&cluster, leader, "balsa_watchers").await?;
     let figures = format!("{open} watchers with TLS, {:.1} KiB each", each as f64 / 1024.0);
     ensure(open == count, || format!("not all of {count} are at the node: {figures}"))?;
     ensure(each <= WATCHER_BYTES_MAX, || format!("too much memory: {figures}"))?;
