@@ -1,12 +1,13 @@
 //! The client: how it is built, and the calls it offers.
 
+use crate::connections::Scheme;
 use crate::credentials::Token;
 use crate::endpoints::Endpoints;
 use crate::error::{BuildError, Cause, ReadError, WriteError};
 use crate::range::{DeleteRange, Range};
-use crate::recipes::{Election, LockRequest, Session};
+use crate::recipes::{Election, KeptLease, LockRequest};
 use crate::request::{Clear, Delete, Get, Put};
-use crate::transport::{ExactlyOnce, Request, Retry, Scheme, Transport, parse, plain, random};
+use crate::transport::{ExactlyOnce, Request, Retry, Transport, parse, plain, random};
 use crate::txn::Txn;
 use crate::watch::Watch;
 use balsa_wire::address;
@@ -247,8 +248,8 @@ impl Client {
     }
 
     /// Grants a lease and keeps it alive in the background, for keys and locks that should end with this process.
-    pub async fn session(&self, ttl: Duration) -> Result<Session, WriteError> {
-        Session::open(self.clone(), ttl).await
+    pub async fn session(&self, ttl: Duration) -> Result<KeptLease, WriteError> {
+        KeptLease::open(self.clone(), ttl).await
     }
 
     /// Acquires a lock.

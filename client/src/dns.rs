@@ -24,13 +24,13 @@ const HOSTS_MAX: usize = 256;
 type Lookup = fn(String) -> Resolving;
 
 /// The shared lookups. Clones are the same.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(crate) struct Dns {
     hosts: Arc<Mutex<HashMap<String, Host>>>,
     lookup: Lookup,
 }
 
-#[derive(Default)]
+#[derive(Default, Debug)]
 struct Host {
     /// From the last lookup that succeeded.
     addresses: Vec<SocketAddr>,

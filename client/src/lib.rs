@@ -24,7 +24,7 @@
 //! - The error of a write says what became of it: not applied, applied, or unknown ([`WriteError`]).
 //!
 //! Modules in reading order: `endpoints` (whom to ask), `retry` (whether and when to ask again), `session` (what marks a
-//! write, so that it is not applied twice), all three pure; then `transport`, which does as they say; `client`, and a
+//! write, so that it is not applied twice), all three pure; then `transport`, which does as they say over `connections`; `client`, and a
 //! file for each kind of request: `request` (one key), `range`, `txn`, `leases`, `watch`, `access`, `backup`; [`recipes`], made of
 //! leases and locks; [`failover`], the failover test; [`mod@bench`]; `cli`.
 //!
@@ -45,6 +45,7 @@ pub mod session;
 pub mod sse;
 
 mod boot_clock;
+mod connections;
 mod credentials;
 mod dns;
 mod error;

@@ -4,16 +4,12 @@
 //! nothing about keys or the rules of the store.
 
 use crate::boot_clock::BootInstant;
+use crate::connections::{Connections, Scheme, Turn};
 use crate::credentials::Token;
-#[cfg(feature = "tls")]
-use crate::credentials::ca_of_machine;
-use crate::dns::Dns;
 use crate::endpoints::Endpoints;
 use crate::error::Cause;
 use crate::retry::{Attempt, EndpointFault, KEY_MEMORY, RetryState, Step};
 use crate::session::{Session, Ticket};
-#[cfg(feature = "tls")]
-use crate::trust::{Trusted, tls_config};
 use balsa_wire::cluster::ClusterAnswer;
 use balsa_wire::header;
 use balsa_wire::kv::SessionAnswer;
@@ -27,9 +23,6 @@ use std::time::{Duration, Instant};
 /// The longest time to connect. It is always shorter than an attempt, so that "not connected" can be told from "not
 /// answered".
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(1);
-/// A silent connection is probed at this interval, and given up after this many probes without an answer.
-const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-const PROBES: u32 = 3;
 /// The node is asked to answer this much earlier than the attempt ends.
 const ANSWER_MARGIN: Duration = Duration::from_millis(200);
 /// Bounds of one attempt. It is shorter than the call, so that a node that hangs leaves time to try another.
@@ -78,51 +71,10 @@ pub(crate) struct Answer {
 /// What became of a call that failed, and why.
 pub(crate) type Failed = (Outcome, Cause);
 
-/// How nodes are spoken with.
-#[derive(Debug)]
-pub(crate) enum Scheme {
-    Http,
-    #[cfg(feature = "tls")]
-    Https(Trusted),
-}
-
-impl Scheme {
-    /// HTTPS, with the certificates (PEM) that nodes must show. `None`: those that this machine has.
-    #[cfg(feature = "tls")]
-    pub(crate) fn encrypted(certificates: Option<Vec<u8>>) -> Result<Scheme, String> {
-        let given = |certificates| Ok(Trusted { certificates, file: None });
-        certificates.map_or_else(ca_of_machine, given).map(Scheme::Https)
-    }
-
-    #[cfg(not(feature = "tls"))]
-    pub(crate) fn encrypted(_: Option<Vec<u8>>) -> Result<Scheme, String> {
-        Err("https:// needs balsa-client with its feature `tls`".to_owned())
-    }
-}
-
-/// Begins to build the HTTP client. The library wants to know how to speak TLS even if it never will.
-#[cfg(feature = "tls")]
-fn builder(scheme: &Scheme) -> Result<reqwest::ClientBuilder, String> {
-    let trusted = match scheme {
-        Scheme::Http => None,
-        Scheme::Https(trusted) => Some(trusted),
-    };
-    Ok(reqwest::Client::builder().tls_backend_preconfigured(tls_config(trusted)?))
-}
-
-#[cfg(not(feature = "tls"))]
-fn builder(scheme: &Scheme) -> Result<reqwest::ClientBuilder, String> {
-    match scheme {
-        Scheme::Http => Ok(reqwest::Client::builder()),
-    }
-}
-
 /// What all clones of a client share.
 #[derive(Debug)]
 pub(crate) struct Transport {
-    http: reqwest::Client,
-    /// With what URLs begin.
-    scheme: &'static str,
+    connections: Connections,
     token: Token,
     // A std Mutex, since nothing awaits while it is held.
     endpoints: Mutex<Endpoints>,
@@ -132,7 +84,6 @@ pub(crate) struct Transport {
     /// requests of its session.
     waiting_session: OpenSession,
     attempt_timeout: Duration,
-    connect_timeout: Duration,
 }
 
 /// Locked while a session is opened, so that only one is.
@@ -161,30 +112,14 @@ impl Transport {
         exactly_once: ExactlyOnce,
     ) -> Result<Transport, String> {
         let attempt_timeout = attempt_timeout(timeout);
-        let connect_timeout = CONNECT_TIMEOUT_MAX.min(attempt_timeout / 2);
-        let http = builder(&scheme)?
-            .connect_timeout(connect_timeout)
-            // A request that waits for a lock or an event gets no bytes for long. Probes find out if the machine is gone.
-            .tcp_keepalive(PROBE_INTERVAL)
-            .tcp_keepalive_interval(PROBE_INTERVAL)
-            .tcp_keepalive_retries(PROBES)
-            .dns_resolver(Dns::system())
-            .redirect(reqwest::redirect::Policy::none())
-            .retry(reqwest::retry::never())
-            .no_proxy()
-            .user_agent(concat!("balsa-client/", env!("CARGO_PKG_VERSION")))
-            .build()
-            .map_err(|error| describe(&error))?;
         Ok(Transport {
-            http,
-            scheme: if matches!(scheme, Scheme::Http) { "http" } else { "https" },
+            connections: Connections::new(&scheme, CONNECT_TIMEOUT_MAX.min(attempt_timeout / 2))?,
             token,
             endpoints: Mutex::new(endpoints),
             exactly_once,
             session: OpenSession::default(),
             waiting_session: OpenSession::default(),
             attempt_timeout,
-            connect_timeout,
         })
     }
 
@@ -228,7 +163,7 @@ impl Transport {
             // If it may have been applied, and the cluster has forgotten the key, another attempt might apply it twice.
             let is_forgotten =
                 matches!(mark, Mark::Key(_, until) if retry_state.is_in_doubt() && until.left().is_zero());
-            if left.is_zero() || is_forgotten || (would_doubt && left <= self.connect_timeout) {
+            if left.is_zero() || is_forgotten || (would_doubt && left <= self.connections.timeout) {
                 return Err(retry_state.at_deadline());
             }
             let limit = match request.retry {
@@ -318,8 +253,8 @@ impl Transport {
 
     /// A request to this endpoint, with what proves who asks.
     fn to(&self, endpoint: &str, method: Method, target: &str) -> reqwest::RequestBuilder {
-        let asking = self.http.request(method, format!("{}://{endpoint}{target}", self.scheme));
-        match self.token.for_endpoint(endpoint, self.scheme == "https") {
+        let asking = self.connections.request(endpoint, method, target);
+        match self.token.for_endpoint(endpoint, self.connections.is_encrypted) {
             Some(token) => asking.bearer_auth(token),
             None => asking,
         }
@@ -365,7 +300,7 @@ impl Transport {
         let is_problem = text(&headers, "content-type").is_some_and(|kind| kind.starts_with(CONTENT_TYPE));
         match serde_json::from_slice::<Problem>(&body) {
             Ok(mut problem) if is_problem => {
-                self.token.explain(&mut problem, endpoint, self.scheme == "https");
+                self.token.explain(&mut problem, endpoint, self.connections.is_encrypted);
                 Attempt::Problem(Box::new(problem))
             }
             _ => {
@@ -386,6 +321,13 @@ impl Transport {
         limit: Duration,
         left: Duration,
     ) -> (Attempt, Option<Answer>) {
+        let began = Instant::now();
+        let mut turn = match self.turn(endpoint, request, limit).await {
+            Some(turn) => turn,
+            None => return (Attempt::NotSent(timed_out(endpoint)), None),
+        };
+        let (silence, waited) = (limit, began.elapsed());
+        let (limit, left) = (limit.saturating_sub(waited), left.saturating_sub(waited));
         let mut sending = self.sending(endpoint, request);
         sending = match mark {
             Mark::None => sending,
@@ -403,15 +345,28 @@ impl Transport {
             Ok(Err(attempt)) => return (attempt, None),
             Err(_) => return (Attempt::Broken(timed_out(endpoint)), None),
         };
-        let status = answer.status();
-        if !is_success(status) {
-            return (self.refused(endpoint, answer, limit).await, None);
+        turn.answered();
+        let ended = if is_success(answer.status()) {
+            let headers = std::mem::take(answer.headers_mut());
+            match whole(answer, endpoint, silence).await {
+                Ok(body) => (Attempt::Success, Some(Answer { headers, body, endpoint: endpoint.to_owned() })),
+                Err(cause) => (Attempt::HalfSuccess(cause), None),
+            }
+        } else {
+            (self.refused(endpoint, answer, silence).await, None)
+        };
+        if matches!(ended.0, Attempt::Success | Attempt::Problem(_)) {
+            turn.pass_on();
         }
-        let headers = std::mem::take(answer.headers_mut());
-        match whole(answer, endpoint, limit).await {
-            Ok(body) => (Attempt::Success, Some(Answer { headers, body, endpoint: endpoint.to_owned() })),
-            Err(cause) => (Attempt::HalfSuccess(cause), None),
+        ended
+    }
+
+    /// A turn that leaves half of an attempt's time. A request that waits for something at the node needs none: it would keep it long.
+    async fn turn(&self, endpoint: &str, request: &Request, limit: Duration) -> Option<Turn> {
+        if !request.patience.is_zero() {
+            return Some(Turn::default());
         }
+        tokio::time::timeout(limit.min(self.attempt_timeout) / 2, self.connections.turn(endpoint)).await.ok()
     }
 
     /// The endpoints that this client was given.
@@ -659,7 +614,7 @@ mod tests {
             ExactlyOnce::IdempotencyKey,
         );
         let transport = Arc::new(transport.unwrap());
-        assert_eq!(transport.connect_timeout, CONNECT_TIMEOUT_MAX);
+        assert_eq!(transport.connections.timeout, CONNECT_TIMEOUT_MAX);
         let request = plain(Method::DELETE, "/v1/kv/a".to_owned(), Retry::Recognised);
         let mut retry_state = transport.retry_state(true);
         assert!(matches!(retry_state.next_step(before, 0), Step::Retry { .. }));

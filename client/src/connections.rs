@@ -1,0 +1,250 @@
+//! The connections of a client: a pool for each endpoint.
+//!
+//! A call that finds no connection free makes one, and with TLS that costs as much as dozens of calls. When nodes are slow for a
+//! moment, calls pile up. If each made its connection, the handshakes would take so long that all of them run out of time, and begin
+//! again. So with TLS, calls wait for a [`Turn`] on a connection, and few handshakes run at once.
+
+#[cfg(feature = "tls")]
+use crate::credentials::ca_of_machine;
+use crate::dns::Dns;
+#[cfg(feature = "tls")]
+use crate::trust::{Trusted, tls_config};
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tower::layer::layer_fn;
+use tower::{BoxError, Service, ServiceExt, service_fn};
+
+/// The most calls to one endpoint that are the first on their connection. So it gets this many more connections in a round trip.
+const FIRST_CALLS_MAX: usize = 4;
+/// The most handshakes with one endpoint at once, with those of watches and of waits for locks, which each need a connection.
+const HANDSHAKES_MAX: usize = 32;
+/// For how many endpoints connections are kept. Beyond that, all are made anew.
+const POOLS_MAX: usize = 64;
+/// A silent connection is probed at this interval, and given up after this many probes without an answer.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+const PROBES: u32 = 3;
+
+/// How nodes are spoken with.
+#[derive(Debug)]
+pub(crate) enum Scheme {
+    Http,
+    #[cfg(feature = "tls")]
+    Https(Trusted),
+}
+
+impl Scheme {
+    /// HTTPS, with the certificates (PEM) that nodes must show. `None`: those that this machine has.
+    #[cfg(feature = "tls")]
+    pub(crate) fn encrypted(certificates: Option<Vec<u8>>) -> Result<Scheme, String> {
+        let given = |certificates| Ok(Trusted { certificates, file: None });
+        certificates.map_or_else(ca_of_machine, given).map(Scheme::Https)
+    }
+
+    #[cfg(not(feature = "tls"))]
+    pub(crate) fn encrypted(_: Option<Vec<u8>>) -> Result<Scheme, String> {
+        Err("https:// needs balsa-client with its feature `tls`".to_owned())
+    }
+}
+
+/// See above.
+#[derive(Debug)]
+pub(crate) struct Connections {
+    pub(crate) is_encrypted: bool,
+    /// The longest time to connect.
+    pub(crate) timeout: Duration,
+    /// The library wants to know how to speak TLS even if it never will.
+    #[cfg(feature = "tls")]
+    tls: rustls::ClientConfig,
+    dns: Dns,
+    /// By endpoint, so that one that does not answer holds up no others.
+    pools: Mutex<HashMap<String, Arc<Pool>>>,
+}
+
+#[derive(Debug)]
+struct Pool {
+    http: reqwest::Client,
+    /// A permit for each connection that a call has left free. The library does not tell, so some may have ended or be in use.
+    free: Arc<Semaphore>,
+    first_calls: Arc<Semaphore>,
+}
+
+/// The right to use a connection. If it is dropped, the connection counts as lost.
+#[derive(Default)]
+pub(crate) struct Turn {
+    pool: Option<Arc<Pool>>,
+    first_call: Option<OwnedSemaphorePermit>,
+}
+
+impl Turn {
+    /// The node has begun to answer, so the connection is made.
+    pub(crate) fn answered(&mut self) {
+        self.first_call = None;
+    }
+
+    /// The answer was read, so the connection is free.
+    pub(crate) fn pass_on(self) {
+        if let Some(pool) = self.pool {
+            pool.free.add_permits(1);
+        }
+    }
+}
+
+impl Connections {
+    pub(crate) fn new(scheme: &Scheme, timeout: Duration) -> Result<Connections, String> {
+        Ok(Connections {
+            is_encrypted: !matches!(scheme, Scheme::Http),
+            timeout,
+            #[cfg(feature = "tls")]
+            tls: match scheme {
+                Scheme::Http => tls_config(None)?,
+                Scheme::Https(trusted) => tls_config(Some(trusted))?,
+            },
+            dns: Dns::system(),
+            pools: Mutex::default(),
+        })
+    }
+
+    /// Begins a request to this endpoint. `target`: path and query, encoded.
+    pub(crate) fn request(
+        &self,
+        endpoint: &str,
+        method: reqwest::Method,
+        target: &str,
+    ) -> reqwest::RequestBuilder {
+        let scheme = if self.is_encrypted { "https" } else { "http" };
+        self.pool(endpoint).http.request(method, format!("{scheme}://{endpoint}{target}"))
+    }
+
+    /// Waits until a connection to this endpoint is free, or another one may be made.
+    pub(crate) async fn turn(&self, endpoint: &str) -> Turn {
+        if !self.is_encrypted {
+            return Turn::default();
+        }
+        let pool = self.pool(endpoint);
+        let first_call = tokio::select! {
+            biased;
+            Ok(free) = Arc::clone(&pool.free).acquire_owned() => {
+                free.forget();
+                None
+            }
+            first_call = Arc::clone(&pool.first_calls).acquire_owned() => first_call.ok(),
+        };
+        Turn { pool: Some(pool), first_call }
+    }
+
+    fn pool(&self, endpoint: &str) -> Arc<Pool> {
+        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(pool) = pools.get(endpoint) {
+            return pool.clone();
+        }
+        if pools.len() >= POOLS_MAX {
+            pools.clear();
+        }
+        let [free, first_calls] = [0, FIRST_CALLS_MAX].map(|permits| Arc::new(Semaphore::new(permits)));
+        let pool = Pool { http: self.http(), free, first_calls };
+        pools.entry(endpoint.to_owned()).or_insert(Arc::new(pool)).clone()
+    }
+
+    fn http(&self) -> reqwest::Client {
+        let builder = reqwest::Client::builder();
+        #[cfg(feature = "tls")]
+        let builder = builder.tls_backend_preconfigured(self.tls.clone());
+        let patience = self.timeout / 2; // a handshake that begins must have time to end
+        let builder = match self.is_encrypted {
+            true => builder.connector_layer(layer_fn(move |connector| few_at_once(connector, patience))),
+            false => builder,
+        };
+        builder
+            .connect_timeout(self.timeout)
+            // A request that waits for a lock or an event gets no bytes for long. Probes find out if the machine is gone.
+            .tcp_keepalive(PROBE_INTERVAL)
+            .tcp_keepalive_interval(PROBE_INTERVAL)
+            .tcp_keepalive_retries(PROBES)
+            .dns_resolver(self.dns.clone())
+            .redirect(reqwest::redirect::Policy::none())
+            .retry(reqwest::retry::never())
+            .no_proxy()
+            .user_agent(concat!("balsa-client/", env!("CARGO_PKG_VERSION")))
+            .build()
+            .unwrap_or_else(|error| {
+                unreachable!("nothing here depends on the machine or the caller: {error}")
+            })
+    }
+}
+
+/// Lets `connector` make [`HANDSHAKES_MAX`] connections at once. Others wait, at most for `patience`.
+fn few_at_once<To: Send + 'static, C>(
+    connector: C,
+    patience: Duration,
+) -> impl Service<To, Response = C::Response, Error = BoxError, Future: Send> + Clone + Send + Sync
+where
+    C: Service<To, Error = BoxError, Future: Send> + Clone + Send + Sync + 'static,
+{
+    let places = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    service_fn(move |to| {
+        let (places, connector) = (Arc::clone(&places), connector.clone());
+        async move {
+            let place = tokio::time::timeout(patience, places.acquire()).await;
+            let _place = place.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
+            connector.oneshot(to).await
+        }
+    })
+}
+
+#[cfg(all(test, feature = "tls"))]
+mod tests {
+    use super::*;
+    use reqwest::Method;
+    use tokio::net::TcpListener;
+    use tokio::task::JoinSet;
+
+    fn encrypted() -> Connections {
+        Connections { is_encrypted: true, ..Connections::new(&Scheme::Http, Duration::from_secs(1)).unwrap() }
+    }
+
+    /// All turns that can be had without waiting.
+    async fn turns(connections: &Connections) -> Vec<Turn> {
+        let mut turns = Vec::new();
+        while let Ok(turn) = tokio::time::timeout(Duration::ZERO, connections.turn("a:1")).await {
+            turns.push(turn);
+        }
+        turns
+    }
+
+    #[tokio::test]
+    async fn connections_become_more_with_each_round_of_answers_and_few_again_when_they_are_lost() {
+        let connections = encrypted();
+        for round in 1..=5 {
+            let turns = turns(&connections).await;
+            assert_eq!(turns.len(), round * FIRST_CALLS_MAX);
+            turns.into_iter().for_each(Turn::pass_on);
+        }
+        drop(turns(&connections).await);
+        assert_eq!(turns(&connections).await.len(), FIRST_CALLS_MAX);
+    }
+
+    #[tokio::test]
+    async fn an_endpoint_that_answers_no_hello_gets_few_and_holds_up_no_other() {
+        const CALLS: usize = 4 * HANDSHAKES_MAX;
+        let connections = encrypted();
+        let (mut calls, mut listeners) = (JoinSet::new(), Vec::new());
+        for _ in 0..2 {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let endpoint = listener.local_addr().unwrap().to_string();
+            for _ in 0..CALLS {
+                calls.spawn(connections.request(&endpoint, Method::GET, "/").send());
+            }
+            listeners.push(listener.into_std().unwrap());
+        }
+        for sent in calls.join_all().await {
+            let error = sent.unwrap_err();
+            assert!(error.is_connect() && error.is_timeout(), "it is known not to be sent: {error:?}");
+        }
+        for listener in listeners {
+            assert_eq!(listener.incoming().map_while(Result::ok).count(), HANDSHAKES_MAX);
+        }
+    }
+}
