@@ -190,7 +190,7 @@ impl Put {
         self
     }
 
-    /// Deletes the key when this lease ends ([`crate::recipes::Session::lease`]).
+    /// Deletes the key when this lease ends ([`crate::recipes::KeptLease::lease`]).
     pub fn lease(mut self, lease: u64) -> Put {
         self.change.ends = Some(format!("lease={lease}"));
         self

@@ -4,7 +4,7 @@ use super::args::{ElectArgs, LockArgs};
 use super::error::{CliError, unanswered};
 use super::output::Output;
 use super::{locks, value};
-use crate::recipes::{Lock, LockRequest, Session};
+use crate::recipes::{KeptLease, Lock, LockRequest};
 use crate::{Client, WriteError};
 use balsa_wire::problem::Code;
 use rustix::process::{self, Pid, Signal};
@@ -109,7 +109,7 @@ async fn run_under(
 }
 
 async fn run_in(
-    session: &Session,
+    session: &KeptLease,
     ttl: Duration,
     asking: LockRequest,
     told: &mut Told,
