@@ -26,7 +26,7 @@ pub struct PeerConfig {
     pub bulk_queue_bytes_max: usize,
     /// The largest payload of a frame, and of a control call, in bytes; checked before memory is taken for it.
     pub frame_bytes_max: usize,
-    /// How many inbound connections may be open at once; further ones are closed on arrival.
+    /// How many inbound connections may be open at once. Beyond that, the oldest that has proved nothing is closed, or else the new one.
     pub inbound_connections_max: usize,
     /// How often an idle stream sends a keepalive, in milliseconds, in each direction.
     pub keepalive_interval_ms: u64,

@@ -18,18 +18,19 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
@@ -57,6 +58,7 @@ pub async fn serve_peers<I: Inbox>(
     let slots = Arc::new(Semaphore::new(config.inbound_connections_max));
     let server = Arc::new(Server { config, identity, inbox, inbound });
     let mut connections = JoinSet::new();
+    let mut newcomers = Newcomers::default();
     let mut shutdown = pin!(shutdown);
     loop {
         let accepted = tokio::select! {
@@ -65,17 +67,22 @@ pub async fn serve_peers<I: Inbox>(
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, from)) => match slots.clone().try_acquire_owned() {
-                Ok(slot) => {
-                    let server = server.clone();
+            Ok((stream, from)) => {
+                if slots.available_permits() == 0 {
+                    server.inbound.counters().over_limit.fetch_add(1, Relaxed);
+                    if !newcomers.close_oldest() {
+                        continue;
+                    }
+                }
+                let (slot, server) = (slots.clone().acquire_owned().await, server.clone());
+                newcomers.add(|newcomer| {
                     connections.spawn(async move {
                         let _slot = slot;
                         let _open = server.inbound.connection();
-                        server.connection(stream, from.ip().to_canonical()).await;
-                    });
-                }
-                Err(_) => _ = server.inbound.counters().over_limit.fetch_add(1, Relaxed),
-            },
+                        server.connection(stream, from.ip().to_canonical(), newcomer).await;
+                    })
+                });
+            }
             Err(error) => {
                 warn!(%error, "cannot accept a peer connection");
                 sleep(ACCEPT_PAUSE).await;
@@ -83,6 +90,28 @@ pub async fn serve_peers<I: Inbox>(
         }
     }
     connections.shutdown().await;
+}
+
+/// The connections that have not yet shown that they may be a peer's, oldest first. They give way to newer ones, so that strangers who
+/// hold connections open keep no peer out.
+#[derive(Default)]
+struct Newcomers(VecDeque<(Weak<()>, AbortHandle)>);
+
+/// A connection is a newcomer as long as it has this.
+type Newcomer = Arc<()>;
+
+impl Newcomers {
+    fn add(&mut self, spawn: impl FnOnce(Newcomer) -> AbortHandle) {
+        self.0.retain(|(newcomer, _)| newcomer.strong_count() > 0);
+        let newcomer = Newcomer::default();
+        self.0.push_back((Arc::downgrade(&newcomer), spawn(newcomer)));
+    }
+
+    /// Returns whether there was one.
+    fn close_oldest(&mut self) -> bool {
+        let mut oldest_first = std::iter::from_fn(|| self.0.pop_front());
+        oldest_first.find(|(newcomer, _)| newcomer.strong_count() > 0).map(|(_, task)| task.abort()).is_some()
+    }
 }
 
 struct Server<I> {
@@ -108,7 +137,7 @@ enum End {
 }
 
 impl<I: Inbox> Server<I> {
-    async fn connection(&self, stream: TcpStream, from: IpAddr) {
+    async fn connection(&self, stream: TcpStream, from: IpAddr, newcomer: Newcomer) {
         let limit = Duration::from_millis(self.config.request_timeout_ms);
         let Accepted { stream, lacks_key } =
             match timeout(limit, balsa_tls::accept(stream, self.config.tls.as_ref())).await {
@@ -120,6 +149,7 @@ impl<I: Inbox> Server<I> {
                 Ok(Err(error)) => return debug!(%from, %error, "a peer connection broke at once"),
                 Err(_) => return debug!(%from, "a peer connection sent nothing"),
             };
+        let _newcomer = lacks_key.then_some(newcomer);
         let (hand_over, mut accepted) = mpsc::channel(1);
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())

@@ -53,7 +53,7 @@ pub struct InboundStats {
     pub accepted: u64,
     /// Streams and calls refused, by reason; only reasons that occurred.
     pub refused: Vec<(Refusal, u64)>,
-    /// Connections closed on arrival because too many were open.
+    /// Connections closed because too many were open.
     pub over_limit: u64,
     /// Streams closed because a frame was larger than allowed.
     pub frames_too_large: u64,

@@ -154,26 +154,30 @@ async fn frames_cut_anywhere_are_put_together() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_beyond_the_limit_are_closed_and_idle_ones_make_room() {
-    let few = PeerConfig { inbound_connections_max: 3, request_timeout_ms: 300, ..config() };
-    let node = Node::start_with(2, few, Resolver::system()).await;
+async fn at_the_limit_silent_connections_give_way_and_streams_do_not() {
+    let few = PeerConfig { inbound_connections_max: 2, request_timeout_ms: 60_000, ..config() };
+    let mut node = Node::start_with(2, few, Resolver::system()).await;
+    let is_closed =
+        async |mut socket: TcpStream| matches!(within(socket.read(&mut [0; 8])).await, Ok(0) | Err(_));
     let mut stream = RawStream::open(node.address, PATH, &hello(1, 1)).await;
-    assert_eq!(stream.status, 200);
-    let idle =
-        [TcpStream::connect(node.address).await.unwrap(), TcpStream::connect(node.address).await.unwrap()];
-    until("they are open", || node.inbound.stats().connections == 3).await;
-    let mut beyond = TcpStream::connect(node.address).await.unwrap();
-    let read = within(beyond.read(&mut [0; 8])).await;
-    assert!(matches!(read, Ok(0) | Err(_)), "{read:?}");
-    assert_eq!(node.inbound.stats().over_limit, 1);
-    // Those that ask for nothing are closed in time; the stream is not.
-    for mut socket in idle {
-        let mut rest = Vec::new();
-        let _ = within(socket.read_to_end(&mut rest)).await;
-    }
-    until("there is room", || node.inbound.stats().connections == 1).await;
+    let silent = TcpStream::connect(node.address).await.unwrap();
+    until("both are open", || node.inbound.stats().connections == 2).await;
+    let bulk = RawStream::open(node.address, "/peer/v1/bulk", &hello(1, 1)).await;
+    assert_eq!((stream.status, bulk.status), (200, 200));
+    assert!(is_closed(silent).await);
+    assert!(is_closed(TcpStream::connect(node.address).await.unwrap()).await);
+    assert_eq!(node.inbound.stats().over_limit, 2);
     stream.write(&frame(b"lives")).await;
-    assert_eq!(RawStream::open(node.address, "/peer/v1/bulk", &hello(1, 1)).await.status, 200);
+    assert_eq!(node.messages(balsa_raft::NodeId(1), 1).await.0.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_connection_that_asks_for_nothing_is_closed_in_time() {
+    let brief = PeerConfig { request_timeout_ms: 300, ..config() };
+    let node = Node::start_with(2, brief, Resolver::system()).await;
+    let mut idle = TcpStream::connect(node.address).await.unwrap();
+    let _ = within(idle.read_to_end(&mut Vec::new())).await;
+    until("there is room", || node.inbound.stats().connections == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
