@@ -56,6 +56,8 @@ pub struct ClientTls {
     provided: Arc<ArcSwap<Provided>>,
     /// One permit for each handshake under way.
     turns: Arc<Semaphore>,
+    /// Held by the handshake that begins next.
+    next: Arc<tokio::sync::Mutex<()>>,
     advertised: Option<IpAddr>,
 }
 
@@ -155,6 +157,7 @@ impl ClientTls {
             peers,
             provided: Arc::default(),
             turns: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+            next: Arc::default(),
             advertised: None,
         })
     }
@@ -222,6 +225,11 @@ impl ClientTls {
     /// Runs a handshake once there is room for it, until it ends or has had its time.
     async fn in_turn<T>(&self, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         let _turn = self.turns.acquire().await;
+        // Each begins with a signature, as dear as dozens of requests. All else on this thread, which may include the engine, has a turn
+        // between two of them.
+        let next = self.next.lock().await;
+        tokio::task::yield_now().await;
+        drop(next);
         let is_in_the_way = async {
             sleep(HANDSHAKE_TIME_IN_A_CROWD).await;
             while self.turns.available_permits() > 0 {

@@ -7,6 +7,7 @@ use crate::failure::{Context, Failure, Outcome, ensure};
 use crate::http::{Ask, Connection};
 use crate::keys::{KeyFiles, Load, let_load_in};
 use crate::nemesis::network::Network;
+use balsa_client::bench::median;
 use balsa_client::{Client, WatchEvent};
 use balsa_tls::{ClusterKeys, PeerTls, new_key};
 use clap::ValueEnum;
@@ -17,6 +18,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// What is tried.
@@ -46,6 +48,8 @@ const CROWD: usize = 1_000;
 /// How many such crowds come after the flood, and how much they may add: less than half of the 4 KiB that each connection buffers.
 const LATER_CROWDS: usize = 4;
 const LATER_MEMORY_MAX: u64 = (LATER_CROWDS * CROWD * 2_000) as u64;
+/// How late a heartbeat may be in such a crowd.
+const LATE_MS_MAX: f64 = 20.0;
 /// The beginning of a hello.
 const HALF_HELLO: &[u8] = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xFC, 3, 3, 7, 7, 7, 7];
 const WATCHER_BYTES_MAX: u64 = 32 << 10;
@@ -319,6 +323,29 @@ async fn crowd(cluster: &Cluster, node: usize, files: &KeyFiles, hello: &[u8]) -
     Ok(())
 }
 
+/// The longest of the reads at a follower during `work`. Each waits for a round of the leader's heartbeats, so none of those is later.
+async fn longest_wait_for_leader(
+    cluster: &Cluster,
+    follower: usize,
+    work: impl Future<Output = Outcome<()>>,
+) -> Outcome<Duration> {
+    let (stop, mut stopped) = oneshot::channel::<()>();
+    let mut connection = Connection::new(cluster.address(follower));
+    // A task of its own, which does not wait for `work`.
+    let reading = tokio::spawn(async move {
+        let mut longest = Duration::ZERO;
+        while timeout(Duration::from_millis(2), &mut stopped).await.is_err() {
+            let started = Instant::now();
+            connection.send(Ask::get("/a"), PATIENCE).await.context("get")?.well("get")?;
+            longest = longest.max(started.elapsed());
+        }
+        Ok(longest)
+    });
+    work.await?;
+    drop(stop);
+    reading.await.context("read")?
+}
+
 async fn handshakes(seconds: u64) -> Outcome<String> {
     let per_second = 10_000 / 60 + 1;
     let (mut cluster, files) = closed(&[]).await?;
@@ -368,9 +395,12 @@ async fn handshakes(seconds: u64) -> Outcome<String> {
     let (busy, tried) = (crowded.and(busy)?, bad.await.context("send bad handshakes")??);
     // The allocator keeps free memory for a while. That it is free shows in that later crowds need no more.
     let flooded = cluster.process(leader).resident_bytes_peak()?;
+    let mut waits = Vec::new();
     for _ in 0..LATER_CROWDS {
-        crowd(&cluster, leader, &files, &hello).await?;
+        let crowd = crowd(&cluster, leader, &files, &hello);
+        waits.push(longest_wait_for_leader(&cluster, (leader + 1) % 3, crowd).await?.as_secs_f64() * 1e3);
     }
+    let late_ms = median(waits.into_iter());
     let kept = cluster.process(leader).resident_bytes()?.saturating_sub(flooded);
     let after = cluster.look(0).await?.ok_or_else(|| Failure("no node answers".into()))?;
     let mut grown = 0;
@@ -380,7 +410,7 @@ async fn handshakes(seconds: u64) -> Outcome<String> {
     let (calm, busy) = (percentile_99(&calm), percentile_99(&busy));
     let figures = format!(
         "{tried} bad handshakes in {seconds} s and {CROWD} at once, p99 of puts {:.1} ms instead of {:.1} ms, {} MiB more memory, \
-         {} MiB of it for {LATER_CROWDS} more crowds, no election",
+         {} MiB of it for {LATER_CROWDS} more crowds, in which the leader's messages are at most {late_ms:.1} ms late, no election",
         busy.as_secs_f64() * 1e3,
         calm.as_secs_f64() * 1e3,
         grown >> 20,
@@ -389,6 +419,7 @@ async fn handshakes(seconds: u64) -> Outcome<String> {
     println!("{figures}");
     ensure(after.term == before.term, || format!("an election: term {} after {}", after.term, before.term))?;
     ensure(busy <= 2 * calm.max(Duration::from_millis(2)), || format!("good clients wait: {figures}"))?;
+    ensure(late_ms <= LATE_MS_MAX, || format!("heartbeats are late: {figures}"))?;
     ensure(grown <= MEMORY_MAX, || format!("too much memory: {figures}"))?;
     ensure(kept <= LATER_MEMORY_MAX, || format!("memory is not released: {figures}"))?;
     Ok(figures)
