@@ -5,6 +5,7 @@
 
 use super::call::Call;
 use super::json;
+use super::messages::TxnRequest;
 use super::refusal::Refusal;
 use super::txn_size;
 use crate::http::problem::Failure;
@@ -19,8 +20,11 @@ use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use std::any::TypeId;
 use std::convert::Infallible;
-use tonic::codec::{Codec, EncodeBody};
+use std::pin::Pin;
+use std::time::Duration;
+use tonic::codec::{BufferSettings, EncodeBody};
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 
@@ -30,6 +34,8 @@ const UNCOUNTED_BYTES: usize = 4 << 10;
 pub(super) const SMALL_BYTES_MAX: usize = 32 << 10;
 /// What comes before each message of gRPC: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
+/// How long the head of a stream's response waits for the first answer, so that both travel in one packet.
+const HEAD_WAIT: Duration = Duration::from_millis(50);
 
 /// The requests or answers of a stream.
 pub(super) type Messages<M> = BoxStream<'static, Result<M, Refusal>>;
@@ -53,13 +59,12 @@ impl Protocol {
         if is_service { Protocol::Grpc } else { Protocol::Gateway }
     }
 
-    /// The only message of a request. `is_txn`: it is a transaction.
+    /// The only message of a request.
     pub(super) async fn read<Q: Message>(
         self,
         call: &Call,
         body: Body,
         bytes_max: usize,
-        is_txn: bool,
     ) -> Result<Q, Refusal> {
         let bytes = whole(call, body, bytes_max).await?;
         if self == Protocol::Gateway {
@@ -68,7 +73,7 @@ impl Protocol {
         }
         match bytes.split_first_chunk::<PREFIX_BYTES>() {
             Some(([0, length @ ..], rest)) if u32::from_be_bytes(*length) as usize == rest.len() => {
-                if is_txn {
+                if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() {
                     txn_size::check_encoded(rest)?;
                 }
                 Q::decode(bytes.slice(PREFIX_BYTES..)).map_err(unreadable)
@@ -83,7 +88,7 @@ impl Protocol {
         Ok(match self {
             Protocol::Grpc => {
                 let requests = Streaming::new_request(
-                    ProstCodec::<Q, Q>::default().decoder(),
+                    ProstCodec::<Q, Q>::raw_decoder(buffer()),
                     body,
                     None,
                     Some(SMALL_BYTES_MAX),
@@ -117,11 +122,13 @@ impl Protocol {
 
     /// A response with a stream of messages. Through the gateway, each is a line. It breaks if large answers have filled the memory, and
     /// its client comes again.
-    pub(super) fn answer_many<A: Message>(self, call: &Call, answers: Messages<A>) -> Response {
+    pub(super) async fn answer_many<A: Message>(self, call: &Call, answers: Messages<A>) -> Response {
+        let mut answers = answers.peekable();
+        let _ = tokio::time::timeout(HEAD_WAIT, Pin::new(&mut answers).peek()).await; // late: the head goes alone
         let body = match self {
             Protocol::Grpc => {
                 let (encoder, answers) =
-                    (ProstCodec::<A, A>::default().encoder(), answers.map_err(Status::from));
+                    (ProstCodec::<A, A>::raw_encoder(buffer()), answers.map_err(Status::from));
                 Body::new(EncodeBody::new_server(encoder, answers, None, Default::default(), None))
             }
             Protocol::Gateway => Body::from_stream(answers.map(|answer| {
@@ -157,6 +164,11 @@ impl Protocol {
         response.headers_mut().insert(CONTENT_TYPE, content_type);
         response
     }
+}
+
+/// How a stream buffers each way: little at first, since most messages are small, and up to 32 KiB of them are sent together.
+fn buffer() -> BufferSettings {
+    BufferSettings::new(256, 32 << 10)
 }
 
 fn unreadable(why: impl ToString) -> Refusal {

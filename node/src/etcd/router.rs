@@ -157,7 +157,7 @@ impl Calls {
             paths,
             Arc::new(move |protocol, call, body| {
                 Box::pin(async move {
-                    let request = protocol.read(&call, body, bytes_max, matches!(kind, Txn)).await?;
+                    let request = protocol.read(&call, body, bytes_max).await?;
                     protocol.answer(&call, &handler(Arc::clone(&call), request).await?)
                 })
             }),
@@ -177,7 +177,7 @@ impl Calls {
             Arc::new(move |protocol, call, body| {
                 Box::pin(async move {
                     let requests = protocol.read_many(&call, body).await?;
-                    Ok(protocol.answer_many(&call, handler(call.again(), requests)))
+                    Ok(protocol.answer_many(&call, handler(call.again(), requests)).await)
                 })
             }),
         )
