@@ -4,6 +4,7 @@
 //! share of a processor that others want, too, and, more importantly, that a thread which wakes up on their processor need not
 //! wait until their turn ends.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 /// The niceness of such a thread, of at most 19: beside another thread that would use a whole processor, it still gets a
@@ -28,9 +29,38 @@ pub fn give_way() {
     }
 }
 
-/// How often the calling thread has waited for something other than a processor, e.g. for a disk. Only Linux tells this;
-/// elsewhere the result is always 0.
-pub fn times_waited() -> u64 {
+/// What [`noting_waits`] knows so far.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Waits {
+    NotNoted,
+    NoneYet,
+    /// Possible, since the thread had waited this often.
+    Since(u64),
+}
+
+thread_local! {
+    static WAITS: Cell<Waits> = const { Cell::new(Waits::NotNoted) };
+}
+
+/// Runs `work`. The second result tells whether this thread has waited for something other than a processor since `work` called
+/// [`may_wait`]. To ask the kernel costs as much as a read from memory, so it is not asked for work that stays there.
+pub fn noting_waits<T>(work: impl FnOnce() -> T) -> (T, impl FnOnce() -> bool) {
+    WAITS.set(Waits::NoneYet);
+    let done = work();
+    let waits = WAITS.replace(Waits::NotNoted);
+    (done, move || matches!(waits, Waits::Since(before) if times_waited() > before))
+}
+
+/// Says that what follows may wait, e.g. for a disk; see [`noting_waits`].
+pub fn may_wait() {
+    if WAITS.get() == Waits::NoneYet {
+        WAITS.set(Waits::Since(times_waited()));
+    }
+}
+
+/// How often the calling thread has waited for something other than a processor. Only Linux tells this; elsewhere the result is
+/// always 0.
+fn times_waited() -> u64 {
     #[cfg(target_os = "linux")]
     return linux::voluntary_switches();
     #[cfg(not(target_os = "linux"))]

@@ -100,10 +100,12 @@ impl Reads {
 
     /// Reads on the calling thread from now, `begun`, and notes how long that took.
     fn timed<T>(&self, begun: Duration, read: impl FnOnce() -> T) -> T {
-        let in_doubt = micros(begun) < self.doubt_until_us.load(Ordering::Relaxed);
-        let before = in_doubt.then(balsa_background::times_waited);
-        let found = read();
-        let has_waited = || before.is_some_and(|before| balsa_background::times_waited() > before);
+        if micros(begun) >= self.doubt_until_us.load(Ordering::Relaxed) {
+            let found = read();
+            self.note(begun, self.epoch.elapsed(), || false);
+            return found;
+        }
+        let (found, has_waited) = balsa_background::noting_waits(read);
         self.note(begun, self.epoch.elapsed(), has_waited);
         found
     }
@@ -215,7 +217,10 @@ mod tests {
     fn sends_away(read: fn(Duration)) -> bool {
         let reads = Reads::default();
         (0..10).any(|_| {
-            reads.timed(reads.epoch.elapsed(), || read(WAITED_MAX));
+            reads.timed(reads.epoch.elapsed(), || {
+                balsa_background::may_wait();
+                read(WAITED_MAX);
+            });
             reads.keeps_away(reads.epoch.elapsed())
         })
     }

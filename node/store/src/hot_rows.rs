@@ -57,11 +57,17 @@ impl HotRows {
         if let Some(row) = rows.get(key) {
             return Ok(row);
         }
-        let row = self.row_store.get(key)?;
+        let row = self.get(key)?;
         // If the row is part of a block, copy it. Otherwise the cache would keep the whole block in memory.
         let row = row.map(|row| if row.is_unique() { row } else { Bytes::copy_from_slice(&row) });
         rows.insert(key.clone(), row.clone());
         Ok(row)
+    }
+
+    /// The row store, for a read that may have to wait for the disk.
+    fn on_disk(&self) -> &dyn RowSnapshot {
+        balsa_background::may_wait();
+        &*self.row_store
     }
 
     /// The snapshot without the cache, for those who keep it long.
@@ -81,15 +87,15 @@ impl RowSnapshot for HotRows {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowStoreError> {
-        self.row_store.get(key)
+        self.on_disk().get(key)
     }
 
     fn scan(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RowIter {
-        self.row_store.scan(start, end)
+        self.on_disk().scan(start, end)
     }
 
     fn scan_back(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RowIter {
-        self.row_store.scan_back(start, end)
+        self.on_disk().scan_back(start, end)
     }
 }
 
@@ -143,6 +149,20 @@ mod tests {
         hot.get(&once).unwrap();
         hot.get_hot(&once).unwrap();
         assert_eq!(row_store.asked.load(Ordering::Relaxed), 4, "what is read once is not kept");
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn waits_are_noted_once_a_read_has_gone_to_the_engine() {
+        let (hot, key) = (HotRows::of(Arc::new(Counting::default())), row_key(TABLE_KEYS, b"a"));
+        let waits = || {
+            let (_, has_waited) = balsa_background::noting_waits(|| {
+                hot.get_hot(&key).unwrap();
+                std::thread::sleep(std::time::Duration::from_millis(1));
+            });
+            has_waited()
+        };
+        assert_eq!([waits(), waits()], [true, false]);
     }
 
     /// A plain PUT does not know the key's counters, so reads also need the row that was flushed earlier.
