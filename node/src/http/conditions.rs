@@ -7,6 +7,7 @@ use balsa_store::command::{Condition, ConditionKind, Nothing};
 use hyper::header::{
     HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE,
 };
+use std::io::Write;
 
 /// Why a condition was refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -118,8 +119,10 @@ pub fn refuse(headers: &HeaderMap) -> Result<(), ConditionError> {
 
 /// The `ETag` of a key at `revision`.
 pub fn etag(revision: u64) -> HeaderValue {
-    let text = format!("\"{revision}\"");
-    HeaderValue::try_from(text).unwrap_or_else(|_| unreachable!("digits in quotes are a header value"))
+    let mut text = std::io::Cursor::new([0; 22]);
+    let _ = write!(text, "\"{revision}\""); // the largest one fits
+    let text = &text.get_ref()[..text.position() as usize];
+    HeaderValue::from_bytes(text).unwrap_or_else(|_| unreachable!("digits in quotes are a header value"))
 }
 
 fn refuse_dates(headers: &HeaderMap) -> Result<(), ConditionError> {
