@@ -1,16 +1,17 @@
 //! `bench-ratio --before`: is this build slower than another one?
 //!
-//! Each build has a cluster that runs all the time, but only one of them is under load at a time. Each load is measured on
-//! both clusters in direct succession, and they take turns in going first. Only the ratio of such a pair counts. So a
-//! disturbance that lasts longer than a pair affects both.
+//! Each build has a cluster that runs all the time, but only one of them is under load at a time. Within a pair of
+//! measurements, the clusters take turns every half second, so that what disturbs the machine for seconds affects both. Only
+//! the ratio of a pair counts. Processor time includes what a cluster does in the background during the other's turns.
 
 use super::bench_ratio::{GET_64, NODES, PUT_64, runtime, target};
 use super::disk;
 use super::verdict::{Verdict, miss};
 use crate::binary;
 use crate::cluster::{Cluster, Disks};
-use crate::failure::{Failure, Outcome, ensure};
-use balsa_client::bench::{self, Figures, HEADING, Load, Plan, Target, median};
+use crate::failure::{Context, Outcome, ensure};
+use balsa_client::bench::cpu::used_by_all;
+use balsa_client::bench::{self, Load, Plan, Target, median};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -18,6 +19,15 @@ use std::time::Duration;
 const RATIO_MIN: [f64; 2] = [0.97, 0.95];
 const COST_MAX: [f64; 2] = [1.03, 1.08];
 const LOADS: [(&str, Load); 2] = [("puts", PUT_64), ("gets", GET_64)];
+/// How many turns each cluster has in a pair, after one in which what came before dies down.
+const TURNS: usize = 10;
+
+/// What a cluster has done in a pair.
+#[derive(Clone, Copy)]
+struct Measured {
+    per_second: f64,
+    processor_seconds: f64,
+}
 
 /// Runs the pairs; `before` is the other build's `balsa-node`.
 pub fn run(before: PathBuf, pairs: u32) -> Outcome<Verdict> {
@@ -26,27 +36,23 @@ pub fn run(before: PathBuf, pairs: u32) -> Outcome<Verdict> {
     let start = |binary| runtime.block_on(Cluster::start_build(binary, Disks::Sound, NODES, &[]));
     let (mut now, mut before) = (start(binary::node()?)?, start(before)?);
     let (now, before) = (target(&mut now), target(&mut before));
-    println!("{HEADING}");
     let (mut ratios, mut costs) = (LOADS.map(|_| Vec::new()), LOADS.map(|_| Vec::new()));
     for pair in 0..pairs {
         for (((name, load), ratios), costs) in LOADS.iter().zip(&mut ratios).zip(&mut costs) {
-            let (of_now, of_before) = if pair.is_multiple_of(2) {
-                let of_now = measure(&now, *load)?;
-                (of_now, measure(&before, *load)?)
+            let [of_now, of_before] = if pair.is_multiple_of(2) {
+                measure([&now, &before], *load)?
             } else {
-                let of_before = measure(&before, *load)?;
-                (measure(&now, *load)?, of_before)
+                let [of_before, of_now] = measure([&before, &now], *load)?;
+                [of_now, of_before]
             };
-            println!("{of_now}\n{of_before}");
             let ratio = of_now.per_second / of_before.per_second.max(1.0);
-            println!("{name}: {ratio:.2} of the other build");
-            ratios.push(ratio);
-            costs.extend(
-                of_now
-                    .server_cpu_s_per_100k
-                    .zip(of_before.server_cpu_s_per_100k)
-                    .map(|(now, before)| now / before),
+            let cost = of_now.processor_seconds / of_before.processor_seconds / ratio;
+            println!(
+                "{name}: {:.0} per second, {ratio:.2} of the other build, each for {cost:.2} of its processor time",
+                of_now.per_second
             );
+            ratios.push(ratio);
+            costs.push(cost);
         }
     }
     let [puts, gets] = ratios.map(|ratios| median(ratios.into_iter()));
@@ -65,16 +71,27 @@ pub fn run(before: PathBuf, pairs: u32) -> Outcome<Verdict> {
     Ok(Verdict::of(figures, [judge(0, puts, cost_of_puts), judge(1, gets, cost_of_gets)].concat()))
 }
 
-fn measure(target: &Target, load: Load) -> Outcome<Figures> {
+fn measure(targets: [&Target; 2], load: Load) -> Outcome<[Measured; 2]> {
     let plan = Plan {
         loads: vec![load],
-        warmup: Duration::from_millis(700),
-        duration: Duration::from_millis(3_500),
-        ..Plan::new(vec![target.clone()])
+        rounds: 1 + TURNS as u32,
+        warmup: Duration::from_millis(50),
+        duration: Duration::from_millis(450),
+        ..Plan::new(targets.map(Target::clone).into())
     };
-    let report = bench::run(&plan, |_| {}).map_err(|failure| Failure(failure.to_string()))?;
-    let figures =
-        report.rounds.into_iter().next().ok_or_else(|| Failure("nothing was measured".to_owned()))?;
-    ensure(figures.errors == 0, || format!("requests failed: {figures}"))?;
-    Ok(figures)
+    let mut used = Vec::new();
+    let note_used = |_: &_| used.push(targets.map(|target| used_by_all(&target.pids)));
+    let turns = bench::run(&plan, note_used).context("measure")?.rounds;
+    for turn in &turns {
+        ensure(turn.errors == 0, || format!("requests failed: {turn}"))?;
+    }
+    let of = |which: usize| -> Outcome<Measured> {
+        let used_after = |turn: usize| used[turn][which].clone().context("read the processor time");
+        let counted = turns.iter().skip(2 + which).step_by(2);
+        Ok(Measured {
+            per_second: counted.map(|turn| turn.per_second).sum::<f64>() / TURNS as f64,
+            processor_seconds: (used_after(turns.len() - 1)? - used_after(1)?).as_secs_f64(),
+        })
+    };
+    Ok([of(0)?, of(1)?])
 }
