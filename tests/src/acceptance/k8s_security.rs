@@ -19,6 +19,9 @@ use tempfile::TempDir;
 const LIMIT: Duration = Duration::from_secs(150);
 const MEMBERS: u32 = 3;
 const CALM_WRITES: u64 = 200;
+/// What strangers ask for, and how long they rest once all nodes have refused them.
+const PATHS: [&str; 3] = ["exampleKey", "v1/cluster", "v1/kv?prefix="];
+const STRANGERS_PAUSE: Duration = Duration::from_secs(2);
 /// The build whose chart and programs were released.
 const RELEASED: &str = "aa0670a";
 /// The load's account may write the load's keys.
@@ -76,8 +79,9 @@ async fn closed(namespace: &Namespace, quick: bool) -> Outcome<String> {
 async fn never_served(release: &Release<'_>, done: &AtomicBool) -> Outcome<u64> {
     let mut refused = [0; MEMBERS as usize];
     while !done.load(Ordering::Relaxed) {
+        let refused_before: u64 = refused.iter().sum();
         for (slot, refused) in refused.iter_mut().enumerate() {
-            for path in ["exampleKey", "v1/cluster", "v1/kv?prefix="] {
+            for path in PATHS {
                 match release.stranger(&format!("{NAME}-{slot}"), path).await {
                     Ok(answer) => {
                         return Err(Failure(format!("a stranger got /{path} of slot {slot}: {answer}")));
@@ -85,6 +89,10 @@ async fn never_served(release: &Release<'_>, done: &AtomicBool) -> Outcome<u64> 
                     Err(failure) => *refused += u64::from(is_401(&failure)),
                 }
             }
+        }
+        // To start kubectl again and again takes a whole processor. That is worth it only while a node is starting.
+        if refused.iter().sum::<u64>() - refused_before == u64::from(MEMBERS) * PATHS.len() as u64 {
+            tokio::time::sleep(STRANGERS_PAUSE).await;
         }
     }
     ensure(!refused.contains(&0), || {
