@@ -55,6 +55,7 @@ impl Namespace {
             &["get", "statefulsets,pods,persistentvolumeclaims,jobs", "--output", "wide"][..],
             &["get", "events", "--sort-by", ".lastTimestamp"],
             &["logs", "--prefix", "--tail", "40", "--selector", NODE_PODS],
+            &["logs", "--prefix", "--tail", "40", "--selector", "batch.kubernetes.io/job-name"],
         ] {
             let said = self.kubectl(arguments).await.unwrap_or_else(|Failure(why)| why);
             text.push_str(&format!("\n--- kubectl {}\n{}", arguments.join(" "), last_lines(&said, 150)));
