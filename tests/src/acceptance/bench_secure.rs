@@ -1,7 +1,8 @@
 //! `bench-secure`: what tokens and TLS cost, and whether a cluster with a key replaces its leader as fast as one without.
 //!
 //! Each kind of caller has a cluster of its own, because a store that has taken more writes has more to compact, whoever asks. All run all
-//! the time, and one load at a time. They take turns, and only ratios within a round count.
+//! the time, and so do their load generators, of which all but one are stopped. They take turns several times a second, so that whatever
+//! disturbs the machine meets all alike. Only ratios within a round count.
 
 use super::disk;
 use super::verdict::{Verdict, miss};
@@ -12,23 +13,27 @@ use crate::keys::KeyFiles;
 use crate::strike::{How, Strikes, plan};
 use balsa_client::bench::median;
 use balsa_client::failover::{self, Plan};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
 /// The least that tokens, and TLS for puts and gets, must leave of the throughput.
 const TOKENS_MIN: f64 = 0.97;
 const TLS_MIN: [f64; 2] = [0.85, 0.75];
 /// How much longer the median gap may be: one heartbeat.
 const GAP_MORE_MAX: Duration = Duration::from_millis(50);
+/// How long a load generator runs at a stretch. Four of these divide a second.
+const TURN: Duration = Duration::from_millis(125);
 
 /// The options.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// How often everything is measured.
     pub rounds: u32,
-    /// How long each load runs.
+    /// How long each load runs, with its pauses: whole seconds.
     pub span: Duration,
     /// How often each cluster loses its leader.
     pub strikes: u32,
@@ -46,15 +51,17 @@ pub async fn run(options: &Options) -> Outcome<Verdict> {
 
     let mut ratios = [const { Vec::new() }; 4];
     for round in 0..options.rounds {
+        let mut loads = [
+            start(&open, "http", None, &files.ca(), options.span)?,
+            start(&nameless, "http", None, &files.ca(), options.span)?,
+            start(&named, "http", Some(&plain_token), &files.ca(), options.span)?,
+            start(&secure, "https", Some(&token), &files.ca(), options.span)?,
+        ];
+        // What a cluster does in the background falls into the next one's turn, so the order changes.
+        take_turns(&mut loads, if round % 2 == 0 { [0, 1, 2, 3] } else { [3, 2, 1, 0] }).await?;
         let mut figures = [[0.0; 2]; 4];
-        for turn in 0..4 {
-            let kind = (turn + round as usize) % 4;
-            figures[kind] = match kind {
-                0 => measure(&open, "http", None, &files.ca(), options.span).await?,
-                1 => measure(&nameless, "http", None, &files.ca(), options.span).await?,
-                2 => measure(&named, "http", Some(&plain_token), &files.ca(), options.span).await?,
-                _ => measure(&secure, "https", Some(&token), &files.ca(), options.span).await?,
-            };
+        for (figures, load) in figures.iter_mut().zip(loads) {
+            *figures = rates(load).await?.map(|rate| 4.0 * rate);
         }
         let [plain, nameless, named, encrypted] = figures;
         let of_round = [
@@ -98,21 +105,44 @@ async fn with_key(key: &Path) -> Outcome<(Cluster, String)> {
     Ok((cluster, token["token"].as_str().unwrap_or_default().to_owned()))
 }
 
-/// Puts and gets per second.
-async fn measure(
-    cluster: &Cluster,
-    scheme: &str,
-    token: Option<&str>,
-    ca: &Path,
-    span: Duration,
-) -> Outcome<[f64; 2]> {
+/// Starts a load generator, for puts and then gets.
+fn start(cluster: &Cluster, scheme: &str, token: Option<&str>, ca: &Path, span: Duration) -> Outcome<Child> {
     let endpoints: Vec<String> =
         (0..cluster.size()).map(|node| format!("{scheme}://{}", cluster.address(node))).collect();
     let mut command = Command::new(crate::binary::cli()?);
-    command.args(["--endpoints", &endpoints.join(","), "--output", "json", "bench", "--warmup", "700ms"]);
+    command.args(["--endpoints", &endpoints.join(","), "--output", "json", "bench", "--warmup", "2s"]);
     command.args(["--duration", &format!("{}ms", span.as_millis())]).env("BALSA_CA", ca);
     token.map(|token| command.env("BALSA_TOKEN", token));
-    let said = command.output().await.context("run balsa bench")?;
+    command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .context("run balsa bench")
+}
+
+/// Lets one of the load generators run at a time, until all have ended. The turn of one that has ended stays unused.
+async fn take_turns(loads: &mut [Child; 4], order: [usize; 4]) -> Outcome<()> {
+    let signal = |load: &Child, signal| match load.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
+        Some(pid) => kill_process(pid, signal).context("signal balsa bench"),
+        None => Ok(()),
+    };
+    loads.iter().try_for_each(|load| signal(load, Signal::STOP))?;
+    let mut turns = tokio::time::interval(TURN);
+    turns.tick().await;
+    while loads.iter_mut().any(|load| matches!(load.try_wait(), Ok(None))) {
+        for kind in order {
+            signal(&loads[kind], Signal::CONT)?;
+            turns.tick().await;
+            signal(&loads[kind], Signal::STOP)?;
+        }
+    }
+    Ok(())
+}
+
+/// The puts and gets per second that a load generator reports.
+async fn rates(load: Child) -> Outcome<[f64; 2]> {
+    let said = load.wait_with_output().await.context("run balsa bench")?;
     let report: Value = serde_json::from_slice(&said.stdout)
         .context(format!("read what balsa bench says: {}", String::from_utf8_lossy(&said.stderr)))?;
     let rates = report["medians"].as_array().into_iter().flatten().map(|figures| {

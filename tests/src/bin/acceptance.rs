@@ -492,9 +492,8 @@ fn main() -> ExitCode {
         Bar::K8sMetrics { quick: _ } => conclude("k8s-metrics", run(k8s_metrics::run())),
         Bar::BenchSecure { quick, rounds } => {
             let options = bench_secure::Options {
-                rounds: rounds.unwrap_or(if quick { 3 } else { 15 }),
-                // Many short turns: this way, what disturbs the machine for seconds meets all kinds of callers.
-                span: Duration::from_secs(1),
+                rounds: rounds.unwrap_or(if quick { 1 } else { 9 }),
+                span: Duration::from_secs(8),
                 strikes: if quick { 2 } else { 10 },
             };
             conclude("bench-secure", run(bench_secure::run(&options)))
