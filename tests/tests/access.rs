@@ -65,10 +65,14 @@ async fn a_caller_is_judged_as_itself_through_every_node_until_its_right_is_revo
     administer(&cluster, "DELETE", "/v1/tokens?name=web", &json!({})).await?;
     for node in 0..3 {
         for method in ["PUT", "GET"] {
-            let refused = ask(&cluster, node, &web, method, "/v1/kv/a/1").await?;
+            let mut refused = ask(&cluster, node, &web, method, "/v1/kv/a/1").await?;
             // A follower that has not applied the revocation yet passes a write on, which is then refused at its place in the log.
-            let is_overtaken = refused.status == 403 && refused.text().contains("while this write waited");
-            assert!(refused.status == 401 || is_overtaken, "{node} {method} {}", refused.text());
+            if method == "PUT" && refused.status == 403 && refused.text().contains("while this write waited")
+            {
+                cluster.ask_well(node, Ask::get("/v1/kv/a/1")).await?; // after this read, it has
+                refused = ask(&cluster, node, &web, method, "/v1/kv/a/1").await?;
+            }
+            assert_eq!(refused.status, 401, "{node} {method} {}", refused.text());
         }
     }
     cluster.ask_well(1, Ask::put("/v1/kv/a/1", "{\"value\":\"after\"}")).await?;

@@ -172,12 +172,16 @@ async fn at_the_limit_silent_connections_give_way_and_streams_do_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_that_asks_for_nothing_is_closed_in_time() {
+async fn a_connection_that_asks_for_nothing_is_closed_in_time_and_a_stream_is_not() {
     let brief = PeerConfig { request_timeout_ms: 300, ..config() };
     let node = Node::start_with(2, brief, Resolver::system()).await;
+    let mut stream = RawStream::open(node.address, PATH, &hello(1, 1)).await;
+    assert_eq!(stream.status, 200);
     let mut idle = TcpStream::connect(node.address).await.unwrap();
     let _ = within(idle.read_to_end(&mut Vec::new())).await;
-    until("there is room", || node.inbound.stats().connections == 0).await;
+    until("there is room", || node.inbound.stats().connections == 1).await;
+    stream.write(&frame(b"lives")).await;
+    assert_eq!(RawStream::open(node.address, "/peer/v1/bulk", &hello(1, 1)).await.status, 200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
