@@ -1,7 +1,8 @@
 //! etcd's v3 API, on a port of its own: for programs that speak it, on the same keys, leases and roles as the HTTP API.
 //!
 //! In reading order:
-//! - [`serve`](fn@serve): connections; `router`: the table of calls; `protocol`: how they travel, by gRPC and by the JSON gateway
+//! - [`serve`](fn@serve): connections, with `late_acks`; `router`: the table of calls; `protocol`: how they travel, by gRPC and by
+//!   the JSON gateway
 //! - `call`: who asks, and what all answers say; `refusal`: errors in the words that clients look for
 //! - `kv`: reads, writes and transactions, which are all steps of the store; `txn_size`: their limits; `leases`, `members`
 //! - `watch`: any number of watches on one stream
@@ -13,6 +14,7 @@
 mod call;
 mod json;
 mod kv;
+mod late_acks;
 mod leases;
 mod members;
 mod messages;

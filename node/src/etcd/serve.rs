@@ -1,6 +1,7 @@
 //! Connections: HTTP/2 for gRPC, HTTP/1.1 for the gateway, both with or without TLS on the same port.
 
 use super::call::{Etcd, Whence};
+use super::late_acks::LateAcks;
 use super::router::{Router, router};
 use crate::http::serve::is_of_the_connection;
 use crate::http::stream::{ClientStream, Way};
@@ -151,7 +152,7 @@ impl Connection {
             .initial_stream_window_size(WINDOWS.1)
             .keep_alive_interval(PING.0)
             .keep_alive_timeout(PING.1);
-        let mut talk = pin!(builder.serve_connection(TokioIo::new(stream), service));
+        let mut talk = pin!(builder.serve_connection(TokioIo::new(LateAcks::new(stream)), service));
         let mut stopped = self.stopped.clone();
         tokio::select! {
             _ = talk.as_mut() => return,

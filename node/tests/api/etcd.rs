@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
@@ -617,4 +618,20 @@ async fn a_watch_ends_with_its_right() {
     let said = tokio::join!(watching, revoking).0;
     assert_eq!(said.text().matches("mod_revision").count(), 1, "{}", said.text());
     assert!(said.text().contains("permission denied"));
+}
+
+#[tokio::test]
+async fn a_ping_is_answered_on_a_connection_that_has_nothing_else_to_say() {
+    let server = start().await;
+    let mut stream = TcpStream::connect(server.etcd).await.unwrap();
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+    // The first answer may travel with the settings.
+    for number in 0..3 {
+        let ping = |flags| [&[0, 0, 8, 6, flags, 0, 0, 0, 0][..], &[number; 8]].concat();
+        stream.write_all(&ping(0)).await.unwrap();
+        let mut said = Vec::new();
+        while !said.ends_with(&ping(1)) {
+            said.push(server.in_time(stream.read_u8()).await.unwrap());
+        }
+    }
 }
