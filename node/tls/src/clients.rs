@@ -5,6 +5,7 @@
 
 use crate::jwt::{self, Checked, NotProven, Proven};
 use crate::key::{ClusterKeys, Key, KeyId};
+use crate::pace::Pace;
 use crate::peers::{FIRST_BYTE_OF_TLS, PROTOCOL, PeerTls};
 use crate::provided::Provided;
 use crate::socket::Socket;
@@ -56,8 +57,7 @@ pub struct ClientTls {
     provided: Arc<ArcSwap<Provided>>,
     /// One permit for each handshake under way.
     turns: Arc<Semaphore>,
-    /// Held by the handshake that begins next.
-    next: Arc<tokio::sync::Mutex<()>>,
+    pace: Arc<Pace>,
     advertised: Option<IpAddr>,
 }
 
@@ -157,7 +157,7 @@ impl ClientTls {
             peers,
             provided: Arc::default(),
             turns: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
-            next: Arc::default(),
+            pace: Arc::default(),
             advertised: None,
         })
     }
@@ -225,11 +225,7 @@ impl ClientTls {
     /// Runs a handshake once there is room for it, until it ends or has had its time.
     async fn in_turn<T>(&self, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         let _turn = self.turns.acquire().await;
-        // Each begins with a signature, as dear as dozens of requests. All else on this thread, which may include the engine, has a turn
-        // between two of them.
-        let next = self.next.lock().await;
-        tokio::task::yield_now().await;
-        drop(next);
+        self.pace.next().await;
         let is_in_the_way = async {
             sleep(HANDSHAKE_TIME_IN_A_CROWD).await;
             while self.turns.available_permits() > 0 {

@@ -11,6 +11,7 @@
 pub mod clients;
 pub mod jwt;
 pub mod key;
+mod pace;
 pub mod peers;
 pub mod provided;
 pub mod socket;

@@ -4,6 +4,7 @@
 //! none ([`PeerTls::close`] ends that).
 
 use crate::key::{ClusterKeys, name};
+use crate::pace::Pace;
 use crate::socket::Socket;
 use arc_swap::ArcSwap;
 use std::fmt;
@@ -19,13 +20,13 @@ use tokio_rustls::rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls13_signature_with_raw_key};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use tokio_rustls::rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
+use tokio_rustls::rustls::server::{Acceptor, AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{
     ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
 };
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 /// What both sides say that they speak.
 pub(crate) const PROTOCOL: &[u8] = b"balsa-peer/1";
@@ -50,6 +51,7 @@ pub struct PeerTls(Arc<Shared>);
 struct Shared {
     current: ArcSwap<Current>,
     is_closed: AtomicBool,
+    pace: Pace,
 }
 
 struct Current {
@@ -70,7 +72,11 @@ impl PeerTls {
     /// Uses these keys. `is_closed`: speaks only with nodes that have one of them.
     pub fn new(keys: &ClusterKeys, is_closed: bool) -> Result<PeerTls, Error> {
         let current = ArcSwap::from_pointee(Current::new(keys, &[])?);
-        Ok(PeerTls(Arc::new(Shared { current, is_closed: AtomicBool::new(is_closed) })))
+        Ok(PeerTls(Arc::new(Shared {
+            current,
+            is_closed: AtomicBool::new(is_closed),
+            pace: Pace::default(),
+        })))
     }
 
     /// Uses these keys for new connections. Those that are gone are trusted for a while.
@@ -197,9 +203,10 @@ pub async fn accept(stream: TcpStream, tls: Option<&PeerTls>) -> io::Result<Acce
     let stream = Socket(stream);
     match (tls, first[0] == FIRST_BYTE_OF_TLS) {
         (Some(tls), true) => {
-            let acceptor = TlsAcceptor::from(tls.server());
             let stream = BufReader::with_capacity(READ_BYTES, stream);
-            Ok(Accepted { stream: Box::new(acceptor.accept(stream).await?), lacks_key: false })
+            let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+            tls.0.pace.next().await;
+            Ok(Accepted { stream: Box::new(hello.into_stream(tls.server()).await?), lacks_key: false })
         }
         // A node without a key answers TLS as any web server does, so that the other side knows.
         (tls, _) => Ok(Accepted { stream: Box::new(stream), lacks_key: tls.is_some_and(PeerTls::is_closed) }),

@@ -7,7 +7,6 @@ use crate::failure::{Context, Failure, Outcome, ensure};
 use crate::http::{Ask, Connection};
 use crate::keys::{KeyFiles, Load, let_load_in};
 use crate::nemesis::network::Network;
-use balsa_client::bench::median;
 use balsa_client::{Client, WatchEvent};
 use balsa_tls::{ClusterKeys, PeerTls, new_key};
 use clap::ValueEnum;
@@ -45,6 +44,7 @@ const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 const MEMORY_MAX: u64 = 64 << 20;
 /// How many bad handshakes are open at once.
 const CROWD: usize = 1_000;
+const CROWD_OF_PEERS: usize = 240;
 /// How many such crowds come after the flood, and how much they may add: less than half of the 4 KiB that each connection buffers.
 const LATER_CROWDS: usize = 4;
 const LATER_MEMORY_MAX: u64 = (LATER_CROWDS * CROWD * 2_000) as u64;
@@ -323,6 +323,22 @@ async fn crowd(cluster: &Cluster, node: usize, files: &KeyFiles, hello: &[u8]) -
     Ok(())
 }
 
+/// Sends as many hellos at once to a node's port for peers as it takes connections, and waits for their answers.
+async fn crowd_of_peers(cluster: &Cluster, node: usize, hello: &[u8]) -> Outcome<()> {
+    let (address, mut held) = (cluster.argument(node, "--peer-listen")?, Vec::new());
+    while held.len() < CROWD_OF_PEERS {
+        held.push(TcpStream::connect(&address).await.context("connect")?);
+        tokio::task::yield_now().await;
+    }
+    for stream in &mut held {
+        stream.write_all(hello).await.context("begin a handshake")?;
+    }
+    for mut stream in held {
+        timeout(PATIENCE, stream.read_u8()).await.context("wait for a hello")?.context("hear a hello")?;
+    }
+    Ok(())
+}
+
 /// The longest of the reads at a follower during `work`. Each waits for a round of the leader's heartbeats, so none of those is later.
 async fn longest_wait_for_leader(
     cluster: &Cluster,
@@ -397,10 +413,14 @@ async fn handshakes(seconds: u64) -> Outcome<String> {
     let flooded = cluster.process(leader).resident_bytes_peak()?;
     let mut waits = Vec::new();
     for _ in 0..LATER_CROWDS {
-        let crowd = crowd(&cluster, leader, &files, &hello);
+        let crowd = async {
+            crowd_of_peers(&cluster, leader, &hello).await?;
+            crowd(&cluster, leader, &files, &hello).await
+        };
         waits.push(longest_wait_for_leader(&cluster, (leader + 1) % 3, crowd).await?.as_secs_f64() * 1e3);
     }
-    let late_ms = median(waits.into_iter());
+    println!("the longest wait for the leader in each of these crowds: {waits:.1?} ms");
+    let late_ms = waits.into_iter().fold(0.0, f64::max);
     let kept = cluster.process(leader).resident_bytes()?.saturating_sub(flooded);
     let after = cluster.look(0).await?.ok_or_else(|| Failure("no node answers".into()))?;
     let mut grown = 0;
