@@ -67,7 +67,7 @@ pub(crate) struct Connections {
 struct Pool {
     http: reqwest::Client,
     /// A permit for each connection that a call has left free. The library does not tell, so some may have ended or be in use.
-    free: Arc<Semaphore>,
+    free: Semaphore,
     first_calls: Arc<Semaphore>,
 }
 
@@ -126,7 +126,7 @@ impl Connections {
         let pool = self.pool(endpoint);
         let first_call = tokio::select! {
             biased;
-            Ok(free) = Arc::clone(&pool.free).acquire_owned() => {
+            Ok(free) = pool.free.acquire() => {
                 free.forget();
                 None
             }
@@ -143,8 +143,8 @@ impl Connections {
         if pools.len() >= POOLS_MAX {
             pools.clear();
         }
-        let [free, first_calls] = [0, FIRST_CALLS_MAX].map(|permits| Arc::new(Semaphore::new(permits)));
-        let pool = Pool { http: self.http(), free, first_calls };
+        let first_calls = Arc::new(Semaphore::new(FIRST_CALLS_MAX));
+        let pool = Pool { http: self.http(), free: Semaphore::new(0), first_calls };
         pools.entry(endpoint.to_owned()).or_insert(Arc::new(pool)).clone()
     }
 

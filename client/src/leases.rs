@@ -31,7 +31,8 @@ impl Client {
         timeout: Duration,
     ) -> Result<LeaseAnswer, WriteError> {
         // Doing it twice does no harm.
-        let request = plain(Method::POST, format!("/v1/leases/{lease}/keepalive"), Retry::Harmless);
+        let mut request = plain(Method::POST, format!("/v1/leases/{lease}/keepalive"), Retry::Harmless);
+        request.is_urgent = true;
         self.write_within(&request, timeout).await
     }
 

@@ -34,6 +34,8 @@ pub enum Attempt {
     },
     /// There was no connection; nothing was sent.
     NotSent(Cause),
+    /// Earlier calls to this endpoint held all its connections; nothing was sent.
+    Queued(Cause),
     /// It was sent, perhaps in part, and not answered.
     Broken(Cause),
 }
@@ -115,6 +117,7 @@ impl RetryState {
                 self.retry(cause, EndpointFault::Failed, random)
             }
             Attempt::NotSent(cause) => self.retry(cause, EndpointFault::Failed, random),
+            Attempt::Queued(cause) => self.retry(cause, EndpointFault::Declined, random),
             Attempt::Broken(cause) => self.retry_in_doubt(cause, EndpointFault::Failed, random),
             Attempt::Foreign { status, cause } if status >= 500 => {
                 self.retry_in_doubt(cause, EndpointFault::Declined, random) // a proxy that cannot reach its node

@@ -46,6 +46,8 @@ pub(crate) struct Request {
     pub(crate) patience: Duration,
     /// Whether it may stay unfinished for long; see `Transport::waiting_session`.
     pub(crate) lingers: bool,
+    /// Something ends if it is late, so it does not wait behind other calls.
+    pub(crate) is_urgent: bool,
 }
 
 /// What makes a second attempt safe.
@@ -322,9 +324,9 @@ impl Transport {
         left: Duration,
     ) -> (Attempt, Option<Answer>) {
         let began = Instant::now();
-        let mut turn = match self.turn(endpoint, request, limit).await {
-            Some(turn) => turn,
-            None => return (Attempt::NotSent(timed_out(endpoint)), None),
+        let Some(mut turn) = self.turn(endpoint, request, limit).await else {
+            let error = "earlier calls of this client still wait for their answers".to_owned();
+            return (Attempt::Queued(Cause::NoAnswer { endpoint: endpoint.to_owned(), error }), None);
         };
         let (silence, waited) = (limit, began.elapsed());
         let (limit, left) = (limit.saturating_sub(waited), left.saturating_sub(waited));
@@ -361,12 +363,14 @@ impl Transport {
         ended
     }
 
-    /// A turn that leaves half of an attempt's time. A request that waits for something at the node needs none: it would keep it long.
+    /// A turn that leaves an attempt its time to connect, and half of the rest. A request that waits for something at the node needs
+    /// none: it would keep it long.
     async fn turn(&self, endpoint: &str, request: &Request, limit: Duration) -> Option<Turn> {
-        if !request.patience.is_zero() {
+        if request.is_urgent || !request.patience.is_zero() {
             return Some(Turn::default());
         }
-        tokio::time::timeout(limit.min(self.attempt_timeout) / 2, self.connections.turn(endpoint)).await.ok()
+        let spare = limit.min(self.attempt_timeout).saturating_sub(self.connections.timeout);
+        tokio::time::timeout(spare / 2, self.connections.turn(endpoint)).await.ok()
     }
 
     /// The endpoints that this client was given.
@@ -390,6 +394,7 @@ impl Transport {
                 Attempt::HalfSuccess(cause)
                 | Attempt::Foreign { cause, .. }
                 | Attempt::NotSent(cause)
+                | Attempt::Queued(cause)
                 | Attempt::Broken(cause),
                 _,
             ) => Err(cause),
@@ -581,6 +586,7 @@ pub(crate) fn plain(method: Method, target: String, retry: Retry) -> Request {
         retry,
         patience: Duration::ZERO,
         lingers: false,
+        is_urgent: false,
     }
 }
 

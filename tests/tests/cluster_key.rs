@@ -4,6 +4,7 @@ use balsa_client::Client;
 use balsa_tests::cluster::{Cluster, PATIENCE, eventually};
 use balsa_tests::failure::{Context, Outcome};
 use balsa_tests::http::Ask;
+use balsa_tests::keys::KeyFiles;
 use balsa_tls::{ClusterKeys, PeerTls, ca_certificates, jwt, new_key};
 use rustix::process::Signal;
 use std::fs;
@@ -150,5 +151,28 @@ async fn a_running_cluster_gets_a_key_node_by_node_and_then_keeps_it() -> Outcom
     cluster.restart(0)?;
     cluster.process(0).wait_for_end(PATIENCE).await?;
     assert!(cluster.process(0).said().contains("it has no private key; `balsa-node new-key` makes one"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_crowd_of_calls_shares_few_connections_and_holds_up_no_lease() -> Outcome<()> {
+    const CALLS: usize = 600;
+    let files = KeyFiles::new()?;
+    let cluster = Cluster::start(1, &["--cluster-key", files.key().to_str().unwrap()]).await?;
+    let client = Client::builder().endpoints([format!("https://{}", cluster.address(0))]).timeout(PATIENCE);
+    let client = client.ca(fs::read(files.ca()).unwrap()).token(files.admin_token()?).build().unwrap();
+    let lease = client.grant_lease(PATIENCE).await.unwrap().lease;
+    let calls: Vec<_> = (0..CALLS).map(|_| tokio::spawn(client.get("a").into_future())).collect();
+    tokio::task::yield_now().await;
+    let keeping = client.clone();
+    tokio::spawn(async move { keeping.keep_lease(lease).await }).await.unwrap().unwrap();
+    let ahead = calls.iter().filter(|call| call.is_finished()).count();
+    assert!(ahead < CALLS / 2, "the lease has waited for {ahead} calls");
+    for call in calls {
+        call.await.unwrap().unwrap();
+    }
+    let metrics = cluster.ask_well(0, Ask::get("/metrics")).await?.text();
+    let connections = metrics.lines().find_map(|line| line.strip_prefix("balsa_http_connections ")).unwrap();
+    assert!(connections.parse::<usize>().unwrap() < CALLS / 3, "{connections} connections");
     Ok(())
 }
