@@ -8,17 +8,19 @@ use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use prost::Message;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 
-use crate::error::RowStoreError;
+use crate::error::{RowStoreError, StoreError};
 use crate::row_store::{RowIter, RowSnapshot};
+use crate::rows::{self, KeyRow, TABLE_KEYS};
 
 /// The approximate memory for the rows of one state. There may be two caches at once, because the next flush frees the
 /// previous one.
-const BYTES_MAX: u64 = 6 << 20;
+const BYTES_MAX: u64 = 7 << 20;
 /// The approximate memory that a row takes in addition to its bytes.
-const ROW_BYTES: usize = 200;
+const ROW_BYTES: usize = 260;
 /// The initial capacity, in rows.
 const ROWS_EXPECTED: usize = 1024;
 
@@ -29,15 +31,15 @@ pub(crate) struct HotRows {
     remembered: Remembered,
 }
 
-/// Rows by the row store's key; `None`: the row does not exist. Created on first use, because many snapshots are never read.
-pub(crate) type Remembered = Arc<OnceLock<Cache<Bytes, Option<Bytes>, Weight>>>;
+/// The rows of keys; `None`: the row does not exist. Created on first use, because many snapshots are never read.
+pub(crate) type Remembered = Arc<OnceLock<Cache<Bytes, Option<KeyRow>, Weight>>>;
 
 #[derive(Clone)]
 pub(crate) struct Weight;
 
-impl Weighter<Bytes, Option<Bytes>> for Weight {
-    fn weight(&self, key: &Bytes, row: &Option<Bytes>) -> u64 {
-        (ROW_BYTES + key.len() + row.as_ref().map_or(0, Bytes::len)) as u64
+impl Weighter<Bytes, Option<KeyRow>> for Weight {
+    fn weight(&self, key: &Bytes, row: &Option<KeyRow>) -> u64 {
+        (ROW_BYTES + key.len() + row.as_ref().map_or(0, KeyRow::encoded_len)) as u64
     }
 }
 
@@ -51,16 +53,18 @@ impl HotRows {
         Arc::new(HotRows { row_store, remembered: self.remembered() })
     }
 
-    /// Reads the value of a key and caches it, because it is likely to be needed again.
-    pub(crate) fn get_hot(&self, key: &Bytes) -> Result<Option<Bytes>, RowStoreError> {
-        let rows = self.remembered.get_or_init(|| Cache::with_weighter(ROWS_EXPECTED, BYTES_MAX, Weight));
-        if let Some(row) = rows.get(key) {
+    /// Reads the row of a key and caches it, because it is likely to be needed again.
+    pub(crate) fn get_hot(&self, key: &[u8]) -> Result<Option<KeyRow>, StoreError> {
+        let cache = self.remembered.get_or_init(|| Cache::with_weighter(ROWS_EXPECTED, BYTES_MAX, Weight));
+        if let Some(row) = cache.get(key) {
             return Ok(row);
         }
-        let row = self.get(key)?;
+        let row_key = rows::row_key(TABLE_KEYS, key);
+        let row = self.get(&row_key)?;
         // If the row is part of a block, copy it. Otherwise the cache would keep the whole block in memory.
         let row = row.map(|row| if row.is_unique() { row } else { Bytes::copy_from_slice(&row) });
-        rows.insert(key.clone(), row.clone());
+        let row = row.map(|row| rows::decode(&row_key, row)).transpose()?;
+        cache.insert(row_key.slice(1..), row.clone());
         Ok(row)
     }
 
@@ -104,7 +108,6 @@ mod tests {
     use super::*;
     use crate::layers::{Layers, Values};
     use crate::overlay::{Lineage, Overlay, OverlayRow};
-    use crate::rows::{TABLE_KEYS, row_key};
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     /// Has a row for each key except those that end in `x`, all parts of one block. Counts how often it is read.
@@ -115,7 +118,8 @@ mod tests {
 
     impl Default for Counting {
         fn default() -> Counting {
-            Counting { asked: AtomicUsize::default(), block: Bytes::from(vec![0; 4096]) }
+            let row = KeyRow { value: Some(vec![0; 997].into()), ..KeyRow::default() };
+            Counting { asked: AtomicUsize::default(), block: row.encode_to_vec().repeat(4).into() }
         }
     }
 
@@ -135,29 +139,27 @@ mod tests {
     }
 
     #[test]
-    fn the_engine_is_asked_once_for_a_key_that_is_there_and_for_one_that_is_not() {
+    fn the_row_store_is_asked_once_for_a_key_that_is_there_and_for_one_that_is_not() {
         let row_store = Arc::new(Counting::default());
         let hot = HotRows::of(row_store.clone());
-        for key in ["a", "x"] {
-            let key = row_key(TABLE_KEYS, key.as_bytes());
-            let first = hot.get_hot(&key).unwrap();
+        for key in [b"a", b"x"] {
+            let first = hot.get_hot(key).unwrap();
             assert_eq!(first.is_some(), !key.ends_with(b"x"));
-            assert_eq!(hot.get_hot(&key).unwrap(), first);
+            assert_eq!(hot.get_hot(key).unwrap(), first);
         }
         assert_eq!(row_store.asked.load(Ordering::Relaxed), 2);
-        let once = row_key(TABLE_KEYS, b"b");
-        hot.get(&once).unwrap();
-        hot.get_hot(&once).unwrap();
+        hot.get(&rows::row_key(TABLE_KEYS, b"b")).unwrap();
+        hot.get_hot(b"b").unwrap();
         assert_eq!(row_store.asked.load(Ordering::Relaxed), 4, "what is read once is not kept");
     }
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn waits_are_noted_once_a_read_has_gone_to_the_engine() {
-        let (hot, key) = (HotRows::of(Arc::new(Counting::default())), row_key(TABLE_KEYS, b"a"));
+    fn waits_are_noted_once_a_read_has_gone_to_the_row_store() {
+        let hot = HotRows::of(Arc::new(Counting::default()));
         let waits = || {
             let (_, has_waited) = balsa_background::noting_waits(|| {
-                hot.get_hot(&key).unwrap();
+                hot.get_hot(b"a").unwrap();
                 std::thread::sleep(std::time::Duration::from_millis(1));
             });
             has_waited()
@@ -167,7 +169,7 @@ mod tests {
 
     /// A plain PUT does not know the key's counters, so reads also need the row that was flushed earlier.
     #[test]
-    fn the_engine_is_asked_once_for_a_key_that_was_overwritten_since_the_last_flush() {
+    fn the_row_store_is_asked_once_for_a_key_that_was_overwritten_since_the_last_flush() {
         let overlay = || {
             let overlay = Overlay::default();
             let lineage = Lineage::Under { first: 5, delta: 1, floor: 0, guessed_new: false };
@@ -193,8 +195,7 @@ mod tests {
         let row_store = Arc::new(Counting::default());
         let hot = HotRows::of(row_store.clone());
         for number in 0..3 * BYTES_MAX / 1000 {
-            let key = row_key(TABLE_KEYS, number.to_string().as_bytes());
-            assert_eq!(hot.get_hot(&key).unwrap().unwrap().len(), 1000);
+            assert_eq!(hot.get_hot(number.to_string().as_bytes()).unwrap().unwrap().encoded_len(), 1000);
         }
         assert!(row_store.block.is_unique(), "a row that is kept does not keep its block");
         let kept = hot.remembered.get().unwrap().weight();

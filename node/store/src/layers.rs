@@ -94,7 +94,7 @@ impl Layers {
         revision: u64,
         values: Values,
     ) -> Result<Option<Resolved>, StoreError> {
-        let flushed = || self.hot_row(key);
+        let flushed = || self.row_store.get_hot(key);
         if let Some((revision, row)) = self.active.newest(key, revision) {
             return resolve(revision, row, values, || self.newest_frozen_or(key, flushed)).map(Some);
         }
@@ -106,14 +106,8 @@ impl Layers {
 
     /// The newest flushed change of `key`.
     pub(crate) fn newest_flushed(&self, key: &[u8], values: Values) -> Result<Option<Resolved>, StoreError> {
-        let Some(row) = self.hot_row(key)? else { return Ok(None) };
+        let Some(row) = self.row_store.get_hot(key)? else { return Ok(None) };
         resolve_engine_row(&*self.row_store, key, row, values).map(Some)
-    }
-
-    /// Like [`newest_in_row_store`], for a key that is likely to be read again.
-    fn hot_row(&self, key: &[u8]) -> Result<Option<KeyRow>, StoreError> {
-        let row_key = rows::row_key(TABLE_KEYS, key);
-        self.row_store.get_hot(&row_key)?.map(|row| rows::decode(&row_key, row)).transpose()
     }
 
     /// The newest change of `key` at or below `revision`, which must not be compacted. `None` if there is none, or only a
