@@ -276,7 +276,7 @@ impl<T: Tickets> Engine<T> {
         }
         self.maybe_settle_membership();
         self.maybe_hand_over();
-        std::mem::take(&mut self.effects)
+        self.effects.drain(..).collect() // keeps the room for the next batch
     }
 
     fn tick(&mut self) {

@@ -83,7 +83,7 @@ impl<T: Tickets> Engine<T> {
                 leader
             }
         };
-        let reads = std::mem::take(&mut self.reads.arrived);
+        let reads = self.reads.arrived.drain(..).collect();
         self.reads.asked.insert(id, leader, Batch { reads, asked_ms: self.now_ms });
     }
 

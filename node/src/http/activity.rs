@@ -110,11 +110,13 @@ impl Activity {
     /// Sets what it is doing from now on.
     pub(super) fn set(&self, doing: Doing) {
         self.doing.store(doing as u8, Ordering::Relaxed);
-        self.since_ms.store(self.now_ms(), Ordering::Relaxed);
+        if doing != Doing::Answering {
+            self.since_ms.store(self.now_ms(), Ordering::Relaxed); // an answer has its own deadline
+        }
         self.hang_up.0.store(0, Ordering::Relaxed); // each request asks for itself
     }
 
-    /// What it is doing, and for how long.
+    /// What it is doing, and for how long, unless it is answering.
     pub(super) fn get(&self) -> (Doing, Duration) {
         let doing = match self.doing.load(Ordering::Relaxed) {
             0 => Doing::Waiting,

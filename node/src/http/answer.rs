@@ -92,7 +92,7 @@ impl Answer {
             AnswerBody::Whole(body) => body.clone(),
             _ => Bytes::new(), // only answers to requests have others
         };
-        let response = self.into_http(status, node_revision);
+        let response = self.into_http(status, node_revision, HeaderMap::new());
         let mut bytes = format!("HTTP/1.1 {}\r\n", response.status()).into_bytes();
         for (name, value) in response.headers() {
             for part in [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"] {
@@ -105,13 +105,21 @@ impl Answer {
         bytes
     }
 
-    /// Turns this into an HTTP response of a node with this status, whose store is at `node_revision`.
-    pub(super) fn into_http(self, status: &StatusHeaders, node_revision: u64) -> Response<AnswerBody> {
+    /// Turns this into an HTTP response of a node with this status, whose store is at `node_revision`. `room`: any map, for
+    /// its memory.
+    pub(super) fn into_http(
+        self,
+        status: &StatusHeaders,
+        node_revision: u64,
+        mut room: HeaderMap,
+    ) -> Response<AnswerBody> {
         let is_endless = matches!(self.body, AnswerBody::Endless(_));
         let mut response = Response::new(self.body);
         *response.status_mut() = self.status;
+        room.clear();
+        room.reserve(HEADERS_MAX);
         let headers = response.headers_mut();
-        *headers = HeaderMap::with_capacity(HEADERS_MAX);
+        *headers = room;
         // Caches would otherwise guess for how long an answer lasts (RFC 9111 section 4.2.2), and take one form of a key for
         // another, since all have the same `ETag`.
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));

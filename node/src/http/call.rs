@@ -52,6 +52,8 @@ pub(super) struct Context {
     pub(super) returned: Cell<Option<Result<Answer, Failure>>>,
     /// Who asks, for the audit log.
     pub(super) noted: Cell<Option<String>>,
+    /// The request's headers, once nobody needs them. Their room serves the answer, and through hyper the next request.
+    pub(super) headers: Cell<HeaderMap>,
 }
 
 /// What the handlers of a route get besides the request.
@@ -76,6 +78,12 @@ impl Deref for Call {
 
     fn deref(&self) -> &Asker {
         &self.asker
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        let _ = CONTEXT.try_with(|context| context.headers.set(std::mem::take(&mut self.parts.headers)));
     }
 }
 

@@ -3,11 +3,11 @@
 //! Writes accept only the forms that mean one revision, and refuse all others: to ignore a condition would cause lost updates.
 //! Reads accept every valid form, because browsers, caches and proxies send them: lists, and tags that a proxy has made weak.
 
+use super::json::{DIGITS_MAX, write_digits};
 use balsa_store::command::{Condition, ConditionKind, Nothing};
 use hyper::header::{
     HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE,
 };
-use std::io::Write;
 
 /// Why a condition was refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -119,10 +119,10 @@ pub fn refuse(headers: &HeaderMap) -> Result<(), ConditionError> {
 
 /// The `ETag` of a key at `revision`.
 pub fn etag(revision: u64) -> HeaderValue {
-    let mut text = std::io::Cursor::new([0; 22]);
-    let _ = write!(text, "\"{revision}\""); // the largest one fits
-    let text = &text.get_ref()[..text.position() as usize];
-    HeaderValue::from_bytes(text).unwrap_or_else(|_| unreachable!("digits in quotes are a header value"))
+    let mut text = [b'"'; DIGITS_MAX + 2];
+    let quote = write_digits(revision, &mut text[..=DIGITS_MAX]) - 1;
+    HeaderValue::from_bytes(&text[quote..])
+        .unwrap_or_else(|_| unreachable!("digits in quotes are a header value"))
 }
 
 fn refuse_dates(headers: &HeaderMap) -> Result<(), ConditionError> {

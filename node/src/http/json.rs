@@ -2,6 +2,22 @@
 
 use balsa_store::command::Value;
 
+/// The most digits of a number.
+pub(super) const DIGITS_MAX: usize = 20;
+
+/// Writes a number at the end of `space`, and returns where it begins.
+pub(super) fn write_digits(mut number: u64, space: &mut [u8]) -> usize {
+    let mut at = space.len();
+    loop {
+        at -= 1;
+        space[at] = b'0' + (number % 10) as u8;
+        number /= 10;
+        if number == 0 {
+            return at;
+        }
+    }
+}
+
 /// A JSON text under construction.
 #[derive(Debug)]
 pub(super) struct Writer {
@@ -27,17 +43,8 @@ impl Writer {
 
     /// A number.
     pub(super) fn number(&mut self, number: u64) -> &mut Writer {
-        let mut digits = [0; 20];
-        let mut at = digits.len();
-        let mut rest = number;
-        loop {
-            at -= 1;
-            digits[at] = b'0' + (rest % 10) as u8;
-            rest /= 10;
-            if rest == 0 {
-                break;
-            }
-        }
+        let mut digits = [0; DIGITS_MAX];
+        let at = write_digits(number, &mut digits);
         self.bytes.extend_from_slice(&digits[at..]);
         self
     }

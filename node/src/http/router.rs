@@ -65,12 +65,13 @@ impl Api {
             activity: Arc::clone(activity),
             returned: Cell::default(),
             noted: Cell::default(),
+            headers: Cell::default(),
         };
         let routed = CONTEXT.scope(context, async {
             let Ok(_) = self.router.call(request).await;
-            CONTEXT.with(|context| (context.returned.take(), context.noted.take()))
+            CONTEXT.with(|context| (context.returned.take(), context.noted.take(), context.headers.take()))
         });
-        let (returned, noted) = routed.await;
+        let (returned, noted, room) = routed.await;
         let returned = returned.unwrap_or(Err(Failure::Misfit));
         let (noted, why) = match returned.as_ref().err().and_then(audit::refused) {
             Some((whom, why)) => (Some(whom), Some(why)),
@@ -102,7 +103,7 @@ impl Api {
             state.audit.note(&state.metrics, &entry);
         }
         state.metrics.observe_http(activity.route(), method_label(&method), status, started.elapsed());
-        let mut response = state.with_status(|status, revision| answer.into_http(status, revision));
+        let mut response = state.with_status(|status, revision| answer.into_http(status, revision, room));
         if method == Method::HEAD && response.status() == StatusCode::OK && response.body().is_empty() {
             // Hyper adds every other length by itself.
             response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
