@@ -9,6 +9,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+/// Sends a signal to any process.
+pub fn signal(pid: u32, signal: Signal) -> Outcome<()> {
+    let known = i32::try_from(pid).ok().and_then(Pid::from_raw);
+    kill_process(known.ok_or_else(|| Failure(format!("{pid} is no process")))?, signal)
+        .context(format!("send {signal:?}"))
+}
+
 /// How to start a node's process, each time in the same way.
 #[derive(Clone, Debug)]
 pub struct Recipe {
@@ -93,9 +100,7 @@ impl Process {
 
     /// Sends a signal.
     pub fn signal(&self, signal: Signal) -> Outcome<()> {
-        let pid = self.pid().and_then(|pid| Pid::from_raw(pid.cast_signed()));
-        let pid = pid.ok_or_else(|| Failure("there is no process to signal".to_string()))?;
-        kill_process(pid, signal).context(format!("send {signal:?}"))
+        self::signal(self.pid().ok_or_else(|| Failure("there is no process to signal".to_string()))?, signal)
     }
 
     /// Its exit status, if it has ended.

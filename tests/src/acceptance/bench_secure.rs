@@ -1,8 +1,8 @@
 //! `bench-secure`: what tokens and TLS cost, and whether a cluster with a key replaces its leader as fast as one without.
 //!
-//! Each kind of caller has a cluster of its own, because a store that has taken more writes has more to compact, whoever asks. All run all
-//! the time, and so do their load generators, of which all but one are stopped. They take turns several times a second, so that whatever
-//! disturbs the machine meets all alike. Only ratios within a round count.
+//! Each kind of caller has a cluster of its own, because a store that has taken more writes has more to compact, whoever asks. Each round
+//! has new ones, because two clusters of one kind differ by some percent for as long as they run. The load generators take turns several
+//! times a second, so that whatever disturbs the machine meets all alike. Only ratios within a round count.
 
 use super::disk;
 use super::verdict::{Verdict, miss};
@@ -10,10 +10,11 @@ use crate::cluster::Cluster;
 use crate::failure::{Context, Failure, Outcome, ensure};
 use crate::http::Ask;
 use crate::keys::KeyFiles;
+use crate::process;
 use crate::strike::{How, Strikes, plan};
 use balsa_client::bench::median;
 use balsa_client::failover::{self, Plan};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Stdio;
@@ -44,13 +45,12 @@ pub async fn run(options: &Options) -> Outcome<Verdict> {
     disk::require_real()?;
     let files = KeyFiles::new()?;
     let key = files.key();
-    let mut open = Cluster::start(3, &[]).await?;
-    let (nameless, _) = with_key(&key).await?;
-    let (named, plain_token) = with_key(&key).await?;
-    let (mut secure, token) = with_key(&key).await?;
-
     let mut ratios = [const { Vec::new() }; 4];
     for round in 0..options.rounds {
+        let open = Cluster::start(3, &[]).await?;
+        let (nameless, _) = with_key(&key).await?;
+        let (named, plain_token) = with_key(&key).await?;
+        let (secure, token) = with_key(&key).await?;
         let mut loads = [
             start(&open, "http", None, &files.ca(), options.span)?,
             start(&nameless, "http", None, &files.ca(), options.span)?,
@@ -76,7 +76,8 @@ pub async fn run(options: &Options) -> Outcome<Verdict> {
         ratios.iter_mut().zip(of_round).for_each(|(all, ratio)| all.push(ratio));
     }
     let [token_puts, token_gets, tls_puts, tls_gets] = ratios.map(|ratios| median(ratios.into_iter()));
-    let gaps = [gap(&mut open, options.strikes).await?, gap(&mut secure, options.strikes).await?];
+    let open = gap(Cluster::start(3, &[]).await?, options.strikes).await?;
+    let gaps = [open, gap(with_key(&key).await?.0, options.strikes).await?];
     let figures = format!(
         "medians of {}: tokens leave {token_puts:.2} of puts and {token_gets:.2} of gets, TLS with tokens {tls_puts:.2} and {tls_gets:.2}; \
          the median gap after kill -9 is {} ms with a key and {} ms without",
@@ -123,10 +124,7 @@ fn start(cluster: &Cluster, scheme: &str, token: Option<&str>, ca: &Path, span: 
 
 /// Lets one of the load generators run at a time, until all have ended. The turn of one that has ended stays unused.
 async fn take_turns(loads: &mut [Child; 4], order: [usize; 4]) -> Outcome<()> {
-    let signal = |load: &Child, signal| match load.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
-        Some(pid) => kill_process(pid, signal).context("signal balsa bench"),
-        None => Ok(()),
-    };
+    let signal = |load: &Child, signal| load.id().map_or(Ok(()), |pid| process::signal(pid, signal));
     loads.iter().try_for_each(|load| signal(load, Signal::STOP))?;
     let mut turns = tokio::time::interval(TURN);
     turns.tick().await;
@@ -154,9 +152,10 @@ async fn rates(load: Child) -> Outcome<[f64; 2]> {
 }
 
 /// The median time without writes after the leader was killed.
-async fn gap(cluster: &mut Cluster, strikes: u32) -> Outcome<Duration> {
-    let plan = Plan { strikes, ..plan(cluster) };
-    let report = failover::run(&plan, &mut Strikes::new(cluster, How::Kill)).await.context("kill leaders")?;
+async fn gap(mut cluster: Cluster, strikes: u32) -> Outcome<Duration> {
+    let plan = Plan { strikes, ..plan(&cluster) };
+    let report =
+        failover::run(&plan, &mut Strikes::new(&mut cluster, How::Kill)).await.context("kill leaders")?;
     super::failover::ensure_unharmed(&report)?;
     Ok(report.gap_median())
 }

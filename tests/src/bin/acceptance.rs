@@ -492,7 +492,7 @@ fn main() -> ExitCode {
         Bar::K8sMetrics { quick: _ } => conclude("k8s-metrics", run(k8s_metrics::run())),
         Bar::BenchSecure { quick, rounds } => {
             let options = bench_secure::Options {
-                rounds: rounds.unwrap_or(if quick { 1 } else { 9 }),
+                rounds: rounds.unwrap_or(if quick { 1 } else { 16 }),
                 span: Duration::from_secs(8),
                 strikes: if quick { 2 } else { 10 },
             };

@@ -2,7 +2,7 @@
 //! kind or the lab.
 
 use crate::failure::{Context, Failure, Outcome};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -24,9 +24,7 @@ pub fn of_container(container: &str) -> Outcome<u32> {
 
 /// Kills the process with -9.
 pub fn kill(pid: u32) -> Outcome<()> {
-    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
-    let pid = pid.ok_or_else(|| Failure("a process id is out of range".into()))?;
-    kill_process(pid, Signal::KILL).context("kill a node's process")
+    crate::process::signal(pid, Signal::KILL)
 }
 
 /// Whether the process is running, and not a zombie.
