@@ -73,6 +73,7 @@ pub async fn serve_peers<I: Inbox>(
                     if !newcomers.close_oldest() {
                         continue;
                     }
+                    tokio::task::yield_now().await; // no faster than handshakes begin, or each would be closed before its own
                 }
                 let (slot, server) = (slots.clone().acquire_owned().await, server.clone());
                 newcomers.add(|newcomer| {

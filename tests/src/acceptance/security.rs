@@ -323,7 +323,7 @@ async fn crowd(cluster: &Cluster, node: usize, files: &KeyFiles, hello: &[u8]) -
     Ok(())
 }
 
-/// Sends as many hellos at once to a node's port for peers as it takes connections, and waits for their answers.
+/// Sends almost as many hellos at once to a node's port for peers as it takes connections, and waits for their answers.
 async fn crowd_of_peers(cluster: &Cluster, node: usize, hello: &[u8]) -> Outcome<()> {
     let (address, mut held) = (cluster.argument(node, "--peer-listen")?, Vec::new());
     while held.len() < CROWD_OF_PEERS {
@@ -334,7 +334,9 @@ async fn crowd_of_peers(cluster: &Cluster, node: usize, hello: &[u8]) -> Outcome
         stream.write_all(hello).await.context("begin a handshake")?;
     }
     for mut stream in held {
-        timeout(PATIENCE, stream.read_u8()).await.context("wait for a hello")?.context("hear a hello")?;
+        let first =
+            timeout(PATIENCE, stream.read_u8()).await.context("wait for a hello")?.context("hear a hello")?;
+        ensure(first == hello[0], || format!("{address} does not answer a hello with its own"))?;
     }
     Ok(())
 }
