@@ -19,6 +19,8 @@ use tower::{BoxError, Service, ServiceExt, service_fn};
 
 /// The most calls to one endpoint that are the first on their connection. So it gets this many more connections in a round trip.
 const FIRST_CALLS_MAX: usize = 4;
+/// The most urgent calls to one endpoint that are under way without having waited behind others.
+const URGENT_CALLS_MAX: usize = 8;
 /// The most handshakes with one endpoint at once, with those of watches and of waits for locks, which each need a connection.
 const HANDSHAKES_MAX: usize = 32;
 /// For how many endpoints connections are kept. Beyond that, all are made anew.
@@ -69,6 +71,7 @@ struct Pool {
     /// A permit for each connection that a call has left free. The library does not tell, so some may have ended or be in use.
     free: Semaphore,
     first_calls: Arc<Semaphore>,
+    urgent_calls: Arc<Semaphore>,
 }
 
 /// The right to use a connection. If it is dropped, the connection counts as lost.
@@ -118,14 +121,17 @@ impl Connections {
         self.pool(endpoint).http.request(method, format!("{scheme}://{endpoint}{target}"))
     }
 
-    /// Waits until a connection to this endpoint is free, or another one may be made.
-    pub(crate) async fn turn(&self, endpoint: &str) -> Turn {
+    /// Waits until a connection to this endpoint is free, or another one may be made. A few urgent calls pass the others.
+    pub(crate) async fn turn(&self, endpoint: &str, is_urgent: bool) -> Turn {
         if !self.is_encrypted {
             return Turn::default();
         }
         let pool = self.pool(endpoint);
         let first_call = tokio::select! {
             biased;
+            Ok(urgent) = Arc::clone(&pool.urgent_calls).acquire_owned(), if is_urgent => {
+                return Turn { pool: None, first_call: Some(urgent) }; // it may borrow a connection, so it frees none
+            }
             Ok(free) = pool.free.acquire() => {
                 free.forget();
                 None
@@ -143,8 +149,9 @@ impl Connections {
         if pools.len() >= POOLS_MAX {
             pools.clear();
         }
-        let first_calls = Arc::new(Semaphore::new(FIRST_CALLS_MAX));
-        let pool = Pool { http: self.http(), free: Semaphore::new(0), first_calls };
+        let [first_calls, urgent_calls] =
+            [FIRST_CALLS_MAX, URGENT_CALLS_MAX].map(Semaphore::new).map(Arc::new);
+        let pool = Pool { http: self.http(), free: Semaphore::new(0), first_calls, urgent_calls };
         pools.entry(endpoint.to_owned()).or_insert(Arc::new(pool)).clone()
     }
 
@@ -206,9 +213,9 @@ mod tests {
     }
 
     /// All turns that can be had without waiting.
-    async fn turns(connections: &Connections) -> Vec<Turn> {
+    async fn turns(connections: &Connections, is_urgent: bool) -> Vec<Turn> {
         let mut turns = Vec::new();
-        while let Ok(turn) = tokio::time::timeout(Duration::ZERO, connections.turn("a:1")).await {
+        while let Ok(turn) = tokio::time::timeout(Duration::ZERO, connections.turn("a:1", is_urgent)).await {
             turns.push(turn);
         }
         turns
@@ -218,12 +225,19 @@ mod tests {
     async fn connections_become_more_with_each_round_of_answers_and_few_again_when_they_are_lost() {
         let connections = encrypted();
         for round in 1..=5 {
-            let turns = turns(&connections).await;
+            let turns = turns(&connections, false).await;
             assert_eq!(turns.len(), round * FIRST_CALLS_MAX);
             turns.into_iter().for_each(Turn::pass_on);
         }
-        drop(turns(&connections).await);
-        assert_eq!(turns(&connections).await.len(), FIRST_CALLS_MAX);
+        drop(turns(&connections, false).await);
+        assert_eq!(turns(&connections, false).await.len(), FIRST_CALLS_MAX);
+    }
+
+    #[tokio::test]
+    async fn a_few_urgent_calls_pass_when_others_have_all_connections() {
+        let connections = encrypted();
+        let _others = turns(&connections, false).await;
+        assert_eq!(turns(&connections, true).await.len(), URGENT_CALLS_MAX);
     }
 
     #[tokio::test]

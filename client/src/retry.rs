@@ -366,4 +366,12 @@ mod tests {
         let step = state.next_step(Attempt::Broken(Cause::Deadline), 0);
         assert_eq!(outcome(&step), Some(Outcome::Unknown));
     }
+
+    #[test]
+    fn a_wait_behind_own_calls_is_no_failure_of_the_endpoint_and_raises_no_doubt() {
+        let mut state = RetryState::new(false, 3);
+        let step = state.next_step(Attempt::Queued(Cause::Deadline), 0);
+        assert!(matches!(step, Step::Retry { endpoint: EndpointFault::Declined, .. }), "{step:?}");
+        assert!(!state.is_in_doubt());
+    }
 }

@@ -363,14 +363,16 @@ impl Transport {
         ended
     }
 
-    /// A turn that leaves an attempt its time to connect, and half of the rest. A request that waits for something at the node needs
+    /// A turn that leaves a write its time to connect, and half of the rest. A request that waits for something at the node needs
     /// none: it would keep it long.
     async fn turn(&self, endpoint: &str, request: &Request, limit: Duration) -> Option<Turn> {
-        if request.is_urgent || !request.patience.is_zero() {
+        if !request.patience.is_zero() {
             return Some(Turn::default());
         }
-        let spare = limit.min(self.attempt_timeout).saturating_sub(self.connections.timeout);
-        tokio::time::timeout(spare / 2, self.connections.turn(endpoint)).await.ok()
+        let to_connect =
+            if request.retry == Retry::Harmless { Duration::ZERO } else { self.connections.timeout };
+        let spare = limit.min(self.attempt_timeout).saturating_sub(to_connect);
+        tokio::time::timeout(spare / 2, self.connections.turn(endpoint, request.is_urgent)).await.ok()
     }
 
     /// The endpoints that this client was given.
