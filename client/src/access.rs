@@ -8,7 +8,7 @@ use balsa_wire::access::{
 };
 use balsa_wire::duration::format_ms;
 use balsa_wire::percent::encode_segment;
-use reqwest::Method;
+use hyper::Method;
 use std::time::Duration;
 
 impl Client {

@@ -4,52 +4,25 @@
 //! moment, calls pile up. If each made its connection, the handshakes would take so long that all of them run out of time, and begin
 //! again. So with TLS, calls wait for a [`Turn`] on a connection, and few handshakes run at once.
 
-#[cfg(feature = "tls")]
-use crate::credentials::ca_of_machine;
-use crate::dns::Dns;
-#[cfg(feature = "tls")]
-use crate::trust::{Trusted, tls_config};
+use crate::connector::{Connector, Scheme};
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::header::USER_AGENT;
+use hyper::http::request;
+use hyper::{Method, Request};
+use hyper_util::client::legacy::{Client, ResponseFuture};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use std::collections::HashMap;
-use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tower::layer::layer_fn;
-use tower::{BoxError, Service, ServiceExt, service_fn};
 
 /// The most calls to one endpoint that are the first on their connection. So it gets this many more connections in a round trip.
 const FIRST_CALLS_MAX: usize = 4;
 /// The most urgent calls to one endpoint that are under way without having waited behind others.
 const URGENT_CALLS_MAX: usize = 8;
-/// The most handshakes with one endpoint at once, with those of watches and of waits for locks, which each need a connection.
-const HANDSHAKES_MAX: usize = 32;
 /// For how many endpoints connections are kept. Beyond that, all are made anew.
 const POOLS_MAX: usize = 64;
-/// A silent connection is probed at this interval, and given up after this many probes without an answer.
-const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-const PROBES: u32 = 3;
-
-/// How nodes are spoken with.
-#[derive(Debug)]
-pub(crate) enum Scheme {
-    Http,
-    #[cfg(feature = "tls")]
-    Https(Trusted),
-}
-
-impl Scheme {
-    /// HTTPS, with the certificates (PEM) that nodes must show. `None`: those that this machine has.
-    #[cfg(feature = "tls")]
-    pub(crate) fn encrypted(certificates: Option<Vec<u8>>) -> Result<Scheme, String> {
-        let given = |certificates| Ok(Trusted { certificates, file: None });
-        certificates.map_or_else(ca_of_machine, given).map(Scheme::Https)
-    }
-
-    #[cfg(not(feature = "tls"))]
-    pub(crate) fn encrypted(_: Option<Vec<u8>>) -> Result<Scheme, String> {
-        Err("https:// needs balsa-client with its feature `tls`".to_owned())
-    }
-}
 
 /// See above.
 #[derive(Debug)]
@@ -57,17 +30,14 @@ pub(crate) struct Connections {
     pub(crate) is_encrypted: bool,
     /// The longest time to connect.
     pub(crate) timeout: Duration,
-    /// The library wants to know how to speak TLS even if it never will.
-    #[cfg(feature = "tls")]
-    tls: rustls::ClientConfig,
-    dns: Dns,
+    connector: Connector,
     /// By endpoint, so that one that does not answer holds up no others.
     pools: Mutex<HashMap<String, Arc<Pool>>>,
 }
 
 #[derive(Debug)]
 struct Pool {
-    http: reqwest::Client,
+    http: Client<Connector, Full<Bytes>>,
     /// A permit for each connection that a call has left free. The library does not tell, so some may have ended or be in use.
     free: Semaphore,
     first_calls: Arc<Semaphore>,
@@ -100,25 +70,21 @@ impl Connections {
         Ok(Connections {
             is_encrypted: !matches!(scheme, Scheme::Http),
             timeout,
-            #[cfg(feature = "tls")]
-            tls: match scheme {
-                Scheme::Http => tls_config(None)?,
-                Scheme::Https(trusted) => tls_config(Some(trusted))?,
-            },
-            dns: Dns::system(),
+            connector: Connector::new(scheme, timeout)?,
             pools: Mutex::default(),
         })
     }
 
     /// Begins a request to this endpoint. `target`: path and query, encoded.
-    pub(crate) fn request(
-        &self,
-        endpoint: &str,
-        method: reqwest::Method,
-        target: &str,
-    ) -> reqwest::RequestBuilder {
+    pub(crate) fn request(&self, endpoint: &str, method: Method, target: &str) -> request::Builder {
         let scheme = if self.is_encrypted { "https" } else { "http" };
-        self.pool(endpoint).http.request(method, format!("{scheme}://{endpoint}{target}"))
+        let request = Request::builder().method(method).uri(format!("{scheme}://{endpoint}{target}"));
+        request.header(USER_AGENT, concat!("balsa-client/", env!("CARGO_PKG_VERSION")))
+    }
+
+    /// Sends it, once and without a proxy, on a connection that is free or on a new one.
+    pub(crate) fn send(&self, endpoint: &str, request: Request<Full<Bytes>>) -> ResponseFuture {
+        self.pool(endpoint).http.request(request)
     }
 
     /// Waits until a connection to this endpoint is free, or another one may be made. A few urgent calls pass the others.
@@ -151,60 +117,18 @@ impl Connections {
         }
         let [first_calls, urgent_calls] =
             [FIRST_CALLS_MAX, URGENT_CALLS_MAX].map(Semaphore::new).map(Arc::new);
-        let pool = Pool { http: self.http(), free: Semaphore::new(0), first_calls, urgent_calls };
+        let mut builder = Client::builder(TokioExecutor::new());
+        let http = builder.pool_timer(TokioTimer::new()).build(self.connector.for_another_endpoint());
+        let pool = Pool { http, free: Semaphore::new(0), first_calls, urgent_calls };
         pools.entry(endpoint.to_owned()).or_insert(Arc::new(pool)).clone()
     }
-
-    fn http(&self) -> reqwest::Client {
-        let builder = reqwest::Client::builder();
-        #[cfg(feature = "tls")]
-        let builder = builder.tls_backend_preconfigured(self.tls.clone());
-        let patience = self.timeout / 2; // a handshake that begins must have time to end
-        let builder = match self.is_encrypted {
-            true => builder.connector_layer(layer_fn(move |connector| few_at_once(connector, patience))),
-            false => builder,
-        };
-        builder
-            .connect_timeout(self.timeout)
-            // A request that waits for a lock or an event gets no bytes for long. Probes find out if the machine is gone.
-            .tcp_keepalive(PROBE_INTERVAL)
-            .tcp_keepalive_interval(PROBE_INTERVAL)
-            .tcp_keepalive_retries(PROBES)
-            .dns_resolver(self.dns.clone())
-            .redirect(reqwest::redirect::Policy::none())
-            .retry(reqwest::retry::never())
-            .no_proxy()
-            .user_agent(concat!("balsa-client/", env!("CARGO_PKG_VERSION")))
-            .build()
-            .unwrap_or_else(|error| {
-                unreachable!("nothing here depends on the machine or the caller: {error}")
-            })
-    }
-}
-
-/// Lets `connector` make [`HANDSHAKES_MAX`] connections at once. Others wait, at most for `patience`.
-fn few_at_once<To: Send + 'static, C>(
-    connector: C,
-    patience: Duration,
-) -> impl Service<To, Response = C::Response, Error = BoxError, Future: Send> + Clone + Send + Sync
-where
-    C: Service<To, Error = BoxError, Future: Send> + Clone + Send + Sync + 'static,
-{
-    let places = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-    service_fn(move |to| {
-        let (places, connector) = (Arc::clone(&places), connector.clone());
-        async move {
-            let place = tokio::time::timeout(patience, places.acquire()).await;
-            let _place = place.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
-            connector.oneshot(to).await
-        }
-    })
 }
 
 #[cfg(all(test, feature = "tls"))]
 mod tests {
     use super::*;
-    use reqwest::Method;
+    use crate::connector::HANDSHAKES_MAX;
+    use crate::transport::describe;
     use tokio::net::TcpListener;
     use tokio::task::JoinSet;
 
@@ -249,13 +173,15 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let endpoint = listener.local_addr().unwrap().to_string();
             for _ in 0..CALLS {
-                calls.spawn(connections.request(&endpoint, Method::GET, "/").send());
+                let request = connections.request(&endpoint, Method::GET, "/").body(Full::default());
+                calls.spawn(connections.send(&endpoint, request.unwrap()));
             }
             listeners.push(listener.into_std().unwrap());
         }
         for sent in calls.join_all().await {
             let error = sent.unwrap_err();
-            assert!(error.is_connect() && error.is_timeout(), "it is known not to be sent: {error:?}");
+            assert!(error.is_connect(), "it is known not to be sent: {error:?}");
+            assert_eq!(describe(&error), "timed out");
         }
         for listener in listeners {
             assert_eq!(listener.incoming().map_while(Result::ok).count(), HANDSHAKES_MAX);

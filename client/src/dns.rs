@@ -4,13 +4,16 @@
 //! need the same name share one lookup, and an answer serves all connections of the next second. If the name servers do not
 //! answer in time, the last known addresses are used.
 
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use hyper_util::client::legacy::connect::dns::Name;
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
+use tower_service::Service;
 
 /// How long an answer is used without asking again: not for long, since a restarted Pod has a new address.
 const FRESH: Duration = Duration::from_secs(1);
@@ -20,8 +23,10 @@ const PATIENCE: Duration = Duration::from_millis(500);
 /// How many names to remember. Beyond that, all are looked up again.
 const HOSTS_MAX: usize = 256;
 
+type Resolving<T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send>>;
+
 /// Asks the system's name servers.
-type Lookup = fn(String) -> Resolving;
+type Lookup = fn(String) -> Resolving<Vec<SocketAddr>>;
 
 /// The shared lookups. Clones are the same.
 #[derive(Clone, Debug)]
@@ -43,12 +48,7 @@ struct Host {
 
 impl Dns {
     pub(crate) fn system() -> Dns {
-        Dns::new(|host| {
-            Box::pin(async move {
-                let found: Vec<SocketAddr> = tokio::net::lookup_host((host, 0)).await?.collect();
-                Ok(Box::new(found.into_iter()) as Addrs)
-            })
-        })
+        Dns::new(|host| Box::pin(async move { Ok(tokio::net::lookup_host((host, 0)).await?.collect()) }))
     }
 
     fn new(lookup: Lookup) -> Dns {
@@ -92,7 +92,7 @@ impl Dns {
         let (ended, lookup) = watch::channel(());
         let dns = self.clone();
         tokio::spawn(async move {
-            let found = (dns.lookup)(host.clone()).await.map(Vec::from_iter);
+            let found = (dns.lookup)(host.clone()).await;
             let mut hosts = dns.hosts();
             let known = hosts.entry(host).or_default();
             known.lookup = None;
@@ -109,10 +109,18 @@ impl Dns {
     }
 }
 
-impl Resolve for Dns {
-    fn resolve(&self, name: Name) -> Resolving {
+impl Service<Name> for Dns {
+    type Response = std::vec::IntoIter<SocketAddr>;
+    type Error = io::Error;
+    type Future = Resolving<Self::Response>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: Name) -> Self::Future {
         let found = self.clone().addresses(name.as_str().to_owned());
-        Box::pin(async move { Ok(Box::new(found.await?.into_iter()) as Addrs) })
+        Box::pin(async move { Ok(found.await?.into_iter()) })
     }
 }
 
@@ -130,7 +138,7 @@ mod tests {
                     std::future::pending::<()>().await;
                 }
                 tokio::time::sleep(Duration::from_millis(20)).await;
-                Ok(Box::new(["10.0.0.7:0".parse().unwrap()].into_iter()) as Addrs)
+                Ok(vec!["10.0.0.7:0".parse().unwrap()])
             })
         });
         let all = (0..100).map(|_| tokio::spawn(dns.clone().addresses("a".into())));
@@ -147,7 +155,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_unknown_name_is_an_error_and_is_looked_up_again() {
-        let dns = Dns::new(|_| Box::pin(async { Err("no such host".into()) }));
+        let dns = Dns::new(|_| Box::pin(async { Err(io::Error::other("no such host")) }));
         for _ in 0..2 {
             let error = dns.clone().addresses("a".into()).await.unwrap_err();
             assert_eq!(error.to_string(), "no such host");

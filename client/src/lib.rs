@@ -46,6 +46,7 @@ pub mod sse;
 
 mod boot_clock;
 mod connections;
+mod connector;
 mod credentials;
 mod dns;
 mod error;

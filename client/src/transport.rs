@@ -4,7 +4,8 @@
 //! nothing about keys or the rules of the store.
 
 use crate::boot_clock::BootInstant;
-use crate::connections::{Connections, Scheme, Turn};
+use crate::connections::{Connections, Turn};
+use crate::connector::Scheme;
 use crate::credentials::Token;
 use crate::endpoints::Endpoints;
 use crate::error::Cause;
@@ -15,8 +16,12 @@ use balsa_wire::header;
 use balsa_wire::kv::SessionAnswer;
 use balsa_wire::problem::{CONTENT_TYPE, Code, Outcome, Problem};
 use bytes::{Bytes, BytesMut};
-use reqwest::Method;
-use reqwest::header::HeaderMap;
+use http_body_util::{BodyExt, Full};
+use hyper::header::{AUTHORIZATION, HeaderMap};
+use hyper::http::request;
+use hyper::{Method, StatusCode};
+use std::error::Error;
+use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -60,6 +65,9 @@ pub(crate) enum Retry {
     /// Nothing: it is only repeated if it was certainly not applied.
     Unsafe,
 }
+
+/// An answer whose body is still to be read.
+pub(crate) type Response = hyper::Response<hyper::body::Incoming>;
 
 /// A successful answer.
 #[derive(Debug)]
@@ -200,7 +208,7 @@ impl Transport {
         self: &Arc<Self>,
         request: &Request,
         timeout: Duration,
-    ) -> Result<(reqwest::Response, String), Cause> {
+    ) -> Result<(Response, String), Cause> {
         let deadline = Instant::now() + timeout;
         let mut retry_state = self.retry_state(true);
         loop {
@@ -211,10 +219,10 @@ impl Transport {
             }
             let limit = left.min(self.attempt_timeout);
             let beginning = async {
-                let answer = self.begin(self.sending(&endpoint, request), &endpoint).await?;
+                let answer = self.begin(self.sending(&endpoint, request), &request.body, &endpoint).await?;
                 match answer.status().is_success() {
                     true => Ok(answer),
-                    false => Err(self.refused(&endpoint, answer, limit).await),
+                    false => Err(self.refused(&endpoint, answer, limit, deadline).await),
                 }
             };
             let attempt = match tokio::time::timeout(limit, beginning).await {
@@ -248,16 +256,16 @@ impl Transport {
         }
     }
 
-    fn sending(&self, endpoint: &str, request: &Request) -> reqwest::RequestBuilder {
-        let sending = self.to(endpoint, request.method.clone(), &request.target).body(request.body.clone());
+    fn sending(&self, endpoint: &str, request: &Request) -> request::Builder {
+        let sending = self.to(endpoint, request.method.clone(), &request.target);
         request.headers.iter().fold(sending, |sending, (name, value)| sending.header(*name, value))
     }
 
     /// A request to this endpoint, with what proves who asks.
-    fn to(&self, endpoint: &str, method: Method, target: &str) -> reqwest::RequestBuilder {
+    fn to(&self, endpoint: &str, method: Method, target: &str) -> request::Builder {
         let asking = self.connections.request(endpoint, method, target);
         match self.token.for_endpoint(endpoint, self.connections.is_encrypted) {
-            Some(token) => asking.bearer_auth(token),
+            Some(token) => asking.header(AUTHORIZATION, format!("Bearer {token}")),
             None => asking,
         }
     }
@@ -265,10 +273,15 @@ impl Transport {
     /// Sends a request, waits for the head of its answer, and learns the leader from that.
     async fn begin(
         self: &Arc<Self>,
-        sending: reqwest::RequestBuilder,
+        sending: request::Builder,
+        body: &Bytes,
         endpoint: &str,
-    ) -> Result<reqwest::Response, Attempt> {
-        match sending.send().await {
+    ) -> Result<Response, Attempt> {
+        let request = sending.body(Full::new(body.clone())).map_err(|error| Attempt::Foreign {
+            status: 400,
+            cause: Cause::Invalid(format!("the request cannot be sent: {error}")),
+        })?;
+        match self.connections.send(endpoint, request).await {
             Ok(answer) => {
                 let (status, is_node) = (answer.status(), answer.headers().contains_key(header::REVISION));
                 if is_node {
@@ -280,22 +293,24 @@ impl Transport {
                 }
                 Ok(answer)
             }
-            Err(error) if error.is_builder() => {
-                let cause = Cause::Invalid(format!("the request cannot be sent: {}", describe(&error)));
-                Err(Attempt::Foreign { status: 400, cause })
-            }
             Err(error) if error.is_connect() => Err(Attempt::NotSent(no_answer(endpoint, &error))),
             Err(error) => Err(Attempt::Broken(no_answer(endpoint, &error))),
         }
     }
 
     /// Reads an answer that is not a success.
-    async fn refused(&self, endpoint: &str, mut answer: reqwest::Response, silence: Duration) -> Attempt {
+    async fn refused(
+        &self,
+        endpoint: &str,
+        mut answer: Response,
+        silence: Duration,
+        end: Instant,
+    ) -> Attempt {
         let (status, headers) = (answer.status(), std::mem::take(answer.headers_mut()));
         if status.as_u16() == 401 {
             self.token.refused();
         }
-        let body = match whole(answer, endpoint, silence).await {
+        let body = match whole(answer, endpoint, silence, end).await {
             Ok(body) => body,
             Err(cause) => return Attempt::Broken(cause),
         };
@@ -328,8 +343,8 @@ impl Transport {
             let error = "earlier calls of this client still wait for their answers".to_owned();
             return (Attempt::Queued(Cause::NoAnswer { endpoint: endpoint.to_owned(), error }), None);
         };
-        let (silence, waited) = (limit, began.elapsed());
-        let (limit, left) = (limit.saturating_sub(waited), left.saturating_sub(waited));
+        let (silence, end) = (limit, began + left);
+        let limit = limit.min(left).saturating_sub(began.elapsed());
         let mut sending = self.sending(endpoint, request);
         sending = match mark {
             Mark::None => sending,
@@ -341,7 +356,7 @@ impl Transport {
             sending = sending
                 .header(header::TIMEOUT_MS, answered_within.min(header::TIMEOUT_MS_MAX.into()).to_string());
         }
-        let beginning = tokio::time::timeout(limit, self.begin(sending.timeout(left), endpoint));
+        let beginning = tokio::time::timeout(limit, self.begin(sending, &request.body, endpoint));
         let mut answer = match beginning.await {
             Ok(Ok(answer)) => answer,
             Ok(Err(attempt)) => return (attempt, None),
@@ -350,12 +365,12 @@ impl Transport {
         turn.answered();
         let ended = if is_success(answer.status()) {
             let headers = std::mem::take(answer.headers_mut());
-            match whole(answer, endpoint, silence).await {
+            match whole(answer, endpoint, silence, end).await {
                 Ok(body) => (Attempt::Success, Some(Answer { headers, body, endpoint: endpoint.to_owned() })),
                 Err(cause) => (Attempt::HalfSuccess(cause), None),
             }
         } else {
-            (self.refused(endpoint, answer, silence).await, None)
+            (self.refused(endpoint, answer, silence, end).await, None)
         };
         if matches!(ended.0, Attempt::Success | Attempt::Problem(_)) {
             turn.pass_on();
@@ -419,9 +434,13 @@ impl Transport {
 
     /// Whether a node of `cluster` answers at `address`.
     async fn is_member(&self, address: &str, cluster: Option<&str>) -> bool {
-        let asked = self.to(address, Method::GET, "/v1/cluster").timeout(PROBE_TIMEOUT).send();
-        let Ok(answer) = asked.await else { return false };
-        let Ok(body) = answer.bytes().await else { return false };
+        let Ok(request) = self.to(address, Method::GET, "/v1/cluster").body(Full::default()) else {
+            return false;
+        };
+        let end = Instant::now() + PROBE_TIMEOUT;
+        let asked = tokio::time::timeout(PROBE_TIMEOUT, self.connections.send(address, request));
+        let Ok(Ok(answer)) = asked.await else { return false };
+        let Ok(body) = whole(answer, address, PROBE_TIMEOUT, end).await else { return false };
         let seen = serde_json::from_slice::<ClusterAnswer>(&body).ok().and_then(|seen| seen.cluster);
         cluster.is_some() && seen.as_deref() == cluster
     }
@@ -495,11 +514,17 @@ fn upload_time(request: &Request) -> Duration {
     Duration::from_secs_f64(request.body.len() as f64 / UPLOAD_BYTES_PER_SECOND as f64)
 }
 
-/// Reads the body of an answer, however long that takes, unless nothing comes for `silence`.
-async fn whole(mut answer: reqwest::Response, endpoint: &str, silence: Duration) -> Result<Bytes, Cause> {
+/// Reads the body of an answer by `end`, unless nothing comes for `silence`.
+async fn whole(
+    mut answer: Response,
+    endpoint: &str,
+    silence: Duration,
+    end: Instant,
+) -> Result<Bytes, Cause> {
     let mut body = BytesMut::new();
     loop {
-        match tokio::time::timeout(silence, answer.chunk()).await {
+        let limit = silence.min(end.saturating_duration_since(Instant::now()));
+        match tokio::time::timeout(limit, next_piece(&mut answer)).await {
             Ok(Ok(Some(piece))) => body.extend_from_slice(&piece),
             Ok(Ok(None)) => return Ok(body.freeze()),
             Ok(Err(error)) => return Err(no_answer(endpoint, &error)),
@@ -508,8 +533,14 @@ async fn whole(mut answer: reqwest::Response, endpoint: &str, silence: Duration)
     }
 }
 
-fn is_success(status: reqwest::StatusCode) -> bool {
-    status.is_success() || status == reqwest::StatusCode::NOT_MODIFIED
+/// The next bytes of an answer's body. `None`: it is complete. Nothing is lost if this is cancelled.
+pub(crate) async fn next_piece(answer: &mut Response) -> hyper::Result<Option<Bytes>> {
+    let frame = answer.body_mut().frame().await.transpose()?;
+    Ok(frame.and_then(|frame| frame.into_data().ok())) // only trailers are no data
+}
+
+fn is_success(status: StatusCode) -> bool {
+    status.is_success() || status == StatusCode::NOT_MODIFIED
 }
 
 fn timed_out(endpoint: &str) -> Cause {
@@ -528,7 +559,7 @@ async fn pause(wait: Duration, deadline: Instant) {
     }
 }
 
-fn no_answer(endpoint: &str, error: &reqwest::Error) -> Cause {
+fn no_answer(endpoint: &str, error: &(dyn Error + 'static)) -> Cause {
     let mut error = describe(error);
     if error.contains("UnknownIssuer") {
         error +=
@@ -554,18 +585,13 @@ pub(crate) fn random() -> u32 {
     getrandom::u32().unwrap_or_else(|error| unreachable!("the system gives no randomness: {error}"))
 }
 
-/// An error with its causes: the message of reqwest itself leaves out what matters.
-pub(crate) fn describe(error: &reqwest::Error) -> String {
-    if error.is_timeout() {
+/// What an error comes from. The errors around that only say where in a library it came up.
+pub(crate) fn describe(error: &(dyn Error + 'static)) -> String {
+    let cause = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
+    if cause.downcast_ref::<io::Error>().is_some_and(|cause| cause.kind() == io::ErrorKind::TimedOut) {
         return "timed out".to_owned();
     }
-    // The innermost error is the cause; those around it say where in the library it came up.
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(below) = cause.source() {
-        cause = below;
-    }
-    let text = cause.to_string();
-    text.split(" (os error").next().unwrap_or_default().to_owned()
+    cause.to_string().split(" (os error").next().unwrap_or_default().to_owned()
 }
 
 /// How the cluster tells the retry of a write from another write.

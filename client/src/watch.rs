@@ -7,13 +7,13 @@
 use crate::client::Client;
 use crate::error::Cause;
 use crate::sse::{Event as Received, Parser};
-use crate::transport::{Retry, plain, random, text};
+use crate::transport::{Response, Retry, next_piece, plain, random, text};
 use balsa_wire::header;
 use balsa_wire::history::{CompactedEvent, DeleteEvent, Previous, ProgressEvent};
 use balsa_wire::kv::Item;
 use balsa_wire::percent;
 use balsa_wire::problem::Code;
-use reqwest::Method;
+use hyper::Method;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -89,7 +89,7 @@ pub struct Watch {
     prev: bool,
     from: Option<u64>,
     /// The next connection while it is being made, at most one. It stays here if `next` is cancelled.
-    opening: JoinSet<Result<(reqwest::Response, String), Cause>>,
+    opening: JoinSet<Result<(Response, String), Cause>>,
     connection: Option<Connection>,
     ready: VecDeque<WatchEvent>,
     /// What comes after those.
@@ -106,7 +106,7 @@ pub struct Watch {
 
 #[derive(Debug)]
 struct Connection {
-    answer: reqwest::Response,
+    answer: Response,
     endpoint: String,
     parser: Parser,
     /// How many events come again that were given on an earlier connection.
@@ -187,7 +187,7 @@ impl Watch {
             }
             let Some(connection) = &mut self.connection else { continue };
             let silent = connection.heard + SILENCE_MAX;
-            match tokio::time::timeout_at(silent.into(), connection.answer.chunk()).await {
+            match tokio::time::timeout_at(silent.into(), next_piece(&mut connection.answer)).await {
                 Ok(Ok(Some(piece))) => {
                     connection.heard = Instant::now();
                     for received in connection.parser.take(&piece) {
