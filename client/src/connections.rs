@@ -2,7 +2,7 @@
 //!
 //! A call that finds no connection free makes one, and with TLS that costs as much as dozens of calls. When nodes are slow for a
 //! moment, calls pile up. If each made its connection, the handshakes would take so long that all of them run out of time, and begin
-//! again. So with TLS, calls wait for a [`Turn`] on a connection, and few handshakes run at once.
+//! again. So with TLS, calls wait for a [`Permit`] for a connection, and few handshakes run at once.
 
 use crate::connector::{Connector, Scheme};
 use bytes::Bytes;
@@ -46,15 +46,16 @@ struct Pool {
 
 /// The right to use a connection. If it is dropped, the connection counts as lost.
 #[derive(Default)]
-pub(crate) struct Turn {
+pub(crate) struct Permit {
     pool: Option<Arc<Pool>>,
-    first_call: Option<OwnedSemaphorePermit>,
+    /// Its place among the first calls, or among the urgent ones.
+    until_answered: Option<OwnedSemaphorePermit>,
 }
 
-impl Turn {
+impl Permit {
     /// The node has begun to answer, so the connection is made.
     pub(crate) fn answered(&mut self) {
-        self.first_call = None;
+        self.until_answered = None;
     }
 
     /// The answer was read, so the connection is free.
@@ -88,15 +89,15 @@ impl Connections {
     }
 
     /// Waits until a connection to this endpoint is free, or another one may be made. A few urgent calls pass the others.
-    pub(crate) async fn turn(&self, endpoint: &str, is_urgent: bool) -> Turn {
+    pub(crate) async fn permit(&self, endpoint: &str, is_urgent: bool) -> Permit {
         if !self.is_encrypted {
-            return Turn::default();
+            return Permit::default();
         }
         let pool = self.pool(endpoint);
         let first_call = tokio::select! {
             biased;
             Ok(urgent) = Arc::clone(&pool.urgent_calls).acquire_owned(), if is_urgent => {
-                return Turn { pool: None, first_call: Some(urgent) }; // it may borrow a connection, so it frees none
+                return Permit { pool: None, until_answered: Some(urgent) }; // it may borrow a connection, so it frees none
             }
             Ok(free) = pool.free.acquire() => {
                 free.forget();
@@ -104,7 +105,7 @@ impl Connections {
             }
             first_call = Arc::clone(&pool.first_calls).acquire_owned() => first_call.ok(),
         };
-        Turn { pool: Some(pool), first_call }
+        Permit { pool: Some(pool), until_answered: first_call }
     }
 
     fn pool(&self, endpoint: &str) -> Arc<Pool> {
@@ -136,32 +137,34 @@ mod tests {
         Connections { is_encrypted: true, ..Connections::new(&Scheme::Http, Duration::from_secs(1)).unwrap() }
     }
 
-    /// All turns that can be had without waiting.
-    async fn turns(connections: &Connections, is_urgent: bool) -> Vec<Turn> {
-        let mut turns = Vec::new();
-        while let Ok(turn) = tokio::time::timeout(Duration::ZERO, connections.turn("a:1", is_urgent)).await {
-            turns.push(turn);
+    /// All permits that can be had without waiting.
+    async fn permits(connections: &Connections, is_urgent: bool) -> Vec<Permit> {
+        let mut permits = Vec::new();
+        while let Ok(permit) =
+            tokio::time::timeout(Duration::ZERO, connections.permit("a:1", is_urgent)).await
+        {
+            permits.push(permit);
         }
-        turns
+        permits
     }
 
     #[tokio::test]
     async fn connections_become_more_with_each_round_of_answers_and_few_again_when_they_are_lost() {
         let connections = encrypted();
         for round in 1..=5 {
-            let turns = turns(&connections, false).await;
-            assert_eq!(turns.len(), round * FIRST_CALLS_MAX);
-            turns.into_iter().for_each(Turn::pass_on);
+            let permits = permits(&connections, false).await;
+            assert_eq!(permits.len(), round * FIRST_CALLS_MAX);
+            permits.into_iter().for_each(Permit::pass_on);
         }
-        drop(turns(&connections, false).await);
-        assert_eq!(turns(&connections, false).await.len(), FIRST_CALLS_MAX);
+        drop(permits(&connections, false).await);
+        assert_eq!(permits(&connections, false).await.len(), FIRST_CALLS_MAX);
     }
 
     #[tokio::test]
     async fn a_few_urgent_calls_pass_when_others_have_all_connections() {
         let connections = encrypted();
-        let _others = turns(&connections, false).await;
-        assert_eq!(turns(&connections, true).await.len(), URGENT_CALLS_MAX);
+        let _others = permits(&connections, false).await;
+        assert_eq!(permits(&connections, true).await.len(), URGENT_CALLS_MAX);
     }
 
     #[tokio::test]

@@ -4,7 +4,7 @@
 //! nothing about keys or the rules of the store.
 
 use crate::boot_clock::BootInstant;
-use crate::connections::{Connections, Turn};
+use crate::connections::{Connections, Permit};
 use crate::connector::Scheme;
 use crate::credentials::Token;
 use crate::endpoints::Endpoints;
@@ -339,7 +339,7 @@ impl Transport {
         left: Duration,
     ) -> (Attempt, Option<Answer>) {
         let began = Instant::now();
-        let Some(mut turn) = self.turn(endpoint, request, limit).await else {
+        let Some(mut permit) = self.permit(endpoint, request, limit).await else {
             let error = "earlier calls of this client still wait for their answers".to_owned();
             return (Attempt::Queued(Cause::NoAnswer { endpoint: endpoint.to_owned(), error }), None);
         };
@@ -362,7 +362,7 @@ impl Transport {
             Ok(Err(attempt)) => return (attempt, None),
             Err(_) => return (Attempt::Broken(timed_out(endpoint)), None),
         };
-        turn.answered();
+        permit.answered();
         let ended = if is_success(answer.status()) {
             let headers = std::mem::take(answer.headers_mut());
             match whole(answer, endpoint, silence, end).await {
@@ -373,21 +373,21 @@ impl Transport {
             (self.refused(endpoint, answer, silence, end).await, None)
         };
         if matches!(ended.0, Attempt::Success | Attempt::Problem(_)) {
-            turn.pass_on();
+            permit.pass_on();
         }
         ended
     }
 
-    /// A turn that leaves a write its time to connect, and half of the rest. A request that waits for something at the node needs
+    /// A permit that leaves a write its time to connect, and half of the rest. A request that waits for something at the node needs
     /// none: it would keep it long.
-    async fn turn(&self, endpoint: &str, request: &Request, limit: Duration) -> Option<Turn> {
+    async fn permit(&self, endpoint: &str, request: &Request, limit: Duration) -> Option<Permit> {
         if !request.patience.is_zero() {
-            return Some(Turn::default());
+            return Some(Permit::default());
         }
         let to_connect =
             if request.retry == Retry::Harmless { Duration::ZERO } else { self.connections.timeout };
         let spare = limit.min(self.attempt_timeout).saturating_sub(to_connect);
-        tokio::time::timeout(spare / 2, self.connections.turn(endpoint, request.is_urgent)).await.ok()
+        tokio::time::timeout(spare / 2, self.connections.permit(endpoint, request.is_urgent)).await.ok()
     }
 
     /// The endpoints that this client was given.

@@ -254,7 +254,7 @@ impl State {
 
 impl Admission {
     /// Waits until the stream before this one has stopped delivering; this one may deliver while the guard exists.
-    pub(super) async fn turn(&self) -> OwnedMutexGuard<()> {
+    pub(super) async fn may_deliver(&self) -> OwnedMutexGuard<()> {
         self.delivering.clone().lock_owned().await
     }
 }
@@ -302,16 +302,16 @@ mod tests {
     async fn a_newer_stream_waits_until_the_older_has_stopped_delivering() {
         let inbound = Inbound::default();
         let first = admit(&inbound, LaneKind::Message, 1, 1).unwrap();
-        let delivering = first.turn().await;
+        let delivering = first.may_deliver().await;
         let second = admit(&inbound, LaneKind::Message, 1, 2).unwrap();
         let third = admit(&inbound, LaneKind::Message, 1, 3).unwrap();
         assert!(is_ready(first.cancel.notified()) && is_ready(second.cancel.notified()));
         // The second never delivered; the third still waits for the first.
         drop(second);
-        assert!(!is_ready(third.turn()));
+        assert!(!is_ready(third.may_deliver()));
         drop(delivering);
         drop(first);
-        assert!(is_ready(third.turn()));
+        assert!(is_ready(third.may_deliver()));
         assert!(!is_ready(third.cancel.notified()));
         assert_eq!(inbound.stats().superseded, 2);
     }
@@ -320,14 +320,14 @@ mod tests {
     async fn a_new_incarnation_on_one_lane_cancels_the_other_which_is_still_waited_for() {
         let inbound = Inbound::default();
         let old_bulk = admit(&inbound, LaneKind::Bulk, 1, 9).unwrap();
-        let delivering = old_bulk.turn().await;
+        let delivering = old_bulk.may_deliver().await;
         let message = admit(&inbound, LaneKind::Message, 2, 1).unwrap();
         assert!(is_ready(old_bulk.cancel.notified()));
-        assert!(is_ready(message.turn()), "no order holds between lanes");
+        assert!(is_ready(message.may_deliver()), "no order holds between lanes");
         let bulk = admit(&inbound, LaneKind::Bulk, 2, 2).unwrap();
-        assert!(!is_ready(bulk.turn()));
+        assert!(!is_ready(bulk.may_deliver()));
         drop(delivering);
-        assert!(is_ready(bulk.turn()));
+        assert!(is_ready(bulk.may_deliver()));
         assert_eq!(inbound.stats().superseded, 1, "counted once");
     }
 

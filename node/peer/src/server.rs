@@ -271,10 +271,10 @@ impl<I: Inbox> Server<I> {
     {
         let Admitted { admission, body } = accepted;
         let mut superseded = pin!(admission.cancel.notified());
-        let _turn = tokio::select! {
+        let _delivering = tokio::select! {
             biased;
             () = &mut superseded => return End::Superseded,
-            turn = admission.turn() => turn,
+            delivering = admission.may_deliver() => delivering,
             _ = connection.as_mut() => return End::Closed,
         };
         let mut gather = Gather::new(body, Decoder::new(admission.lane, self.config.frame_bytes_max));

@@ -176,12 +176,12 @@ impl Asker {
         self.state.past_reads.read_by(self.deadline(), read).await
     }
 
-    /// Reads the past for a watcher, on a thread that may block. It may wait long for its turn.
+    /// Reads the past for a watcher, on a thread that may block. It may wait long for its permit.
     pub(crate) async fn read_for_watcher<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        let reading = self.state.watchers_past_reads.turn().await.read(read);
+        let reading = self.state.watchers_past_reads.permit().await.read(read);
         reading.await.map_err(|panicked| Failure::Store(panicked.to_string()))
     }
 

@@ -51,13 +51,13 @@ pub(super) struct Reads {
     doubt_until_us: AtomicU64,
     /// Until when reads stay away from the serving thread, in µs since `epoch`.
     away_until_us: AtomicU64,
-    away: Turns,
+    away: Permits,
 }
 
 impl Default for Reads {
     fn default() -> Reads {
         let (window, waited_us, doubt_until_us, away_until_us) = Default::default();
-        let away = Turns::new(AWAY_MAX);
+        let away = Permits::new(AWAY_MAX);
         Reads { epoch: Instant::now(), window, waited_us, doubt_until_us, away_until_us, away }
     }
 }
@@ -132,44 +132,44 @@ impl Reads {
 }
 
 /// Limits concurrent reads on threads that may block.
-pub(super) struct Turns(Arc<Semaphore>);
+pub(super) struct Permits(Arc<Semaphore>);
 
-/// Permission for one such read. It is held until the read ends, even if nobody waits for the result any more.
-pub(super) struct Turn {
+/// Allows one such read. It is held until the read ends, even if nobody waits for the result any more.
+pub(super) struct Permit {
     _place: Result<OwnedSemaphorePermit, AcquireError>, // never closed
 }
 
-impl Turns {
+impl Permits {
     /// Allows `at_once` concurrent reads.
-    pub(super) fn new(at_once: usize) -> Turns {
-        Turns(Arc::new(Semaphore::new(at_once)))
+    pub(super) fn new(at_once: usize) -> Permits {
+        Permits(Arc::new(Semaphore::new(at_once)))
     }
 
-    /// Waits for a turn.
-    pub(super) async fn turn(&self) -> Turn {
-        Turn { _place: Arc::clone(&self.0).acquire_owned().await }
+    /// Waits for a permit.
+    pub(super) async fn permit(&self) -> Permit {
+        Permit { _place: Arc::clone(&self.0).acquire_owned().await }
     }
 
-    /// Reads for a request, whose turn must come by its deadline.
+    /// Reads for a request, whose permit must come by its deadline.
     pub(super) async fn read_by<T: Send + 'static>(
         &self,
         deadline: Instant,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        let turn = tokio::time::timeout_at(deadline.into(), self.turn()).await;
-        let reading = turn.map_err(|_| Failure::BusyDisk)?.read(read);
+        let permit = tokio::time::timeout_at(deadline.into(), self.permit()).await;
+        let reading = permit.map_err(|_| Failure::BusyDisk)?.read(read);
         reading.await.map_err(|panicked| Failure::Store(panicked.to_string()))
     }
 }
 
-impl Turn {
+impl Permit {
     /// Reads on a thread that may block.
     pub(super) async fn read<T: Send + 'static>(
         self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JoinError> {
         let reading = move || {
-            let _turn = self;
+            let _permit = self;
             read()
         };
         tokio::task::spawn_blocking(reading).await
@@ -237,17 +237,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_read_of_the_past_keeps_its_turn_until_it_ends() {
-        let (past, disk) = (Turns::new(PAST_READS_MAX), Arc::new(tokio::sync::Mutex::new(())));
+        let (past, disk) = (Permits::new(PAST_READS_MAX), Arc::new(tokio::sync::Mutex::new(())));
         let stalled = disk.lock().await;
         let at_once = Duration::ZERO;
         for _ in 0..PAST_READS_MAX {
-            let (turn, disk) = (past.turn().await, Arc::clone(&disk));
-            let asked = timeout(at_once, turn.read(move || drop(disk.blocking_lock()))).await;
+            let (permit, disk) = (past.permit().await, Arc::clone(&disk));
+            let asked = timeout(at_once, permit.read(move || drop(disk.blocking_lock()))).await;
             assert!(asked.is_err(), "the read still waits for the disk after its caller has given up");
         }
-        assert!(timeout(at_once, past.turn()).await.is_err(), "all turns are taken");
+        assert!(timeout(at_once, past.permit()).await.is_err(), "all permits are taken");
         drop(stalled);
-        timeout(Duration::from_secs(20), past.turn()).await.expect("a turn, once a read has ended");
+        timeout(Duration::from_secs(20), past.permit()).await.expect("a permit, once a read has ended");
     }
 
     #[test]

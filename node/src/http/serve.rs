@@ -181,8 +181,8 @@ impl Reception {
             };
             let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
                 self.shared.metrics.reject(Rejected::Connections);
-                if let Ok(turn) = Arc::clone(&self.refusals).try_acquire_owned() {
-                    (self.spawn)(Box::pin(refuse(stream, Arc::clone(&self.shared), turn)));
+                if let Ok(permit) = Arc::clone(&self.refusals).try_acquire_owned() {
+                    (self.spawn)(Box::pin(refuse(stream, Arc::clone(&self.shared), permit)));
                 }
                 continue;
             };
@@ -357,7 +357,7 @@ impl Connection {
 
 /// Answers an excess connection with a 503, or with the right answer if it is a liveness probe. Otherwise a busy node would
 /// be restarted, and its clients would overload the next one.
-async fn refuse(stream: TcpStream, shared: Arc<Shared>, _turn: OwnedSemaphorePermit) {
+async fn refuse(stream: TcpStream, shared: Arc<Shared>, _permit: OwnedSemaphorePermit) {
     let mut head = [0; HEAD_LOOK_BYTES];
     let head = match timeout(ASKING_TIME, stream.peek(&mut head)).await {
         Ok(Ok(length)) => String::from_utf8_lossy(&head[..length]).into_owned(),

@@ -9,7 +9,7 @@ use super::headers::StatusHeaders;
 use super::in_flight::InFlight;
 use super::local_access::LocalAccess;
 use super::problem::Failure;
-use super::reads::{PAST_READS_MAX, Reads, Turns, WATCHERS_PAST_READS_MAX};
+use super::reads::{PAST_READS_MAX, Permits, Reads, WATCHERS_PAST_READS_MAX};
 use super::service_accounts::ServiceAccounts;
 use crate::metrics::Metrics;
 use crate::pace::Pace;
@@ -163,9 +163,9 @@ pub(super) struct Shared {
     pub(super) answers_out: AnswersOut,
     pub(super) reads: Reads,
     pub(super) backups: Backups,
-    pub(super) past_reads: Turns,
+    pub(super) past_reads: Permits,
     /// For watchers that catch up. There may be thousands, and requests must not queue behind them.
-    pub(super) watchers_past_reads: Turns,
+    pub(super) watchers_past_reads: Permits,
     /// The node is stopping: answers close their connections.
     pub(super) is_leaving: AtomicBool,
     /// The headers for the newest status. The first request that sees another status replaces them.
@@ -206,8 +206,8 @@ impl ApiState {
             answers_out,
             reads: Reads::default(),
             backups,
-            past_reads: Turns::new(PAST_READS_MAX),
-            watchers_past_reads: Turns::new(WATCHERS_PAST_READS_MAX),
+            past_reads: Permits::new(PAST_READS_MAX),
+            watchers_past_reads: Permits::new(WATCHERS_PAST_READS_MAX),
             is_leaving: AtomicBool::new(false),
             status_headers: ArcSwap::from_pointee(StatusHeaders::default()),
         }))

@@ -259,7 +259,7 @@ impl Stream {
 /// connections.
 async fn read_history(state: &Shared, mut cursor: Cursor) -> (Cursor, Result<(), PastError>) {
     let view = state.view();
-    let reading = state.watchers_past_reads.turn().await.read(move || {
+    let reading = state.watchers_past_reads.permit().await.read(move || {
         let read = cursor.read_history(&view);
         cursor.page().for_each(|revision| sse::write_ahead(revision, cursor.filter().prev));
         (cursor, read)

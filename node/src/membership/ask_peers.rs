@@ -50,16 +50,16 @@ pub(super) async fn find_member(
     wanted: Option<ClusterId>,
     tls: Option<PeerTls>,
 ) -> Living {
-    let mut turns = tokio::time::interval_at(Instant::now() + FIND_INTERVAL, FIND_INTERVAL);
-    turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = tokio::time::interval_at(Instant::now() + FIND_INTERVAL, FIND_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut told = false;
     loop {
-        let is_turn = tokio::select! {
+        let is_due = tokio::select! {
             Ok(()) = callers.changed(), if callers_first => false,
-            _ = turns.tick() => true,
+            _ = ticks.tick() => true,
         };
         let caller = callers.borrow_and_update().clone();
-        let peers = peers.iter().map(|(_, address)| address).filter(|_| is_turn);
+        let peers = peers.iter().map(|(_, address)| address).filter(|_| is_due);
         for address in peers.chain(&caller) {
             match hello(address, tls.as_ref()).await {
                 Ok(Reply::Member { cluster, client_address })
@@ -82,7 +82,7 @@ pub(super) async fn find_member(
     }
 }
 
-/// Answers founders while this disk joins a cluster. Returns only when the process stops.
+/// Answers founders while this disk joins a cluster. Reticks only when the process stops.
 pub(super) async fn refuse_founding(calls: &mut mpsc::Receiver<ControlCall>) {
     while let Some((question, reply_to)) = calls.recv().await {
         let reply = match serde_json::from_slice::<Question>(&question) {

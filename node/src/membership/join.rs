@@ -73,11 +73,11 @@ pub(super) async fn join(mut blank: Blank<'_>, mut url: String) -> Result<Member
     }
 }
 
-/// The member that answered first may have been removed itself since, so others are asked. Each turn begins with another
+/// The member that answered first may have been removed itself since, so others are asked. Each attempt begins with another
 /// peer.
-async fn whom_to_ask_next(blank: &Blank<'_>, own: &Identity, turn: usize) -> String {
+async fn whom_to_ask_next(blank: &Blank<'_>, own: &Identity, attempt: usize) -> String {
     let mut peers = blank.peers_but(own.slot);
-    let first = turn % peers.len().max(1);
+    let first = attempt % peers.len().max(1);
     peers.rotate_left(first);
     let tls = blank.settings.tls.clone();
     match &blank.settings.join {

@@ -41,10 +41,10 @@ const USED_FOR: Duration = Duration::from_secs(86_400);
 const NAMES_MAX: usize = 256;
 /// Every certificate is for these, too. Clients do not say which address they have dialled, and a port mapping hides it.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-/// The most handshakes under way; further ones wait for their turn. One counts from its complete hello on, so that half hellos keep
+/// The most handshakes under way; further ones wait for a permit. One counts from its complete hello on, so that half hellos keep
 /// nobody out.
 const HANDSHAKES_MAX: usize = 256;
-/// How long a client may take for its hello, and for the rest once it is its turn.
+/// How long a client may take for its hello, and for the rest once it has its permit.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
 /// How long it may take for the rest while others wait.
 const HANDSHAKE_TIME_IN_A_CROWD: Duration = Duration::from_secs(1);
@@ -56,7 +56,7 @@ pub struct ClientTls {
     peers: PeerTls,
     provided: Arc<ArcSwap<Provided>>,
     /// One permit for each handshake under way.
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     pace: Arc<Pace>,
     advertised: Option<IpAddr>,
 }
@@ -156,7 +156,7 @@ impl ClientTls {
             signer: Arc::new(ArcSwap::from_pointee(Signer::new(keys)?)),
             peers,
             provided: Arc::default(),
-            turns: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+            permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
             pace: Arc::default(),
             advertised: None,
         })
@@ -204,7 +204,7 @@ impl ClientTls {
         let address = stream.local_addr()?.ip().to_canonical();
         let hello =
             timeout(HANDSHAKE_TIME, LazyConfigAcceptor::new(Acceptor::default(), Socket(stream))).await??;
-        self.in_turn(async {
+        self.with_permit(async {
             if hello.client_hello().alpn().is_some_and(|mut said| said.any(|said| said == PROTOCOL)) {
                 let refused = |error| io::Error::new(io::ErrorKind::PermissionDenied, error);
                 let stream = hello.into_stream(self.peers.server()).await.map_err(refused)?;
@@ -223,12 +223,12 @@ impl ClientTls {
     }
 
     /// Runs a handshake once there is room for it, until it ends or has had its time.
-    async fn in_turn<T>(&self, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-        let _turn = self.turns.acquire().await;
+    async fn with_permit<T>(&self, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let _permit = self.permits.acquire().await;
         self.pace.next().await;
         let is_in_the_way = async {
             sleep(HANDSHAKE_TIME_IN_A_CROWD).await;
-            while self.turns.available_permits() > 0 {
+            while self.permits.available_permits() > 0 {
                 sleep(HANDSHAKE_TIME_IN_A_CROWD).await;
             }
         };
@@ -411,7 +411,7 @@ mod tests {
                 begun.fetch_add(1, Ordering::Relaxed);
                 std::future::pending::<io::Result<()>>().await
             };
-            tokio::spawn(async move { tls.in_turn(stalls).await });
+            tokio::spawn(async move { tls.with_permit(stalls).await });
         }
         while begun.load(Ordering::Relaxed) <= HANDSHAKES_MAX {
             tokio::task::yield_now().await;
