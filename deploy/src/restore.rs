@@ -17,6 +17,7 @@ use crate::progress::Progress;
 use crate::recover::{look_at, wake};
 use crate::{Failure, Outcome};
 use balsa_wire::backup::BackupAnswer;
+use balsa_wire::cluster::ACCESS_LEVEL;
 use balsa_wire::repair::{RecoveryLook, RestorationAnswer};
 use std::fmt;
 use std::path::Path;
@@ -24,8 +25,6 @@ use std::time::Duration;
 
 /// The slot whose volume receives the backup.
 const SLOT: u32 = 0;
-/// From this feature level on, a backup may have roles and tokens.
-const ACCESS_LEVEL: u32 = 3;
 
 /// What the restore will do.
 #[derive(Clone, PartialEq, Eq, Debug)]

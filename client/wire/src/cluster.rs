@@ -5,6 +5,9 @@
 use crate::kv::present;
 use serde::{Deserialize, Serialize};
 
+/// The feature level from which a cluster, and a backup of it, may have roles and tokens.
+pub const ACCESS_LEVEL: u32 = 3;
+
 /// The answer to `GET /v1/cluster`: what the answering node knows, whether or not there is a leader.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -3,11 +3,12 @@
 
 use super::ask_peers::{ASK_TIMEOUT, ControlCall, Living, ask, encode, hello, read_question};
 use super::blank::Blank;
-use super::founding::{self, ACCESS_LEVEL, Answer, Asked, Beside, First, Question, Reply};
+use super::founding::{self, Answer, Asked, Beside, First, Question, Reply};
 use super::founding_mark::FoundingMark;
 use super::member::{Member, MemberError, MembershipSettings, member_of};
 use crate::data_dir::identity::{Identity, mint_id};
 use balsa_engine::status::ClusterId;
+use balsa_wire::cluster::ACCESS_LEVEL;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -22,11 +22,9 @@ use balsa_raft::{Entry, EntryKind, Index, NodeId, Raft};
 use balsa_store::FIRST_LEVEL;
 use balsa_store::access::ANONYMOUS;
 use balsa_store::command::{self, Command, Operation, PutRole, SetFeatureLevel};
+use balsa_wire::cluster::ACCESS_LEVEL;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-/// Builds below this feature level do not know who may do what.
-pub const ACCESS_LEVEL: u32 = 3;
 
 /// What a founder asks at a peer's control call.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
