@@ -11,6 +11,7 @@ mod tests;
 use super::arrival::{Live, Room};
 use super::backups::WaitingBackups;
 use super::gauges;
+use super::queue::{Queue, Queued};
 use super::signal::Signal;
 use super::snapshot_streams::Streams;
 use crate::metrics::{Metrics, SnapshotEvent};
@@ -22,8 +23,7 @@ use balsa_raft::NodeId;
 use balsa_store::{FlushJob, SnapshotSource};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, Sender};
+use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 use tokio::sync::mpsc::UnboundedSender;
@@ -46,44 +46,22 @@ pub(super) enum Work {
     Halt,
 }
 
-/// The long way to the store's writer. Clones share it.
-#[derive(Clone)]
-pub(super) struct ApplySender {
-    work: Sender<Work>,
-    /// What is queued or running.
-    pending: Arc<AtomicUsize>,
-}
-
-impl ApplySender {
-    /// The long way alone, and the thread's end of it.
-    pub(super) fn new() -> (ApplySender, Receiver<Work>) {
-        let (work, queued) = std::sync::mpsc::channel();
-        (ApplySender { work, pending: Arc::default() }, queued)
-    }
-
-    /// Queues work for the thread.
-    pub(super) fn send(&self, work: Work) {
-        self.pending.fetch_add(1, Ordering::Relaxed);
-        let _ = self.work.send(work); // the apply thread is gone only when everything stops
-    }
-}
-
 /// Both ways to the store's single writer. Clones share them.
 #[derive(Clone)]
 pub(super) struct ApplyLane {
-    sender: ApplySender,
+    sender: Queue<Work>,
     writer: Arc<Mutex<Writer>>,
 }
 
 impl ApplyLane {
     /// A lane to `writer`, and the thread's end of it.
-    pub(super) fn new(writer: Writer) -> (ApplyLane, Receiver<Work>) {
-        let (sender, queued) = ApplySender::new();
+    pub(super) fn new(writer: Writer) -> (ApplyLane, Queued<Work>) {
+        let (sender, queued) = Queue::new();
         (ApplyLane { sender, writer: Arc::new(Mutex::new(writer)) }, queued)
     }
 
     /// Only the long way.
-    pub(super) fn sender(&self) -> &ApplySender {
+    pub(super) fn sender(&self) -> &Queue<Work> {
         &self.sender
     }
 
@@ -98,10 +76,7 @@ impl ApplyLane {
         &self,
         committed: &mut VecDeque<Committed<Live>>,
     ) -> Result<Option<Outcome<Live>>, String> {
-        if self.sender.pending.load(Ordering::Acquire) > 0 {
-            return Ok(None);
-        }
-        let Ok(mut writer) = self.writer.try_lock() else { return Ok(None) };
+        let Some(mut writer) = self.sender.pass(&self.writer) else { return Ok(None) };
         let started = Instant::now();
         let outcome = writer.store.apply_in_memory(committed).map_err(|error| error.to_string())?;
         Ok(outcome.map(|mut outcome| {
@@ -111,7 +86,7 @@ impl ApplyLane {
     }
 
     /// Runs the apply thread until it is told to halt.
-    pub(super) fn run(&self, work: &Receiver<Work>) -> Result<(), String> {
+    pub(super) fn run(&self, work: &Queued<Work>) -> Result<(), String> {
         let (mut queue, mut rooms) = (ApplyQueue::default(), Vec::new());
         loop {
             let Ok(first) = work.recv() else { return Ok(()) };
@@ -148,7 +123,7 @@ impl ApplyLane {
             if queue.is_empty() {
                 rooms.clear();
             }
-            self.sender.pending.fetch_sub(done, Ordering::Release);
+            work.done(done);
             if halts {
                 return Ok(()); // what was not applied is in the log
             }

@@ -1,6 +1,7 @@
 //! Runs the [`FlushStage`] beside the store's writer: one flush after the other.
 
-use super::apply_thread::{ApplySender, Flushed, Work};
+use super::apply_thread::{Flushed, Work};
+use super::queue::Queue;
 use crate::metrics::Metrics;
 use balsa_engine::apply_jobs::ApplyJob;
 use balsa_engine::flush_stage::{FLUSH_RETRY_MS, FlushStage};
@@ -11,7 +12,7 @@ use std::time::Duration;
 /// Runs flushes until the apply thread is gone.
 pub(super) fn run(
     jobs: &Receiver<(FlushJob, Flushed)>,
-    done: &ApplySender,
+    done: &Queue<Work>,
     mut stage: FlushStage,
     metrics: &Metrics,
 ) -> Result<(), String> {
@@ -67,7 +68,7 @@ mod tests {
         let mut store = store(&engine);
         engine.set_full(true);
         let (flushes, jobs) = channel();
-        let (done, told) = ApplySender::new();
+        let (done, told) = Queue::new();
         flushes.send(flush(&mut store)).unwrap();
         let thread = std::thread::spawn({
             let (room, metrics) = (room.clone(), metrics.clone());
@@ -100,7 +101,7 @@ mod tests {
         let (mut abandoned, mut next) = (store(&engine), store(&MemoryRows::new()));
         engine.set_full(true);
         let (flushes, jobs) = channel();
-        let (done, told) = ApplySender::new();
+        let (done, told) = Queue::new();
         flushes.send(flush(&mut abandoned)).unwrap();
         flushes.send(flush(&mut next)).unwrap();
         let thread = std::thread::spawn(move || run(&jobs, &done, FlushStage::new(room), &metrics));
@@ -117,7 +118,7 @@ mod tests {
         let mut store = store(&engine);
         engine.set_full(true);
         let (flushes, jobs) = channel();
-        let (done, _told) = ApplySender::new();
+        let (done, _told) = Queue::new();
         flushes.send(flush(&mut store)).unwrap();
         drop(flushes);
         run(&jobs, &done, FlushStage::new(StoreRoom::default()), &Metrics::new().unwrap()).unwrap();
@@ -129,7 +130,7 @@ mod tests {
         let mut store = store(&engine);
         engine.fail_after(0);
         let (flushes, jobs) = channel();
-        let (done, _told) = ApplySender::new();
+        let (done, _told) = Queue::new();
         flushes.send(flush(&mut store)).unwrap();
         let ended = run(&jobs, &done, FlushStage::new(StoreRoom::default()), &Metrics::new().unwrap());
         assert!(ended.unwrap_err().contains("a flush of the store failed"));

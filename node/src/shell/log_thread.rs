@@ -13,6 +13,7 @@ mod tests;
 
 use super::arrival::Live;
 use super::gauges::gauge;
+use super::queue::{Queue, Queued};
 use super::{Fatal, spawn};
 use crate::metrics::Metrics;
 use balsa_engine::log_stage::{LogStage, Progress};
@@ -20,8 +21,7 @@ use balsa_engine::{Event, LogJob};
 use balsa_log::NextSegment;
 use balsa_raft::ready::PersistToken;
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::UnboundedSender;
@@ -51,13 +51,11 @@ pub(super) enum Work {
 
 /// Both ways to the log's writer.
 pub(super) struct LogLane {
-    work: Sender<Work>,
+    work: Queue<Work>,
     /// Wakes the thread. One wake-up is for everything in the queue.
     wake_up: SyncSender<()>,
     /// There is work that the thread was not woken for.
     needs_wake: bool,
-    /// Jobs that are queued or running.
-    pending: Arc<AtomicUsize>,
     writer: Arc<Mutex<Writer>>,
     /// When the short way was last taken, unless the thread has been told.
     unsettled: Option<Instant>,
@@ -66,22 +64,17 @@ pub(super) struct LogLane {
 impl LogLane {
     /// A lane to `writer`, and the thread's end of it.
     pub(super) fn new(writer: Writer) -> (LogLane, LogThread) {
-        let (work, queued) = std::sync::mpsc::channel();
+        let (work, queued) = Queue::new();
         let (wake_up, woken) = std::sync::mpsc::sync_channel(1);
-        let (pending, writer) = (Arc::<AtomicUsize>::default(), Arc::new(Mutex::new(writer)));
-        let thread = LogThread { work: queued, woken, pending: pending.clone(), writer: writer.clone() };
-        (LogLane { work, wake_up, needs_wake: false, pending, writer, unsettled: None }, thread)
+        let writer = Arc::new(Mutex::new(writer));
+        let thread = LogThread { work: queued, woken, writer: writer.clone() };
+        (LogLane { work, wake_up, needs_wake: false, writer, unsettled: None }, thread)
     }
 
     /// Queues a job for the thread, which must then be woken.
     pub(super) fn send(&mut self, job: LogJob) {
         self.unsettled = None; // the thread marks the end by itself
-        self.pending.fetch_add(1, Ordering::Relaxed);
-        self.queue(Work::Job(job));
-    }
-
-    fn queue(&mut self, work: Work) {
-        let _ = self.work.send(work); // the thread is gone only when everything stops
+        self.work.send(Work::Job(job));
         self.needs_wake = true;
     }
 
@@ -118,10 +111,10 @@ impl LogLane {
     /// The writer, if nothing is under way and it will finish the job soon.
     fn quick_writer(&self, job: &LogJob) -> Option<MutexGuard<'_, Writer>> {
         let small = matches!(job, LogJob::Persist { reset: None, .. }) && job.bytes() <= SMALL_BYTES;
-        if !small || self.pending.load(Ordering::Acquire) > 0 {
+        if !small {
             return None;
         }
-        let writer = self.writer.try_lock().ok()?;
+        let writer = self.work.pass(&self.writer)?;
         let quick = writer.is_quick(Instant::now()) && writer.stage.ready_bytes() >= ROOM_BYTES;
         quick.then_some(writer)
     }
@@ -129,7 +122,8 @@ impl LogLane {
     /// Must be called now and then: lets the thread mark the end of the log once nothing has come for a while.
     pub(super) fn tick(&mut self) {
         if self.unsettled.take_if(|last| last.elapsed() >= IDLE).is_some() {
-            self.queue(Work::Settle);
+            self.work.send_passable(Work::Settle);
+            self.needs_wake = true;
         }
     }
 }
@@ -186,9 +180,8 @@ impl Writer {
 
 /// The thread's end of a lane.
 pub(super) struct LogThread {
-    work: Receiver<Work>,
+    work: Queued<Work>,
     woken: Receiver<()>,
-    pending: Arc<AtomicUsize>,
     writer: Arc<Mutex<Writer>>,
 }
 
@@ -267,7 +260,7 @@ impl LogThread {
                 make(writer.next_segment()?);
             }
             drop(writer);
-            self.pending.fetch_sub(before - queue.len(), Ordering::Release);
+            self.work.done(before - queue.len());
             if let Some(token) = progress.durable {
                 let _ = events.send(Event::Persisted(token)); // the engine is gone only when everything stops
             }

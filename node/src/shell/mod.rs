@@ -12,10 +12,8 @@
 //! (uncommitted bytes, bytes handed out to apply), so those queues need no bound of their own and can never block each
 //! other.
 //!
-//! The lanes to the log and to the store's writer both have a queue and a short way past it, but are two types, because they
-//! share little else. The log's has one sender, which delays the thread's wake-up, and its thread also wakes by time: to
-//! mark the end of the log, and to try a full disk again. The store's has many senders, each of which wakes the thread at
-//! once, and its short way may take only part of a job. What is common is a counter and a `try_lock`.
+//! The log and the store's writer have the same kind of queue, with a short way past it (`queue.rs`). Their lanes add what differs:
+//! which jobs are small enough for the short way, and when the thread is woken.
 //!
 //! No thread survives a failure of the disk or a broken invariant: the node stops, and never guesses what was on the disk.
 //!
@@ -30,6 +28,7 @@ mod flush_thread;
 mod gauges;
 mod handle;
 mod log_thread;
+mod queue;
 mod signal;
 mod snapshot_streams;
 mod write_stages;

@@ -10,6 +10,7 @@ use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Entry, EntryKind, Index, Term};
 use balsa_store::command::{self, Command, Operation, Put};
 use balsa_store::{MemoryRows, Store, StoreConfig};
+use std::sync::mpsc::Receiver;
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
@@ -33,7 +34,7 @@ impl Inbox for Nobody {
 
 struct Lane {
     lane: ApplyLane,
-    jobs: Option<Receiver<Work>>,
+    jobs: Option<Queued<Work>>,
     flushes: Receiver<(FlushJob, Flushed)>,
     events: UnboundedReceiver<Event<Live>>,
     metrics: Arc<Metrics>,
@@ -195,7 +196,7 @@ fn who_waits_hears_of_what_is_applied_either_way() {
 
 impl Lane {
     /// Carries out everything that was sent.
-    fn run(&self, jobs: &Receiver<Work>) {
+    fn run(&self, jobs: &Queued<Work>) {
         self.lane.sender().send(Work::Halt);
         self.lane.run(jobs).unwrap();
     }
