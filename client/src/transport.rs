@@ -522,15 +522,15 @@ async fn whole(
     end: Instant,
 ) -> Result<Bytes, Cause> {
     let mut body = BytesMut::new();
-    loop {
-        let limit = silence.min(end.saturating_duration_since(Instant::now()));
-        match tokio::time::timeout(limit, next_piece(&mut answer)).await {
+    while let Some(left) = end.checked_duration_since(Instant::now()) {
+        match tokio::time::timeout(silence.min(left), next_piece(&mut answer)).await {
             Ok(Ok(Some(piece))) => body.extend_from_slice(&piece),
             Ok(Ok(None)) => return Ok(body.freeze()),
             Ok(Err(error)) => return Err(no_answer(endpoint, &error)),
-            Err(_) => return Err(timed_out(endpoint)),
+            Err(_) => break,
         }
     }
+    Err(timed_out(endpoint))
 }
 
 /// The next bytes of an answer's body. `None`: it is complete. Nothing is lost if this is cancelled.
