@@ -105,16 +105,16 @@ pub fn next(observed: &Observed, image: &str) -> Outcome<Step> {
         return Ok(Step::Wait(format!("Kubernetes to replace Pod {last}")));
     }
     // The Pod to be updated must not lead. While others are updated, ordinal 0 leads, which comes last.
-    let heir = if last == 0 { (1..set.replicas).find(|ordinal| updated(*ordinal)) } else { Some(0) };
+    let successor = if last == 0 { (1..set.replicas).find(|ordinal| updated(*ordinal)) } else { Some(0) };
     let leader = observed.leader().map(|told| told.slot);
-    if let Some(heir) = heir
-        && leader != Some(heir)
+    if let Some(successor) = successor
+        && leader != Some(successor)
         && (leader == Some(last) || last > 0)
     {
-        let member = observed.members().iter().find(|member| member.slot == heir);
+        let member = observed.members().iter().find(|member| member.slot == successor);
         let member = member.filter(|member| member.membership == MembershipKind::Voter);
         if let Some(member) = member {
-            return Ok(Step::HandOver { slot: heir, id: member.id.clone() });
+            return Ok(Step::HandOver { slot: successor, id: member.id.clone() });
         }
     }
     Ok(Step::Release { ordinal: last })

@@ -162,9 +162,9 @@ pub fn decide(seen: &Seen, unchanged_for: Duration, status: &Status) -> Decision
         return Decision::Nobody(Reason::NoVoterStays);
     }
     if leaving.iter().any(|member| status.node == Some(member.id)) {
-        let heirs = staying.iter().filter(|member| member.voter && answers(member));
-        return match heirs.max_by_key(|member| (member.match_index, Reverse(member.slot))) {
-            Some(heir) => Decision::HandOver { to: heir.id, slot: heir.slot },
+        let successors = staying.iter().filter(|member| member.voter && answers(member));
+        return match successors.max_by_key(|member| (member.match_index, Reverse(member.slot))) {
+            Some(successor) => Decision::HandOver { to: successor.id, slot: successor.slot },
             None => Decision::Nobody(Reason::NobodyTakesOver),
         };
     }
