@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use balsa_store::row_store::RowStore;
 use balsa_store::{FjallRows, MemoryRows};
-use common::{Disk, MemoryDisk, Rig, Step, any_step, small_config};
+use common::histories::{Step, any_step};
+use common::rig::{Disk, MemoryDisk, Rig};
+use common::small_config;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 

@@ -1,0 +1,298 @@
+//! Random histories of a store.
+
+use super::{command, text};
+
+use balsa_store::command::{
+    AcquireLock, AddToken, Caller, Can, Choice, Clear, Command, Compact, Comparison, Condition,
+    ConditionKind, Delete, DeleteRange, Expire, Given, GrantLease, IdempotencyKey, KeepLease, Nothing,
+    OpenSession, Operation, Put, PutRole, ReleaseLock, RequestId, RevokeLease, RevokeTokens, Role, Rule,
+    Select, SessionRequest, SetFeatureLevel, Span, Step as TxnStep, StepDelete, StepKind, StepPut, Steps,
+    Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest, TxnValue,
+};
+use bytes::Bytes;
+use proptest::prelude::*;
+
+/// An event in the life of a store.
+#[derive(Debug, Clone)]
+#[expect(clippy::large_enum_variant, reason = "a history has few steps")]
+pub(crate) enum Step {
+    /// An entry, this many milliseconds after the last one. A session request refers to its session by its position among
+    /// all sessions ever opened, newest first.
+    Apply {
+        after_ms: u64,
+        command: Command,
+    },
+    /// An entry that is not a command.
+    ApplyEmpty,
+    Publish,
+    /// Keep a view of the published state, and check that it does not change.
+    Hold,
+    /// Freeze the overlay, unless a flush is running.
+    Rotate,
+    /// Run the flush, and tell the store.
+    Flush,
+    /// Run the flush, and lose power before the store is told.
+    FlushAndCrash,
+    /// Lose power. A flush that was planned does not happen.
+    Crash,
+    /// Send the durable state to another node, which replaces this one.
+    Transfer {
+        chunk_bytes: usize,
+    },
+}
+
+fn any_key() -> impl Strategy<Value = Bytes> {
+    prop::sample::select(vec!["a", "a\0", "ab", "b", "b/c", "\u{10ffff}"]).prop_map(text)
+}
+
+fn any_value() -> impl Strategy<Value = Bytes> {
+    prop_oneof![
+        4 => "[a-z]{0,8}".prop_map(|value| text(&value)),
+        // Larger than what fits into a key row, and than what fits into an arena chunk.
+        1 => (1000usize..20_000, any::<u8>()).prop_map(|(len, byte)| Bytes::from(vec![byte; len])),
+    ]
+}
+
+fn any_condition() -> impl Strategy<Value = Option<Condition>> {
+    let kind = prop_oneof![
+        (1u64..40).prop_map(ConditionKind::Revision),
+        Just(ConditionKind::Exists(Nothing {})),
+        Just(ConditionKind::Absent(Nothing {})),
+    ];
+    prop_oneof![3 => Just(None), 1 => kind.prop_map(|kind| Some(Condition { kind: Some(kind) }))]
+}
+
+/// A lease by its position among those granted (0: none), or a time to live.
+fn any_end() -> impl Strategy<Value = (u64, u64)> {
+    prop_oneof![
+        6 => Just((0, 0)),
+        2 => (1u64..5).prop_map(|lease| (lease, 0)),
+        2 => (50u64..900).prop_map(|ttl_ms| (0, ttl_ms)),
+    ]
+}
+
+fn any_name() -> impl Strategy<Value = Bytes> {
+    prop::sample::select(vec!["lock", "lock/a"]).prop_map(text)
+}
+
+fn any_acquire() -> impl Strategy<Value = AcquireLock> {
+    let wait_ms = prop_oneof![Just(0u64), 100u64..2000];
+    let key = prop_oneof![Just(Bytes::new()), any_key()];
+    (any_name(), prop_oneof![2 => Just(0u64), 1 => 1u64..5], 50u64..900, wait_ms, key).prop_map(
+        |(name, lease, ttl_ms, wait_ms, key)| AcquireLock {
+            name,
+            lease,
+            ttl_ms,
+            wait_ms,
+            key,
+            value: text("held"),
+            holder: String::new(),
+        },
+    )
+}
+
+fn any_txn() -> impl Strategy<Value = Txn> {
+    let test = prop_oneof![
+        (0u64..40).prop_map(TxnTest::Revision),
+        (0u64..3).prop_map(TxnTest::Version),
+        any::<bool>().prop_map(TxnTest::Exists),
+        ("[a-z]{0,2}", any::<bool>())
+            .prop_map(|(value, json)| TxnTest::Value(TxnValue { value: text(&value), json })),
+    ];
+    let of_key = (any_key(), test).prop_map(|(subject, test)| TxnCondition { subject, test: Some(test) });
+    let of_lock = (any_name(), 1u64..5)
+        .prop_map(|(subject, token)| TxnCondition { subject, test: Some(TxnTest::Lock(token)) });
+    let condition = prop_oneof![4 => of_key, 1 => of_lock];
+    let put = (any_key(), any_value(), prop_oneof![3 => Just(0u64), 1 => 1u64..5])
+        .prop_map(|(key, value, lease)| TxnOpKind::Put(TxnPut { key, value, content_type: None, lease }));
+    let range = (any_key(), prop::option::of(any_key()), 1u32..4)
+        .prop_map(|(start, end, limit)| TxnOpKind::Range(TxnRange { start, end, limit }));
+    let op = prop_oneof![
+        4 => put,
+        2 => any_key().prop_map(TxnOpKind::Delete),
+        1 => any_key().prop_map(TxnOpKind::Get),
+        1 => range,
+    ];
+    let op = op.prop_map(|kind| TxnOp { kind: Some(kind) }).boxed();
+    let ops = || prop::collection::vec(op.clone(), 0..4);
+    (prop::collection::vec(condition, 0..4), ops(), ops()).prop_map(|(conditions, then, otherwise)| Txn {
+        conditions,
+        then,
+        otherwise,
+    })
+}
+
+fn any_span() -> impl Strategy<Value = Span> {
+    let end = prop_oneof![2 => Just(None), 1 => Just(Some(Bytes::new())), 3 => any_key().prop_map(Some)];
+    (any_key(), end).prop_map(|(start, end)| Span { start, end })
+}
+
+fn any_steps() -> impl Strategy<Value = Steps> {
+    let bound = || prop_oneof![4 => Just(0i64), 1 => 1i64..40];
+    let sorted = (0i32..5, 0i32..3, prop_oneof![2 => Just(0u64), 1 => 1u64..4]);
+    let read =
+        (any_span(), sorted, prop_oneof![3 => Just(0u64), 1 => 0u64..60], any::<bool>(), any::<bool>());
+    let read = (read, bound(), bound(), bound(), bound()).prop_map(
+        |(
+            (span, (sort_by, order, limit), revision, keys_only, count_only),
+            from,
+            to,
+            created_from,
+            created_to,
+        )| {
+            let (revision_from, revision_to) = (from, to);
+            StepKind::Read(Select {
+                span,
+                revision,
+                limit,
+                keys_only,
+                count_only,
+                sort_by,
+                order,
+                revision_from,
+                revision_to,
+                created_from,
+                created_to,
+            })
+        },
+    );
+    let flags = (prop::bool::weighted(0.2), prop::bool::weighted(0.2), any::<bool>());
+    let put = (any_key(), any_value(), prop_oneof![3 => Just(0u64), 1 => 1u64..5], flags).prop_map(
+        |(key, value, lease, (keep_value, keep_lease, want_previous))| {
+            StepKind::Put(StepPut { key, value, lease, keep_value, keep_lease, want_previous })
+        },
+    );
+    let delete = (any_span(), any::<bool>())
+        .prop_map(|(span, want_previous)| StepKind::Delete(StepDelete { span, want_previous }));
+    let given = prop_oneof![
+        (-1i64..4).prop_map(Given::Version),
+        (-1i64..40).prop_map(Given::Created),
+        (0i64..40).prop_map(Given::Revision),
+        "[a-z]{0,2}".prop_map(|value| Given::Value(text(&value))),
+        (0i64..5).prop_map(Given::Lease),
+    ];
+    let comparison = (any_span(), 0i32..4, given)
+        .prop_map(|(span, relation, given)| Comparison { span, relation, given: Some(given) })
+        .boxed();
+    let step = prop_oneof![3 => put, 2 => delete, 3 => read].boxed();
+    let steps = |step: BoxedStrategy<StepKind>| prop::collection::vec(step.prop_map(TxnStep::from), 0..4);
+    let choice = move |step: BoxedStrategy<StepKind>| {
+        (prop::collection::vec(comparison.clone(), 0..3), steps(step.clone()), steps(step)).prop_map(
+            |(comparisons, then, otherwise)| StepKind::Choose(Choice { comparisons, then, otherwise }),
+        )
+    };
+    let nested = prop_oneof![5 => step.clone(), 1 => choice(step.clone())].boxed();
+    let outer = prop_oneof![1 => step, 3 => choice(nested)];
+    (outer, prop_oneof![9 => Just(0u64), 1 => 1u64..20])
+        .prop_map(|(step, revision_min)| Steps { revision_min, ..Steps::of([step]) })
+}
+
+fn any_operation() -> impl Strategy<Value = Operation> {
+    prop_oneof![
+        12 => (
+            any_key(),
+            any_value(),
+            any_condition(),
+            prop::bool::weighted(0.2),
+            prop::option::of("[a-z]{3}/x"),
+            any_end(),
+            prop::bool::weighted(0.2),
+        )
+            .prop_map(|(key, value, condition, want_previous, content_type, (lease, ttl_ms), keeps)| {
+                let keep_lease = keeps && (lease, ttl_ms) == (0, 0);
+                Operation::Put(Put {
+                    key,
+                    value,
+                    content_type,
+                    condition,
+                    want_previous,
+                    lease,
+                    ttl_ms,
+                    keep_lease,
+                })
+            }),
+        6 => any_txn().prop_map(Operation::Txn),
+        9 => any_steps().prop_map(Operation::Steps),
+        2 => (any_key(), prop::option::of(any_key()), 1u32..4)
+            .prop_map(|(start, end, limit)| Operation::DeleteRange(DeleteRange { start, end, limit })),
+        3 => (50u64..900, prop_oneof![3 => Just(0u64), 1 => (1u64 << 60)..(1u64 << 60) + 3])
+            .prop_map(|(ttl_ms, number)| Operation::GrantLease(GrantLease { ttl_ms, number })),
+        2 => (1u64..5).prop_map(|lease| Operation::KeepLease(KeepLease { lease })),
+        2 => (1u64..5, 0u32..3).prop_map(|(lease, keys_max)| Operation::RevokeLease(RevokeLease { lease, keys_max })),
+        5 => (1u32..4).prop_map(|limit| Operation::Expire(Expire { limit })),
+        6 => any_acquire().prop_map(Operation::AcquireLock),
+        4 => (any_name(), 1u64..5).prop_map(|(name, token)| Operation::ReleaseLock(ReleaseLock { name, token })),
+        5 => (any_key(), any_condition(), prop::bool::weighted(0.3)).prop_map(|(key, condition, want_previous)| {
+            Operation::Delete(Delete { key, condition, want_previous })
+        }),
+        2 => Just(Operation::Clear(Clear {})),
+        2 => Just(Operation::OpenSession(OpenSession {})),
+        2 => (0u64..60).prop_map(|revision| Operation::Compact(Compact::at(revision))),
+        6 => any_change_of_access(),
+        1 => (0u32..=3).prop_map(|level| Operation::SetFeatureLevel(SetFeatureLevel { level })),
+    ]
+}
+
+const NAMES: [&str; 4] = ["web", "db", "ops", "root"];
+
+fn any_change_of_access() -> impl Strategy<Value = Operation> {
+    let name = || prop::sample::select(NAMES.to_vec()).prop_map(str::to_owned);
+    let id = || prop::sample::select(vec!["1", "2"]).prop_map(str::to_owned);
+    let cans = vec![Can::Read as i32, Can::Write as i32, Can::Lock as i32, Can::Admin as i32];
+    let can = prop::collection::vec(prop::sample::select(cans), 0..3);
+    let prefix = prop::sample::select(vec!["", "a", "a\0", "b", "b/", "lock", "lock/"]);
+    let rule = (prefix, can).prop_map(|(prefix, can)| Rule { prefix: prefix.to_owned(), can });
+    let role = (prop::collection::vec(rule, 0..4), prop::collection::vec(name(), 0..3));
+    let role = role.prop_map(|(allow, members)| Role { allow, members });
+    let role_name = prop::sample::select(vec!["anonymous", "anonymous", "admin", "shop", "ci"]);
+    prop_oneof![
+        3 => (role_name, prop::option::weighted(0.8, role))
+            .prop_map(|(name, role)| Operation::PutRole(PutRole { name: name.to_owned(), role })),
+        2 => (id(), name(), prop_oneof![Just(0), 50u64..900]).prop_map(|(id, name, ttl_ms)| {
+            Operation::AddToken(AddToken { id, name, digest: text("digest"), ttl_ms })
+        }),
+        1 => (prop_oneof![id(), Just(String::new())], name())
+            .prop_map(|(id, name)| Operation::RevokeTokens(RevokeTokens { id, name })),
+    ]
+}
+
+/// A caller. One that was judged at 0 was judged by older roles, any other by the present ones.
+fn any_caller() -> impl Strategy<Value = Option<Caller>> {
+    let caller =
+        (prop::sample::select(NAMES.to_vec()), prop::sample::select(vec!["", "", "1", "2"]), 0u64..3);
+    prop::option::of(caller.prop_map(|(name, token, judged_at)| Caller {
+        name: name.to_owned(),
+        token: token.to_owned(),
+        judged_at,
+    }))
+}
+
+fn any_request() -> impl Strategy<Value = Option<RequestId>> {
+    let fingerprint = || prop::sample::select(vec!["f", "f", "f", "g"]).prop_map(text);
+    let key = (prop::sample::select(vec!["k1", "k2", "k3", "k4", "k5", "k6"]), fingerprint())
+        .prop_map(|(key, fingerprint)| RequestId::Key(IdempotencyKey { key: key.into(), fingerprint }));
+    let session = (0u64..4, 1u64..8, 0u64..5, fingerprint()).prop_map(
+        |(session, sequence, lowest_unfinished, fingerprint)| {
+            RequestId::Session(SessionRequest { session, sequence, lowest_unfinished, fingerprint })
+        },
+    );
+    prop_oneof![4 => Just(None), 3 => key.prop_map(Some), 3 => session.prop_map(Some)]
+}
+
+pub(crate) fn any_step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        40 => (0u64..120, any_request(), any_operation(), any_caller()).prop_map(|(after_ms, request, operation, caller)| {
+            Step::Apply { after_ms, command: Command { request, operation: Some(operation), caller } }
+        }),
+        // A long pause, so that everything expires.
+        1 => any_operation().prop_map(|operation| Step::Apply { after_ms: 5000, command: command(operation) }),
+        1 => Just(Step::ApplyEmpty),
+        8 => Just(Step::Publish),
+        2 => Just(Step::Hold),
+        6 => Just(Step::Rotate),
+        6 => Just(Step::Flush),
+        1 => Just(Step::FlushAndCrash),
+        1 => Just(Step::Crash),
+        1 => prop::sample::select(vec![1usize, 300, 100_000]).prop_map(|chunk_bytes| Step::Transfer { chunk_bytes }),
+    ]
+}

@@ -1,0 +1,289 @@
+//! Drives a store and its model together, with crashes, flushes and snapshots between the entries.
+
+use super::compare::{check_leases, check_view};
+use super::histories::Step;
+use super::text;
+use std::sync::Arc;
+
+use balsa_store::command::{
+    self, Answer, Command, Operation, Reply, RequestId, Step as TxnStep, StepKind, StepPut, TxnOpKind,
+    TxnTest,
+};
+use balsa_store::model::Model;
+use balsa_store::row_store::RowStore;
+use balsa_store::{FlushJob, LockStanding, MemoryRows, Store, StoreConfig, View};
+use bytes::Bytes;
+
+/// Where a rig's state is stored, and what a power failure does to it.
+pub(crate) trait Disk {
+    /// The row store after a start.
+    fn open(&mut self) -> Arc<dyn RowStore>;
+    /// Power fails. All handles to the row store have already been dropped.
+    fn crash(&mut self);
+    /// Another, blank node.
+    fn blank(&mut self) -> Self;
+}
+
+pub(crate) struct MemoryDisk(pub(crate) MemoryRows);
+
+impl Disk for MemoryDisk {
+    fn open(&mut self) -> Arc<dyn RowStore> {
+        Arc::new(self.0.clone())
+    }
+
+    fn crash(&mut self) {
+        self.0.crash();
+    }
+
+    fn blank(&mut self) -> Self {
+        MemoryDisk(MemoryRows::new())
+    }
+}
+
+/// A store with its model, and with another store that never flushes.
+pub(crate) struct Rig<D: Disk> {
+    config: StoreConfig,
+    disk: D,
+    log: Vec<Option<Bytes>>,
+    pub(crate) store: Option<Store>,
+    job: Option<FlushJob>,
+    pub(crate) model: Model,
+    published: Model,
+    unflushed: Store,
+    sessions: Vec<u64>,
+    leases: Vec<u64>,
+    tokens: Vec<u64>,
+    held: Vec<(View, Model)>,
+}
+
+impl<D: Disk> Rig<D> {
+    pub(crate) fn new(config: StoreConfig, mut disk: D) -> Self {
+        let store = Store::open(disk.open(), config.clone()).unwrap();
+        let model = Model::new(config.clone());
+        let unflushed = Store::open(Arc::new(MemoryRows::new()), config.clone()).unwrap();
+        Rig {
+            config,
+            disk,
+            log: Vec::new(),
+            store: Some(store),
+            job: None,
+            published: model.clone(),
+            model,
+            unflushed,
+            sessions: Vec::new(),
+            leases: Vec::new(),
+            tokens: Vec::new(),
+            held: Vec::new(),
+        }
+    }
+
+    pub(crate) fn store(&mut self) -> &mut Store {
+        self.store.as_mut().unwrap()
+    }
+
+    pub(crate) fn step(&mut self, step: Step) {
+        match step {
+            Step::Apply { after_ms, mut command } => {
+                if let Some(RequestId::Session(id)) = &mut command.request {
+                    // A session by its position, or one that never existed.
+                    id.session = self.sessions.iter().rev().nth(id.session as usize).copied().unwrap_or(9999);
+                }
+                self.name_leases(&mut command);
+                if let Some(caller) = command.caller.as_mut().filter(|caller| caller.judged_at > 0) {
+                    caller.judged_at = self.model.access;
+                }
+                self.apply(after_ms, &command);
+            }
+            Step::ApplyEmpty => {
+                self.log.push(None);
+                let index = self.log.len() as u64;
+                self.store().apply_empty(index);
+                self.unflushed.apply_empty(index);
+            }
+            Step::Publish => {
+                self.store().publish();
+                self.published = self.model.clone();
+            }
+            Step::Hold => {
+                let view = self.store().reader().view();
+                self.held.push((view, self.published.clone()));
+                if self.held.len() > 3 {
+                    self.held.remove(0);
+                }
+            }
+            Step::Rotate => {
+                if self.job.is_none() {
+                    self.job = self.store().force_rotate();
+                }
+            }
+            Step::Flush => {
+                if let Some(job) = self.job.take() {
+                    let index = job.run().unwrap();
+                    self.store().handle_flushed(index).unwrap();
+                    assert_eq!(self.store().durable_index(), index);
+                }
+            }
+            Step::FlushAndCrash => {
+                if let Some(job) = self.job.take() {
+                    job.run().unwrap();
+                }
+                self.crash();
+            }
+            Step::Crash => self.crash(),
+            Step::Transfer { chunk_bytes } => self.transfer(chunk_bytes),
+        }
+        self.check_published();
+    }
+
+    /// Applies a command and compares all results.
+    pub(crate) fn apply(&mut self, after_ms: u64, command: &Command) -> Reply {
+        let time_ms = self.model.time_ms + after_ms;
+        let entry = command::stamp(command::encode(command), time_ms);
+        self.log.push(Some(Bytes::copy_from_slice(&entry)));
+        let index = self.log.len() as u64;
+        let wanted = self.model.apply(index, time_ms, command);
+        let before = self.standings(index);
+        self.store().take_moved_places();
+        let reply = self.store().apply(index, &entry).unwrap();
+        let moved = self.store().take_moved_places();
+        for (after, before) in self.standings(index).into_iter().zip(before) {
+            assert!(after == before || moved.contains(&after.0), "whoever waits sleeps on: {after:?}");
+        }
+        assert_eq!(reply, wanted, "entry {index}: {command:?}");
+        let other = self.unflushed.apply(index, &entry).unwrap();
+        assert_eq!(other, wanted, "entry {index} without flushes: {command:?}");
+        assert!(entry.is_unique(), "a part of entry {index} keeps all of it in memory");
+        match &reply.answer {
+            Some(Answer::SessionOpened(opened)) if !reply.replayed => self.sessions.push(opened.session),
+            Some(Answer::Put(_)) if !reply.replayed && gives_lease(command) => self.leases.push(index),
+            Some(Answer::LeaseLasts(lasts)) => self.leases.push(lasts.lease),
+            Some(Answer::LockPlace(place)) => {
+                self.leases.push(place.lease);
+                self.tokens.push(place.token);
+            }
+            _ => {}
+        }
+        self.check_applied();
+        reply
+    }
+
+    /// The standings of all places that locks have returned, and of the one that this entry may return.
+    fn standings(&self, index: u64) -> Vec<(u64, [LockStanding; 2])> {
+        let view = self.store.as_ref().unwrap().reader().view();
+        let standing = |token| ["lock", "lock/a"].map(|name| view.lock_standing(&text(name), token));
+        self.tokens.iter().copied().chain([index]).map(|token| (token, standing(token))).collect()
+    }
+
+    /// Replaces small numbers with the most recent leases and tokens.
+    fn name_leases(&self, command: &mut Command) {
+        let newest = |of: &[u64], nth: u64| match nth {
+            0 => 0,
+            nth => of.iter().rev().nth(nth as usize - 1).copied().unwrap_or(9999),
+        };
+        let lease = |number: &mut u64| *number = newest(&self.leases, *number);
+        let token = |number: &mut u64| *number = newest(&self.tokens, *number);
+        match &mut command.operation {
+            Some(Operation::Put(put)) => lease(&mut put.lease),
+            Some(Operation::KeepLease(keep)) => lease(&mut keep.lease),
+            Some(Operation::RevokeLease(revoke)) => lease(&mut revoke.lease),
+            Some(Operation::AcquireLock(asked)) => lease(&mut asked.lease),
+            Some(Operation::ReleaseLock(release)) => token(&mut release.token),
+            Some(Operation::Txn(txn)) => {
+                for condition in &mut txn.conditions {
+                    if let Some(TxnTest::Lock(of_lock)) = &mut condition.test {
+                        token(of_lock);
+                    }
+                }
+                for op in txn.then.iter_mut().chain(&mut txn.otherwise) {
+                    if let Some(TxnOpKind::Put(put)) = &mut op.kind {
+                        lease(&mut put.lease);
+                    }
+                }
+            }
+            Some(Operation::Steps(steps)) => each_put(&mut steps.steps, &|put| lease(&mut put.lease)),
+            _ => {}
+        }
+    }
+
+    /// Checks everything that the store reports without reading keys.
+    fn check_applied(&self) {
+        let store = self.store.as_ref().unwrap();
+        let position = store.position();
+        assert_eq!(position, self.unflushed.position());
+        assert_eq!(position.revision, self.model.revision);
+        assert_eq!(position.compacted, self.model.compacted);
+        assert_eq!(store.time_ms(), self.model.time_ms);
+        assert_eq!(store.feature_level(), self.model.feature_level);
+        assert_eq!(position.access, self.model.access);
+        assert_eq!(store.applied_index(), self.log.len() as u64);
+        check_leases(store, &self.model, self.published.cleared);
+    }
+
+    /// Readers see what was published, but nothing newer.
+    fn check_published(&self) {
+        check_view(&self.store.as_ref().unwrap().reader().view(), &self.published);
+        for (view, model) in &self.held {
+            check_view(view, model);
+        }
+    }
+
+    fn crash(&mut self) {
+        self.job = None;
+        self.store = None;
+        self.held.clear();
+        self.disk.crash();
+        let store = Store::open(self.disk.open(), self.config.clone()).unwrap();
+        self.replay(store);
+    }
+
+    /// Applies the part of the log that the store does not have yet.
+    fn replay(&mut self, mut store: Store) {
+        for index in store.applied_index() as usize..self.log.len() {
+            match &self.log[index] {
+                Some(entry) => drop(store.apply(index as u64 + 1, entry).unwrap()),
+                None => store.apply_empty(index as u64 + 1),
+            }
+        }
+        store.publish();
+        self.store = Some(store);
+        self.published = self.model.clone();
+        self.check_applied();
+    }
+
+    fn transfer(&mut self, chunk_bytes: usize) {
+        let mut blank = self.disk.blank();
+        let mut other = Store::open(blank.open(), self.config.clone()).unwrap();
+        let mut source = self.store().begin_snapshot();
+        if source.index() == 0 {
+            return;
+        }
+        let mut sink = other.begin_install().unwrap();
+        while let Some(chunk) = source.next_chunk(chunk_bytes).unwrap() {
+            sink.add_chunk(&chunk).unwrap();
+        }
+        other.install_snapshot(sink.stage().unwrap()).unwrap();
+        assert_eq!(other.position(), source.position());
+        assert_eq!(other.durable_index(), source.index());
+        self.job = None;
+        self.held.clear();
+        self.disk = blank;
+        self.replay(other);
+    }
+}
+
+fn gives_lease(command: &Command) -> bool {
+    matches!(&command.operation, Some(Operation::Put(put)) if put.ttl_ms != 0)
+}
+
+fn each_put(steps: &mut [TxnStep], change: &impl Fn(&mut StepPut)) {
+    for step in steps {
+        match &mut step.kind {
+            Some(StepKind::Put(put)) => change(put),
+            Some(StepKind::Choose(choice)) => {
+                each_put(&mut choice.then, change);
+                each_put(&mut choice.otherwise, change);
+            }
+            _ => {}
+        }
+    }
+}
