@@ -394,6 +394,14 @@ impl Cluster {
         self.ask(node, ask).await.context(&what)?.well(&what)
     }
 
+    /// The value of a node's metric, by its name with its labels.
+    pub async fn metric(&self, node: usize, name: &str) -> Outcome<u64> {
+        let text = self.ask_well(node, Ask::get("/metrics")).await?.text();
+        let value =
+            text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<f64>().ok());
+        value.map(|value| value as u64).ok_or_else(|| Failure(format!("no {name} in the metrics:\n{text}")))
+    }
+
     /// A node's view of the cluster, or `None` if it does not answer.
     pub async fn look(&self, node: usize) -> Outcome<Option<ClusterAnswer>> {
         match send(self.address(node), Ask::get("/v1/cluster"), Duration::from_secs(1)).await {

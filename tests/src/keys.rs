@@ -4,6 +4,7 @@ use crate::cluster::Cluster;
 use crate::failure::{Context, Outcome};
 use crate::http::Ask;
 use crate::k8s::LoadReport;
+use balsa_client::{Builder, Client};
 use balsa_tls::{ClusterKeys, ca_certificates, jwt, new_key};
 use serde_json::{Value, json};
 use std::fs;
@@ -46,6 +47,12 @@ impl KeyFiles {
         let keys =
             ClusterKeys::parse(&fs::read(self.key()).context("read the key")?).context("parse the key")?;
         jwt::admin_token(&keys, "tests").context("make a token")
+    }
+
+    /// A client that speaks TLS with this address, as an administrator.
+    pub fn administrator(&self, address: &str) -> Outcome<Builder> {
+        let ca = fs::read(self.ca()).context("read the certificates")?;
+        Ok(Client::builder().endpoints([format!("https://{address}")]).ca(ca).token(self.admin_token()?))
     }
 
     /// Nodes that start from now on have the key.

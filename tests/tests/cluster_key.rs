@@ -159,8 +159,7 @@ async fn a_crowd_of_calls_shares_few_connections_and_holds_up_no_lease() -> Outc
     const CALLS: usize = 600;
     let files = KeyFiles::new()?;
     let cluster = Cluster::start(1, &["--cluster-key", files.key().to_str().unwrap()]).await?;
-    let client = Client::builder().endpoints([format!("https://{}", cluster.address(0))]).timeout(PATIENCE);
-    let client = client.ca(fs::read(files.ca()).unwrap()).token(files.admin_token()?).build().unwrap();
+    let client = files.administrator(cluster.address(0))?.timeout(PATIENCE).build().unwrap();
     let lease = client.grant_lease(PATIENCE).await.unwrap().lease;
     let calls: Vec<_> = (0..CALLS).map(|_| tokio::spawn(client.get("a").into_future())).collect();
     tokio::task::yield_now().await;
@@ -171,8 +170,7 @@ async fn a_crowd_of_calls_shares_few_connections_and_holds_up_no_lease() -> Outc
     for call in calls {
         call.await.unwrap().unwrap();
     }
-    let metrics = cluster.ask_well(0, Ask::get("/metrics")).await?.text();
-    let connections = metrics.lines().find_map(|line| line.strip_prefix("balsa_http_connections ")).unwrap();
-    assert!(connections.parse::<usize>().unwrap() < CALLS / 3, "{connections} connections");
+    let connections = cluster.metric(0, "balsa_http_connections").await?;
+    assert!(connections < CALLS as u64 / 3, "{connections} connections");
     Ok(())
 }

@@ -2,8 +2,7 @@
 
 use balsa_tests::acceptance::load::{self, Keys, Work};
 use balsa_tests::cluster::{Cluster, PATIENCE, eventually};
-use balsa_tests::failure::{Context, Failure, Outcome};
-use balsa_tests::http::Ask;
+use balsa_tests::failure::{Context, Outcome};
 use std::time::Duration;
 
 const KEYS: u64 = 40_000;
@@ -23,19 +22,12 @@ const SMALL: [&str; 12] = [
     "6000000",
 ];
 
-/// The value of a node's metric.
-async fn metric(cluster: &Cluster, node: usize, name: &str) -> Outcome<u64> {
-    let text = cluster.ask_well(node, Ask::get("/metrics")).await?.text();
-    let value = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok());
-    value.map(|value| value as u64).ok_or_else(|| Failure(format!("no {name} in the metrics:\n{text}")))
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_over_a_link_that_breaks_is_resumed_while_writes_go_on() -> Outcome<()> {
     let mut cluster = Cluster::start(1, &SMALL).await?;
     let address = [cluster.address(0).to_string()];
     load::run(&address, 64, Work::Put { round: 0 }, Keys::Each(0..KEYS)).await?;
-    let first = metric(&cluster, 0, "balsa_log_first_index ").await?;
+    let first = cluster.metric(0, "balsa_log_first_index").await?;
     assert!(first > 1, "the log was not released, so no snapshot is needed");
 
     let (joined, proxy) = cluster.join_behind_proxy(0, &[3_000_000, 6_000_000]).await?;
@@ -51,21 +43,21 @@ async fn a_snapshot_over_a_link_that_breaks_is_resumed_while_writes_go_on() -> O
     assert_eq!(proxy.cuts_left(), 0, "the link never broke");
 
     let (sent, received) = (
-        metric(&cluster, 0, "balsa_snapshot_bytes_total{direction=\"out\"}").await?,
-        metric(&cluster, joined, "balsa_snapshot_bytes_total{direction=\"in\"}").await?,
+        cluster.metric(0, "balsa_snapshot_bytes_total{direction=\"out\"}").await?,
+        cluster.metric(joined, "balsa_snapshot_bytes_total{direction=\"in\"}").await?,
     );
     assert!(received > 8_000_000, "{received} bytes are too few for two breaks in the middle");
     assert!(sent < received + received / 4, "{sent} bytes were sent for a snapshot of {received}");
-    assert!(metric(&cluster, 0, "balsa_snapshots_total{event=\"resumed\"}").await? >= 2);
+    assert!(cluster.metric(0, "balsa_snapshots_total{event=\"resumed\"}").await? >= 2);
     assert_eq!(
-        metric(&cluster, 0, "balsa_snapshots_total{event=\"sent\"}").await?,
+        cluster.metric(0, "balsa_snapshots_total{event=\"sent\"}").await?,
         1,
         "more than one snapshot was sent"
     );
-    assert_eq!(metric(&cluster, joined, "balsa_snapshots_total{event=\"received\"}").await?, 1);
-    assert_eq!(metric(&cluster, 0, "balsa_leader_changes_total ").await?, 1, "there was an election");
+    assert_eq!(cluster.metric(joined, "balsa_snapshots_total{event=\"received\"}").await?, 1);
+    assert_eq!(cluster.metric(0, "balsa_leader_changes_total").await?, 1, "there was an election");
     eventually("the snapshot transfer to end", PATIENCE, async || {
-        let out = metric(&cluster, 0, "balsa_snapshots_in_progress{direction=\"out\"}").await?;
+        let out = cluster.metric(0, "balsa_snapshots_in_progress{direction=\"out\"}").await?;
         Ok((out == 0).then_some(()))
     })
     .await?;

@@ -2,7 +2,7 @@
 
 use super::verdict::{mib, thousands};
 use crate::cluster::{Cluster, PATIENCE, eventually};
-use crate::failure::{Context, Failure, Outcome, ensure};
+use crate::failure::{Context, Outcome, ensure};
 use crate::http::{Ask, Connection};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::time::{Duration, Instant};
@@ -271,11 +271,7 @@ async fn serves(cluster: &Cluster) -> Outcome<Duration> {
 /// Waits until node 0 has noticed that the connections are closed.
 async fn settles(cluster: &Cluster) -> Outcome<()> {
     eventually("the node to release closed connections", PATIENCE, async || {
-        let metrics = cluster.ask_well(0, Ask::get("/metrics")).await?.text();
-        let open = metrics.lines().find_map(|line| line.strip_prefix("balsa_http_connections "));
-        let open =
-            open.ok_or_else(|| Failure(format!("no balsa_http_connections in the metrics:\n{metrics}")))?;
-        Ok(open.trim().parse::<f64>().is_ok_and(|open| open < 50.0).then_some(()))
+        Ok((cluster.metric(0, "balsa_http_connections").await? < 50).then_some(()))
     })
     .await
 }

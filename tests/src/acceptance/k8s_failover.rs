@@ -6,6 +6,7 @@ use crate::cluster::eventually;
 use crate::failure::{Failure, Outcome, ensure};
 use crate::k8s::{Load, LoadReport, Namespace, Pod, Release, Steady, process};
 use balsa_wire::cluster::ClusterAnswer;
+use rustix::process::Signal;
 use std::time::{Duration, SystemTime};
 
 /// Options of the test.
@@ -88,7 +89,7 @@ async fn kill(release: &Release<'_>) -> Outcome<SystemTime> {
     let container = leader.container.clone().unwrap_or_default();
     let pid = process::of_container(&container)?;
     let at = SystemTime::now();
-    process::kill(pid)?;
+    crate::process::signal(pid, Signal::KILL)?;
     wait_until_elected(release, &leader, seen.term, at).await?;
     wait_until_back(release, &leader).await?;
     Ok(at)

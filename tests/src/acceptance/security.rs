@@ -7,7 +7,9 @@ use crate::failure::{Context, Failure, Outcome, ensure};
 use crate::http::{Ask, Connection};
 use crate::keys::{KeyFiles, Load, let_load_in};
 use crate::nemesis::network::Network;
-use balsa_client::{Client, WatchEvent};
+use balsa_client::WatchEvent;
+use balsa_client::bench::median;
+use balsa_peer::PeerConfig;
 use balsa_tls::{ClusterKeys, PeerTls, new_key};
 use clap::ValueEnum;
 use serde_json::{Value, json};
@@ -44,10 +46,11 @@ const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 const MEMORY_MAX: u64 = 64 << 20;
 /// How many bad handshakes are open at once.
 const CROWD: usize = 1_000;
-const CROWD_OF_PEERS: usize = 240;
 /// How many such crowds come after the flood, and how much they may add: less than half of the 4 KiB that each connection buffers.
 const LATER_CROWDS: usize = 4;
 const LATER_MEMORY_MAX: u64 = (LATER_CROWDS * CROWD * 2_000) as u64;
+/// How many places on the peers' port a crowd leaves free.
+const PLACES_OF_PEERS: usize = 16;
 /// How late a heartbeat may be in such a crowd.
 const LATE_MS_MAX: f64 = 20.0;
 /// The beginning of a hello.
@@ -63,7 +66,8 @@ pub async fn run(row: Row, quick: bool) -> Outcome<String> {
         Row::Places => places().await,
         Row::Downgrade => downgrade().await,
         Row::Clocks => clocks().await,
-        Row::Handshakes => handshakes(if quick { 10 } else { 60 }).await,
+        Row::Handshakes if quick => handshakes(1, Duration::from_secs(10)).await,
+        Row::Handshakes => handshakes(3, Duration::from_secs(60)).await,
         Row::Watchers => watchers(if quick { 2_000 } else { 10_000 }).await,
     }
 }
@@ -254,25 +258,12 @@ async fn good_clients(cluster: &Cluster, until: Instant) -> Outcome<Vec<Duration
         times.push(started.elapsed());
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
-    times.sort();
     Ok(times)
 }
 
-fn percentile_99(times: &[Duration]) -> Duration {
+fn percentile_99(mut times: Vec<Duration>) -> Duration {
+    times.sort();
     times.get(times.len() * 99 / 100).copied().unwrap_or_default()
-}
-
-/// An administrator who speaks TLS with this node.
-fn encrypted(cluster: &Cluster, node: usize, files: &KeyFiles) -> Outcome<Client> {
-    let ca = std::fs::read_to_string(files.ca()).context("read the certificates")?;
-    let client = Client::builder().endpoints([format!("https://{}", cluster.address(node))]).ca(ca);
-    client.token(files.admin_token()?).build().context("make a client")
-}
-
-async fn gauge(cluster: &Cluster, node: usize, name: &str) -> Outcome<usize> {
-    let metrics = cluster.ask_well(node, Ask::get("/metrics")).await?.text();
-    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-    value.ok_or_else(|| Failure(format!("there is no metric {name}")))
 }
 
 /// A node that shows a wrong key. It believes the right one, so that its handshakes go on until they are refused.
@@ -302,7 +293,7 @@ async fn crowd(cluster: &Cluster, node: usize, files: &KeyFiles, hello: &[u8]) -
     while held.len() < CROWD {
         held.push(TcpStream::connect(cluster.address(node)).await.context("connect")?);
         if held.len() % 100 == 0 {
-            gauge(cluster, node, "balsa_http_connections").await?; // it has accepted those before
+            cluster.metric(node, "balsa_http_connections").await?; // it has accepted those before
         }
     }
     for (number, stream) in held.iter_mut().enumerate() {
@@ -311,9 +302,9 @@ async fn crowd(cluster: &Cluster, node: usize, files: &KeyFiles, hello: &[u8]) -
             .await
             .context("begin a handshake")?;
     }
-    let open = gauge(cluster, node, "balsa_http_connections").await?;
-    ensure(open >= CROWD, || format!("only {open} connections are open at once"))?;
-    let client = encrypted(cluster, node, files)?;
+    let open = cluster.metric(node, "balsa_http_connections").await?;
+    ensure(open >= CROWD as u64, || format!("only {open} connections are open at once"))?;
+    let client = files.administrator(cluster.address(node))?.build().context("make a client")?;
     let served = timeout(Duration::from_secs(3), async { client.put("new", &1).await }).await;
     served.context("get through the crowd")?.context("put")?;
     for mut stream in held {
@@ -326,7 +317,7 @@ async fn crowd(cluster: &Cluster, node: usize, files: &KeyFiles, hello: &[u8]) -
 /// Sends almost as many hellos at once to a node's port for peers as it takes connections, and waits for their answers.
 async fn crowd_of_peers(cluster: &Cluster, node: usize, hello: &[u8]) -> Outcome<()> {
     let (address, mut held) = (cluster.argument(node, "--peer-listen")?, Vec::new());
-    while held.len() < CROWD_OF_PEERS {
+    while held.len() < PeerConfig::default().inbound_connections_max - PLACES_OF_PEERS {
         held.push(TcpStream::connect(&address).await.context("connect")?);
         tokio::task::yield_now().await;
     }
@@ -364,53 +355,76 @@ async fn longest_wait_for_leader(
     reading.await.context("read")?
 }
 
-async fn handshakes(seconds: u64) -> Outcome<String> {
-    let per_second = 10_000 / 60 + 1;
-    let (mut cluster, files) = closed(&[]).await?;
-    let impostor = impostor(&files)?;
-    let (hello, leader) = (hello_of(&impostor).await?, cluster.wait_for_leader(&cluster.running()).await?);
-    let span = Duration::from_secs(seconds);
-    let calm = good_clients(&cluster, Instant::now() + span / 2).await?;
-    let before = cluster.look(0).await?.ok_or_else(|| Failure("no node answers".into()))?;
-    let memory = (0..3).map(|node| cluster.process(node).resident_bytes()).collect::<Outcome<Vec<_>>>()?;
+/// Sends bad handshakes to all ports until the deadline, 10,000 a minute. Returns how many.
+async fn flood(addresses: Vec<SocketAddr>, impostor: PeerTls, until: Instant) -> Outcome<usize> {
+    let (mut held, mut tried) = (Vec::new(), 0);
+    let mut tick = tokio::time::interval(Duration::from_secs(1) / (10_000 / 60 + 1));
+    while Instant::now() < until {
+        tick.tick().await;
+        // Each kind at each address: a wrong key, half a hello that goes no further, and what is none.
+        let (kind, address) = (tried % 3, addresses[tried / 3 % addresses.len()]);
+        tried += 1;
+        if kind == 0 {
+            if let Ok((mut stream, _)) = balsa_tls::connect(address, Some(&impostor)).await {
+                let _ = stream.write_all(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n").await; // it may be closed
+                ensure(stream.read_u8().await.is_err(), || format!("{address} answers a wrong key"))?;
+            }
+            continue;
+        }
+        let mut stream = TcpStream::connect(address).await.context("connect")?;
+        if kind == 1 {
+            let _ = stream.write_all(HALF_HELLO).await; // the node may have closed it
+            held.push(stream);
+            if held.len() > CROWD {
+                held.remove(0);
+            }
+        } else {
+            let _ = stream.write_all(&[&[0x16, 3, 1, 0, 60][..], &[tried as u8; 60]].concat()).await;
+        }
+    }
+    Ok(tried)
+}
 
+/// Puts on a calm cluster, and then through a flood with a crowd. Returns by how much that has multiplied their p99.
+async fn slowed_by_flood(cluster: &Cluster, files: &KeyFiles, span: Duration) -> Outcome<f64> {
+    let impostor = impostor(files)?;
+    let (hello, leader) = (hello_of(&impostor).await?, cluster.wait_for_leader(&cluster.running()).await?);
+    let calm = percentile_99(good_clients(cluster, Instant::now() + span / 2).await?);
     let mut addresses = Vec::new();
     for node in 0..3 {
         addresses.extend([cluster.address(node).to_owned(), cluster.argument(node, "--peer-listen")?]);
     }
-    let addresses: Vec<SocketAddr> = addresses.iter().flat_map(|address| address.parse()).collect();
     let until = Instant::now() + span;
-    let bad = tokio::spawn(async move {
-        let (mut held, mut tried) = (Vec::new(), 0);
-        let mut tick = tokio::time::interval(Duration::from_secs(1) / per_second);
-        while Instant::now() < until {
-            tick.tick().await;
-            // Each kind at each address: a wrong key, half a hello that goes no further, and what is none.
-            let (kind, address) = (tried % 3, addresses[tried / 3 % addresses.len()]);
-            tried += 1;
-            if kind == 0 {
-                if let Ok((mut stream, _)) = balsa_tls::connect(address, Some(&impostor)).await {
-                    let _ = stream.write_all(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n").await; // it may be closed
-                    ensure(stream.read_u8().await.is_err(), || format!("{address} answers a wrong key"))?;
-                }
-                continue;
-            }
-            let mut stream = TcpStream::connect(address).await.context("connect")?;
-            if kind == 1 {
-                let _ = stream.write_all(HALF_HELLO).await; // the node may have closed it
-                held.push(stream);
-                if held.len() > CROWD {
-                    held.remove(0);
-                }
-            } else {
-                let _ = stream.write_all(&[&[0x16, 3, 1, 0, 60][..], &[tried as u8; 60]].concat()).await;
-            }
-        }
-        Outcome::Ok(tried)
-    });
-    let (crowded, busy) =
-        tokio::join!(crowd(&cluster, leader, &files, &hello), good_clients(&cluster, until));
-    let (busy, tried) = (crowded.and(busy)?, bad.await.context("send bad handshakes")??);
+    let bad =
+        tokio::spawn(flood(addresses.iter().flat_map(|address| address.parse()).collect(), impostor, until));
+    let ((), busy) = tokio::try_join!(crowd(cluster, leader, files, &hello), good_clients(cluster, until))?;
+    let (busy, tried) = (percentile_99(busy), bad.await.context("send bad handshakes")??);
+    println!(
+        "{tried} bad handshakes in {span:?} and {CROWD} at once: p99 of puts {busy:.1?} instead of {calm:.1?}"
+    );
+    Ok(busy.div_duration_f64(calm.max(Duration::from_millis(2))))
+}
+
+async fn term(cluster: &Cluster) -> Outcome<u64> {
+    let leader = cluster.wait_for_leader(&cluster.running()).await?;
+    Ok(cluster.look(leader).await?.ok_or_else(|| Failure("the leader does not answer".into()))?.term)
+}
+
+/// A disk's p99 changes from minute to minute without any flood, so the median of several clusters counts.
+async fn handshakes(clusters: usize, span: Duration) -> Outcome<String> {
+    let mut slowed = Vec::new();
+    for _ in 1..clusters {
+        let (cluster, files) = closed(&[]).await?;
+        let before = term(&cluster).await?;
+        slowed.push(slowed_by_flood(&cluster, &files, span).await?);
+        ensure(term(&cluster).await? == before, || "an election".to_owned())?;
+    }
+    let (mut cluster, files) = closed(&[]).await?;
+    let before = term(&cluster).await?;
+    let memory = (0..3).map(|node| cluster.process(node).resident_bytes()).collect::<Outcome<Vec<_>>>()?;
+    slowed.push(slowed_by_flood(&cluster, &files, span).await?);
+    let (hello, leader) =
+        (hello_of(&impostor(&files)?).await?, cluster.wait_for_leader(&cluster.running()).await?);
     // The allocator keeps free memory for a while. That it is free shows in that later crowds need no more.
     let flooded = cluster.process(leader).resident_bytes_peak()?;
     let mut waits = Vec::new();
@@ -424,23 +438,19 @@ async fn handshakes(seconds: u64) -> Outcome<String> {
     println!("the longest wait for the leader in each of these crowds: {waits:.1?} ms");
     let late_ms = waits.into_iter().fold(0.0, f64::max);
     let kept = cluster.process(leader).resident_bytes()?.saturating_sub(flooded);
-    let after = cluster.look(0).await?.ok_or_else(|| Failure("no node answers".into()))?;
     let mut grown = 0;
     for (node, before) in memory.iter().enumerate() {
         grown = grown.max(cluster.process(node).resident_bytes_peak()?.saturating_sub(*before));
     }
-    let (calm, busy) = (percentile_99(&calm), percentile_99(&busy));
+    let slowed = median(slowed.into_iter());
     let figures = format!(
-        "{tried} bad handshakes in {seconds} s and {CROWD} at once, p99 of puts {:.1} ms instead of {:.1} ms, {} MiB more memory, \
-         {} MiB of it for {LATER_CROWDS} more crowds, in which the leader's messages are at most {late_ms:.1} ms late, no election",
-        busy.as_secs_f64() * 1e3,
-        calm.as_secs_f64() * 1e3,
+        "p99 of puts {slowed:.2} times as long, median of {clusters}; {} MiB more memory, {} MiB of it for {LATER_CROWDS} more crowds, \
+         in which the leader's messages are at most {late_ms:.1} ms late",
         grown >> 20,
         kept >> 20
     );
-    println!("{figures}");
-    ensure(after.term == before.term, || format!("an election: term {} after {}", after.term, before.term))?;
-    ensure(busy <= 2 * calm.max(Duration::from_millis(2)), || format!("good clients wait: {figures}"))?;
+    ensure(term(&cluster).await? == before, || format!("an election: {figures}"))?;
+    ensure(slowed <= 2.0, || format!("good clients wait: {figures}"))?;
     ensure(late_ms <= LATE_MS_MAX, || format!("heartbeats are late: {figures}"))?;
     ensure(grown <= MEMORY_MAX, || format!("too much memory: {figures}"))?;
     ensure(kept <= LATER_MEMORY_MAX, || format!("memory is not released: {figures}"))?;
@@ -450,7 +460,7 @@ async fn handshakes(seconds: u64) -> Outcome<String> {
 async fn watchers(count: usize) -> Outcome<String> {
     let (mut cluster, files) = closed(&[]).await?;
     let leader = cluster.wait_for_leader(&cluster.running()).await?; // where the client goes
-    let client = encrypted(&cluster, leader, &files)?;
+    let client = files.administrator(cluster.address(leader))?.build().context("make a client")?;
     client.put("a", &0).await.context("put")?;
     let before = cluster.process(leader).resident_bytes()?;
     let mut watches = Vec::new();
@@ -464,9 +474,9 @@ async fn watchers(count: usize) -> Outcome<String> {
         while !matches!(watch.next().await.context("watch")?, WatchEvent::Put { .. }) {}
     }
     let each = cluster.process(leader).resident_bytes()?.saturating_sub(before) / count as u64;
-    let open = gauge(&cluster, leader, "balsa_watchers").await?;
+    let open = cluster.metric(leader, "balsa_watchers").await?;
     let figures = format!("{open} watchers with TLS, {:.1} KiB each", each as f64 / 1024.0);
-    ensure(open == count, || format!("not all of {count} are at the node: {figures}"))?;
+    ensure(open == count as u64, || format!("not all of {count} are at the node: {figures}"))?;
     ensure(each <= WATCHER_BYTES_MAX, || format!("too much memory: {figures}"))?;
     Ok(figures)
 }

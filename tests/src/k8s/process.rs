@@ -2,7 +2,6 @@
 //! kind or the lab.
 
 use crate::failure::{Context, Failure, Outcome};
-use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -20,11 +19,6 @@ pub fn of_container(container: &str) -> Outcome<u32> {
     };
     let found = processes()?.into_iter().find(|pid| belongs(pid) && is_node(*pid));
     found.ok_or_else(|| Failure(format!("this machine has no process of container {container}")))
-}
-
-/// Kills the process with -9.
-pub fn kill(pid: u32) -> Outcome<()> {
-    crate::process::signal(pid, Signal::KILL)
 }
 
 /// Whether the process is running, and not a zombie.
