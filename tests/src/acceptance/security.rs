@@ -208,7 +208,8 @@ async fn downgrade() -> Outcome<String> {
     proxy.break_tls(false);
     cluster.restart_in_order(behind).await?; // open connections stay as they are
     wait_for_security(&cluster, "peers", json!("tls")).await?;
-    // From now on, never again, also after restarts.
+    // From now on, never again, also after restarts. The node behind is down meanwhile: if it led, the others could not ask it.
+    cluster.kill(behind)?;
     let (encrypted, plain) = proxy.connections();
     proxy.break_tls(true);
     for node in 0..3 {
@@ -223,6 +224,8 @@ async fn downgrade() -> Outcome<String> {
         format!("{} connections in the clear after the cluster has closed", plain_now - plain)
     })?;
     proxy.break_tls(false);
+    cluster.restart(behind)?;
+    cluster.wait_until_ready(behind).await?;
     cluster.wait_until_digests_agree().await?;
     Ok(format!("{} broken attempts, 0 in the clear", tried - encrypted))
 }
