@@ -82,7 +82,7 @@ pub(super) async fn find_member(
     }
 }
 
-/// Answers founders while this disk joins a cluster. Reticks only when the process stops.
+/// Answers founders while this disk joins a cluster. Returns only when the process stops.
 pub(super) async fn refuse_founding(calls: &mut mpsc::Receiver<ControlCall>) {
     while let Some((question, reply_to)) = calls.recv().await {
         let reply = match serde_json::from_slice::<Question>(&question) {
