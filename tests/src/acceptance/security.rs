@@ -389,9 +389,14 @@ async fn flood(addresses: Vec<SocketAddr>, impostor: PeerTls, until: Instant) ->
 }
 
 /// Puts on a calm cluster, and then through a flood with a crowd. Returns by how much that has multiplied their p99.
-async fn slowed_by_flood(cluster: &Cluster, files: &KeyFiles, span: Duration) -> Outcome<f64> {
+async fn slowed_by_flood(
+    cluster: &Cluster,
+    leader: usize,
+    files: &KeyFiles,
+    hello: &[u8],
+    span: Duration,
+) -> Outcome<f64> {
     let impostor = impostor(files)?;
-    let (hello, leader) = (hello_of(&impostor).await?, cluster.wait_for_leader(&cluster.running()).await?);
     let calm = percentile_99(good_clients(cluster, Instant::now() + span / 2).await?);
     let mut addresses = Vec::new();
     for node in 0..3 {
@@ -400,7 +405,7 @@ async fn slowed_by_flood(cluster: &Cluster, files: &KeyFiles, span: Duration) ->
     let until = Instant::now() + span;
     let bad =
         tokio::spawn(flood(addresses.iter().flat_map(|address| address.parse()).collect(), impostor, until));
-    let ((), busy) = tokio::try_join!(crowd(cluster, leader, files, &hello), good_clients(cluster, until))?;
+    let ((), busy) = tokio::try_join!(crowd(cluster, leader, files, hello), good_clients(cluster, until))?;
     let (busy, tried) = (percentile_99(busy), bad.await.context("send bad handshakes")??);
     println!(
         "{tried} bad handshakes in {span:?} and {CROWD} at once: p99 of puts {busy:.1?} instead of {calm:.1?}"
@@ -408,26 +413,31 @@ async fn slowed_by_flood(cluster: &Cluster, files: &KeyFiles, span: Duration) ->
     Ok(busy.div_duration_f64(calm.max(Duration::from_millis(2))))
 }
 
-async fn term(cluster: &Cluster) -> Outcome<u64> {
+async fn leader_and_term(cluster: &Cluster) -> Outcome<(usize, u64)> {
     let leader = cluster.wait_for_leader(&cluster.running()).await?;
-    Ok(cluster.look(leader).await?.ok_or_else(|| Failure("the leader does not answer".into()))?.term)
+    let seen = cluster.look(leader).await?.ok_or_else(|| Failure("the leader does not answer".into()))?;
+    Ok((leader, seen.term))
 }
 
-/// A disk's p99 changes from minute to minute without any flood, so the median of several clusters counts.
-async fn handshakes(clusters: usize, span: Duration) -> Outcome<String> {
-    let mut slowed = Vec::new();
-    for _ in 1..clusters {
-        let (cluster, files) = closed(&[]).await?;
-        let before = term(&cluster).await?;
-        slowed.push(slowed_by_flood(&cluster, &files, span).await?);
-        ensure(term(&cluster).await? == before, || "an election".to_owned())?;
-    }
+/// What bad handshakes have done to a cluster.
+struct Harm {
+    /// The factor of the p99 of puts.
+    slowed: f64,
+    /// The longest wait for the leader in the later crowds.
+    late_ms: f64,
+    /// The most that a node's memory has grown.
+    grown: u64,
+    /// How much the later crowds have added to the leader's.
+    kept: u64,
+}
+
+/// Floods a new cluster, and then sends more crowds to its leader. Fails if there is an election.
+async fn harm_of_handshakes(span: Duration) -> Outcome<Harm> {
     let (mut cluster, files) = closed(&[]).await?;
-    let before = term(&cluster).await?;
+    let (leader, term) = leader_and_term(&cluster).await?;
+    let hello = hello_of(&impostor(&files)?).await?;
     let memory = (0..3).map(|node| cluster.process(node).resident_bytes()).collect::<Outcome<Vec<_>>>()?;
-    slowed.push(slowed_by_flood(&cluster, &files, span).await?);
-    let (hello, leader) =
-        (hello_of(&impostor(&files)?).await?, cluster.wait_for_leader(&cluster.running()).await?);
+    let slowed = slowed_by_flood(&cluster, leader, &files, &hello, span).await?;
     // The allocator keeps free memory for a while. That it is free shows in that later crowds need no more.
     let flooded = cluster.process(leader).resident_bytes_peak()?;
     let mut waits = Vec::new();
@@ -438,21 +448,32 @@ async fn handshakes(clusters: usize, span: Duration) -> Outcome<String> {
         };
         waits.push(longest_wait_for_leader(&cluster, (leader + 1) % 3, crowd).await?.as_secs_f64() * 1e3);
     }
-    println!("the longest wait for the leader in each of these crowds: {waits:.1?} ms");
-    let late_ms = waits.into_iter().fold(0.0, f64::max);
+    println!("the longest wait for the leader in each of {LATER_CROWDS} more crowds: {waits:.1?} ms");
     let kept = cluster.process(leader).resident_bytes()?.saturating_sub(flooded);
     let mut grown = 0;
     for (node, before) in memory.iter().enumerate() {
         grown = grown.max(cluster.process(node).resident_bytes_peak()?.saturating_sub(*before));
     }
-    let slowed = median(slowed.into_iter());
+    ensure(leader_and_term(&cluster).await? == (leader, term), || "an election".to_owned())?;
+    Ok(Harm { slowed, late_ms: waits.into_iter().fold(0.0, f64::max), grown, kept })
+}
+
+/// Disks and processors stall now and then without any flood. So of times the median of several clusters counts, of memory the most.
+async fn handshakes(clusters: usize, span: Duration) -> Outcome<String> {
+    let mut harms = Vec::new();
+    for _ in 0..clusters {
+        harms.push(harm_of_handshakes(span).await?);
+    }
+    let slowed = median(harms.iter().map(|harm| harm.slowed));
+    let late_ms = median(harms.iter().map(|harm| harm.late_ms));
+    let grown = harms.iter().map(|harm| harm.grown).max().unwrap_or_default();
+    let kept = harms.iter().map(|harm| harm.kept).max().unwrap_or_default();
     let figures = format!(
-        "p99 of puts {slowed:.2} times as long, median of {clusters}; {} MiB more memory, {} MiB of it for {LATER_CROWDS} more crowds, \
-         in which the leader's messages are at most {late_ms:.1} ms late",
+        "p99 of puts {slowed:.2} times as long, the leader's messages at most {late_ms:.1} ms late, medians of {clusters}; \
+         {} MiB more memory, {} MiB of it for {LATER_CROWDS} more crowds",
         grown >> 20,
         kept >> 20
     );
-    ensure(term(&cluster).await? == before, || format!("an election: {figures}"))?;
     ensure(slowed <= 2.0, || format!("good clients wait: {figures}"))?;
     ensure(late_ms <= LATE_MS_MAX, || format!("heartbeats are late: {figures}"))?;
     ensure(grown <= MEMORY_MAX, || format!("too much memory: {figures}"))?;
