@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_read_of_the_past_keeps_its_turn_until_it_ends() {
+    async fn a_read_of_the_past_keeps_its_permit_until_it_ends() {
         let (past, disk) = (Permits::new(PAST_READS_MAX), Arc::new(tokio::sync::Mutex::new(())));
         let stalled = disk.lock().await;
         let at_once = Duration::ZERO;
