@@ -9,7 +9,7 @@ const DURATION_MS_MAX: u64 = 8_760 * 3_600_000;
 /// A duration as people write it: `500ms`, `5s`, `2m`, `1h`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let ms = parse_ms(text).filter(|ms| (1..=DURATION_MS_MAX).contains(ms));
-    let ms = ms.ok_or("use a number with ms, s, m or h, as in 5s, up to a year (8760h)")?;
+    let ms = ms.ok_or("use a number with ms, s, m or h, as in 5s, from 1ms to a year (8760h)")?;
     Ok(Duration::from_millis(ms))
 }
 
