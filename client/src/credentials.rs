@@ -3,6 +3,7 @@
 #[cfg(feature = "tls")]
 use crate::trust::Trusted;
 use balsa_wire::problem::Problem;
+use balsa_wire::secrets::{self, masked};
 use std::env;
 use std::fs;
 use std::net::IpAddr;
@@ -43,19 +44,17 @@ impl Token {
     /// `BALSA_TOKEN`, `BALSA_TOKEN_FILE`, or this Pod's.
     pub(crate) fn of_machine() -> Token {
         if let Some(token) = variable("BALSA_TOKEN") {
-            return Token::Given(token.trim().to_owned());
+            return Token::Given(secrets::text_of(token.as_bytes()).trim().to_owned());
         }
         let file = variable("BALSA_TOKEN_FILE").map(PathBuf::from);
         let of_pod = || Some(Path::new(OF_POD).join("token")).filter(|path| path.exists());
         file.or_else(of_pod).map_or(Token::None, Token::in_file)
     }
 
-    /// Fails if there is to be one in a file that cannot be read.
+    /// Fails if there is to be one in a file that has none.
     pub(crate) fn check(&self) -> Result<(), String> {
         match self {
-            Token::File(path, _) => fs::read_to_string(path)
-                .map(drop)
-                .map_err(|error| format!("the token in {} cannot be read: {error}", path.display())),
+            Token::File(path, _) => token_in(path).map(drop),
             Token::None | Token::Given(_) => Ok(()),
         }
     }
@@ -69,9 +68,9 @@ impl Token {
             Token::File(path, read) => {
                 let mut read = read.lock().unwrap_or_else(PoisonError::into_inner);
                 if read.at.is_none_or(|at| at.elapsed() >= READ_INTERVAL) {
-                    // It may be missing for a moment while it is replaced.
-                    if let Ok(text) = fs::read_to_string(path) {
-                        read.token = Some(text.trim().to_owned()).filter(|text| !text.is_empty());
+                    // It may be missing or empty for a moment while it is replaced.
+                    if let Ok(token) = token_in(path) {
+                        read.token = Some(token);
                     }
                     read.at = Some(Instant::now());
                 }
@@ -97,6 +96,12 @@ impl Token {
     }
 }
 
+fn token_in(path: &Path) -> Result<String, String> {
+    let token =
+        fs::read(path).map_err(|error| error.to_string()).and_then(|file| Ok(secrets::token_in(&file)?));
+    token.map_err(|why| masked(&format!("the token in {} cannot be read: {why}", path.display())))
+}
+
 /// The certificates that nodes must show: those in `BALSA_CA` or in the file that it names, or this Pod's.
 #[cfg(feature = "tls")]
 pub(crate) fn ca_of_machine() -> Result<Trusted, String> {
@@ -111,7 +116,7 @@ fn ca_in(given: Option<String>) -> Result<Trusted, String> {
     let of_pod = || Some(Path::new(OF_POD).join("ca.crt")).filter(|path| path.exists());
     let file = given.map(PathBuf::from).or_else(of_pod);
     let file = file.ok_or("for https://, set BALSA_CA to the file that `balsa-node ca` prints")?;
-    let unreadable = |error| format!("the certificates {} cannot be read: {error}", file.display());
+    let unreadable = |error| masked(&format!("the certificates {} cannot be read: {error}", file.display()));
     let certificates = fs::read(&file).map_err(unreadable)?;
     Ok(Trusted { certificates, file: Some(file) })
 }
@@ -186,10 +191,14 @@ mod tests {
         let token = Token::in_file(path.clone());
         let shown = || token.for_endpoint("localhost:1", false);
         assert_eq!(shown().as_deref(), Some("one"));
-        fs::write(&path, "two\n").unwrap();
+        fs::write(&path, "\u{FEFF}two\r\n").unwrap();
         assert_eq!(shown().as_deref(), Some("one"));
         token.refused();
         assert_eq!(shown().as_deref(), Some("two"));
+        fs::write(&path, "").unwrap();
+        token.refused();
+        assert_eq!(shown().as_deref(), Some("two"), "it is being written");
+        assert!(token.check().unwrap_err().ends_with("token cannot be read: it is empty"));
         fs::remove_file(&path).unwrap();
         token.refused();
         assert_eq!(shown().as_deref(), Some("two"), "it is being replaced");

@@ -3,6 +3,7 @@
 //! The file with the cluster's certificates is read again for each new connection, so a program goes on while the cluster gets another
 //! key.
 
+use balsa_wire::secrets;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring};
@@ -31,7 +32,10 @@ pub(crate) fn tls_config(trusted: Option<&Trusted>) -> Result<ClientConfig, Stri
     let Some(trusted) = trusted else {
         return Ok(config.with_root_certificates(RootCertStore::empty()).with_no_client_auth());
     };
-    let now = verifier(&trusted.certificates, &provider)?;
+    let now = verifier(&trusted.certificates, &provider).map_err(|why| match &trusted.file {
+        Some(file) => format!("{}: {why}", file.display()),
+        None => why,
+    })?;
     let known = Mutex::new((trusted.certificates.clone(), now));
     let follows = Follows { file: trusted.file.clone(), provider, known };
     Ok(config.dangerous().with_custom_certificate_verifier(Arc::new(follows)).with_no_client_auth())
@@ -43,11 +47,11 @@ fn verifier(
 ) -> Result<Arc<WebPkiServerVerifier>, String> {
     let damaged = |error: &dyn Display| format!("the certificates are damaged: {error}");
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(certificates) {
+    for certificate in CertificateDer::pem_slice_iter(secrets::text_of(certificates).as_bytes()) {
         roots.add(certificate.map_err(|error| damaged(&error))?).map_err(|error| damaged(&error))?;
     }
     if roots.is_empty() {
-        return Err("BALSA_CA has no certificates; `balsa-node ca` prints them".to_owned());
+        return Err("there are no certificates to trust; `balsa-node ca` prints them".to_owned());
     }
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
     verifier.build().map_err(|error| damaged(&error))

@@ -8,6 +8,7 @@ use crate::context::{Context, failed};
 use crate::{Failure, Outcome};
 use balsa_wire::access::Security;
 use balsa_wire::cluster::{ClusterAnswer, TransferLeadership};
+use balsa_wire::secrets;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{Method, Request, Response, StatusCode};
@@ -140,7 +141,7 @@ impl Context {
             .header(HOST, "localhost")
             .header(CONTENT_TYPE, "application/json");
         if let Some(token) = token(|name| std::env::var(name).ok())? {
-            request = request.header(AUTHORIZATION, format!("Bearer {}", token.trim()));
+            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
         let request =
             request.body(Full::new(Bytes::from(body))).map_err(|error| failed("make a request", &error))?;
@@ -158,13 +159,15 @@ impl Context {
 /// The token in these variables, as `balsa` reads them. A file is read for each request, because it may be replaced.
 fn token(variable: impl Fn(&str) -> Option<String>) -> Outcome<Option<String>> {
     let has_text = |text: &String| !text.trim().is_empty();
-    match ["BALSA_TOKEN", "BALSA_TOKEN_FILE"].map(|name| variable(name).filter(has_text)) {
-        [None, Some(file)] => match std::fs::read_to_string(&file) {
-            Ok(token) => Ok(Some(token).filter(has_text)),
-            Err(error) => Err(failed(&format!("read the token in {file}"), &error)),
-        },
-        [token, _] => Ok(token),
-    }
+    let (place, found) = match ["BALSA_TOKEN", "BALSA_TOKEN_FILE"].map(|name| variable(name).filter(has_text))
+    {
+        [Some(token), _] => ("BALSA_TOKEN".to_owned(), Ok(token.into_bytes())),
+        [None, Some(file)] => (file.clone(), std::fs::read(file)),
+        [None, None] => return Ok(None),
+    };
+    let doing = secrets::masked(&format!("read the token in {place}"));
+    let found = found.map_err(|error| failed(&doing, &error))?;
+    secrets::token_in(&found).map(Some).map_err(|why| failed(&doing, &why))
 }
 
 fn stream_of<B>(answer: Response<B>, pod: &str) -> (StatusCode, Stream)
@@ -187,7 +190,7 @@ mod tests {
             token(|name| Some(if name == "BALSA_TOKEN" { given } else { file }.into()))
         };
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, "filed").unwrap();
+        std::fs::write(&file, "\u{FEFF}filed\r\n").unwrap();
         let path = file.path().display().to_string();
         assert_eq!(of("given", &path), Ok(Some("given".into())));
         assert_eq!(of("", &path), Ok(Some("filed".into())));

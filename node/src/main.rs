@@ -12,6 +12,7 @@ use balsa_node::shell::BLOCKING_THREADS_MAX;
 use balsa_tls::{ca_certificates, jwt, new_key};
 use balsa_wire::environment;
 use balsa_wire::repair::RecoveryLook;
+use balsa_wire::secrets::masked;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use serde::Serialize;
@@ -106,7 +107,14 @@ fn main() -> ExitCode {
 
 /// Ends the process because of its arguments, or after the help that they ask for.
 fn refuse(error: &clap::Error) -> ! {
-    let _ = error.print(); // as in `say`
+    let text = error.to_string();
+    let shown = masked(&text);
+    // Failures to write are ignored, as in `say`.
+    let _ = match (shown == text, error.use_stderr()) {
+        (true, _) => error.print(),
+        (false, true) => write!(std::io::stderr(), "{shown}"),
+        (false, false) => write!(std::io::stdout(), "{shown}"),
+    };
     let is_flag = |text: &String| {
         text.len() > 2 && text.strip_prefix('-').is_some_and(|flag| flag.starts_with(char::is_alphabetic))
     };
@@ -120,7 +128,7 @@ fn refuse(error: &clap::Error) -> ! {
 
 /// Writes a line to standard error. If that is closed, the exit code still tells.
 fn say(what: impl Display) {
-    let _ = writeln!(std::io::stderr(), "balsa-node: {what}");
+    let _ = writeln!(std::io::stderr(), "balsa-node: {}", masked(&what.to_string()));
 }
 
 fn serve(args: ServeArgs) -> Result<(), String> {

@@ -134,6 +134,20 @@ async fn the_audit_log_tells_administrators_apart() -> Outcome<()> {
     audited(&mut cluster, 0, &["/v1/tokens", "root as tests"]).await
 }
 
+#[tokio::test]
+async fn a_token_is_revoked_by_its_text_which_no_log_repeats() -> Outcome<()> {
+    let (mut cluster, _folder) = closed().await?;
+    let leaked = token(&cluster, "web").await?;
+    let leaked = leaked.trim_start_matches("Bearer ");
+    let revoked =
+        cluster.ask_well(0, Ask { method: "DELETE", ..Ask::get(&format!("/v1/tokens/{leaked}")) }).await?;
+    assert_eq!(revoked.json::<Value>()?["revoked"], 1);
+    let (id, secret) = leaked.rsplit_once('_').unwrap();
+    audited(&mut cluster, 0, &["DELETE", id]).await?;
+    assert!(!cluster.process(0).said().contains(secret));
+    Ok(())
+}
+
 /// Whatever else is not ready yet, nobody without a name gets more than a refusal.
 #[tokio::test]
 async fn strangers_are_refused_from_the_first_open_port_on() -> Outcome<()> {

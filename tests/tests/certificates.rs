@@ -1,5 +1,6 @@
 //! Certificates that the operator provides, and replaces while the node runs.
 
+use balsa_tests::binary;
 use balsa_tests::cluster::{Cluster, OWN_ADDRESS, PATIENCE, eventually};
 use balsa_tests::failure::Outcome;
 use balsa_tests::http::Ask;
@@ -137,5 +138,51 @@ async fn a_client_certificate_counts_only_while_it_lasts_and_its_authority_is_na
     })
     .await?;
     assert!(!files.is_served(&put("of-old")).await && stays.try_wait().unwrap().is_none());
+    Ok(())
+}
+
+#[tokio::test]
+async fn files_with_a_key_certificates_and_a_token_work_as_windows_saves_them() -> Outcome<()> {
+    let files = Files(KeyFiles::new()?);
+    fs::write(files.path("token"), files.0.admin_token()? + "\n").unwrap();
+    let names = ["cluster.key", "ca.crt", "token"];
+    let texts = names.map(|name| fs::read_to_string(files.path(name)).unwrap().replace('\n', "\r\n"));
+    let encodings: [fn(String) -> Vec<u8>; 2] =
+        [String::into_bytes, |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect()];
+    for encoded in encodings {
+        for (name, text) in names.iter().zip(&texts) {
+            fs::write(files.path(name), encoded(format!("\u{feff}{text}"))).unwrap();
+        }
+        let cluster = Cluster::start(1, &["--cluster-key", files.0.key().to_str().unwrap()]).await?;
+        let mut balsa = Command::new(binary::cli()?);
+        balsa.args(["--endpoints", &format!("https://{}", cluster.address(0)), "whoami"]);
+        balsa.env("BALSA_CA", files.0.ca()).env("BALSA_TOKEN_FILE", files.path("token"));
+        let said = balsa.env_remove("BALSA_TOKEN").output().await.unwrap();
+        assert!(said.stdout.starts_with(b"root"), "{said:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_secret_in_place_of_its_file_is_not_printed() -> Outcome<()> {
+    let files = KeyFiles::new()?;
+    let (key, token) = (fs::read_to_string(files.key()).unwrap(), files.admin_token()?);
+    let (node, cli) = (binary::node()?, binary::cli()?);
+    let whoami = ["--endpoints", "https://127.0.0.1:1", "whoami"];
+    for (given, secret) in [(&key, key.lines().nth(2).unwrap()), (&token, token.rsplit('.').next().unwrap())]
+    {
+        for (program, arguments, variable) in [
+            (&node, &["ca", "--cluster-key", given][..], "NONE"),
+            (&node, &["ca"], "BALSA_CLUSTER_KEY"),
+            (&node, &["serve", "--help"], "BALSA_CLUSTER_KEY"),
+            (&cli, &whoami, "BALSA_TOKEN_FILE"),
+        ] {
+            let mut command = Command::new(program);
+            command.args(arguments).env_clear().env("BALSA_CA", files.ca()).env(variable, given);
+            let said = command.output().await.unwrap();
+            let said = String::from_utf8([said.stdout, said.stderr].concat()).unwrap();
+            assert!(said.contains("***") && !said.contains(secret), "{arguments:?} {variable}: {said}");
+        }
+    }
     Ok(())
 }

@@ -11,7 +11,7 @@
 //! - [`repair`]: what the node's offline repair prints for programs
 //! - [`backup`]: the format of backups
 //! - [`address`]: addresses of nodes; [`environment`]: the variables `BALSA_…`
-//! - [`percent`]: keys in paths; [`base64`]: bytes in JSON; [`text`]: text in files
+//! - [`percent`]: keys in paths; [`base64`]: bytes in JSON; [`text`]: text in files; [`secrets`]: keys and tokens in them
 //! - [`header`]: the names of Balsa's headers
 //!
 //! Invariant: clients ignore unknown members and codes, so that an old client can talk to a new node. The node refuses
@@ -32,6 +32,7 @@ pub mod percent;
 pub mod problem;
 pub mod recent;
 pub mod repair;
+pub mod secrets;
 pub mod text;
 pub mod txn;
 pub mod verdict;

@@ -126,9 +126,10 @@ pub(super) async fn new_token(WithBody(call, mut body): WithBody) -> Result<Answ
     Ok(answer)
 }
 
-/// `DELETE /v1/tokens/{id}`.
+/// `DELETE /v1/tokens/{id}`. Whoever finds a leaked token may give all of it.
 pub(super) async fn revoke_token(call: WithBody) -> Result<Answer, Failure> {
-    let id = call.0.name()?.into_owned();
+    let given = call.0.name()?;
+    let id = token::id_of(&given).unwrap_or(&given).to_owned();
     query::parse(call.0.parts.uri.query(), &[])?;
     revoke(call, RevokeTokens { id, name: String::new() }).await
 }

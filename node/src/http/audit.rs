@@ -9,6 +9,7 @@ use super::stream::Way;
 use crate::metrics::Metrics;
 use crate::routes::Route;
 use balsa_wire::percent;
+use balsa_wire::secrets::masked;
 use hyper::Method;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -47,6 +48,7 @@ impl Audit {
         }
         let Entry { caller, way, method, path, status, why } = entry;
         let from = way.from.map(tracing::field::display);
+        let (path, why) = (masked(path), why.map(masked));
         tracing::info!(target: "audit", caller, from, %method, path, status, why, "audit");
     }
 

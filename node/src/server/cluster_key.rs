@@ -10,6 +10,7 @@ use crate::shell::Handle;
 use balsa_log::Folder;
 use balsa_peer::PeerHub;
 use balsa_tls::{ClientTls, ClusterKeys, PeerTls};
+use balsa_wire::secrets::masked;
 use std::error::Error;
 use std::fmt::Display;
 use std::fs;
@@ -55,7 +56,8 @@ impl ClusterKey {
             (Some(path), ..) => {
                 let missing = copy.as_ref().filter(|_| !path.exists());
                 if let Some(copy) = missing {
-                    tracing::warn!(path = %path.display(), copy = %copy.display(), "the file with the cluster key is missing: using the copy");
+                    let path = masked(&path.to_string_lossy());
+                    tracing::warn!(%path, copy = %copy.display(), "the file with the cluster key is missing: using the copy");
                 }
                 (Source::File(path.clone()), Some(read(missing.unwrap_or(path)).map_err(ServeError::Key)?.0))
             }

@@ -2,6 +2,7 @@
 //! brought in while the old one is still in use.
 
 use balsa_wire::base64;
+use balsa_wire::secrets;
 use ring::digest::{SHA256, digest};
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
@@ -17,8 +18,6 @@ use tokio_rustls::rustls::sign::SigningKey;
 const PEM_LINE: usize = 64;
 /// The length of an uncompressed point of P-256, which ends its public key.
 const POINT_BYTES: usize = 65;
-/// Some editors begin a file with it.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Why a file is no cluster key.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -86,7 +85,7 @@ impl ClusterKeys {
     /// Reads a key file.
     pub fn parse(file: &[u8]) -> Result<ClusterKeys, KeyError> {
         let mut keys = Vec::new();
-        for found in PrivateKeyDer::pem_slice_iter(file.strip_prefix(BYTE_ORDER_MARK).unwrap_or(file)) {
+        for found in PrivateKeyDer::pem_slice_iter(secrets::text_of(file).as_bytes()) {
             let found = found.map_err(|error| KeyError::Damaged(error.to_string()))?;
             let private = any_ecdsa_type(&found).ok();
             let private =

@@ -1,5 +1,6 @@
 //! Certificates that the operator provides: one for the node, and authorities for those of clients.
 
+use balsa_wire::secrets;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -39,7 +40,7 @@ impl OwnCertificate {
         let chain = certificates(chain)?;
         let (_, own) = x509_parser::parse_x509_certificate(&chain[0]).map_err(io::Error::other)?;
         let ends = Duration::from_secs(own.validity().not_after.timestamp().max(0).unsigned_abs());
-        let key = PrivateKeyDer::from_pem_slice(without_mark(key)).map_err(|error| {
+        let key = PrivateKeyDer::from_pem_slice(secrets::text_of(key).as_bytes()).map_err(|error| {
             io::Error::other(format!("there is no private key without a password, as PEM: {error}"))
         })?;
         let certified = CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(|error| {
@@ -79,13 +80,8 @@ impl Authorities {
 
 /// At least one certificate.
 fn certificates(pem: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
-    match CertificateDer::pem_slice_iter(without_mark(pem)).collect::<Result<Vec<_>, _>>() {
+    match CertificateDer::pem_slice_iter(secrets::text_of(pem).as_bytes()).collect::<Result<Vec<_>, _>>() {
         Ok(all) if all.is_empty() => Err(io::Error::other("there is no certificate as PEM")),
         all => all.map_err(|_| io::Error::other("a certificate is incomplete or damaged")),
     }
-}
-
-/// Some editors begin a file with a byte order mark.
-fn without_mark(pem: &[u8]) -> &[u8] {
-    pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem)
 }

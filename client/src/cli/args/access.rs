@@ -51,7 +51,7 @@ pub enum TokenCommand {
     },
     /// Revoke a token, or all of a name
     Delete {
-        /// The token's ID
+        /// The token's ID, or a leaked token itself
         #[arg(required_unless_present = "name", conflicts_with = "name")]
         id: Option<String>,
         /// All tokens of this name

@@ -26,7 +26,12 @@ pub(super) fn of_path(path: &str) -> Vec<Value> {
         let schema = json!({ "type": "string", "pattern": "^[A-Za-z0-9._@-]{1,128}$" });
         ("name", "The role's name.", schema, Some("shop"))
     } else if path.starts_with("/v1/tokens/") {
-        ("id", "The token's ID.", json!({ "type": "string", "minLength": 1 }), Some("k3f7m2xq9a"))
+        (
+            "id",
+            "The token's ID, or a leaked token itself.",
+            json!({ "type": "string", "minLength": 1 }),
+            Some("k3f7m2xq9a"),
+        )
     } else if path.contains("{name}") {
         let description =
             "The lock's name, percent-encoded; it may contain slashes. At most 4,096 bytes of UTF-8.";

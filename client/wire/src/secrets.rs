@@ -1,0 +1,102 @@
+//! Files with keys, certificates or a token as people save them, and messages that must not repeat a secret.
+
+use crate::text::{BYTE_ORDER_MARK, decoded};
+
+/// What stands for a secret.
+const MASK: &str = "***";
+/// In PEM, what a private key follows, and what ends any part.
+const BEGIN: &str = "-----BEGIN ";
+const PRIVATE: &str = "PRIVATE KEY";
+const DASHES: &str = "-----";
+/// How long the ID in a token is, and how many letters in a row after it count as its secret, even if that is incomplete.
+const ID_LENGTH: usize = 10;
+const SECRET_LENGTH_MIN: usize = 16;
+
+/// The text of such a file, without byte order marks: it may be several files joined. What counts in it is ASCII, so a comment in an
+/// unknown encoding does no harm.
+pub fn text_of(file: &[u8]) -> String {
+    let text = decoded(file.to_vec()).unwrap_or_else(|| String::from_utf8_lossy(file).into_owned());
+    text.replace(BYTE_ORDER_MARK, "")
+}
+
+/// The token in a file or a variable. An error does not quote the text, which may be another secret.
+pub fn token_in(file: &[u8]) -> Result<String, &'static str> {
+    match text_of(file).trim() {
+        "" => Err("it is empty"),
+        token if token.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(token.to_owned()),
+        _ => Err("it is no token; `balsa token new` and `balsa-node admin-token` print one"),
+    }
+}
+
+/// A message without the tokens and private keys in it. People give them by mistake where a path or an ID belongs, which messages quote.
+pub fn masked(message: &str) -> String {
+    let parts = message.split(BEGIN).map(|part| match part.split_once(DASHES) {
+        Some((kind, rest)) if kind.ends_with(PRIVATE) => {
+            format!("{kind}{DASHES}{MASK}{}", rest.find(DASHES).map_or("", |end| &rest[end..]))
+        }
+        _ => part.to_owned(),
+    });
+    without_tokens(&parts.collect::<Vec<_>>().join(BEGIN))
+}
+
+fn without_tokens(message: &str) -> String {
+    let is_between_words = |letter: char| !letter.is_ascii_alphanumeric() && !"._-".contains(letter);
+    let pieces = message.split_inclusive(is_between_words).flat_map(|piece| {
+        let word = piece.trim_end_matches(is_between_words).trim_end_matches('.');
+        let secret = secret_in(word);
+        [&word[..word.len() - secret.len()], if secret.is_empty() { "" } else { MASK }, &piece[word.len()..]]
+    });
+    pieces.collect()
+}
+
+/// The end of a word that is secret: the last part of `balsa_ID_SECRET`, or the signature of a signed token.
+fn secret_in(word: &str) -> &str {
+    let own = word.split_once("balsa_").and_then(|(_, rest)| rest.split_once('_')).filter(|(id, secret)| {
+        id.len() == ID_LENGTH
+            && secret.bytes().take_while(u8::is_ascii_alphanumeric).count() >= SECRET_LENGTH_MIN
+    });
+    let signed = || word.split_once("eyJ")?.1.splitn(3, '.').nth(2); // `{"` in base64
+    own.map(|(_, secret)| secret).or_else(signed).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_one_word_however_it_was_saved() {
+        let utf16: Vec<u8> = "\u{FEFF}a.b\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for file in ["a.b".as_bytes(), " a.b\n\n".as_bytes(), "\u{FEFF}a.b\r\n".as_bytes(), &utf16] {
+            assert_eq!(token_in(file).as_deref(), Ok("a.b"), "{file:?}");
+        }
+        for file in ["", "\u{FEFF}\r\n", "a b", "a\nb", "é"] {
+            assert!(token_in(file.as_bytes()).is_err(), "{file:?}");
+        }
+        assert_eq!(text_of("\u{FEFF}a\n".repeat(2).as_bytes()), "a\na\n");
+        assert!(text_of(b"# caf\xE9\n-----BEGIN").ends_with("\n-----BEGIN"));
+    }
+
+    #[test]
+    fn only_secrets_are_masked() {
+        let token = format!("balsa_k3f7m2xq9a_{}", "s".repeat(32));
+        let key = |text| format!("-----BEGIN PRIVATE KEY-----{text}-----END PRIVATE KEY-----");
+        for (message, shown) in [
+            (format!("/v1/tokens/{token}"), "/v1/tokens/balsa_k3f7m2xq9a_***".to_owned()),
+            (format!("%20{}.txt?a", &token[..40]), "%20balsa_k3f7m2xq9a_***?a".to_owned()),
+            (
+                "-----BEGIN EC PRIVATE KEY-----\nMIG, ".repeat(2),
+                "-----BEGIN EC PRIVATE KEY-----***".repeat(2),
+            ),
+            (format!("é{token}. é"), "ébalsa_k3f7m2xq9a_***. é".to_owned()),
+            ("in 'eyJh.eyJz.c2-l_n': no".to_owned(), "in 'eyJh.eyJz.***': no".to_owned()),
+            (format!("is {0}\n{0}: no", key("\nMIG\n")), format!("is {0}\n{0}: no", key("***"))),
+        ] {
+            assert_eq!(masked(&message), shown);
+        }
+        for harmless in
+            ["", "balsa_http_connections", "eyJ.json", "a.b.c ... ü", "-----BEGIN CERTIFICATE-----"]
+        {
+            assert_eq!(masked(harmless), harmless);
+        }
+    }
+}
