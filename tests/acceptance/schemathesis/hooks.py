@@ -17,7 +17,14 @@ HEADERS = {}
 RESERVED = set()
 
 # Pairs of parameters and of headers that exclude each other.
-APART_IN_QUERY = [("ttl", "lease"), ("prefix", "start"), ("prefix", "end"), ("keys_only", "count_only"), ("key", "prefix")]
+APART_IN_QUERY = [
+    ("ttl", "lease"),
+    ("prefix", "start"),
+    ("prefix", "end"),
+    ("keys_only", "count_only"),
+    ("delimiter", "count_only"),
+    ("key", "prefix"),
+]
 APART_IN_HEADERS = [("If-Match", "If-None-Match"), ("Idempotency-Key", "Balsa-Session")]
 
 
@@ -86,6 +93,8 @@ def fit_range(method, query):
     else:
         # A cursor is only valid with the range and the revision that it came from.
         query.pop("cursor", None)
+        if "delimiter" in query and query.get("order") == "desc":
+            query["order"] = "asc"
         if "limit" in query and not query.get("count_only"):
             query["limit"] = min(int(query["limit"]), 1000)
 

@@ -1,7 +1,6 @@
 //! Operations for the cluster and the node.
 
 use super::operation::Operation;
-use super::parameters::number;
 use crate::http::health;
 use crate::http::query::Param;
 use crate::routes::Route;
@@ -57,7 +56,7 @@ fn samples() -> Operation {
     )
     .says("One value a second, of the node that answers. With `after`, only later samples.")
     .query(crate::http::cluster::SAMPLES)
-    .where_it_takes(Param::After, number())
+    .where_it_takes(Param::After, json!({ "type": "integer", "minimum": 0, "maximum": u64::MAX }))
     .answers("What this node saw", "SamplesAnswer", example)
 }
 

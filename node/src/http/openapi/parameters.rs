@@ -138,6 +138,9 @@ pub(super) fn of_query(param: Param) -> Value {
         // `?prev` is the same as `?prev=true`.
         parameter["allowEmptyValue"] = true.into();
     }
+    if param == Param::After {
+        parameter["allowEmptyValue"] = true.into(); // the first page
+    }
     if param == Param::Prefix {
         parameter["example"] = "app/".into();
     }
