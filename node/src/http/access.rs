@@ -78,6 +78,9 @@ pub(super) async fn delete_role(WithBody(call, mut body): WithBody) -> Result<An
     query::parse(call.parts.uri.query(), &[])?;
     call.refuse_conditions()?;
     check_role(&call, &name)?;
+    if roles::check_name("", &name).is_err() {
+        return Err(Failure::Parameters("no role can have this name; GET /v1/roles lists them"));
+    }
     let operation = Operation::PutRole(PutRole { name: name.clone(), role: None });
     let (applied, replayed) = call.write_without_body(&mut body, operation).await?;
     let Applied::AccessChanged(changed) = applied else { return Err(refusal(applied, replayed)) };

@@ -342,6 +342,7 @@ async fn roles_that_always_exist_only_lose_what_was_given_to_them() {
         let body = json!({ "name": name }).to_string();
         assert_eq!(closed.as_admin("POST", "/v1/tokens", &body).await.status, 400, "{name}");
     }
+    assert_eq!(closed.as_admin("DELETE", "/v1/roles/a%20b", "").await.status, 400);
     assert_eq!(closed.as_admin("DELETE", "/v1/roles/admin", "").await.status, 200);
     assert_eq!(closed.ask(&ops, "GET", "/v1/roles", "").await.0, 403);
     // And open again.
