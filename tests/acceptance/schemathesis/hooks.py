@@ -70,6 +70,8 @@ def map_case(context, case):
             for branch in ("then", "else"):
                 if branch in case.body:
                     case.body[branch] = once_a_key(case.body[branch])
+        if path == "/v1/roles/{name}" and case.path_parameters["name"] == "admin" and isinstance(case.body, dict):
+            case.body.pop("allow", None)  # it may do everything
         whole = with_whole_numbers(case.body)
         if repr(whole) != repr(case.body):  # setting the body makes schemathesis check it again
             case.body = whole

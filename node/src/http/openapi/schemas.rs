@@ -2,6 +2,7 @@
 
 use crate::http::leases::TTL_MS;
 use crate::http::locks::WAIT_MS_MAX;
+use balsa_store::access::{ADMINISTRATORS, ANONYMOUS};
 use balsa_store::command::{TXN_OPS_MAX, TXN_RANGE_ITEMS_MAX};
 use balsa_wire::{access, cluster, history, kv, leases, problem, recent, txn, verdict};
 use serde_json::{Map, Value, json};
@@ -215,9 +216,11 @@ fn narrow(all: &mut Map<String, Value>) {
             ],
         }),
     );
-    let name = || json!({ "type": "string", "pattern": "^[A-Za-z0-9._@-]{1,128}$" });
+    let reserved = [&[ANONYMOUS][..], &ADMINISTRATORS].concat();
+    let name =
+        json!({ "type": "string", "pattern": "^[A-Za-z0-9._@-]{1,128}$", "not": { "enum": reserved } });
     let ttl = json!({ "type": "string", "pattern": duration_pattern(*TTL_MS.start(), *TTL_MS.end()) });
-    put("NewToken", object(&["name"], json!({ "name": name(), "ttl": ttl })));
+    put("NewToken", object(&["name"], json!({ "name": name, "ttl": ttl })));
     let rule = json!({
         "oneOf": [
             object(&["prefix", "can"], json!({
