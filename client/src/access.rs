@@ -8,6 +8,7 @@ use balsa_wire::access::{
 };
 use balsa_wire::duration::format_ms;
 use balsa_wire::percent::encode_segment;
+use balsa_wire::secrets::id_of;
 use hyper::Method;
 use std::time::Duration;
 
@@ -46,9 +47,9 @@ impl Client {
         self.write(&with_json(Method::POST, "/v1/tokens".to_owned(), Retry::Unsafe, &body)?).await
     }
 
-    /// Revokes the token with this ID. Once this returns, nobody gets anything with it any more.
+    /// Revokes the token with this ID; of a whole token, only the ID is sent. Once this returns, nobody gets anything with it any more.
     pub async fn revoke_token(&self, id: &str) -> Result<TokensRevoked, WriteError> {
-        let target = format!("/v1/tokens/{}", encode_segment(id));
+        let target = format!("/v1/tokens/{}", encode_segment(id_of(id).unwrap_or(id)));
         self.write(&plain(Method::DELETE, target, Retry::Recognised)).await
     }
 

@@ -104,9 +104,9 @@ impl Output {
         self.unwritten.get()
     }
 
-    /// A line on standard error.
+    /// A line on standard error, without any secret that it quotes.
     pub(super) fn aside(&self, text: &str) {
-        let _ = writeln!(io::stderr(), "{text}"); // if nobody reads it, nothing is lost
+        let _ = writeln!(io::stderr(), "{}", balsa_wire::secrets::masked(text)); // if nobody reads it, nothing is lost
     }
 
     /// A remark that no program has to read.

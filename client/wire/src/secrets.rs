@@ -1,6 +1,11 @@
-//! Files with keys, certificates or a token as people save them, and messages that must not repeat a secret.
+//! The form of a token, files with keys, certificates or a token as people save them, and messages that must not repeat a secret.
 
 use crate::text::{BYTE_ORDER_MARK, decoded};
+
+/// What every token begins with, so that people and scanners for leaked secrets know it. An ID, `_` and the secret follow.
+pub const TOKEN_PREFIX: &str = "balsa_";
+/// How many characters the ID in a token has.
+pub const ID_LENGTH: usize = 10;
 
 /// What stands for a secret.
 const MASK: &str = "***";
@@ -8,9 +13,14 @@ const MASK: &str = "***";
 const BEGIN: &str = "-----BEGIN ";
 const PRIVATE: &str = "PRIVATE KEY";
 const DASHES: &str = "-----";
-/// How long the ID in a token is, and how many letters in a row after it count as its secret, even if that is incomplete.
-const ID_LENGTH: usize = 10;
+/// How many letters in a row after an ID count as its secret, even if that is incomplete.
 const SECRET_LENGTH_MIN: usize = 16;
+
+/// The ID of a token; `None`: this is none.
+pub fn id_of(token: &str) -> Option<&str> {
+    let (id, secret) = token.strip_prefix(TOKEN_PREFIX)?.split_once('_')?;
+    (!id.is_empty() && !secret.is_empty()).then_some(id)
+}
 
 /// The text of such a file, without byte order marks: it may be several files joined. What counts in it is ASCII, so a comment in an
 /// unknown encoding does no harm.
@@ -51,10 +61,11 @@ fn without_tokens(message: &str) -> String {
 
 /// The end of a word that is secret: the last part of `balsa_ID_SECRET`, or the signature of a signed token.
 fn secret_in(word: &str) -> &str {
-    let own = word.split_once("balsa_").and_then(|(_, rest)| rest.split_once('_')).filter(|(id, secret)| {
-        id.len() == ID_LENGTH
-            && secret.bytes().take_while(u8::is_ascii_alphanumeric).count() >= SECRET_LENGTH_MIN
-    });
+    let own =
+        word.split_once(TOKEN_PREFIX).and_then(|(_, rest)| rest.split_once('_')).filter(|(id, secret)| {
+            id.len() == ID_LENGTH
+                && secret.bytes().take_while(u8::is_ascii_alphanumeric).count() >= SECRET_LENGTH_MIN
+        });
     let signed = || word.split_once("eyJ")?.1.splitn(3, '.').nth(2); // `{"` in base64
     own.map(|(_, secret)| secret).or_else(signed).unwrap_or_default()
 }
@@ -62,6 +73,14 @@ fn secret_in(word: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_whole_token_has_an_id() {
+        assert_eq!(id_of("balsa_a_b"), Some("a"));
+        for none in ["", "balsa_", "balsa_a", "balsa_a_", "balsa__a", "other_a_b", "alsa_a_b"] {
+            assert_eq!(id_of(none), None, "{none}");
+        }
+    }
 
     #[test]
     fn a_token_is_one_word_however_it_was_saved() {

@@ -12,7 +12,7 @@ use crate::roles;
 use balsa_store::access::{ADMINISTRATORS, ALL, ANONYMOUS};
 use balsa_store::command::{AddToken, Answer as Applied, Can, Operation, PutRole, RevokeTokens};
 use balsa_tls::token::{self, NewToken};
-use balsa_wire::access as wire;
+use balsa_wire::{access as wire, secrets};
 use bytes::Bytes;
 use hyper::header::{CACHE_CONTROL, HeaderValue};
 
@@ -132,7 +132,7 @@ pub(super) async fn new_token(WithBody(call, mut body): WithBody) -> Result<Answ
 /// `DELETE /v1/tokens/{id}`. Whoever finds a leaked token may give all of it.
 pub(super) async fn revoke_token(call: WithBody) -> Result<Answer, Failure> {
     let given = call.0.name()?;
-    let id = token::id_of(&given).unwrap_or(&given).to_owned();
+    let id = secrets::id_of(&given).unwrap_or(&given).to_owned();
     query::parse(call.0.parts.uri.query(), &[])?;
     revoke(call, RevokeTokens { id, name: String::new() }).await
 }

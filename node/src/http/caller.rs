@@ -14,6 +14,7 @@ use balsa_store::{Rights, View};
 use balsa_tls::jwt::{NotProven, Proven};
 use balsa_tls::{HeldKey, jwt, token};
 use balsa_wire::base64;
+use balsa_wire::secrets;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use std::borrow::Cow;
 use std::sync::{Arc, LazyLock};
@@ -239,8 +240,8 @@ fn node(state: &Shared, way: Way) -> Result<Named, Denied> {
 /// Whom credentials prove. `None`: they are not meant for this cluster, and everybody may do everything here.
 fn recognise(state: &Shared, view: &View, shown: &HeaderValue, way: Way) -> Result<Option<Named>, Denied> {
     let Some(secret) = secret_in(shown) else { return unknown(view) };
-    let id = token::id_of(&secret);
-    if id.is_none() && secret.starts_with(token::PREFIX) {
+    let id = secrets::id_of(&secret);
+    if id.is_none() && secret.starts_with(secrets::TOKEN_PREFIX) {
         return Err(Denied::Invalid("the token is incomplete".to_owned()));
     }
     if id.is_none() && !jwt::is_signed_token(&secret) {

@@ -1,12 +1,10 @@
 //! Tokens by which callers are known: `balsa_ID_SECRET`. The cluster stores only the ID and the digest of the whole.
 
 use crate::key::KeyError;
+use balsa_wire::secrets::{ID_LENGTH, TOKEN_PREFIX};
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
 
-/// What every token begins with, so that people and scanners for leaked secrets know it.
-pub const PREFIX: &str = "balsa_";
-const ID_CHARACTERS: usize = 10;
 /// 160 bits.
 const SECRET_BYTES: usize = 20;
 /// Letters and digits that are hard to confuse.
@@ -26,19 +24,13 @@ pub struct NewToken {
 impl NewToken {
     /// A random one.
     pub fn random() -> Result<NewToken, KeyError> {
-        let mut random = [0; ID_CHARACTERS + SECRET_BYTES * 8 / 5];
+        let mut random = [0; ID_LENGTH + SECRET_BYTES * 8 / 5];
         SystemRandom::new().fill(&mut random).map_err(|_| KeyError::Random)?;
         let letters: String =
             random.iter().map(|byte| char::from(ALPHABET[usize::from(byte % 32)])).collect();
-        let (id, secret) = letters.split_at(ID_CHARACTERS);
-        Ok(NewToken { id: id.to_owned(), text: format!("{PREFIX}{id}_{secret}") })
+        let (id, secret) = letters.split_at(ID_LENGTH);
+        Ok(NewToken { id: id.to_owned(), text: format!("{TOKEN_PREFIX}{id}_{secret}") })
     }
-}
-
-/// The ID of a token; `None`: this is none.
-pub fn id_of(token: &str) -> Option<&str> {
-    let (id, secret) = token.strip_prefix(PREFIX)?.split_once('_')?;
-    (!id.is_empty() && !secret.is_empty()).then_some(id)
 }
 
 /// What the cluster stores of a token, to recognise it.
@@ -51,6 +43,7 @@ pub fn digest_of(token: &str) -> Digest {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use balsa_wire::secrets::id_of;
 
     #[test]
     fn a_token_has_49_characters_and_names_its_id() {
@@ -58,8 +51,5 @@ mod tests {
         assert_eq!((one.text.len(), id_of(&one.text)), (49, Some(&one.id[..])));
         assert_ne!(one.text, two.text);
         assert_ne!(digest_of(&one.text).as_ref(), digest_of(&two.text).as_ref());
-        for none in ["", "balsa_", "balsa_a", "balsa_a_", "balsa__a", "other_a_b", &one.text[1..]] {
-            assert_eq!(id_of(none), None, "{none}");
-        }
     }
 }

@@ -16,7 +16,8 @@ const DESTRUCTIVE: [&str; 2] = ["clear", "delete-prefix"];
 impl Args {
     /// The arguments of this process. If they make no sense, this says why, and ends the process.
     pub fn of_process() -> Args {
-        Args::read(&std::env::args_os().collect::<Vec<_>>()).unwrap_or_else(|error| error.exit())
+        Args::read(&std::env::args_os().collect::<Vec<_>>())
+            .unwrap_or_else(|error| without_secrets(error).exit())
     }
 
     pub(in crate::cli) fn read(line: &[OsString]) -> Result<Args, Error> {
@@ -28,6 +29,13 @@ impl Args {
         }
         Ok(args)
     }
+}
+
+/// An error quotes the argument that it is about, which may be a token or a key.
+fn without_secrets(error: Error) -> Error {
+    let text = error.to_string();
+    let shown = balsa_wire::secrets::masked(&text);
+    if shown == text { error } else { Error::raw(error.kind(), shown.trim_start_matches("error: ")) }
 }
 
 /// The same error as a person should see it.
