@@ -12,7 +12,9 @@ const NAME_MARKS: &str = "._@-";
 /// Reads a role. The error says what would be right.
 pub(crate) fn read(name: &str, asked: wire::PutRole) -> Result<Role, String> {
     check_name("the role's name", name)?;
-    if name == ADMIN && !asked.allow.is_empty() {
+    // What the role has may be sent back, by whoever has read it to change its members.
+    let is_everything = |rule: &wire::Rule| rule.prefix.is_empty() && rule.can == [wire::Right::Admin];
+    if name == ADMIN && !asked.allow.iter().all(is_everything) {
         return Err(
             "`allow` cannot be set for the role `admin`, which may do everything; set its `members`".into()
         );

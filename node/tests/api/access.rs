@@ -324,7 +324,10 @@ async fn roles_that_always_exist_only_lose_what_was_given_to_them() {
     let closed = Closed::start().await;
     let role: Value = closed.as_admin("GET", "/v1/roles/anonymous", "").await.json();
     assert_eq!(role, json!({ "role": "anonymous", "allow": [], "members": [] }));
-    closed.as_admin("PUT", "/v1/roles/admin", r#"{"members":["ops"]}"#).await;
+    // As `balsa role put admin --member ops` does it.
+    let read: Value = closed.as_admin("GET", "/v1/roles/admin", "").await.json();
+    let changed = json!({ "allow": read["allow"], "members": ["ops"] }).to_string();
+    assert_eq!(closed.as_admin("PUT", "/v1/roles/admin", &changed).await.status, 200);
     let ops = closed.token("ops").await;
     assert_eq!(closed.ask(&ops, "GET", "/v1/roles", "").await.0, 200);
     for (target, body) in [
