@@ -111,8 +111,19 @@ async fn a_client_certificate_counts_only_while_it_lasts_and_its_authority_is_na
         files.issue(name, issuer, last_year);
     }
     files.replace("clients.crt", &["old.crt"]);
-    let cluster = files.start("--etcd-client-ca", "clients.crt").await?;
-    cluster.ask_well(0, Ask::put("/v1/roles/admin", r#"{"members":["web"]}"#)).await?;
+    let mut cluster = files.start("--etcd-client-ca", "clients.crt").await?;
+    let mut balsa = Command::new(binary::cli()?);
+    balsa.args([
+        "--endpoints",
+        &format!("http://{}", cluster.address(0)),
+        "role",
+        "put",
+        "admin",
+        "--member",
+        "web",
+    ]);
+    let said = balsa.env("BALSA_TOKEN", files.0.admin_token()?).output().await.unwrap();
+    assert!(said.status.success(), "{said:?}");
     let etcd = cluster.argument(0, "--etcd-listen")?;
     let call = |who: &str, what: &str| {
         format!("--cacert ca.crt --cert {who}.crt --key {who}.key https://{etcd}/v3/{what}")
@@ -127,6 +138,8 @@ async fn a_client_certificate_counts_only_while_it_lasts_and_its_authority_is_na
     for (who, is_served) in [("of-old", true), ("of-new", false), ("ended", false)] {
         assert_eq!(files.is_served(&put(who)).await, is_served, "{who}");
     }
+    let why = "a client's certificate was refused";
+    eventually(why, PATIENCE, async || Ok(cluster.process(0).said().contains(why).then_some(()))).await?;
 
     files.replace("clients.crt", &["old.crt", "new.crt"]);
     files.wait_until_served(&put("of-new")).await?;
@@ -176,6 +189,7 @@ async fn a_secret_in_place_of_its_file_is_not_printed() -> Outcome<()> {
             (&node, &["ca"], "BALSA_CLUSTER_KEY"),
             (&node, &["serve", "--help"], "BALSA_CLUSTER_KEY"),
             (&cli, &whoami, "BALSA_TOKEN_FILE"),
+            (&cli, &["whoami", "--", given], "NONE"),
         ] {
             let mut command = Command::new(program);
             command.args(arguments).env_clear().env("BALSA_CA", files.ca()).env(variable, given);

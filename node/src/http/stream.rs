@@ -62,6 +62,10 @@ impl ClientStream {
             io::ErrorKind::PermissionDenied if may_warn() => {
                 tracing::warn!(from, %error, "a node that wants to join was refused")
             }
+            _ if is_about_certificate(error) && may_warn() => tracing::warn!(
+                from, %error,
+                "a client's certificate was refused: it must be X.509 version 3, valid now, and by an authority in `etcd_client_ca`"
+            ),
             _ => tracing::debug!(from, %error, "a client's TLS failed"),
         });
         opened.ok().map(|opened| ClientStream::Tls(Box::new(opened.stream), opened.node_key))
@@ -98,7 +102,13 @@ impl ClientStream {
     }
 }
 
-/// Whether this is the first warning in this second. Anybody can pretend to be a node, as often as they like.
+/// Whether a handshake failed for the client's certificate. The client only sees its connection end.
+fn is_about_certificate(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(tokio_rustls::rustls::Error::InvalidCertificate(_)))
+}
+
+/// Whether this is the first warning in this second. Anybody can cause one, as often as they like.
 fn may_warn() -> bool {
     static WARNED_AT: AtomicU64 = AtomicU64::new(u64::MAX);
     let second = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
