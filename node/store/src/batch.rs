@@ -162,14 +162,14 @@ impl Store {
 
     pub(crate) fn keep_lease(&mut self, keep: &KeepLease, by: &str) -> Answer {
         let (now_ms, lease) = (self.position.time_ms, keep.lease);
-        if !self.leases.living(lease).is_some_and(|found| self.may_use(lease, &found.owner, by)) {
+        let Some(found) = self.leases.living(lease).filter(|found| self.may_use(lease, &found.owner, by))
+        else {
             return no_lease(lease);
-        }
+        };
+        let lasts = LeaseLasts { lease, ttl_ms: found.ttl_ms };
         let (mut small, leases) = small_tables_and_leases!(self);
-        match leases.keep(&mut small, now_ms, lease, by) {
-            Some(ttl_ms) => Answer::LeaseLasts(LeaseLasts { lease, ttl_ms }),
-            None => no_lease(lease),
-        }
+        leases.keep(&mut small, now_ms, lease, found, by);
+        Answer::LeaseLasts(lasts)
     }
 
     pub(crate) fn revoke_lease(&mut self, revoke: &RevokeLease, by: &str) -> Result<Answer, StoreError> {

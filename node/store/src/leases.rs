@@ -155,28 +155,28 @@ impl Leases {
         self.put_lease(small, number, lease, true);
     }
 
-    /// Keeps a lease alive. One that belongs to nobody now belongs to the name `by`. Returns its duration.
+    /// Keeps a lease alive that [`Leases::living`] has returned. One that belongs to nobody now belongs to the name `by`.
     pub(crate) fn keep(
         &mut self,
         small: &mut SmallTableLayers<'_>,
         now_ms: u64,
         number: u64,
+        lease: Lease,
         by: &str,
-    ) -> Option<u64> {
-        let lease = self.living(number)?;
-        let ttl_ms = lease.ttl_ms;
+    ) {
         self.order.remove(&(lease.deadline_ms, Due::Lease(number)));
         let owner = if lease.owner.is_empty() { by.to_owned() } else { lease.owner };
-        let deadline_ms = now_ms.saturating_add(ttl_ms);
+        let deadline_ms = now_ms.saturating_add(lease.ttl_ms);
         self.put_lease(small, number, Lease { deadline_ms, owner, ..lease }, false);
-        Some(ttl_ms)
     }
 
     /// Restarts all active leases with their full duration.
     pub(crate) fn renew_all(&mut self, small: &mut SmallTableLayers<'_>, now_ms: u64) {
-        let living: Vec<u64> = self.table.leases.iter().map(|entry| *entry.key()).collect();
-        for number in living {
-            self.keep(small, now_ms, number, "");
+        let numbers: Vec<u64> = self.table.leases.iter().map(|entry| *entry.key()).collect();
+        for number in numbers {
+            if let Some(lease) = self.living(number) {
+                self.keep(small, now_ms, number, lease, "");
+            }
         }
     }
 
