@@ -268,7 +268,7 @@ impl LogThread {
                 full = progress.full;
                 if full {
                     tracing::error!(
-                        "the disk is full: this node acknowledges nothing more until there is room again"
+                        "the disk is full: this node acknowledges nothing more until there is room again, with `disk_headroom_bytes` to spare"
                     );
                 } else {
                     tracing::info!("there is room on the disk again");
