@@ -18,8 +18,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Where etcd's clients put their token.
 const TOKEN: HeaderName = HeaderName::from_static("token");
-/// How they ask for [`Call::needs_leader`].
+/// How they ask for [`needs_leader`].
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+
+/// Whether the caller wants its streams to end when there is no leader.
+pub(super) fn needs_leader(headers: &HeaderMap) -> bool {
+    headers.get(HAS_LEADER).is_some_and(|said| said == "true")
+}
+
+/// Makes a caller one without a token.
+pub(super) fn forget_token(headers: &mut HeaderMap) {
+    headers.remove(TOKEN);
+    headers.remove(AUTHORIZATION);
+}
 
 /// What all calls share. Cheap to clone.
 #[derive(Clone)]
@@ -54,7 +65,7 @@ pub(super) struct Call {
     asker: Asker,
     pub(super) etcd: Etcd,
     pub(super) whence: Whence,
-    /// The caller wants its streams to end when there is no leader.
+    /// See [`needs_leader`].
     pub(super) needs_leader: bool,
     has_written: AtomicBool,
     is_noted: AtomicBool,
@@ -70,16 +81,15 @@ impl Deref for Call {
 
 impl Call {
     /// Finds out who has sent these headers.
-    pub(super) async fn new(etcd: &Etcd, mut headers: HeaderMap, whence: Whence) -> Result<Call, Refusal> {
+    pub(super) async fn new(etcd: &Etcd, headers: &mut HeaderMap, whence: Whence) -> Result<Call, Refusal> {
         // Through the gateway, the token comes without a scheme.
         let shown = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION));
         let token = shown.and_then(|shown| shown.to_str().ok()).filter(|shown| !shown.contains(' '));
         if let Some(shown) = token.and_then(|token| HeaderValue::from_str(&format!("Bearer {token}")).ok()) {
             headers.insert(AUTHORIZATION, shown);
         }
-        let needs_leader = headers.get(HAS_LEADER).is_some_and(|said| said == "true");
-        let asker = Asker::of(&etcd.api, &headers, whence.way, whence.certified.as_deref()).await?;
-        Ok(Call::of(asker, etcd, whence, needs_leader))
+        let asker = Asker::of(&etcd.api, headers, whence.way, whence.certified.as_deref()).await?;
+        Ok(Call::of(asker, etcd, whence, needs_leader(headers)))
     }
 
     fn of(asker: Asker, etcd: &Etcd, whence: Whence, needs_leader: bool) -> Call {
@@ -111,8 +121,8 @@ impl Call {
     }
 
     /// The same call with other headers.
-    pub(super) async fn again_as(&self, headers: HeaderMap) -> Result<Call, Refusal> {
-        Call::new(&self.etcd, headers, self.whence.clone()).await
+    pub(super) async fn again_as(&self, mut headers: HeaderMap) -> Result<Call, Refusal> {
+        Call::new(&self.etcd, &mut headers, self.whence.clone()).await
     }
 
     /// What an answer says about this node, which has read or written at this revision.

@@ -62,11 +62,13 @@ enum Digits<T> {
     Text(String),
 }
 
-impl<T: FromStr<Err: Display>> Digits<T> {
+impl<T: FromStr> Digits<T> {
     fn number<E: serde::de::Error>(self) -> Result<T, E> {
         match self {
             Digits::Number(number) => Ok(number),
-            Digits::Text(text) => text.parse().map_err(E::custom),
+            Digits::Text(text) => {
+                text.parse().map_err(|_| E::custom(format!("{text:?} is no whole number of 64 bits")))
+            }
         }
     }
 }
@@ -85,7 +87,7 @@ pub(super) mod number {
     pub(in super::super) fn deserialize<'de, D, T>(from: D) -> Result<T, D::Error>
     where
         D: Deserializer<'de>,
-        T: Deserialize<'de> + FromStr<Err: Display>,
+        T: Deserialize<'de> + FromStr,
     {
         Digits::deserialize(from)?.number()
     }
@@ -120,7 +122,9 @@ fn bytes_of<E: serde::de::Error>(text: &str) -> Result<::bytes::Bytes, E> {
         })
         .collect();
     let padded = format!("{plain}{}", "=".repeat((4 - plain.len() % 4) % 4));
-    balsa_wire::base64::decode(&padded).map(Into::into).ok_or_else(|| E::custom("this is not base64"))
+    balsa_wire::base64::decode(&padded)
+        .map(Into::into)
+        .ok_or_else(|| E::custom("keys and values must be base64"))
 }
 
 /// Bytes.

@@ -140,6 +140,9 @@ async fn write(call: &Call, steps: Steps, size: usize) -> Result<(u64, StepResul
     if longest > limit_bytes {
         return Err(Failure::KeyTooLong { bytes: longest, limit_bytes }.into());
     }
+    if returns_values(&steps) {
+        call.etcd.api.check_answers()?;
+    }
     steps.each(&mut |step| match &step.kind {
         Some(StepKind::Delete(delete)) if delete.span.end.as_ref().is_some_and(Bytes::is_empty) => {
             call.note()
@@ -150,6 +153,22 @@ async fn write(call: &Call, steps: Steps, size: usize) -> Result<(u64, StepResul
         Answer::Steps(done) => single(done),
         other => Err(Refusal::of_answer(other)),
     }
+}
+
+/// Whether the answer to steps may have values in it.
+fn returns_values(steps: &Steps) -> bool {
+    let mut returns = false;
+    steps.each(&mut |step| {
+        returns |= matches!(
+            step.kind,
+            Some(
+                StepKind::Read(_)
+                    | StepKind::Put(StepPut { want_previous: true, .. })
+                    | StepKind::Delete(StepDelete { want_previous: true, .. })
+            )
+        );
+    });
+    returns
 }
 
 /// The length of the longest key that steps may set.

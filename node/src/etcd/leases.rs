@@ -7,12 +7,16 @@ use super::messages::{
 };
 use super::protocol::Messages;
 use super::refusal::Refusal;
+use crate::http::problem::Failure;
+use balsa_engine::request::{Unavailable, WriteError};
 use balsa_store::access::{ALL, Over};
 use balsa_store::command::{
     Answer, Can, GrantLease, KeepLease, Operation, RevokeLease, lease_id, lease_of_id, may_be_chosen,
 };
-use futures_util::TryStreamExt;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
+use std::task::Poll;
+use std::time::{Duration, Instant};
 use tonic::Code;
 
 /// Shorter leases last this long, in seconds.
@@ -24,6 +28,8 @@ const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 const REVOKED_AT_ONCE: u32 = 100_000;
 /// How many leases of a stream are kept alive at once.
 const KEPT_AT_ONCE: usize = 64;
+/// How long a keep-alive that has failed waits for its next attempt.
+const KEEP_PAUSE: Duration = Duration::from_millis(50);
 
 /// Grants a lease.
 pub(super) async fn grant(
@@ -69,19 +75,50 @@ pub(super) async fn revoke(call: Arc<Call>, request: LeaseRequest) -> Result<Don
 }
 
 /// Keeps leases alive. A client sends all its leases on one stream, so several are under way at once; the answers keep their order.
-pub(super) fn keep_alive(call: Call, requests: Messages<LeaseRequest>) -> Messages<LeaseKeepAliveResponse> {
-    Box::pin(requests.map_ok(move |request| keep(call.again(), request)).try_buffered(KEPT_AT_ONCE))
+pub(super) fn keep_alive(
+    call: Arc<Call>,
+    requests: Messages<LeaseRequest>,
+) -> Messages<LeaseKeepAliveResponse> {
+    let mut stops = Box::pin(call.hub().closed().fuse());
+    let mut answers =
+        requests.map_ok(move |request| Box::pin(keep(Arc::clone(&call), request))).try_buffered(KEPT_AT_ONCE);
+    // No client ends its stream, so a node that stops would wait in vain.
+    Box::pin(stream::poll_fn(move |context| match answers.poll_next_unpin(context) {
+        Poll::Pending => stops.poll_unpin(context).map(|()| Some(Err(Refusal::stopped()))),
+        answer => answer,
+    }))
 }
 
-async fn keep(call: Call, request: LeaseRequest) -> Result<LeaseKeepAliveResponse, Refusal> {
-    let keep = KeepLease { lease: lease_of_id(request.ID) };
-    let ttl_ms = match call.apply(Operation::KeepLease(keep), 0).await? {
+async fn keep(stream: Arc<Call>, request: LeaseRequest) -> Result<LeaseKeepAliveResponse, Refusal> {
+    let call = stream.again();
+    if call.caller.name() != stream.caller.name() {
+        // Its token has ended. Without a name, it would hear that its lease is gone.
+        return Err(Refusal::invalid_token());
+    }
+    call.begin().await?;
+    let ttl_ms = match renew(&call, lease_of_id(request.ID)).await? {
         Answer::LeaseLasts(lasts) => lasts.ttl_ms,
         Answer::NoLease(_) => 0,
         other => return Err(Refusal::of_answer(other)),
     };
     let header = call.header(call.view().revision());
     Ok(LeaseKeepAliveResponse { header, ID: request.ID, TTL: ttl_ms.div_ceil(1_000).cast_signed() })
+}
+
+/// A failure ends the stream for all its leases. So a keep-alive needs no place among the writes in flight, and is tried until its
+/// deadline, also if it may have been applied: twice does no harm.
+async fn renew(call: &Call, lease: u64) -> Result<Answer, Failure> {
+    loop {
+        match call.write(None, Operation::KeepLease(KeepLease { lease })).await {
+            Err(Failure::Write(
+                WriteError::Unavailable(Unavailable::Overloaded { .. })
+                | WriteError::Unknown { .. }
+                | WriteError::Overwritten,
+            )) if Instant::now() + KEEP_PAUSE < call.deadline() => {}
+            written => return Ok(written?.0),
+        }
+        tokio::time::sleep(KEEP_PAUSE).await;
+    }
 }
 
 fn seconds(ms: u64) -> i64 {

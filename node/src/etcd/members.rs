@@ -3,8 +3,8 @@
 use super::call::Call;
 use super::messages::{
     AlarmMember, AlarmRequest, AlarmResponse, AuthStatusResponse, AuthenticateRequest, AuthenticateResponse,
-    Done, Empty, HashKVRequest, HashKVResponse, HealthCheckResponse, Member, MemberListRequest,
-    MemberListResponse, MoveLeaderRequest, StatusResponse,
+    Done, Empty, HashKVRequest, HashKVResponse, Member, MemberListRequest, MemberListResponse,
+    MoveLeaderRequest, StatusResponse,
 };
 use super::refusal::Refusal;
 use balsa_engine::request::AdminRequest;
@@ -21,7 +21,6 @@ pub(super) const VERSION: &str = "3.6.14";
 
 const ACTIVATE: i32 = 1;
 const NO_SPACE: i32 = 1;
-const SERVING: i32 = 1;
 
 /// The members.
 pub(super) async fn list(call: Arc<Call>, request: MemberListRequest) -> Result<MemberListResponse, Refusal> {
@@ -155,10 +154,4 @@ pub(super) async fn authenticate(
         return Err(failed());
     }
     Ok(AuthenticateResponse { header: call.header(call.view().revision()), token: request.password })
-}
-
-/// Whether the node serves clients.
-pub(super) async fn health(call: Arc<Call>, _: Empty) -> Result<HealthCheckResponse, Refusal> {
-    call.confirm_read().await?;
-    Ok(HealthCheckResponse { status: SERVING })
 }

@@ -4,7 +4,7 @@
 //! - [`serve`](fn@serve): connections, with `late_acks`; `router`: the table of calls; `protocol`: how they travel, by gRPC and by
 //!   the JSON gateway
 //! - `call`: who asks, and what all answers say; `refusal`: errors in the words that clients look for
-//! - `kv`: reads, writes and transactions, which are all steps of the store; `txn_size`: their limits; `leases`, `members`
+//! - `kv`: reads, writes and transactions, which are all steps of the store; `txn_size`: their limits; `leases`, `members`, `health`
 //! - `watch`: any number of watches on one stream
 //! - `messages`: the protocol, once for both forms; `json`: how it looks in JSON
 //!
@@ -12,6 +12,7 @@
 //! watch says only what was sent. A value too high makes caches stale without any error.
 
 mod call;
+mod health;
 mod json;
 mod kv;
 mod late_acks;

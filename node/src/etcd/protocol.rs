@@ -13,9 +13,9 @@ use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::{BufMut, Bytes, BytesMut};
-use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, BodyStream, StreamBody};
-use hyper::body::Frame;
+use hyper::body::{Frame, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -63,7 +63,7 @@ impl Protocol {
     pub(super) async fn read<Q: Message>(
         self,
         call: &Call,
-        body: Body,
+        body: Incoming,
         bytes_max: usize,
     ) -> Result<Q, Refusal> {
         let bytes = whole(call, body, bytes_max).await?;
@@ -84,7 +84,11 @@ impl Protocol {
     }
 
     /// The requests of a stream. Through the gateway, they all come at once.
-    pub(super) async fn read_many<Q: Message>(self, call: &Call, body: Body) -> Result<Messages<Q>, Refusal> {
+    pub(super) async fn read_many<Q: Message>(
+        self,
+        call: &Call,
+        body: Incoming,
+    ) -> Result<Messages<Q>, Refusal> {
         Ok(match self {
             Protocol::Grpc => {
                 let requests = Streaming::new_request(
@@ -125,26 +129,24 @@ impl Protocol {
     pub(super) async fn answer_many<A: Message>(self, call: &Call, answers: Messages<A>) -> Response {
         let mut answers = answers.peekable();
         let _ = tokio::time::timeout(HEAD_WAIT, Pin::new(&mut answers).peek()).await; // late: the head goes alone
-        let body = match self {
+        self.response(match self {
             Protocol::Grpc => {
                 let (encoder, answers) =
                     (ProstCodec::<A, A>::raw_encoder(buffer()), answers.map_err(Status::from));
-                Body::new(EncodeBody::new_server(encoder, answers, None, Default::default(), None))
+                let body = EncodeBody::new_server(encoder, answers, None, Default::default(), None);
+                counted(call, BodyStream::new(body.map_err(axum::Error::new)))
             }
-            Protocol::Gateway => Body::from_stream(answers.map(|answer| {
-                let line = match answer {
+            Protocol::Gateway => {
+                let line = |answer: Result<A, Refusal>| match answer {
                     Ok(answer) => json!({ "result": answer }),
                     Err(refusal) => json!({ "error": refusal.document() }),
                 };
-                Ok::<_, Infallible>(format!("{line}\n"))
-            })),
-        };
-        let api = call.etcd.api.clone();
-        let counted = BodyStream::new(body).map(move |frame| match frame?.into_data() {
-            Ok(bytes) => api.count_answer(bytes, false).map(Frame::data).map_err(axum::Error::new),
-            Err(trailers) => Ok(trailers),
-        });
-        self.response(Body::new(StreamBody::new(counted)))
+                counted(
+                    call,
+                    answers.map(move |answer| Ok(Frame::data(format!("{}\n", line(answer)).into()))),
+                )
+            }
+        })
     }
 
     /// A response without any message.
@@ -161,9 +163,21 @@ impl Protocol {
             Protocol::Gateway => const { HeaderValue::from_static("application/json") },
         };
         let mut response = Response::new(body);
-        response.headers_mut().insert(CONTENT_TYPE, content_type);
+        *response.headers_mut() = HeaderMap::from_iter([(CONTENT_TYPE, content_type)]);
         response
     }
+}
+
+/// A body whose frames count among the answers in memory.
+fn counted(
+    call: &Call,
+    frames: impl Stream<Item = Result<Frame<Bytes>, axum::Error>> + Send + 'static,
+) -> Body {
+    let api = call.etcd.api.clone();
+    Body::new(StreamBody::new(frames.map(move |frame| match frame?.into_data() {
+        Ok(bytes) => api.count_answer(bytes, false).map(Frame::data).map_err(axum::Error::new),
+        Err(trailers) => Ok(trailers),
+    })))
 }
 
 /// How a stream buffers each way: little at first, since most messages are small, and up to 32 KiB of them are sent together.
@@ -176,7 +190,7 @@ fn unreadable(why: impl ToString) -> Refusal {
 }
 
 /// All bytes of a request, which must arrive by its deadline.
-async fn whole(call: &Call, mut body: Body, bytes_max: usize) -> Result<Bytes, Refusal> {
+async fn whole(call: &Call, mut body: Incoming, bytes_max: usize) -> Result<Bytes, Refusal> {
     let reading = async {
         let (mut bytes, mut place) = (BytesMut::new(), None);
         while let Some(frame) = body.frame().await {

@@ -41,6 +41,21 @@ impl Refusal {
         Refusal::new(Code::Unavailable, "no leader")
     }
 
+    pub(super) fn stopped() -> Refusal {
+        Refusal::new(Code::Unavailable, "server stopped")
+    }
+
+    pub(super) fn invalid_token() -> Refusal {
+        Refusal::new(Code::Unauthenticated, "invalid auth token")
+    }
+
+    /// The same for a stream of watches. If it is passing, the client is to continue them at another node. But other words than
+    /// "server stopped" end them for good, so "no leader" is only for a caller that `needs_leader`.
+    pub(super) fn for_watches(self, needs_leader: bool) -> Refusal {
+        let stands = !self.is_passing() || (needs_leader && self == Refusal::no_leader());
+        if stands { self } else { Refusal { rejected: self.rejected, ..Refusal::stopped() } }
+    }
+
     pub(super) fn too_large() -> Refusal {
         Refusal { rejected: Some(Rejected::TooLarge), ..Refusal::invalid("request is too large") }
     }

@@ -138,10 +138,11 @@ impl Connection {
         };
         let service = service_fn(move |request| {
             is_used.store(true, Ordering::Relaxed);
-            Arc::clone(&self.router).answer(request, whence.clone())
+            self.router.answer(request, whence.clone())
         });
         let mut builder = auto::Builder::new(self.clients.clone());
-        builder.http1().timer(TokioTimer::new()).header_read_timeout(self.limits.head_timeout);
+        // This time begins with the end of the previous answer.
+        builder.http1().timer(TokioTimer::new()).header_read_timeout(self.limits.idle_timeout);
         builder
             .http2()
             .timer(TokioTimer::new())

@@ -28,7 +28,7 @@ const FRAGMENT_BYTES: usize = 1 << 20;
 const NO_WATCH: i64 = -1;
 
 /// Serves the requests of a stream until the client is gone, or an error sends it to another node.
-pub(super) fn serve(call: Call, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
+pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
     let mut head = call.hub().subscribe();
     let seen = *head.borrow_and_update();
     let session = Box::new(Session {
@@ -49,7 +49,7 @@ pub(super) fn serve(call: Call, requests: Messages<WatchRequest>) -> Messages<Wa
 
 /// A stream of requests and its watches.
 struct Session {
-    call: Call,
+    call: Arc<Call>,
     requests: stream::Fuse<Messages<WatchRequest>>,
     /// Nothing else happens before these are sent, so nothing comes between the fragments of an answer.
     answers: VecDeque<WatchResponse>,
@@ -119,7 +119,8 @@ impl Session {
         let head = *self.head.borrow_and_update();
         let before = std::mem::replace(&mut self.seen, head);
         if head.endings > before.endings {
-            return Err(self.go_elsewhere(head.why != STOPPING));
+            let why = if head.why == STOPPING { Refusal::stopped() } else { Refusal::no_leader() };
+            return Err(why.for_watches(self.call.needs_leader));
         }
         self.multiplex.wake_all();
         if head.proofs > before.proofs {
@@ -127,14 +128,6 @@ impl Session {
             asking.for_each(|(id, _)| self.multiplex.ask_one(*id));
         }
         Ok(())
-    }
-
-    /// What makes a client continue its watches at another node. "no leader" ends them for good, so it is only for those who want that.
-    fn go_elsewhere(&self, lacks_leader: bool) -> Refusal {
-        match lacks_leader && self.call.needs_leader {
-            true => Refusal::no_leader(),
-            false => Refusal::new(Code::Unavailable, "server stopped"),
-        }
     }
 
     async fn handle(&mut self, request: WatchRequest) -> Result<(), Refusal> {
@@ -160,16 +153,14 @@ impl Session {
         };
         let registration = match self.call.hub().register(filter) {
             Ok(registration) => registration,
-            Err(RegisterError::Closed) => return Err(self.go_elsewhere(false)),
+            Err(RegisterError::Closed) => return Err(Refusal::stopped()),
             Err(full) => return Ok(self.canceled(NO_WATCH, &full.to_string())),
         };
         // Whoever has written something, and watches from now on, must not get it again.
         let call = self.call.again();
         let newest = match call.newest(|caller| caller.check(Can::Read, (&span).into())).await {
             Ok(view) => view.revision(),
-            Err(refusal) if refusal.is_passing() => {
-                return Err(self.go_elsewhere(refusal == Refusal::no_leader()));
-            }
+            Err(refusal) if refusal.is_passing() => return Err(refusal.for_watches(call.needs_leader)),
             Err(refusal) => {
                 call.etcd.note_refusal(call.whence.way, "/etcdserverpb.Watch/Watch", &refusal);
                 return Ok(self.canceled(NO_WATCH, &refusal.message));
@@ -200,12 +191,12 @@ impl Session {
     /// Ends the watches that the caller may no longer have. Comes after each look at newer changes, and before they are sent.
     fn judge_again(&mut self) -> Result<(), Refusal> {
         if self.call.caller.has_ended() {
-            return Err(self.go_elsewhere(false)); // it may have a newer token by now
+            return Err(Refusal::stopped()); // it may have a newer token by now
         }
         if self.call.caller.is_judged_at(self.call.view().position().access) {
             return Ok(());
         }
-        self.call = self.call.again();
+        self.call = Arc::new(self.call.again());
         let is_refused = |watch: &Watch| self.call.caller.check(Can::Read, (&watch.span).into()).is_err();
         let refused: Vec<i64> =
             self.watches.iter().filter(|(_, watch)| is_refused(watch)).map(|(id, _)| *id).collect();
@@ -228,7 +219,7 @@ impl Session {
             Err(PastError::Compacted { .. }) => self.cancel(id, first, ""),
             Err(error) => {
                 tracing::error!(%error, "cannot read history; ending a watch");
-                return Err(self.go_elsewhere(false));
+                return Err(Refusal::stopped());
             }
         }
         Ok(())

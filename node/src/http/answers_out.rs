@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Smaller answers are not counted, because the number of connections is limited.
-const LARGE_BYTES: usize = 64 << 10;
+pub(super) const LARGE_BYTES: usize = 64 << 10;
+/// The same where a connection may have thousands of answers. The request itself takes as much.
+pub(super) const LARGE_MULTIPLEXED_BYTES: usize = 4 << 10;
 
 /// The bytes of large answers in memory.
 #[derive(Debug)]
@@ -39,10 +41,15 @@ impl AnswersOut {
         AnswersOut { bytes: Arc::default(), bytes_max }
     }
 
-    /// Counts a body for as long as it is in memory. `None` if there are too many bytes, unless the request `changes`
-    /// something: the outcome of a write is always reported.
-    pub(super) fn count(&self, body: Bytes, changes: bool) -> Option<Bytes> {
-        if body.len() < LARGE_BYTES {
+    /// Whether answers to writes have passed the limit.
+    pub(super) fn is_overfull(&self) -> bool {
+        self.bytes.load(Ordering::Relaxed) > self.bytes_max
+    }
+
+    /// Counts a body of `large` bytes or more for as long as it is in memory. `None` if there are too many bytes, unless the request
+    /// `changes` something: the outcome of a write is always reported.
+    pub(super) fn count(&self, body: Bytes, large: usize, changes: bool) -> Option<Bytes> {
+        if body.len() < large {
             return Some(body);
         }
         let before = self.bytes.fetch_add(body.len(), Ordering::Relaxed);
@@ -60,12 +67,13 @@ mod tests {
     fn answers_count_until_they_are_read_and_further_reads_are_refused() {
         let body = Bytes::from(vec![7; LARGE_BYTES]);
         let out = AnswersOut::new(4 * body.len());
-        let mut held: Vec<Bytes> = (0..4).map(|_| out.count(body.clone(), false).unwrap()).collect();
-        assert_eq!(out.count(body.clone(), false), None);
-        assert!(out.count(body.slice(..LARGE_BYTES - 1), false).is_some(), "a small one");
-        assert!(out.count(body.clone(), true).is_some(), "the outcome of a write");
+        let mut held: Vec<Bytes> =
+            (0..4).map(|_| out.count(body.clone(), LARGE_BYTES, false).unwrap()).collect();
+        assert_eq!(out.count(body.clone(), LARGE_BYTES, false), None);
+        assert!(out.count(body.slice(..LARGE_BYTES - 1), LARGE_BYTES, false).is_some(), "a small one");
+        assert!(out.count(body.clone(), LARGE_BYTES, true).is_some(), "the outcome of a write");
         held.pop();
-        assert_eq!(out.count(body.clone(), false).unwrap(), body);
+        assert_eq!(out.count(body.clone(), LARGE_BYTES, false).unwrap(), body);
         drop(held);
         assert_eq!(out.bytes.load(Ordering::Relaxed), 0);
     }

@@ -6,6 +6,7 @@
 use super::activity::Activity;
 use super::answer::Answer;
 use super::answer_body::AnswerBody;
+use super::answers_out::LARGE_BYTES;
 use super::audit::{self, Entry};
 use super::body;
 use super::call::{At, CONTEXT, Call, Context};
@@ -80,7 +81,7 @@ impl Api {
         let answered = returned.and_then(|mut answer| {
             if let AnswerBody::Whole(body) = answer.body {
                 let changes = !only_reads(&method) && !answer.only_read;
-                let counted = state.answers_out.count(body, changes);
+                let counted = state.answers_out.count(body, LARGE_BYTES, changes);
                 answer.body = AnswerBody::Whole(counted.ok_or(Failure::AnswersOut)?);
             }
             Ok(answer)

@@ -3,7 +3,7 @@
 //! The API owns no part of the node: it has a handle to the engine, a reader of the store, and numbers that others update.
 //! Nothing here waits for a lock.
 
-use super::answers_out::AnswersOut;
+use super::answers_out::{AnswersOut, LARGE_MULTIPLEXED_BYTES};
 use super::audit::{Audit, Entry};
 use super::headers::StatusHeaders;
 use super::in_flight::InFlight;
@@ -227,7 +227,12 @@ impl ApiState {
 
     /// Counts an answer until its client has read it. Refuses a large one if there are too many, unless its request `changes` something.
     pub(crate) fn count_answer(&self, body: Bytes, changes: bool) -> Result<Bytes, Failure> {
-        self.0.answers_out.count(body, changes).ok_or(Failure::AnswersOut)
+        self.0.answers_out.count(body, LARGE_MULTIPLEXED_BYTES, changes).ok_or(Failure::AnswersOut)
+    }
+
+    /// Fails while answers to writes have passed the limit. Those cannot be refused, but writes that would add to them can.
+    pub(crate) fn check_answers(&self) -> Result<(), Failure> {
+        if self.0.answers_out.is_overfull() { Err(Failure::AnswersOut) } else { Ok(()) }
     }
 
     /// Writes a line into the audit log.

@@ -166,6 +166,12 @@ impl Hub {
     pub fn close(&self) {
         self.0.is_closed.send_replace(true);
     }
+
+    /// Resolves once it is closed, which means that the node stops.
+    pub fn closed(&self) -> impl Future<Output = ()> + use<> {
+        let mut is_closed = self.0.is_closed.subscribe();
+        async move { drop(is_closed.wait_for(|is_closed| *is_closed).await) }
+    }
 }
 
 /// A watcher's registration. It ends when this is dropped.

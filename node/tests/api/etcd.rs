@@ -1,25 +1,23 @@
 //! etcd's API: by gRPC and as JSON, on the same keys and roles as the rest.
 
+mod grpc;
+mod leases;
+mod watches;
+
 use crate::access::Closed;
 use crate::client::{self, Answered};
-use crate::server::{Mood, Server, Setup, eventually, start, start_with};
+use crate::server::{Mood, Server, Setup, start, start_with};
 use balsa_engine::request::{ReadError, Unavailable, WriteError};
-use balsa_node::http::Limits;
+use balsa_node::http::{ConnectionLimits, Limits};
 use balsa_wire::base64;
-use bytes::{BufMut, Bytes, BytesMut};
-use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::Request;
-use hyper::body::{Frame, Incoming};
-use hyper::client::conn::http2::{SendRequest, handshake};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use bytes::Bytes;
+use grpc::{KeyValue, call, connect, framed};
+use http_body_util::{BodyExt, Full};
 use prost::Message;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::mpsc;
 
 async fn ask(server: &Server, headers: &[&str], path: &str, body: Value) -> Answered {
     let headers = [headers, &["content-type: application/json"]].concat();
@@ -85,7 +83,8 @@ async fn failures_are_in_the_words_that_clients_look_for() {
     }
     server.set_mood(Mood::Works);
     for (path, body, message) in [
-        ("kv/put", json!({"key": text("a"), "value": "?"}), "this is not base64"),
+        ("kv/put", json!({"key": text("a"), "value": "?"}), "keys and values must be base64"),
+        ("lease/grant", json!({"TTL": "60s"}), "\"60s\" is no whole number of 64 bits"),
         (
             "kv/put",
             json!({"key": text("a"), "value": text(&"x".repeat(1_600_000))}),
@@ -137,6 +136,9 @@ async fn a_token_is_a_users_password() {
     assert_eq!(ask(server, &[], "auth/authenticate", wrong).await.status, 400);
     let right = ask(server, &[], "auth/authenticate", json!({"name": "web", "password": token})).await;
     assert_eq!(right.json::<Value>()["token"], token);
+    let ended = format!("token: balsa_abcdefghij_{}", "a".repeat(32));
+    let again = ask(server, &[&ended], "auth/authenticate", json!({"name": "web", "password": token})).await;
+    assert_eq!(again.status, 200, "{}", again.text());
     // As the gateway's clients and those of gRPC show it.
     for header in [format!("authorization: {token}"), format!("token: {token}")] {
         assert_eq!(ask(server, &[&header], "kv/put", put("a/1")).await.status, 200);
@@ -176,153 +178,6 @@ async fn strangers_get_nothing_but_the_way_in() {
     assert_eq!(told["enabled"], true);
 }
 
-/// What a watch says and is asked, as far as the tests need it.
-#[derive(Clone, PartialEq, Message)]
-struct Asked {
-    #[prost(message, optional, tag = "1")]
-    create: Option<Create>,
-    #[prost(message, optional, tag = "2")]
-    cancel: Option<Id>,
-    #[prost(message, optional, tag = "3")]
-    progress: Option<Id>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Create {
-    #[prost(string, tag = "1")]
-    key: String,
-    #[prost(string, tag = "2")]
-    range_end: String,
-    #[prost(int64, tag = "3")]
-    start_revision: i64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Id {
-    #[prost(int64, tag = "1")]
-    id: i64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Said {
-    #[prost(message, optional, tag = "1")]
-    header: Option<Header>,
-    #[prost(int64, tag = "2")]
-    watch_id: i64,
-    #[prost(bool, tag = "3")]
-    created: bool,
-    #[prost(bool, tag = "4")]
-    canceled: bool,
-    #[prost(int64, tag = "5")]
-    compact_revision: i64,
-    #[prost(message, repeated, tag = "11")]
-    events: Vec<Event>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Header {
-    #[prost(int64, tag = "3")]
-    revision: i64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Event {
-    #[prost(message, optional, tag = "2")]
-    kv: Option<KeyValue>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct KeyValue {
-    #[prost(string, tag = "1")]
-    key: String,
-    #[prost(int64, tag = "3")]
-    revision: i64,
-}
-
-impl Said {
-    fn revision(&self) -> i64 {
-        self.header.as_ref().unwrap().revision
-    }
-}
-
-fn framed(message: &impl Message) -> Bytes {
-    let mut frame = BytesMut::new();
-    frame.put_u8(0);
-    frame.put_u32(message.encoded_len() as u32);
-    message.encode(&mut frame).unwrap();
-    frame.freeze()
-}
-
-async fn connect<B>(server: &Server) -> SendRequest<B>
-where
-    B: hyper::body::Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
-{
-    let stream = TcpStream::connect(server.etcd).await.unwrap();
-    stream.set_nodelay(true).unwrap();
-    let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
-    tokio::spawn(connection);
-    sender
-}
-
-fn call<B>(name: &str, body: B) -> Request<B> {
-    let request = Request::post(format!("http://etcd/etcdserverpb.{name}"));
-    request.header("content-type", "application/grpc").body(body).unwrap()
-}
-
-/// A stream of watches by gRPC.
-struct Watches {
-    requests: mpsc::UnboundedSender<Bytes>,
-    answers: Answers,
-}
-
-struct Answers {
-    body: Incoming,
-    read: BytesMut,
-}
-
-impl Watches {
-    async fn open(server: &Server) -> Watches {
-        let (requests, mut asked) = mpsc::unbounded_channel();
-        let body = StreamBody::new(futures_util::stream::poll_fn(move |context| {
-            asked.poll_recv(context).map(|frame| frame.map(|frame| Ok::<_, Infallible>(Frame::data(frame))))
-        }));
-        let response = connect(server).await.send_request(call("Watch/Watch", body)).await.unwrap();
-        assert_eq!(response.headers()["content-type"], "application/grpc");
-        Watches { requests, answers: Answers { body: response.into_body(), read: BytesMut::new() } }
-    }
-
-    fn ask(&self, request: &Asked) {
-        self.requests.send(framed(request)).unwrap();
-    }
-
-    fn create(&self, key: &str, range_end: &str, start_revision: i64) {
-        let create = Create { key: key.into(), range_end: range_end.into(), start_revision };
-        self.ask(&Asked { create: Some(create), ..Asked::default() });
-    }
-
-    async fn next(&mut self) -> Said {
-        self.answers.next().await
-    }
-}
-
-impl Answers {
-    async fn next(&mut self) -> Said {
-        let reading = async {
-            loop {
-                if let Some(length) = self.read.get(1..5) {
-                    let end = 5 + u32::from_be_bytes(length.try_into().unwrap()) as usize;
-                    if self.read.len() >= end {
-                        return Said::decode(&self.read.split_to(end)[5..]).unwrap();
-                    }
-                }
-                let frame = self.body.frame().await.expect("the stream goes on").unwrap();
-                self.read.extend_from_slice(frame.data_ref().expect("it does not end"));
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(20), reading).await.expect("an answer in time")
-    }
-}
-
 #[tokio::test]
 async fn a_call_by_grpc_has_a_status_at_its_end() {
     let server = start().await;
@@ -337,152 +192,37 @@ async fn a_call_by_grpc_has_a_status_at_its_end() {
     }
 }
 
-/// A word about progress that comes too early makes caches stale without any error.
 #[tokio::test]
-async fn progress_on_request_comes_after_all_events_up_to_its_revision() {
-    const WRITES: i64 = 300;
+async fn probes_ask_for_a_quorum_and_for_room_unless_they_leave_these_out() {
     let server = start().await;
-    server.put("/first", "0").await;
-    let mut watches = Watches::open(&server).await;
-    watches.create("a", "b", 2);
-    watches.create("b", "c", 2);
-    for id in [0, 1] {
-        let created = watches.next().await;
-        assert_eq!((created.created, created.watch_id, created.revision()), (true, id, 1));
-    }
-    let asks = watches.requests.clone();
-    let ask = || asks.send(framed(&Asked { progress: Some(Id::default()), ..Asked::default() })).unwrap();
-    let writing = async {
-        for number in 0..WRITES {
-            assert_eq!(server.put(if number % 3 == 0 { "/ax" } else { "/bx" }, "1").await.status, 200);
-            ask();
+    let statuses = async || {
+        let mut all = Vec::new();
+        for path in
+            ["/readyz", "/health", "/health?exclude=NOSPACE", "/health?exclude=NOSPACE&serializable=true"]
+        {
+            all.push(client::send(server.etcd, "GET", path, &[], "").await.status);
         }
-        loop {
-            tokio::time::sleep(Duration::from_millis(5)).await; // as Kubernetes does: until what it waits for is said
-            ask();
-        }
+        all
     };
-    let (mut seen, mut said) = (BTreeSet::new(), 1);
-    let hearing = async {
-        while said < 1 + WRITES {
-            let answer = watches.answers.next().await;
-            seen.extend(answer.events.iter().map(|event| event.kv.as_ref().unwrap().revision));
-            if answer.events.is_empty() {
-                assert_eq!(answer.watch_id, -1);
-                said = answer.revision();
-                assert!(
-                    (2..=said).all(|revision| seen.contains(&revision)),
-                    "{said} was said after {seen:?}"
-                );
-            }
-        }
-    };
-    tokio::select! {
-        () = writing => unreachable!(),
-        () = hearing => {}
-    }
+    assert_eq!(statuses().await, [200; 4]);
+    server.set_status(|status| status.storage_full = Some("a disk".into()));
+    assert_eq!(statuses().await, [200, 503, 200, 200]);
+    server.set_mood(Mood::FailsReads(ReadError::NotConfirmed));
+    assert_eq!(statuses().await, [503, 503, 503, 200]);
+    let metrics = client::send(server.etcd, "GET", "/metrics", &[], "").await;
+    assert!(metrics.status == 404 && metrics.text().contains("port for clients"), "{}", metrics.text());
 }
 
 #[tokio::test]
-async fn a_watch_ends_alone_and_its_id_can_be_used_again() {
-    let server = start().await;
-    for value in ["1", "2", "3"] {
-        server.put("/a", value).await;
-    }
-    server.send("POST", "/v1/compact", &[], "{\"revision\":2}").await;
-    let mut watches = Watches::open(&server).await;
-    watches.create("a", "", 1);
-    assert!(watches.next().await.created);
-    let lost = watches.next().await;
-    assert_eq!((lost.canceled, lost.watch_id, lost.compact_revision), (true, 0, 3));
-    watches.create("a", "", 3);
-    assert!(watches.next().await.created);
-    let event = watches.next().await;
-    assert_eq!((event.watch_id, event.events[0].kv.as_ref().unwrap().revision), (1, 3));
-    watches.ask(&Asked { cancel: Some(Id { id: 1 }), ..Asked::default() });
-    assert_eq!((watches.next().await.canceled, event.watch_id), (true, 1));
-}
-
-#[tokio::test]
-async fn a_watch_goes_on_when_another_one_of_the_same_key_ends() {
-    let server = start().await;
-    let mut watches = Watches::open(&server).await;
-    for (ended, left) in [(0, Some(1)), (1, None), (2, Some(3))] {
-        if left.is_some() {
-            for _ in 0..2 {
-                watches.create("a", "", 0);
-                assert!(watches.next().await.created);
-            }
-        }
-        watches.ask(&Asked { cancel: Some(Id { id: ended }), ..Asked::default() });
-        assert!(watches.next().await.canceled);
-        assert_eq!(server.metrics.watchers.get(), i64::from(left.is_some()));
-        server.put("/a", "1").await;
-        if let Some(left) = left {
-            let said = watches.next().await;
-            assert_eq!((said.watch_id, said.events.len()), (left, 1));
-        }
-    }
-}
-
-#[tokio::test]
-async fn a_stream_takes_requests_while_many_of_its_watches_catch_up() {
-    const WATCHES: usize = 80;
-    const WRITES: usize = 40;
-    let server = start().await;
-    let mut watches = Watches::open(&server).await;
-    for _ in 0..WATCHES {
-        watches.create("a", "", 0);
-        assert!(watches.next().await.created);
-    }
-    for _ in 0..WRITES {
-        server.put("/a", &format!("\"{}\"", "x".repeat(10_000))).await;
-    }
-    (0..10).for_each(|_| watches.create("b", "", 0));
-    let (mut created, mut events) = (0, 0);
-    while (created, events) != (10, WATCHES * WRITES) {
-        let said = watches.next().await;
-        created += usize::from(said.created);
-        events += said.events.len();
-    }
-}
-
-/// Clients apply progress to all watches that they know, and continue after it.
-#[tokio::test]
-async fn progress_is_true_for_a_watch_that_began_after_the_request() {
-    let server = start().await;
-    server.put("/a", "1").await;
-    for _ in 0..30 {
-        let mut watches = Watches::open(&server).await;
-        watches.create("b", "", 0);
-        assert!(watches.next().await.created);
-        watches.ask(&Asked { progress: Some(Id::default()), ..Asked::default() });
-        watches.create("a", "", 1);
-        while !watches.next().await.created {}
-        assert_eq!(watches.next().await.events.len(), 1, "progress has overtaken the event");
-    }
-}
-
-/// A watch that is canceled, or told "no leader", is not tried again.
-#[tokio::test]
-async fn a_node_in_trouble_sends_watchers_elsewhere() {
-    let mut server = start().await;
-    server.put("/a", "1").await;
-    let end = async |server: &Server, headers: &[&str]| {
-        let said = ask(server, headers, "watch", json!({"create_request": {"key": text("a")}})).await;
-        let error = said.json::<Value>()["error"].clone();
-        assert_eq!(error["code"], 14, "{}", said.text());
-        error["message"].clone()
-    };
-    server.set_mood(Mood::FailsReads(Unavailable::NoLeader.into()));
-    assert_eq!(end(&server, &["hasleader: true"]).await, "etcdserver: no leader");
-    assert_eq!(end(&server, &[]).await, "etcdserver: server stopped");
-    server.set_mood(Mood::FailsReads(Unavailable::Overloaded { what: "queue" }.into()));
-    assert_eq!(end(&server, &[]).await, "etcdserver: server stopped");
-    server.set_mood(Mood::Works);
-    server.stop();
-    (&mut server.served).await.unwrap();
-    assert_eq!(end(&server, &["hasleader: true"]).await, "etcdserver: server stopped");
+async fn a_connection_to_the_gateway_may_rest_as_long_as_any_other() {
+    let (head_timeout, idle_timeout) = (Duration::from_millis(20), Duration::from_millis(500));
+    let connections = ConnectionLimits { head_timeout, idle_timeout, ..ConnectionLimits::default() };
+    let server = start_with(Setup { connections, ..Setup::default() }).await;
+    let began = std::time::Instant::now();
+    let mut stream = TcpStream::connect(server.etcd).await.unwrap();
+    stream.write_all(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+    assert!(client::read_to_end(&mut stream).await.starts_with("HTTP/1.1 200"));
+    assert!(began.elapsed() >= idle_timeout, "closed after {:?}", began.elapsed());
 }
 
 #[tokio::test]
@@ -508,6 +248,36 @@ async fn large_answers_to_reads_are_refused_while_others_are_not_read() {
     assert_eq!(unread[19].headers().get("grpc-status").expect("a refusal"), "8");
     let put = ask(&server, &[], "kv/put", json!({"key": text("a"), "prev_kv": true})).await;
     assert_eq!(put.status, 200, "the outcome of a write is always told");
+}
+
+/// A put that returns the previous value.
+#[derive(Clone, PartialEq, Message)]
+struct Swap {
+    #[prost(string, tag = "1")]
+    key: String,
+    #[prost(string, tag = "2")]
+    value: String,
+    #[prost(bool, tag = "4")]
+    prev_kv: bool,
+}
+
+#[tokio::test]
+async fn small_answers_to_writes_do_not_pile_up_on_a_connection_that_is_not_read() {
+    let limits = Limits { answer_bytes: 1 << 20, ..Limits::default() };
+    let server = start_with(Setup { limits, ..Setup::default() }).await;
+    let swap = framed(&Swap { key: "a".into(), value: "x".repeat(50_000), prev_kv: true });
+    let (mut sender, mut unread) = (connect(&server).await, Vec::new());
+    while unread.len() < 200 {
+        unread.push(sender.send_request(call("KV/Put", Full::new(swap.clone()))).await.unwrap());
+    }
+    assert_eq!(unread[199].headers().get("grpc-status").expect("a refusal"), "8");
+    let applied = unread.iter().filter(|answer| !answer.headers().contains_key("grpc-status")).count();
+    assert_eq!(server.store.view().revision(), 1 + applied as u64, "what is refused is not applied");
+    assert_eq!(
+        ask(&server, &[], "kv/put", json!({"key": text("a")})).await.status,
+        200,
+        "it returns no value"
+    );
 }
 
 #[tokio::test]
@@ -600,24 +370,6 @@ async fn a_range_that_is_larger_than_any_answer_can_be_read_in_parts() {
         let done: Value = ask(&server, &[], "kv/txn", json!({"success": ops})).await.json();
         assert_eq!(summary(&done["responses"][1]["response_range"]), json!([text("a1"), true, "6"]));
     }
-}
-
-#[tokio::test]
-async fn a_watch_ends_with_its_right() {
-    let closed = Closed::start().await;
-    let caller = closed.caller("web", json!([{"prefix": "a", "can": ["read"]}])).await;
-    closed.as_admin("PUT", "/a", r#"{"value":1}"#).await;
-    let (server, headers) = (&closed.server, [&caller[..]]);
-    let watching =
-        ask(server, &headers, "watch", json!({"create_request": {"key": text("a"), "start_revision": 1}}));
-    let revoking = async {
-        eventually("the first event", || server.metrics.watch_events.get() == 1).await;
-        closed.as_admin("DELETE", "/v1/roles/of-web", "").await;
-        closed.as_admin("PUT", "/a", r#"{"value":2}"#).await;
-    };
-    let said = tokio::join!(watching, revoking).0;
-    assert_eq!(said.text().matches("mod_revision").count(), 1, "{}", said.text());
-    assert!(said.text().contains("permission denied"));
 }
 
 #[tokio::test]

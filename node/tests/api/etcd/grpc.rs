@@ -1,0 +1,101 @@
+//! As much of a client of gRPC as the tests need.
+
+use crate::server::Server;
+use bytes::{BufMut, Bytes, BytesMut};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::Request;
+use hyper::body::{Frame, Incoming};
+use hyper::client::conn::http2::{SendRequest, handshake};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Id {
+    #[prost(int64, tag = "1")]
+    pub(super) id: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct KeyValue {
+    #[prost(string, tag = "1")]
+    pub(super) key: String,
+    #[prost(int64, tag = "3")]
+    pub(super) revision: i64,
+}
+
+pub(super) fn framed(message: &impl Message) -> Bytes {
+    let mut frame = BytesMut::new();
+    frame.put_u8(0);
+    frame.put_u32(message.encoded_len() as u32);
+    message.encode(&mut frame).unwrap();
+    frame.freeze()
+}
+
+pub(super) async fn connect<B>(server: &Server) -> SendRequest<B>
+where
+    B: hyper::body::Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
+{
+    let stream = TcpStream::connect(server.etcd).await.unwrap();
+    stream.set_nodelay(true).unwrap();
+    let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+    tokio::spawn(connection);
+    sender
+}
+
+pub(super) fn call<B>(name: &str, body: B) -> Request<B> {
+    let request = Request::post(format!("http://etcd/etcdserverpb.{name}"));
+    request.header("content-type", "application/grpc").body(body).unwrap()
+}
+
+/// Opens a stream by gRPC, with a token unless that is empty.
+pub(super) async fn open(
+    server: &Server,
+    name: &str,
+    token: &str,
+) -> (mpsc::UnboundedSender<Bytes>, Answers) {
+    let (requests, mut asked) = mpsc::unbounded_channel();
+    let body = StreamBody::new(futures_util::stream::poll_fn(move |context| {
+        asked.poll_recv(context).map(|frame| frame.map(|frame| Ok::<_, Infallible>(Frame::data(frame))))
+    }));
+    let mut request = call(name, body);
+    if !token.is_empty() {
+        request.headers_mut().insert("token", token.parse().unwrap());
+    }
+    let response = connect(server).await.send_request(request).await.unwrap();
+    assert_eq!(response.headers()["content-type"], "application/grpc");
+    (requests, Answers { body: response.into_body(), read: BytesMut::new() })
+}
+
+pub(super) struct Answers {
+    body: Incoming,
+    read: BytesMut,
+}
+
+impl Answers {
+    /// The status with which the stream ends, without another answer.
+    pub(super) async fn end(&mut self) -> String {
+        let frame = tokio::time::timeout(Duration::from_secs(20), self.body.frame()).await;
+        let trailers = frame.expect("an end in time").unwrap().unwrap().into_trailers().expect("no answer");
+        trailers["grpc-status"].to_str().unwrap().to_owned()
+    }
+
+    pub(super) async fn next<M: Message + Default>(&mut self) -> M {
+        let reading = async {
+            loop {
+                if let Some(length) = self.read.get(1..5) {
+                    let end = 5 + u32::from_be_bytes(length.try_into().unwrap()) as usize;
+                    if self.read.len() >= end {
+                        return M::decode(&self.read.split_to(end)[5..]).unwrap();
+                    }
+                }
+                let frame = self.body.frame().await.expect("the stream goes on").unwrap();
+                self.read.extend_from_slice(frame.data_ref().expect("it does not end"));
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), reading).await.expect("an answer in time")
+    }
+}
