@@ -135,6 +135,11 @@ impl Process {
         self.status_bytes("VmHWM:")
     }
 
+    /// Returns the resident memory that is not backed by a file, in bytes.
+    pub fn anonymous_bytes(&self) -> Outcome<u64> {
+        self.status_bytes("RssAnon:")
+    }
+
     fn status_bytes(&self, name: &str) -> Outcome<u64> {
         let pid = self.pid().ok_or_else(|| Failure("there is no process to measure".to_string()))?;
         let status =

@@ -35,6 +35,16 @@ pub fn value(number: u64, round: u64, into: &mut Vec<u8>) {
     }
 }
 
+/// Writes `bytes` random bytes that follow from the key and the round.
+fn incompressible_value(number: u64, round: u64, bytes: usize, into: &mut Vec<u8>) {
+    into.clear();
+    let mut random = Random::new(number ^ (round << 48));
+    while into.len() < bytes {
+        into.extend_from_slice(&random.draw().to_le_bytes());
+    }
+    into.truncate(bytes);
+}
+
 /// The operation for each key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
@@ -42,6 +52,13 @@ pub enum Work {
     Put {
         /// The round.
         round: u64,
+    },
+    /// Put random bytes, which differ in each round.
+    PutIncompressible {
+        /// The round.
+        round: u64,
+        /// The size of each value.
+        bytes: usize,
     },
     /// Put the value of round 0, with a time to live.
     PutEnding {
@@ -60,6 +77,8 @@ pub enum Work {
 pub enum Keys {
     /// Each of these once, in order.
     Each(std::ops::Range<u64>),
+    /// Each of these once, in the given order.
+    Listed(Arc<[u64]>),
     /// Random keys below this number, until the time is up.
     Random {
         /// The number of keys.
@@ -102,7 +121,7 @@ pub async fn run(addresses: &[String], connections: usize, work: Work, keys: Key
     let started = Instant::now();
     let next = Arc::new(AtomicU64::new(match &keys {
         Keys::Each(range) => range.start,
-        Keys::Random { .. } => 0,
+        Keys::Listed(_) | Keys::Random { .. } => 0,
     }));
     let mut tasks = JoinSet::new();
     for number in 0..connections {
@@ -117,6 +136,7 @@ pub async fn run(addresses: &[String], connections: usize, work: Work, keys: Key
                     Keys::Each(range) => {
                         Some(next.fetch_add(1, Ordering::Relaxed)).filter(|at| *at < range.end)
                     }
+                    Keys::Listed(list) => list.get(next.fetch_add(1, Ordering::Relaxed) as usize).copied(),
                     Keys::Random { below, lasts } => {
                         (started.elapsed() < *lasts).then(|| random.below(*below))
                     }
@@ -176,19 +196,22 @@ impl Raw {
     pub(super) async fn ask(&mut self, work: Work, number: u64) -> Outcome<(u16, std::ops::Range<usize>)> {
         let key = key(number);
         self.request.clear();
-        let round = match work {
-            Work::Put { round } | Work::GetStale { round } => round,
-            Work::PutEnding { .. } => 0,
-        };
-        value(number, round, &mut self.value);
+        match work {
+            Work::Put { round } | Work::GetStale { round } => value(number, round, &mut self.value),
+            Work::PutEnding { .. } => value(number, 0, &mut self.value),
+            Work::PutIncompressible { round, bytes } => {
+                incompressible_value(number, round, bytes, &mut self.value)
+            }
+        }
+        let length = self.value.len();
         let ttl = match work {
             Work::PutEnding { ttl } => format!("?ttl={}ms", ttl.as_millis()),
             _ => String::new(),
         };
         let written = match work {
-            Work::Put { .. } | Work::PutEnding { .. } => write!(
+            Work::Put { .. } | Work::PutIncompressible { .. } | Work::PutEnding { .. } => write!(
                 self.request,
-                "PUT /v1/kv/{key}{ttl} HTTP/1.1\r\nhost: h\r\ncontent-type: text/plain\r\ncontent-length: {VALUE_BYTES}\r\n\r\n"
+                "PUT /v1/kv/{key}{ttl} HTTP/1.1\r\nhost: h\r\ncontent-type: text/plain\r\ncontent-length: {length}\r\n\r\n"
             ),
             Work::GetStale { .. } => {
                 write!(self.request, "GET /v1/kv/{key}?consistency=stale&raw HTTP/1.1\r\nhost: h\r\n\r\n")

@@ -3,10 +3,10 @@
 
 use balsa_tests::acceptance::verdict::{Verdict, conclude};
 use balsa_tests::acceptance::{
-    backup, bad_input, bench_pairs, bench_ratio, bench_secure, crash_loop, docs, etcd_bench, etcd_same,
-    failover, histories, inputs, k8s_account, k8s_chart, k8s_deploy, k8s_failover, k8s_heal, k8s_install,
-    k8s_metrics, k8s_quorum_loss, k8s_scale, k8s_security, k8s_upgrade, leases, limping, locks, many_keys,
-    membership, nemesis, openapi, overload, released, security, seed_curl, soak, ttl_churn, watch,
+    backup, bad_input, bench_pairs, bench_ratio, bench_secure, crash_loop, disk_growth, docs, etcd_bench,
+    etcd_same, failover, histories, inputs, k8s_account, k8s_chart, k8s_deploy, k8s_failover, k8s_heal,
+    k8s_install, k8s_metrics, k8s_quorum_loss, k8s_scale, k8s_security, k8s_upgrade, leases, limping, locks,
+    many_keys, membership, nemesis, openapi, overload, released, security, seed_curl, soak, ttl_churn, watch,
 };
 use balsa_tests::failure::{Context, Failure, Outcome};
 use balsa_tests::nemesis::clients::Rate;
@@ -61,7 +61,7 @@ enum Bar {
     },
     /// What keeps working: everything that was written against a released build, with this one.
     Released {
-        /// End within about a minute: go to this build and back only once.
+        /// End within about two minutes: one upgrade and rollback for each release.
         #[arg(long)]
         quick: bool,
         /// Only this part.
@@ -150,6 +150,15 @@ enum Bar {
         /// How many keys.
         #[arg(long)]
         keys: Option<u64>,
+    },
+    /// The store returns the disk space of overwritten and deleted values. Needs 10 GB of disk.
+    DiskGrowth {
+        /// End within about a minute: a twentieth of the keys, with lower limits.
+        #[arg(long)]
+        quick: bool,
+        /// Run only this shape.
+        #[arg(long)]
+        shape: Option<disk_growth::Shape>,
     },
     /// From one node to five and back, repeatedly under load, with a wiped disk and a replaced node.
     Membership {
@@ -423,6 +432,10 @@ fn main() -> ExitCode {
             let keys = keys.unwrap_or(if quick { 200_000 } else { 10_000_000 });
             let burst = Duration::from_secs(if quick { 1 } else { 5 });
             conclude("ten-million-keys", run(many_keys::ten_million(keys, burst)))
+        }
+        Bar::DiskGrowth { quick, shape } => {
+            let scale = if quick { disk_growth::Scale::QUICK } else { disk_growth::Scale::FULL };
+            conclude("disk-growth", run(disk_growth::run(&scale, shape)))
         }
         Bar::Membership { quick, rounds } => {
             let rounds = rounds.unwrap_or(if quick { 1 } else { 3 });

@@ -1,0 +1,273 @@
+//! `disk-growth`: the store returns the disk space of compacted history and of deleted keys.
+//!
+//! For each [`Shape`], a single node is loaded with incompressible values, which are then overwritten five times in random order
+//! while history is compacted. After every round, the data directory must return to at most twice its size after the initial
+//! load, plus the log. Finally all keys are deleted, and the store must shrink. Anonymous memory is bounded throughout.
+
+use super::disk;
+use super::load::{self, Done, Keys, Work};
+use super::verdict::{mib, thousands};
+use crate::cluster::Cluster;
+use crate::failure::{Context, Outcome, ensure};
+use crate::http::{Answer, Ask, send};
+use crate::process::Process;
+use crate::random::Random;
+use balsa_wire::cluster::ClusterAnswer;
+use clap::ValueEnum;
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+/// How many times each key is overwritten.
+const ROUNDS: u64 = 5;
+/// History is compacted this many times in each round.
+const COMPACTIONS_PER_ROUND: usize = 2;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The number and size of the values.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub enum Shape {
+    /// A million keys of 256 B
+    Small,
+    /// 1.2 GB of 4 kB values
+    Medium,
+    /// 1.2 GB of 100 kB values
+    Large,
+}
+
+/// The size of a run, and the limits that go with it.
+#[derive(Debug)]
+pub struct Scale {
+    /// The number of keys of each shape is divided by this.
+    divisor: u64,
+    /// The node's additional arguments.
+    settings: &'static [&'static str],
+    /// The limit for the store, which is the data directory without the log, after all keys are deleted.
+    emptied_bytes_max: u64,
+    anonymous_bytes_max: u64,
+    /// The time that the node has to return disk space.
+    reclaim_timeout: Duration,
+    /// The data directory has settled when its size stays the same for this long.
+    settle_time: Duration,
+}
+
+impl Scale {
+    /// The full size, with default settings.
+    pub const FULL: Scale = Scale {
+        divisor: 1,
+        settings: &[],
+        emptied_bytes_max: 500_000_000,
+        anonymous_bytes_max: 500 << 20,
+        reclaim_timeout: Duration::from_secs(300),
+        settle_time: Duration::from_secs(10),
+    };
+
+    /// A twentieth of the keys. The overlay and the log are small too, so that they do not hide the growth of the store.
+    pub const QUICK: Scale = Scale {
+        divisor: 20,
+        settings: &["--overlay-bytes=4194304", "--log-segment-bytes=9437184", "--log-margin-bytes=9437184"],
+        emptied_bytes_max: 10_000_000,
+        anonymous_bytes_max: 200 << 20,
+        reclaim_timeout: Duration::from_secs(60),
+        settle_time: Duration::from_secs(2),
+    };
+}
+
+/// Runs the test for one shape or for all, and returns its measurements.
+pub async fn run(scale: &Scale, only: Option<Shape>) -> Outcome<String> {
+    disk::require_real()?;
+    let mut figures = Vec::new();
+    for &shape in Shape::value_variants().iter().filter(|shape| only.is_none_or(|only| only == **shape)) {
+        let mut cluster = Cluster::start(1, scale.settings).await?;
+        let outcome = measure(&mut cluster, shape, scale).await;
+        figures.push(cluster.explain(outcome)?);
+    }
+    Ok(figures.join("; "))
+}
+
+async fn measure(cluster: &mut Cluster, shape: Shape, scale: &Scale) -> Outcome<String> {
+    let (keys, value_bytes, connections) = match shape {
+        Shape::Small => (1_000_000, 256, 256),
+        Shape::Medium => (300_000, 4_000, 128),
+        Shape::Large => (12_000, 100_000, 32),
+    };
+    let keys = keys / scale.divisor;
+    let name = format!("{} keys of {} B", thousands(keys), thousands(value_bytes as u64));
+    println!("{name}");
+    let address = cluster.address(0).to_owned();
+    let process = &*cluster.process(0);
+    let scenario =
+        Scenario { address, data: process.recipe().data.clone(), keys, value_bytes, connections, scale };
+    let mut peaks = Peaks::default();
+    let outcome = tokio::select! {
+        outcome = scenario.run() => outcome,
+        Err(failure) = peaks.track(process) => Err(failure),
+    };
+    let (directory, anonymous) = (mib(peaks.directory_bytes), mib(peaks.anonymous_bytes));
+    let peak_figures = format!("peak directory {directory}, peak anonymous memory {anonymous}");
+    println!("  {peak_figures}");
+    let figures = outcome?;
+    ensure(peaks.anonymous_bytes < scale.anonymous_bytes_max, || {
+        format!("{name}: anonymous memory reached {anonymous}, over {}", mib(scale.anonymous_bytes_max))
+    })?;
+    Ok(format!("{name}: {figures}, {peak_figures}"))
+}
+
+/// The workload of one shape on a running node.
+struct Scenario<'a> {
+    address: String,
+    /// The node's data directory.
+    data: PathBuf,
+    keys: u64,
+    value_bytes: usize,
+    connections: usize,
+    scale: &'a Scale,
+}
+
+impl Scenario<'_> {
+    async fn run(&self) -> Outcome<String> {
+        let mut writes = self.put(0, Keys::Each(0..self.keys)).await?;
+        self.compact().await?;
+        let loaded = self.settled_bytes().await?;
+        println!("  loaded: {}; directory {}", describe(&writes), mib(loaded));
+
+        for round in 1..=ROUNDS {
+            let done = self.overwrite(round).await?;
+            let before = disk::taken_bytes(&self.data)?;
+            let waited = self.wait_until_store_is_below(2 * loaded, "twice the loaded directory").await?;
+            println!(
+                "  round {round}: {}; directory {}, within the limit after {} s",
+                describe(&done),
+                mib(before),
+                waited.as_secs()
+            );
+            writes = writes.and(done);
+        }
+        let overwritten = self.settled_bytes().await?;
+        println!("  overwritten: directory {}", mib(overwritten));
+
+        self.delete_all().await?;
+        self.compact().await?;
+        let limit = self.scale.emptied_bytes_max;
+        let waited = self.wait_until_store_is_below(limit, "the limit after deleting all keys").await?;
+        let emptied = format!("store below {} MB {} s after deletion", limit / 1_000_000, waited.as_secs());
+        println!("  {emptied}: {}", mib(self.store_bytes()?));
+        Ok(format!(
+            "{} loaded, {} overwritten, {emptied}, longest write {} ms",
+            mib(loaded),
+            mib(overwritten),
+            writes.longest.as_millis()
+        ))
+    }
+
+    /// Overwrites each key once, in random order, and compacts history along the way and at the end.
+    async fn overwrite(&self, round: u64) -> Outcome<Done> {
+        let mut order: Vec<u64> = (0..self.keys).collect();
+        let mut random = Random::new(round);
+        order.sort_by_cached_key(|_| random.draw());
+        let mut done = Done::default();
+        for part in order.chunks(order.len().div_ceil(COMPACTIONS_PER_ROUND)) {
+            done = done.and(self.put(round, Keys::Listed(part.into())).await?);
+            self.compact().await?;
+        }
+        Ok(done)
+    }
+
+    async fn put(&self, round: u64, keys: Keys) -> Outcome<Done> {
+        let work = Work::PutIncompressible { round, bytes: self.value_bytes };
+        load::run(std::slice::from_ref(&self.address), self.connections, work, keys).await
+    }
+
+    /// Compacts all history.
+    async fn compact(&self) -> Outcome<()> {
+        let status: ClusterAnswer =
+            self.send(Ask::get("/v1/cluster")).await?.well("get the revision")?.json()?;
+        let body = format!(r#"{{"revision":{}}}"#, status.store.revision);
+        self.send(Ask { method: "POST", ..Ask::put("/v1/compact", &body) }).await?.well("compact")?;
+        Ok(())
+    }
+
+    /// Deletes by prefix, which leaves a tombstone for each key, unlike a clear.
+    async fn delete_all(&self) -> Outcome<()> {
+        let started = Instant::now();
+        loop {
+            let response = self.send(Ask { method: "DELETE", ..Ask::get("/v1/kv?prefix=key-") }).await?;
+            // A 504 means that the request's deadline passed with only some of the keys deleted.
+            if response.status != 504 || started.elapsed() > self.scale.reclaim_timeout {
+                response.well("delete all keys")?;
+                println!("  deleted all keys in {:.1} s", started.elapsed().as_secs_f64());
+                return Ok(());
+            }
+        }
+    }
+
+    async fn send(&self, request: Ask<'_>) -> Outcome<Answer> {
+        let response = send(&self.address, request, REQUEST_TIMEOUT).await;
+        response.context(format!("{} {}", request.method, request.path))
+    }
+
+    /// Returns the size of the data directory without the log.
+    fn store_bytes(&self) -> Outcome<u64> {
+        let log = disk::taken_bytes(&self.data.join("log"))?;
+        Ok(disk::taken_bytes(&self.data)?.saturating_sub(log))
+    }
+
+    /// Waits until the store is smaller than `limit`, and returns how long that took.
+    async fn wait_until_store_is_below(&self, limit: u64, limit_name: &str) -> Outcome<Duration> {
+        let started = Instant::now();
+        loop {
+            let (bytes, waited) = (self.store_bytes()?, started.elapsed());
+            if bytes < limit {
+                return Ok(waited);
+            }
+            ensure(waited < self.scale.reclaim_timeout, || {
+                let (bytes, limit, seconds) = (mib(bytes), mib(limit), waited.as_secs());
+                format!("the store still takes {bytes} after {seconds} s, but {limit_name} is {limit}")
+            })?;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+        }
+    }
+
+    /// Waits until the size of the data directory stops changing, and returns it.
+    async fn settled_bytes(&self) -> Outcome<u64> {
+        let started = Instant::now();
+        let (mut bytes, mut changed) = (disk::taken_bytes(&self.data)?, started);
+        while changed.elapsed() < self.scale.settle_time {
+            ensure(started.elapsed() < self.scale.reclaim_timeout, || {
+                format!(
+                    "the size of the data directory still changes after {} s",
+                    started.elapsed().as_secs()
+                )
+            })?;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            let now = disk::taken_bytes(&self.data)?;
+            if now != bytes {
+                (bytes, changed) = (now, Instant::now());
+            }
+        }
+        Ok(bytes)
+    }
+}
+
+fn describe(writes: &Done) -> String {
+    format!("{:.0} put/s, longest {} ms", writes.per_second(), writes.longest.as_millis())
+}
+
+/// The highest values sampled so far.
+#[derive(Default)]
+struct Peaks {
+    directory_bytes: u64,
+    anonymous_bytes: u64,
+}
+
+impl Peaks {
+    /// Samples the node until the future is dropped, or a measurement fails.
+    async fn track(&mut self, process: &Process) -> Outcome<Infallible> {
+        loop {
+            self.directory_bytes = self.directory_bytes.max(disk::taken_bytes(&process.recipe().data)?);
+            self.anonymous_bytes = self.anonymous_bytes.max(process.anonymous_bytes()?);
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+        }
+    }
+}
