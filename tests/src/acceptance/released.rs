@@ -18,11 +18,15 @@ use clap::ValueEnum;
 use corrections::Corrections;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
+use upgrade::Security;
+
+/// The only release without cluster keys, roles and etcd's API.
+const FIRST_RELEASE: &str = "aa0670a";
 
 /// Options of the test.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Go to this build and back only once.
+    /// Run only one upgrade and rollback for each release.
     pub quick: bool,
     /// Run only this part.
     pub only: Option<Part>,
@@ -47,6 +51,7 @@ pub async fn run(options: &Options) -> Outcome<String> {
     let mut corrections = Corrections::open(&folder)?;
     let (mut all_figures, mut wrong) = (Vec::new(), 0);
     for release in releases(&folder)? {
+        let commit = release.file_name().unwrap_or_default().to_string_lossy();
         for part in
             Part::value_variants().iter().filter(|part| options.only.is_none_or(|only| only == **part))
         {
@@ -54,8 +59,9 @@ pub async fn run(options: &Options) -> Outcome<String> {
                 Part::Descriptions => descriptions(&release)?,
                 Part::Commands => transcripts::play(&release, &mut corrections).await?,
                 Part::Data => data::open(&release).await?,
-                Part::Upgrade => (upgrade(&release, options.quick).await?, Vec::new()),
+                Part::Upgrade => (upgrade(&commit, options.quick).await?, Vec::new()),
             };
+            let figures = format!("{commit}: {figures}");
             println!("{figures}");
             let differences = corrections.sift(differences);
             differences.iter().for_each(|difference| println!("- {difference}"));
@@ -119,15 +125,21 @@ fn descriptions(release: &Path) -> Outcome<(String, Vec<String>)> {
     Ok((format!("{paths} paths, the chart's values and alerts described"), lost))
 }
 
-async fn upgrade(release: &Path, quick: bool) -> Outcome<String> {
-    let commit = release.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    match binary::released(&commit)? {
-        None => {
-            Ok(format!("SKIPPED the upgrade from {commit}: tests/released/build has not made its programs"))
-        }
-        Some(programs) => {
-            let ways = [How::Terminate, How::Kill];
-            upgrade::there_and_back(&programs, if quick { &ways[..1] } else { &ways }).await
-        }
+async fn upgrade(commit: &str, quick: bool) -> Outcome<String> {
+    let Some(programs) = binary::released(commit)? else {
+        return Ok("SKIPPED the upgrade: tests/released/build has not made its programs".into());
+    };
+    let ways: &[How] = if quick { &[How::Terminate] } else { &[How::Terminate, How::Kill] };
+    let modes: &[Security] = if commit == FIRST_RELEASE {
+        &[Security::Disabled]
+    } else if quick {
+        &[Security::Enabled]
+    } else {
+        &[Security::Disabled, Security::Enabled]
+    };
+    let mut figures = Vec::new();
+    for &security in modes {
+        figures.push(upgrade::there_and_back(&programs, ways, security).await?);
     }
+    Ok(figures.join("; "))
 }

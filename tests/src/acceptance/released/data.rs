@@ -1,10 +1,14 @@
 //! What a release left behind opens whole: the data directories of its three nodes, of which one was killed, and its backup.
+//!
+//! A release with feature level 3 also left its cluster key, and responses of etcd's API and to callers with a token.
 
 use super::answer;
 use crate::backup;
-use crate::cluster::Cluster;
+use crate::binary;
+use crate::cluster::{Cluster, OWN_ADDRESS, PATIENCE};
 use crate::failure::{Context, Outcome, ensure};
-use crate::http::Ask;
+use crate::http::{Ask, send};
+use balsa_tls::{ClusterKeys, jwt};
 use serde::Deserialize;
 use serde_json::Value;
 use std::path::Path;
@@ -21,9 +25,17 @@ struct Answered {
     /// The `Balsa-Session` of a write that the release had already applied: the answer is the recorded one.
     #[serde(default)]
     session: String,
+    /// The caller's token; `None`: an administrator.
+    token: Option<String>,
     #[serde(default)]
     body: String,
     answer: Value,
+}
+
+impl Answered {
+    fn reads_history(&self) -> bool {
+        self.path.contains("revision=") || self.body.contains(r#""revision":"#)
+    }
 }
 
 /// Opens both with this build. Returns what was compared, and the differences.
@@ -37,11 +49,26 @@ pub(super) async fn open(release: &Path) -> Outcome<(String, Vec<String>)> {
         serde_json::from_slice(&answers).context(format!("read {}", file.display()))?;
     let mut differences = Vec::new();
 
-    let mut cluster = Cluster::start(NODES, &[]).await?;
+    let unpacked = tempfile::tempdir_in(binary::scratch()?).context("create a directory")?;
+    unpack(release, unpacked.path())?;
+    let key = unpacked.path().join("cluster.key");
+    let (mut settings, mut admin_token) = (Vec::new(), None);
+    if key.exists() {
+        settings.extend(["--cluster-key", binary::text(&key)?, "--etcd-listen", OWN_ADDRESS]);
+        let keys = ClusterKeys::parse(&std::fs::read(&key).context("read the cluster key")?);
+        let token = jwt::admin_token(&keys.context("parse the cluster key")?, "tests");
+        admin_token = Some(token.context("make an administrator's token")?);
+    }
+    for answered in answers.iter_mut().filter(|answered| answered.token.is_none()) {
+        answered.token.clone_from(&admin_token);
+    }
+
+    let mut cluster = Cluster::start(NODES, &settings).await?;
     cluster.kill_all()?;
     for node in 0..NODES {
         cluster.wipe(node)?;
-        unpack(release, node, &cluster.process(node).recipe().data)?;
+        let released = unpacked.path().join(format!("node-{}", node + 1));
+        std::fs::rename(released, &cluster.process(node).recipe().data).context("move a data directory")?;
         cluster.restart(node)?;
     }
     let ready = cluster.wait_until_all_are_ready().await;
@@ -52,8 +79,10 @@ pub(super) async fn open(release: &Path) -> Outcome<(String, Vec<String>)> {
     let mut compared = NODES * answers.len();
     drop(cluster);
 
-    answers.retain(|answered| !answered.path.contains("revision=")); // a restored cluster has no past
-    let mut cluster = backup::blank().await?;
+    answers.retain(|answered| !answered.reads_history()); // a restored cluster has no history
+    let mut cluster = Cluster::start(1, &settings).await?;
+    cluster.kill(0)?;
+    cluster.wipe(0)?;
     backup::restore(&mut cluster, 0, &release.join("backup.balsa"), true).await?;
     cluster.restart(0)?;
     let ready = cluster.wait_until_ready(0).await;
@@ -63,12 +92,12 @@ pub(super) async fn open(release: &Path) -> Outcome<(String, Vec<String>)> {
     Ok((format!("{compared} answers of {NODES} nodes and a restored backup compared"), differences))
 }
 
-fn unpack(release: &Path, node: usize, into: &Path) -> Outcome<()> {
-    let (archive, member) = (release.join("data.tar.xz"), format!("data/node-{}", node + 1));
+fn unpack(release: &Path, into: &Path) -> Outcome<()> {
+    let archive = release.join("data.tar.xz");
     let mut tar = Command::new("tar");
-    tar.arg("--extract").arg("--file").arg(archive).arg("--directory").arg(into);
-    let status = tar.args(["--strip-components=2", &member]).status().context("run tar")?;
-    ensure(status.success(), || format!("tar could not unpack {member}: {status}"))
+    tar.arg("--extract").arg("--file").arg(&archive).arg("--directory").arg(into);
+    let status = tar.arg("--strip-components=1").status().context("run tar")?;
+    ensure(status.success(), || format!("tar could not unpack {}: {status}", archive.display()))
 }
 
 async fn compare(
@@ -78,10 +107,15 @@ async fn compare(
     answers: &[Answered],
     differences: &mut Vec<String>,
 ) -> Outcome<()> {
-    for Answered { method, path, session, body, answer } in answers {
-        let headers = [("content-type", "application/json"), ("balsa-session", session.as_str())];
-        let headers = if session.is_empty() { &headers[..1] } else { &headers };
-        let found = cluster.ask_well(node, Ask { method, path, headers, body }).await?;
+    for Answered { method, path, session, token, body, answer } in answers {
+        let bearer = token.as_ref().map(|token| format!("Bearer {token}")).unwrap_or_default();
+        // Headers with an empty value are not sent.
+        let headers =
+            &[("content-type", "application/json"), ("balsa-session", session), ("authorization", &bearer)];
+        let address =
+            cluster.argument(node, if path.starts_with("/v3/") { "--etcd-listen" } else { "--listen" })?;
+        let found = send(&address, Ask { method, path, headers, body }, PATIENCE).await;
+        let found = found.context(format!("{method} {path} at {whose}"))?;
         let difference = answer::difference(answer, &found.json()?);
         differences.extend(difference.map(|what| format!("{whose}, {method} {path}: {what}")));
     }

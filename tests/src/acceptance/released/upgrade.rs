@@ -1,15 +1,18 @@
 //! A cluster goes from a released build to this one and back, node by node, without a failed request.
 //!
-//! Two loads run meanwhile: this build's client crate, and the released command line tool.
+//! Two loads run meanwhile: this build's client crate, and the released command line tool. Each restarted node also
+//! flushes and compacts its store, so that each build opens tables that the other one wrote.
 
 use crate::acceptance::failover::ensure_unharmed;
 use crate::binary;
-use crate::cluster::{Cluster, Disks, PATIENCE, eventually};
+use crate::cluster::{Cluster, Disks, OWN_ADDRESS, PATIENCE, eventually};
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::http::Ask;
+use crate::http::{Ask, send};
 use crate::strike::How;
 use balsa_client::failover::{self, Plan};
+use balsa_tls::{ClusterKeys, ca_certificates, new_key};
 use rustix::process::Signal;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -21,21 +24,45 @@ const NODES: usize = 3;
 const END: &str = "upgrade/end";
 /// The label of the digests that are published most often.
 const NEWEST: &str = "{every=\"256\"}";
+/// A small overlay and a short history, so that a few writes cause flushes and compactions.
+const SETTINGS: [&str; 3] = ["--overlay-bytes=131072", "--value-bytes-max=16384", "--history-revisions=200"];
+/// This many values of [`FILLER_BYTES`] fill the overlay six times.
+const FILLER_WRITES: usize = 50;
+const FILLER_BYTES: usize = 16_000;
+
+/// The cluster's configuration.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Security {
+    /// No cluster key, and no write that needs feature level 3.
+    Disabled,
+    /// Feature level 3: TLS between the peers, roles, a token for the released tool, and writes through etcd's API.
+    Enabled,
+}
 
 /// Goes there and back once for each way to stop the nodes.
-pub(super) async fn there_and_back(programs: &Path, ways: &[How]) -> Outcome<String> {
+pub(super) async fn there_and_back(programs: &Path, ways: &[How], security: Security) -> Outcome<String> {
     let (old, new) = (programs.join("balsa-node"), binary::node()?);
-    let mut cluster = Cluster::start_build(old.clone(), Disks::Sound, NODES, &[]).await?;
+    let key = tempfile::NamedTempFile::new().context("create a file for the cluster key")?;
+    let mut settings = SETTINGS.to_vec();
+    if security == Security::Enabled {
+        std::fs::write(&key, new_key().context("make a cluster key")?).context("write the cluster key")?;
+        settings.extend(["--cluster-key", binary::text(key.path())?, "--etcd-listen", OWN_ADDRESS]);
+    }
+    let mut cluster = Cluster::start_build(old.clone(), Disks::Sound, NODES, &settings).await?;
     let addresses: Vec<String> = (0..NODES).map(|node| cluster.address(node).to_owned()).collect();
     let mut released = Command::new(programs.join("balsa"));
-    released.args(["--endpoints", &addresses.join(","), "load", "--until", END]);
+    match security {
+        Security::Disabled => released.env("BALSA_ENDPOINTS", addresses.join(",")),
+        Security::Enabled => released.envs(grant_access(&cluster, key.path()).await?),
+    };
+    released.args(["load", "--until", END]);
     released.args(["--writes-per-second", "50", "--reads-per-second", "50", "--clients", "4"]);
     released.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let released = released.spawn().context("run the released balsa")?;
 
     let plan = Plan { writes_per_second: 50, reads_per_second: 50, clients: 4, ..Plan::new(addresses) };
     let report = failover::under_load(&plan, async || {
-        let went = go(&mut cluster, &[&new, &old], ways).await;
+        let went = go(&mut cluster, &[&new, &old], ways, security).await;
         went.map_err(|Failure(why)| failover::Failure(why))
     });
     let report = report.await.context("run the load");
@@ -50,15 +77,45 @@ pub(super) async fn there_and_back(programs: &Path, ways: &[How]) -> Outcome<Str
     }));
     cluster.explain(agreed)?;
     Ok(format!(
-        "{} times to this build and back, {} writes, 0 lost, 0 twice, 0 errors, longest gap {} ms",
+        "{} times to this build and back{}, {} writes, 0 lost, 0 twice, 0 errors, longest gap {} ms",
         ways.len(),
+        if security == Security::Enabled { " at feature level 3" } else { "" },
         report.writes.ok,
         report.gap_longest.as_millis()
     ))
 }
 
+/// Creates roles for both loads, and returns the environment with which the released tool authenticates over TLS. This build's
+/// load and the writes through etcd's API are anonymous.
+async fn grant_access(cluster: &Cluster, key: &Path) -> Outcome<[(&'static str, String); 3]> {
+    let allow = |prefixes: &[&str]| -> Value {
+        prefixes.iter().map(|prefix| json!({"prefix": prefix, "can": ["read", "write"]})).collect()
+    };
+    let anonymous = json!({"allow": allow(&["failover-test/", "etcd"])});
+    cluster.ask_well(0, Ask::put("/v1/roles/anonymous", &anonymous.to_string())).await?;
+    let load = json!({"allow": allow(&["load/", END]), "members": ["released"]});
+    cluster.ask_well(0, Ask::put("/v1/roles/load", &load.to_string())).await?;
+    let request = Ask { method: "POST", ..Ask::put("/v1/tokens", r#"{"name":"released"}"#) };
+    let created: Value = cluster.ask_well(0, request).await?.json()?;
+
+    let keys = ClusterKeys::parse(&std::fs::read(key).context("read the cluster key")?);
+    let ca = ca_certificates(&keys.context("parse the cluster key")?).context("derive the CA certificate")?;
+    let endpoints: Vec<String> =
+        (0..NODES).map(|node| format!("https://{}", cluster.address(node))).collect();
+    Ok([
+        ("BALSA_ENDPOINTS", endpoints.join(",")),
+        ("BALSA_CA", ca),
+        ("BALSA_TOKEN", created["token"].as_str().unwrap_or_default().to_owned()),
+    ])
+}
+
 /// Replaces all nodes by each of these builds in turn. Returns when each node was stopped.
-async fn go(cluster: &mut Cluster, builds: &[&PathBuf], ways: &[How]) -> Outcome<Vec<Instant>> {
+async fn go(
+    cluster: &mut Cluster,
+    builds: &[&PathBuf],
+    ways: &[How],
+    security: Security,
+) -> Outcome<Vec<Instant>> {
     let mut stops = Vec::new();
     for how in ways {
         for build in builds {
@@ -76,12 +133,35 @@ async fn go(cluster: &mut Cluster, builds: &[&PathBuf], ways: &[How]) -> Outcome
                 cluster.restart(node)?;
                 cluster.wait_until_ready(node).await?;
                 cluster.wait_for_voters(node, NODES).await?;
+                fill_overlay(cluster, node).await?;
+                if security == Security::Enabled {
+                    write_through_etcd_api(cluster, node).await?;
+                }
                 agree(cluster).await?;
             }
             println!("all nodes run {}", build.display());
         }
     }
     Ok(stops)
+}
+
+/// Overwrites a few keys until every node has flushed its overlay several times.
+async fn fill_overlay(cluster: &Cluster, node: usize) -> Outcome<()> {
+    let body = json!({"value": "x".repeat(FILLER_BYTES)}).to_string();
+    for write in 0..FILLER_WRITES {
+        cluster.ask_well(node, Ask::put(&format!("/v1/kv/filler/{}", write % 10), &body)).await?;
+    }
+    Ok(())
+}
+
+/// Puts the key `etcd` in a nested transaction, a log entry that only exists from feature level 3 on.
+async fn write_through_etcd_api(cluster: &Cluster, node: usize) -> Outcome<()> {
+    let put = json!({"request_put": {"key": "ZXRjZA==", "value": "/wA="}});
+    let body = json!({"success": [{"request_txn": {"success": [put]}}]}).to_string();
+    let request = Ask { method: "POST", ..Ask::put("/v3/kv/txn", &body) };
+    let response = send(&cluster.argument(node, "--etcd-listen")?, request, PATIENCE).await;
+    response.context("write through etcd's API")?.well("a transaction of etcd's API")?;
+    Ok(())
 }
 
 /// Waits until all nodes publish the same digest of their state at the same index, whatever build each of them runs.
