@@ -10,7 +10,7 @@ pub struct Config {
     pub id: NodeId,
     /// The shortest election timeout in ticks while links and disks are fast. Each timeout is drawn at random from
     /// `[election_ticks, 2 * election_ticks)`. A leader also steps down after this time if it hears from no quorum or its
-    /// disk has stalled.
+    /// disk has stalled, provided that the other voters form a quorum; otherwise it waits `election_stretch_max` times as long.
     pub election_ticks: u32,
     /// The factor by which `election_ticks` may be stretched while links or disks are slow; 1: never.
     pub election_stretch_max: u32, // second evening: pace

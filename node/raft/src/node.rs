@@ -473,10 +473,14 @@ impl Raft {
         self.timeout = least + self.random.below(least);
     }
 
-    /// Whether a write to the log has been in flight for an election timeout (hazard 13). Such a node must not lead.
+    /// Whether a write to the log has been in flight for an election timeout (hazard 13). Such a node does not campaign.
     pub(crate) fn is_disk_stalled(&self) -> bool {
-        let limit = u64::from(self.pace.timeout());
-        self.pipeline.oldest_since().is_some_and(|since| self.now - since >= limit)
+        self.is_disk_stalled_for(self.pace.timeout())
+    }
+
+    /// Whether a write to the log has been in flight for at least `ticks` ticks.
+    pub(crate) fn is_disk_stalled_for(&self, ticks: u32) -> bool {
+        self.pipeline.oldest_since().is_some_and(|since| self.now - since >= u64::from(ticks))
     }
 
     pub(crate) fn leading(&self) -> Option<&Leader> {

@@ -87,6 +87,11 @@ impl Pace {
         self.timeout
     }
 
+    /// The limit to which the election timeout may be stretched, in ticks.
+    pub(crate) fn timeout_max(&self) -> u32 {
+        self.most
+    }
+
     /// A leader that this node still follows, or a peer that it still leads, was silent for `ticks` ticks until now.
     pub(crate) fn was_silent(&mut self, now: u64, ticks: u64) {
         self.gave_up = false;

@@ -3,7 +3,8 @@
 //! The leader counts itself only up to what its own disk has confirmed (hazard 4). It counts only entries of its own
 //! term, which commits all earlier entries too (thesis 3.6.2, hazard 1). It steps down when it has not heard from a
 //! quorum for an election timeout, when its disk has stalled that long (hazard 13), and when an entry that removes it has
-//! committed (thesis 4.2.2). In the latter two cases it names a successor.
+//! committed (thesis 4.2.2). In the latter two cases it names a successor. A leader that the others cannot replace waits
+//! longer before it steps down ([`Raft::step_down_timeout`]).
 
 use crate::message::Body;
 use crate::node::Raft;
@@ -109,7 +110,8 @@ impl Raft {
 
     /// One tick of a leader's clock.
     pub(crate) fn tick_leader(&mut self) {
-        if self.is_disk_stalled() {
+        let step_down_timeout = self.step_down_timeout();
+        if self.is_disk_stalled_for(step_down_timeout) {
             self.resigned = Some(Resignation::DiskStalled);
             // Spare the others the wait for a timeout.
             return self.retire();
@@ -134,9 +136,8 @@ impl Raft {
         if leader.ticks_since_quorum_check >= self.pace.timeout() {
             leader.ticks_since_quorum_check = 0;
             let (me, peers) = (self.config.id, &leader.peers);
-            heard = has_quorum(self.log.membership(), |id| {
-                id == me || peers.get(&id).is_some_and(|peer| peer.active)
-            });
+            let answers = |peer: &Progress| peer.active || peer.heard_within(step_down_timeout, self.now);
+            heard = has_quorum(self.log.membership(), |id| id == me || peers.get(&id).is_some_and(answers));
             // Second evening (departing peers): a removed peer that is silent need not be told.
             let commit = self.log.commit();
             leader
@@ -149,6 +150,16 @@ impl Raft {
             self.pace.gave_up();
             self.become_follower(self.hard_state.term, None);
         }
+    }
+
+    /// Returns how many ticks this leader tolerates a stalled disk or a silent quorum.
+    ///
+    /// If every quorum includes this node, as with one or two voters, stepping down cannot restore service and only adds an
+    /// election to the outage. Such a leader waits for the longest election timeout. It does step down then, so that clients
+    /// and readiness checks learn that the cluster cannot commit.
+    fn step_down_timeout(&self) -> u32 {
+        let is_replaceable = has_quorum(self.log.membership(), |id| id != self.config.id);
+        if is_replaceable { self.pace.timeout() } else { self.pace.timeout_max() }
     }
 
     /// A peer's log is durable and equal to ours up to `index`.
