@@ -65,7 +65,9 @@ fn a_variable_that_means_nothing_may_be_why_another_is_missing() {
 #[test]
 fn a_cluster_on_this_machine_ignores_what_describes_a_single_node() {
     let folder = tempfile::tempdir().unwrap();
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
+    // The peer port is 300 above the client port. Both are below the ephemeral range, so no outgoing connection takes them.
+    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    let port = (9_000..9_300).find(|port| is_free(*port) && is_free(port + 300)).unwrap().to_string();
     let mut command = Command::new(env!("CARGO_BIN_EXE_balsa-node"));
     command.env_clear().envs([("BALSA_JOIN", "http://127.0.0.1:1"), ("BALSA_ADVERTISE", "elsewhere:1")]);
     command.args(["dev", "--nodes", "1", "--base-port", &port, "--data"]).arg(folder.path());

@@ -22,8 +22,9 @@ use tempfile::TempDir;
 
 /// How long to wait for a condition: much longer than it takes, even on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(30);
-/// How long to wait for an answer.
-const ASK_PATIENCE: Duration = Duration::from_secs(10);
+/// Arguments for a test that asserts that there is no election. On a busy machine, a disk can stall for longer than the default
+/// election timeout, and the leader then rightly steps down.
+pub const LONG_TIMEOUTS: [&str; 4] = ["--election-timeout-ms", "5000", "--request-timeout-ms", "20000"];
 /// How often to check a condition.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// How many times to try to start with other ports.
@@ -385,7 +386,7 @@ impl Cluster {
 
     /// Sends a request to a node.
     pub async fn ask(&self, node: usize, ask: Ask<'_>) -> Result<Answer, NoAnswer> {
-        send(self.address(node), ask, ASK_PATIENCE).await
+        send(self.address(node), ask, PATIENCE).await
     }
 
     /// Sends a request to a node, which must answer 2xx.

@@ -1,5 +1,5 @@
 //! A proxy between nodes, with which a test can break connections: it forwards them, cuts bulk streams after a given number of
-//! bytes, and answers those that speak TLS as if the node had no key.
+//! bytes or pauses them there, and answers those that speak TLS as if the node had no key.
 
 use crate::failure::{Context, Outcome};
 use std::collections::VecDeque;
@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 const FIRST_BYTE_OF_TLS: u8 = 0x16;
@@ -34,6 +35,8 @@ struct Shared {
     bulk_bytes: AtomicU64,
     /// The numbers of bytes, over all bulk streams, at which a stream is cut.
     cuts: Mutex<VecDeque<u64>>,
+    /// Bulk streams are paused while `bulk_bytes` is at least this.
+    pause_at: watch::Sender<Option<u64>>,
 }
 
 impl Proxy {
@@ -48,6 +51,7 @@ impl Proxy {
             plain: AtomicU64::new(0),
             bulk_bytes: AtomicU64::new(0),
             cuts: Mutex::new(cuts.iter().copied().collect()),
+            pause_at: watch::Sender::new(None),
         });
         let forwarding = Arc::clone(&shared);
         let task = tokio::spawn(async move {
@@ -73,6 +77,11 @@ impl Proxy {
         self.shared.bulk_bytes.load(Ordering::Relaxed)
     }
 
+    /// Pauses bulk streams once they have forwarded `bytes` in total. `None` lets them continue.
+    pub fn pause_bulk_at(&self, bytes: Option<u64>) {
+        self.shared.pause_at.send_replace(bytes);
+    }
+
     /// The number of cuts still to come.
     pub fn cuts_left(&self) -> usize {
         self.shared.cuts.lock().unwrap_or_else(PoisonError::into_inner).len()
@@ -92,6 +101,12 @@ impl Shared {
         let counter = if speaks_tls { &self.encrypted } else { &self.plain };
         counter.fetch_add(1, Ordering::Relaxed);
         speaks_tls && self.breaks_tls.load(Ordering::Relaxed)
+    }
+
+    async fn wait_while_bulk_is_paused(&self) {
+        let forwarded = self.bulk_bytes.load(Ordering::Relaxed);
+        // Cannot fail, because `self` holds the sender.
+        let _ = self.pause_at.subscribe().wait_for(|at| at.is_none_or(|at| forwarded < at)).await;
     }
 
     /// Counts forwarded bytes. Returns true if the stream must break here.
@@ -119,8 +134,11 @@ async fn forward(shared: Arc<Shared>, mut near: TcpStream) {
         let mut is_bulk = None;
         while let Ok(length @ 1..) = near_in.read(&mut buffer).await {
             let bulk = *is_bulk.get_or_insert_with(|| buffer.starts_with(BULK));
-            if bulk && shared.count(length) {
-                return;
+            if bulk {
+                shared.wait_while_bulk_is_paused().await;
+                if shared.count(length) {
+                    return;
+                }
             }
             if far_out.write_all(&buffer[..length]).await.is_err() {
                 return;

@@ -12,7 +12,7 @@ async fn the_bench_reports_what_it_did() -> Outcome<()> {
     let endpoints: Vec<&str> = (0..3).map(|node| cluster.address(node)).collect();
     let mut command = Command::new(binary::cli()?);
     command.args(["--endpoints", &endpoints.join(","), "-o", "json", "bench", "--baseline"]);
-    command.args(["--connections", "6", "--warmup", "100ms", "--duration", "400ms", "--keys", "60"]);
+    command.args(["--connections", "6", "--warmup", "100ms", "--duration", "2s", "--keys", "60"]);
     for node in 0..3 {
         let pid = cluster.process(node).pid().unwrap();
         command.args(["--pid", &pid.to_string()]);

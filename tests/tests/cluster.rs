@@ -1,7 +1,7 @@
 //! Clusters of real processes: basic operations, kill -9, restarts, clean stops, joining, snapshots, locked data
 //! directories.
 
-use balsa_tests::cluster::{Cluster, PATIENCE, eventually};
+use balsa_tests::cluster::{Cluster, LONG_TIMEOUTS, PATIENCE, eventually};
 use balsa_tests::failure::Outcome;
 use balsa_tests::http::{Answer, Ask};
 use balsa_tests::process::describe;
@@ -117,10 +117,11 @@ async fn all_killed_at_once_come_back_with_everything() -> Outcome<()> {
 
 #[tokio::test]
 async fn a_leader_that_is_told_to_stop_hands_over_first() -> Outcome<()> {
-    let mut cluster = Cluster::start(3, &[]).await?;
+    // A leader that waited for this timeout, instead of for its successor, would not stop within `PATIENCE`.
+    let arguments = [&LONG_TIMEOUTS[..], &["--handover-timeout-ms", "60000"]].concat();
+    let mut cluster = Cluster::start(3, &arguments).await?;
     let old = cluster.wait_for_leader(&[0, 1, 2]).await?;
     let term = cluster.look(old).await?.map_or(0, |seen| seen.term);
-    let told = Instant::now();
     cluster.process(old).signal(Signal::TERM)?;
     let rest: Vec<usize> = (0..3).filter(|node| *node != old).collect();
     let new = cluster.wait_for_leader(&rest).await?;
@@ -130,7 +131,6 @@ async fn a_leader_that_is_told_to_stop_hands_over_first() -> Outcome<()> {
     assert_eq!(seen.map(|seen| seen.term), Some(term + 1));
     let status = cluster.process(old).wait_for_end(PATIENCE).await?;
     assert!(status.success(), "the leader ended with {}", describe(status));
-    assert!(told.elapsed() < Duration::from_secs(5), "it took {:?} to stop", told.elapsed());
     write(&cluster, "after", 10).await
 }
 

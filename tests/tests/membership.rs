@@ -1,7 +1,7 @@
 //! Real processes that join and leave: scaling under load, removed nodes, and disks that return or are lost.
 
 use balsa_tests::acceptance::membership::{Load, Options, run};
-use balsa_tests::cluster::{Cluster, PATIENCE, eventually};
+use balsa_tests::cluster::{Cluster, LONG_TIMEOUTS, PATIENCE, eventually};
 use balsa_tests::failure::Outcome;
 use balsa_tests::http::Ask;
 use balsa_wire::cluster::Phase;
@@ -44,7 +44,7 @@ async fn a_node_that_was_removed_while_it_was_away_joins_again_under_another_ide
 
 #[tokio::test]
 async fn a_node_that_is_removed_while_it_runs_serves_nothing_and_says_who_does() -> Outcome<()> {
-    let mut cluster = Cluster::start(3, &[]).await?;
+    let mut cluster = Cluster::start(3, &LONG_TIMEOUTS).await?;
     cluster.ask_well(0, Ask::put("/a", "{\"value\":1}")).await?;
     let old = cluster.identity(2).await?;
     // The node that is removed receives the request itself.
@@ -188,14 +188,14 @@ async fn a_leader_that_gives_up_by_itself_has_handed_over_to_nobody() -> Outcome
         cluster.process(*node).signal(Signal::STOP)?;
     }
     let ask = Ask { method: "POST", path: "/v1/cluster/transfer-leadership", headers: &[], body: "{}" };
-    let mut told = Vec::new();
+    let mut told = vec![cluster.ask(leader, ask).await.map(|answer| answer.status).ok()];
     while cluster.look(leader).await?.is_some_and(|seen| seen.leader.is_some()) {
         told.push(cluster.ask(leader, ask).await.map(|answer| answer.status).ok());
     }
     for node in &others {
         cluster.process(*node).signal(Signal::CONT)?;
     }
-    assert!(!told.is_empty() && !told.contains(&Some(200)), "{told:?}");
+    assert!(!told.contains(&Some(200)), "{told:?}");
     Ok(())
 }
 

@@ -6,6 +6,9 @@ use balsa_tests::failure::{Context, Outcome};
 use std::time::Duration;
 
 const KEYS: u64 = 40_000;
+/// The link breaks after these numbers of bytes, and pauses after the last break.
+const CUTS: [u64; 2] = [3_000_000, 6_000_000];
+const PAUSE_AT: u64 = 7_000_000;
 /// Short history and log, so that a joining node needs a snapshot, which is sent slowly.
 const SMALL: [&str; 12] = [
     "--value-bytes-max",
@@ -24,22 +27,30 @@ const SMALL: [&str; 12] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_over_a_link_that_breaks_is_resumed_while_writes_go_on() -> Outcome<()> {
-    let mut cluster = Cluster::start(1, &SMALL).await?;
+    // With one or two voters, the leader then keeps leading even if a busy machine stalls its disk for seconds.
+    let mut cluster = Cluster::start(1, &[&SMALL[..], &["--election-stretch-max", "20"]].concat()).await?;
     let address = [cluster.address(0).to_string()];
     load::run(&address, 64, Work::Put { round: 0 }, Keys::Each(0..KEYS)).await?;
     let first = cluster.metric(0, "balsa_log_first_index").await?;
     assert!(first > 1, "the log was not released, so no snapshot is needed");
 
-    let (joined, proxy) = cluster.join_behind_proxy(0, &[3_000_000, 6_000_000]).await?;
+    let (joined, proxy) = cluster.join_behind_proxy(0, &CUTS).await?;
+    proxy.pause_bulk_at(Some(PAUSE_AT));
     let writing = {
         let address = address.clone();
         let overwrite = Keys::Random { below: KEYS, lasts: Duration::from_secs(6) };
         tokio::spawn(async move { load::run(&address, 4, Work::Put { round: 0 }, overwrite).await })
     };
+    eventually("the snapshot to reach the pause", PATIENCE, async || {
+        Ok((proxy.bulk_bytes() >= PAUSE_AT).then_some(()))
+    })
+    .await?;
+    // The transfer cannot end before these writes do, so they fail if a snapshot blocks writes.
+    load::run(&address, 4, Work::Put { round: 0 }, Keys::Each(0..100)).await?;
+    assert_eq!(cluster.metric(joined, "balsa_snapshots_in_progress{direction=\"in\"}").await?, 1);
+    proxy.pause_bulk_at(None);
     cluster.wait_until_ready(joined).await?;
-    let written = writing.await.context("write during a snapshot")??;
-    assert!(written.requests > 100, "{written:?}");
-    assert!(written.longest < Duration::from_secs(2), "a write stalled during the snapshot: {written:?}");
+    writing.await.context("write during a snapshot")??;
     assert_eq!(proxy.cuts_left(), 0, "the link never broke");
 
     let (sent, received) = (

@@ -313,14 +313,16 @@ async fn a_session_and_a_lock_last_from_when_they_were_asked_for() {
 
     let granted = Reply::ok(r#"{"lease":3,"ttl_ms":1200}"#).late(late);
     let stub = Stub::start([session(5), granted, Reply::Hang]).await;
-    let (begun, asking) = (Instant::now(), client(&[stub.address()], LONG, ExactlyOnce::Session));
+    let asking = client(&[stub.address()], LONG, ExactlyOnce::Session);
+    let begun = Instant::now();
     let held = asking.session(ttl).await.unwrap();
     is_over(begun).await;
     assert!(held.is_lost(), "the session");
 
     let locked = Reply::ok(r#"{"name":"l","token":3,"lease":3,"ttl_ms":1200}"#).late(late);
     let stub = Stub::start([session(5), locked, Reply::Hang]).await;
-    let (begun, asking) = (Instant::now(), client(&[stub.address()], LONG, ExactlyOnce::Session));
+    let asking = client(&[stub.address()], LONG, ExactlyOnce::Session);
+    let begun = Instant::now();
     let held = asking.lock("l").ttl(ttl).await.unwrap();
     is_over(begun).await;
     assert!(held.is_lost(), "the lock");

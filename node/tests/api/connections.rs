@@ -72,7 +72,7 @@ async fn an_excess_connection_gets_a_503() {
 
 #[tokio::test]
 async fn a_head_that_does_not_end_is_answered_and_closed() {
-    let server = start_with(limits(|limits| limits.head_timeout = Duration::from_millis(100))).await;
+    let server = start_with(limits(|limits| limits.head_timeout = Duration::from_secs(1))).await;
     for half in ["G", "GET /a HTTP/1.1\r\nhost: h\r\n"] {
         let answered = send_bytes(server.address, half.as_bytes()).await;
         assert!(answered.starts_with("HTTP/1.1 408 Request Timeout\r\n"), "{answered}");
@@ -92,7 +92,7 @@ async fn a_head_that_does_not_end_is_answered_and_closed() {
 #[tokio::test]
 async fn a_body_that_does_not_end_is_answered() {
     let mut setup = Setup::default();
-    setup.limits.request_timeout = Duration::from_millis(100);
+    setup.limits.request_timeout = Duration::from_secs(1);
     let server = start_with(setup).await;
     let half = b"PUT /a HTTP/1.1\r\nhost: h\r\ncontent-length: 100\r\n\r\n{\"value\":";
     let answered = send_bytes(server.address, half).await;
@@ -128,7 +128,7 @@ async fn slow_senders_do_not_hold_up_others() {
 
 #[tokio::test]
 async fn an_idle_connection_ends() {
-    let server = start_with(limits(|limits| limits.idle_timeout = Duration::from_millis(100))).await;
+    let server = start_with(limits(|limits| limits.idle_timeout = Duration::from_secs(1))).await;
     let mut never_used = TcpStream::connect(server.address).await.unwrap();
     let mut used = TcpStream::connect(server.address).await.unwrap();
     used.write_all(b"GET /a HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();

@@ -215,7 +215,7 @@ async fn probes_ask_for_a_quorum_and_for_room_unless_they_leave_these_out() {
 
 #[tokio::test]
 async fn a_connection_to_the_gateway_may_rest_as_long_as_any_other() {
-    let (head_timeout, idle_timeout) = (Duration::from_millis(20), Duration::from_millis(500));
+    let (head_timeout, idle_timeout) = (Duration::from_secs(1), Duration::from_secs(3));
     let connections = ConnectionLimits { head_timeout, idle_timeout, ..ConnectionLimits::default() };
     let server = start_with(Setup { connections, ..Setup::default() }).await;
     let began = std::time::Instant::now();

@@ -223,9 +223,9 @@ async fn a_range_is_not_deleted_based_on_an_unconfirmed_read() {
 #[tokio::test]
 async fn waiting_for_a_lock_may_take_longer_than_the_request_timeout() {
     let mut setup = Setup::default();
-    setup.limits.request_timeout = Duration::from_millis(200);
+    setup.limits.request_timeout = Duration::from_secs(1);
     let server = start_with(setup).await;
     assert_eq!(server.send("POST", "/v1/locks/a", &[], "").await.status, 200);
-    let late = server.in_time(server.send("POST", "/v1/locks/a", &[], r#"{"wait":"1500ms"}"#)).await;
+    let late = server.in_time(server.send("POST", "/v1/locks/a", &[], r#"{"wait":"2500ms"}"#)).await;
     assert_eq!((late.status, late.problem().code), (409, Code::LockBusy));
 }

@@ -44,7 +44,7 @@ async fn a_read_of_a_future_revision_waits() {
 
 #[tokio::test]
 async fn a_future_revision_that_is_not_reached_has_its_own_404() {
-    let limits = Limits { request_timeout: Duration::from_millis(50), ..Limits::default() };
+    let limits = Limits { request_timeout: Duration::from_secs(1), ..Limits::default() };
     let server = start_with(Setup { limits, ..Setup::default() }).await;
     server.put("/v1/kv/a", "1").await;
     let problem = server.get("/v1/kv/a?revision=2").await.problem();

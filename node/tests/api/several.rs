@@ -479,7 +479,7 @@ async fn a_place_that_this_node_has_not_applied_yet_does_not_count_as_lost() {
 #[tokio::test]
 async fn a_wait_for_a_lock_without_a_visible_end_has_an_unknown_outcome() {
     let mut setup = Setup::default();
-    setup.limits.request_timeout = Duration::from_millis(200);
+    setup.limits.request_timeout = Duration::from_secs(1);
     let server = start_with(setup).await;
     let acquire = |body: &'static str| server.send("POST", "/v1/locks/a", &[], body);
     assert_eq!(acquire("").await.status, 200);

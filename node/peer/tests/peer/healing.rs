@@ -169,10 +169,9 @@ async fn silence_on_either_side_ends_a_stream() {
         }
     });
     let mut two = Node::start_with(2, impatient, Resolver::system()).await;
-    two.hub.set_peers(vec![(NodeId(9), address.to_string())]);
-    let connected = two.event().await;
     let since = Instant::now();
-    assert_eq!(connected, Event::Connected(NodeId(9)));
+    two.hub.set_peers(vec![(NodeId(9), address.to_string())]);
+    assert_eq!(two.event().await, Event::Connected(NodeId(9)));
     assert_eq!(two.event().await, Event::Disconnected(NodeId(9)));
     assert!(since.elapsed().as_millis() >= 100, "after {:?}", since.elapsed());
     // A sender that opened a stream and then says nothing.

@@ -64,8 +64,9 @@ fn last_after_power_loss(disk: &SimDisk) -> Index {
 #[test]
 fn what_went_the_short_way_is_there_after_a_loss_of_power() {
     let disk = SimDisk::new();
-    let (mut lane, _thread) = lane(&disk);
+    let (mut lane, thread) = lane(&disk);
     assert_eq!(lane.try_persist(append(1, 100)), Ok(Some(PersistToken(1))));
+    thread.writer.lock().unwrap().slow_until = None; // a sync counts as slow if this thread was preempted during it
     assert_eq!(lane.try_persist(append(2, 100)), Ok(Some(PersistToken(2))));
     assert_eq!(last_after_power_loss(&disk), Index(2));
 }
@@ -148,8 +149,8 @@ fn the_thread_hears_once_that_nothing_more_came() {
     let (mut lane, thread) = lane(&SimDisk::new());
     lane.tick();
     assert!(thread.work.try_recv().is_err(), "there is nothing to mark");
-    lane.try_persist(append(1, 100)).unwrap();
     let written = Instant::now();
+    lane.try_persist(append(1, 100)).unwrap();
     let settle = loop {
         lane.tick();
         if let Ok(work) = thread.work.try_recv() {
@@ -158,7 +159,7 @@ fn the_thread_hears_once_that_nothing_more_came() {
         assert!(written.elapsed() < Duration::from_secs(10), "never told");
         std::thread::yield_now();
     };
-    assert!(matches!(settle, Work::Settle) && written.elapsed() >= IDLE - Duration::from_millis(5));
+    assert!(matches!(settle, Work::Settle) && written.elapsed() >= IDLE);
     lane.tick();
     assert!(thread.work.try_recv().is_err(), "once");
 }
