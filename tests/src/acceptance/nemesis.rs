@@ -14,7 +14,7 @@ use crate::nemesis::clients::{Clients, Rate};
 use crate::nemesis::judge::judge;
 use crate::nemesis::network::Network;
 use crate::nemesis::plan::{Era, Kind, Plan};
-use crate::nemesis::strikes::{Strikes, Struck};
+use crate::nemesis::strikes::{SnapshotRestarts, Strikes, Struck};
 use crate::process::log_beside;
 use balsa_tls::new_key;
 use std::collections::BTreeMap;
@@ -65,6 +65,7 @@ struct Row {
     operations: u64,
     gap: Duration,
     recovery: Duration,
+    snapshot_restarts: SnapshotRestarts,
 }
 
 /// Runs the test, and returns its measurements.
@@ -108,9 +109,15 @@ pub async fn run(options: &Options) -> Outcome<String> {
     ensure(operations >= options.operations_least, || {
         format!("{} operations, fewer than {}", thousands(operations), thousands(options.operations_least))
     })?;
+    let SnapshotRestarts { during, after } =
+        table.get(&Kind::SnapshotRestarts).map(|row| row.snapshot_restarts).unwrap_or_default();
+    ensure(during > 0 || !options.kinds.contains(&Kind::SnapshotRestarts), || {
+        "no member was restarted during a snapshot".into()
+    })?;
     let faults: u32 = table.values().map(|row| row.times).sum();
     Ok(format!(
-        "{} min, {eras} clusters, {faults} faults of {} kinds, {} operations, 0 anomalies, digests equal",
+        "{} min, {eras} clusters, {faults} faults of {} kinds, {during} restarts during a snapshot and {after} after one, \
+         {} operations, 0 anomalies, digests equal",
         began.elapsed().as_secs().div_ceil(60),
         table.len(),
         thousands(operations)
@@ -151,6 +158,8 @@ async fn live_through(
             row.operations += struck.operations;
             row.gap = row.gap.max(struck.gap);
             row.recovery = row.recovery.max(struck.recovery);
+            row.snapshot_restarts.during += struck.snapshot_restarts.during;
+            row.snapshot_restarts.after += struck.snapshot_restarts.after;
         }
         let judged = judge(&cluster, clients, folder, name, options.keep).await?;
         println!(

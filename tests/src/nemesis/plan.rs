@@ -1,8 +1,8 @@
 //! The kinds of faults, and a schedule of them that is derived from a seed.
 //!
 //! A run is a sequence of eras, each with its own cluster, of three and of five nodes in turn. All kinds of faults occur
-//! once, in random order, before any is repeated. The victim is random, too, unless it is the leader, which is only known at
-//! the time of the fault.
+//! once before any is repeated: [`Kind::SnapshotRestarts`] first, and the others in random order. The victim is random, too,
+//! unless it is the leader, which is only known at the time of the fault.
 
 use crate::random::Random;
 use std::time::Duration;
@@ -81,6 +81,8 @@ kinds! {
     PowerLossAll = "power-loss-all";
     /// All nodes are stopped (SIGTERM) and restarted, one after another.
     RollingRestart = "rolling-restart";
+    /// One node is restarted while it receives a snapshot, and again after it has installed it.
+    SnapshotRestarts = "snapshot-restarts";
     /// Leadership is transferred repeatedly.
     Transfers = "transfers";
     /// One node loses its disk, and comes back with an empty one.
@@ -152,6 +154,8 @@ impl Plan {
                 let other = self.random.below(at as u64 + 1) as usize;
                 self.deck.swap(at, other);
             }
+            // On top of the deck, so that even a short run has it, and later faults hit a store that came from a snapshot.
+            self.deck.sort_by_key(|kind| *kind == Kind::SnapshotRestarts);
         }
         self.deck.pop().unwrap_or(Kind::KillOne)
     }
@@ -195,6 +199,7 @@ mod tests {
         for whole in kinds.chunks_exact(Kind::ALL.len()) {
             let distinct: BTreeSet<Kind> = whole.iter().copied().collect();
             assert_eq!(distinct.len(), Kind::ALL.len());
+            assert_eq!(whole[0], Kind::SnapshotRestarts);
         }
     }
 

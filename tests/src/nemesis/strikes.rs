@@ -4,6 +4,9 @@ mod by_disk;
 mod by_members;
 mod by_network;
 mod by_process;
+mod by_snapshot;
+
+pub use by_snapshot::SnapshotRestarts;
 
 use super::clients::Clients;
 use super::network::Network;
@@ -37,6 +40,8 @@ pub struct Struck {
     pub gap: Duration,
     /// The time from the end of the fault until the whole cluster worked again.
     pub recovery: Duration,
+    /// The restarts during and after snapshots in this round.
+    pub snapshot_restarts: SnapshotRestarts,
 }
 
 /// A cluster under load, and its faults.
@@ -46,13 +51,15 @@ pub struct Strikes<'a> {
     clients: &'a Clients,
     /// The nodes that are members between rounds.
     members: Vec<usize>,
+    /// The counts of the current round.
+    snapshot_restarts: SnapshotRestarts,
 }
 
 impl<'a> Strikes<'a> {
     /// For a cluster whose nodes are all running.
     pub fn new(cluster: &'a mut Cluster, clients: &'a Clients) -> Strikes<'a> {
         let members = cluster.running();
-        Strikes { cluster, clients, members }
+        Strikes { cluster, clients, members, snapshot_restarts: SnapshotRestarts::default() }
     }
 
     /// Runs one round.
@@ -68,6 +75,7 @@ impl<'a> Strikes<'a> {
             operations: self.clients.operations() - operations,
             gap: self.clients.gap(),
             recovery: healed.elapsed(),
+            snapshot_restarts: std::mem::take(&mut self.snapshot_restarts),
         };
         ensure(!round.kind.leaves_a_majority() || struck.gap <= GAP_MAX, || {
             format!("{}: no write was acknowledged for {:?}", struck.what, struck.gap)
@@ -92,6 +100,7 @@ impl<'a> Strikes<'a> {
                 self.pause(leader, round.hold).await
             }
             Kind::RollingRestart => self.restart_in_turn().await,
+            Kind::SnapshotRestarts => self.restart_around_snapshots(one, round.hold, &mut random).await,
             Kind::ClockShift => self.shift_clock(one, round.hold, &mut random).await,
             Kind::CutOneWay
             | Kind::CutBothWays

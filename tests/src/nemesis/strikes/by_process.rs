@@ -24,6 +24,13 @@ impl Strikes<'_> {
         victims.iter().try_for_each(|victim| self.cluster.kill(*victim))
     }
 
+    /// Stops a node with SIGTERM, and checks that it exits successfully.
+    pub(super) async fn terminate(&mut self, node: usize) -> Outcome<()> {
+        self.cluster.process(node).signal(Signal::TERM)?;
+        let status = self.cluster.process(node).wait_for_end(PATIENCE).await?;
+        ensure(status.success(), || format!("node {node} ended with {status} on SIGTERM"))
+    }
+
     pub(super) async fn pause(&mut self, victim: usize, hold: Duration) -> Outcome<String> {
         self.cluster.process(victim).signal(Signal::STOP)?;
         self.hold(hold).await;
@@ -33,9 +40,7 @@ impl Strikes<'_> {
 
     pub(super) async fn restart_in_turn(&mut self) -> Outcome<String> {
         for node in self.members.clone() {
-            self.cluster.process(node).signal(Signal::TERM)?;
-            let status = self.cluster.process(node).wait_for_end(PATIENCE).await?;
-            ensure(status.success(), || format!("node {node} ended with {status} on SIGTERM"))?;
+            self.terminate(node).await?;
             self.cluster.restart(node)?;
             self.cluster.wait_until_ready(node).await?;
         }
