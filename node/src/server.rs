@@ -32,7 +32,7 @@ use balsa_engine::boot::{self, BootConfig, BootError};
 use balsa_engine::request::Unavailable;
 use balsa_log::{Folder, RealDisk};
 use balsa_peer::{LocalIdentity, PeerHub};
-use balsa_store::{FjallRows, StoreError};
+use balsa_store::{DiskRows, StoreError};
 use cluster_key::{ClusterKey, close_when_all_have_it};
 use listeners::{Listeners, Queues};
 use std::fmt::Display;
@@ -315,7 +315,7 @@ async fn open(
     let (folder, boot_config, quota_bytes) = (folder.clone(), boot_config.clone(), config.quota_bytes);
     let opening = tokio::task::spawn_blocking(move || {
         let started = Instant::now();
-        let state = FjallRows::open(&state_folder).map_err(StoreError::from)?;
+        let state = DiskRows::open(&state_folder).map_err(StoreError::from)?;
         if quota_bytes > 0 {
             state.set_quota(quota_bytes);
         }

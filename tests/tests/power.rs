@@ -9,7 +9,7 @@
 //! `BALSA_TORTURE_CALLS=1` every call is tried, otherwise every ninth.
 
 use balsa_store::command::{self, Clear, Command, Delete, Operation, Put};
-use balsa_store::{FjallRows, MemoryRows, Store, StoreConfig};
+use balsa_store::{DiskRows, MemoryRows, Store, StoreConfig};
 use balsa_tests::binary;
 use balsa_tests::cluster::{Cluster, Disks};
 use balsa_tests::failure::{Context, Failure, Outcome, ensure};
@@ -73,7 +73,7 @@ fn in_memory(until: u64) -> Outcome<Store> {
 
 /// The work of the process whose disk is controlled. It prints what is durable.
 fn work(folder: &Path) -> Outcome<()> {
-    let engine = Arc::new(FjallRows::open(folder).context("open")?);
+    let engine = Arc::new(DiskRows::open(folder).context("open")?);
     let mut store = Store::open(engine, StoreConfig::default()).context("open")?;
     for part in 1..=PARTS {
         if part == SNAPSHOT {
@@ -116,7 +116,7 @@ fn work_apart(data: &Path) -> Outcome<Worked> {
 
 /// Opens and checks the store that is left, and returns the index that it has applied.
 fn look(folder: &Path, durable: u64) -> Outcome<u64> {
-    let engine = Arc::new(FjallRows::open(folder).context("open after the loss of power")?);
+    let engine = Arc::new(DiskRows::open(folder).context("open after the loss of power")?);
     let mut store = Store::open(engine, StoreConfig::default()).context("open after the loss of power")?;
     let applied = store.applied_index();
     ensure(applied >= durable, || format!("{durable} was durable, but the store only has {applied}"))?;

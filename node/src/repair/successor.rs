@@ -16,7 +16,7 @@ use balsa_log::{Folder, Log, LogIdentity, durable_file};
 use balsa_raft::membership::Membership;
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{HardState, Index, NodeId, Term};
-use balsa_store::{FjallRows, Store, StoreError, Succession};
+use balsa_store::{DiskRows, Store, StoreError, Succession};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -135,7 +135,7 @@ impl Place<'_> {
     }
 
     pub(super) fn open_store(&self) -> Result<Store, RepairError> {
-        let engine = FjallRows::open(&self.folder.path.join("state")).map_err(StoreError::from)?;
+        let engine = DiskRows::open(&self.folder.path.join("state")).map_err(StoreError::from)?;
         Ok(Store::open(Arc::new(engine), self.config.store())?)
     }
 }

@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use balsa_store::command::{self, Command, Condition, ConditionKind, Nothing, Operation, Put};
-use balsa_store::{FjallRows, FlushJob, Store, StoreConfig, StoreError};
+use balsa_store::{DiskRows, FlushJob, Store, StoreConfig, StoreError};
 use bytes::Bytes;
 
 struct Options {
@@ -36,7 +36,7 @@ fn main() -> Result<(), StoreError> {
             other => panic!("{other} is not an option: --keys, --value-bytes, --folder"),
         }
     }
-    let row_store = FjallRows::open(&options.folder)?;
+    let row_store = DiskRows::open(&options.folder)?;
     let mut bench = Bench::new(Store::open(Arc::new(row_store), StoreConfig::default())?);
     let condition = Condition { kind: Some(ConditionKind::Exists(Nothing {})) };
     for (name, condition) in
@@ -48,7 +48,7 @@ fn main() -> Result<(), StoreError> {
     bench.clear()?;
     drop(bench);
     let start = Instant::now();
-    let store = Store::open(Arc::new(FjallRows::open(&options.folder)?), StoreConfig::default())?;
+    let store = Store::open(Arc::new(DiskRows::open(&options.folder)?), StoreConfig::default())?;
     println!("open without a shutdown: {:?}, at index {}", start.elapsed(), store.applied_index());
     println!("disk: {} MiB", folder_bytes(&options.folder) >> 20);
     drop(store);

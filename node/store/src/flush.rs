@@ -245,7 +245,7 @@ impl FlushJob {
         Ok(self.index())
     }
 
-    /// Checks that the disk has room for everything. A failed attempt would leave files behind until the next start.
+    /// Checks that the disk has room for everything, so that an attempt does not take the last space from the log.
     fn has_room(&self) -> Result<(), RowStoreError> {
         let free = self.row_store.free_bytes()?;
         // Small values are written twice: with their keys and in history.

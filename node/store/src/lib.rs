@@ -52,18 +52,14 @@ mod succession;
 mod sweep;
 mod walk_back;
 
-mod fjall_compaction;
-mod fjall_keyspace;
-mod fjall_manifest;
-mod fjall_rows;
-mod fjall_trickle;
+mod disk_rows;
 mod memory_rows;
 pub mod row_store;
 
 pub use access::{Access, Rights, Token};
 pub use config::StoreConfig;
+pub use disk_rows::DiskRows;
 pub use error::{ApplyError, RowStoreError, StoreError};
-pub use fjall_rows::FjallRows;
 pub use flush::FlushJob;
 pub use history::{Before, Change, Changed, Changes, Order, PastError, Scan};
 pub use layers::Values;

@@ -1,6 +1,7 @@
 //! The embedded row store as the store sees it: an ordered map from bytes to bytes, on disk.
 //!
-//! It knows neither keys nor revisions nor Raft. The store requires this of it:
+//! Row keys are never empty, and their first byte names a table. Otherwise, the row store knows neither keys nor revisions nor
+//! Raft. The store requires this of it:
 //! - **A single way to write.** [`RowStore::ingest`] takes sorted rows and writes all of them or none. They are
 //!   durable once [`RowStore::persist`] has returned. No journal is needed, because the consensus log is the journal.
 //! - **Consistent reads.** An [`RowSnapshot`] shows the rows as they were when it was taken, for as long as it is
@@ -39,7 +40,7 @@ pub trait RowStore: Send + Sync + 'static {
     /// they free any, so if that is scarce, the row store may drop rows by itself where it needs none for it. Does not wait.
     fn abandon(&self, rows: Range<Bytes>);
 
-    /// Starts to stage an image that will replace all rows. Drops an earlier one that was not finished.
+    /// Starts to stage an image that will replace all rows. The caller must not finish an earlier image afterwards.
     fn begin_replace(&self) -> Result<Box<dyn Replacement>, RowStoreError>;
 
     /// The approximate size on disk, in bytes.

@@ -3,44 +3,14 @@
 mod common;
 
 use std::cell::Cell;
-use std::path::PathBuf;
-use std::sync::Arc;
 
-use balsa_store::row_store::RowStore;
-use balsa_store::{FjallRows, MemoryRows};
+use balsa_store::MemoryRows;
 use common::histories::{Step, any_step};
-use common::rig::{Disk, MemoryDisk, Rig};
+use common::real_disk::RealDisk;
+use common::rig::{MemoryDisk, Rig};
 use common::small_config;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
-
-/// One folder per node. A crash ends only the process: what fjall had not synced was still written.
-struct FolderDisk {
-    base: Arc<tempfile::TempDir>,
-    node: u32,
-}
-
-impl FolderDisk {
-    fn new() -> Self {
-        Self { base: Arc::new(tempfile::tempdir().unwrap()), node: 0 }
-    }
-
-    fn folder(&self) -> PathBuf {
-        self.base.path().join(self.node.to_string())
-    }
-}
-
-impl Disk for FolderDisk {
-    fn open(&mut self) -> Arc<dyn RowStore> {
-        Arc::new(FjallRows::open(&self.folder()).unwrap())
-    }
-
-    fn crash(&mut self) {}
-
-    fn blank(&mut self) -> Self {
-        FolderDisk { base: Arc::clone(&self.base), node: self.node + 1 }
-    }
-}
 
 /// `BALSA_MODEL_CASES` sets how many histories are tried. Prints how many entries they contained.
 #[test]
@@ -68,7 +38,7 @@ proptest! {
 
     #[test]
     fn a_store_on_a_disk_does_as_the_model(steps in prop::collection::vec(any_step(), 1..160)) {
-        let mut rig = Rig::new(small_config(), FolderDisk::new());
+        let mut rig = Rig::new(small_config(), RealDisk::new());
         for step in steps {
             rig.step(step);
         }

@@ -8,7 +8,7 @@ use std::sync::mpsc::sync_channel;
 use std::thread;
 
 use balsa_store::command::{self, Operation};
-use balsa_store::{FjallRows, FlushJob, Reader, Store, StoreConfig};
+use balsa_store::{DiskRows, FlushJob, Reader, Store, StoreConfig};
 use common::{clear, command, compact, delete, put};
 
 const ROUNDS: u64 = 1_500;
@@ -37,7 +37,7 @@ fn watch(reader: &Reader, is_over: &AtomicBool) -> u64 {
 #[test]
 fn a_view_is_consistent_whatever_happens_beside_it() {
     let folder = tempfile::tempdir().unwrap();
-    let row_store = Arc::new(FjallRows::open(folder.path()).unwrap());
+    let row_store = Arc::new(DiskRows::open(folder.path()).unwrap());
     let config = StoreConfig { overlay_bytes: 64 << 10, sweep_rows: 100, ..StoreConfig::default() };
     let mut store = Store::open(row_store, config.clone()).unwrap();
     let is_over = AtomicBool::new(false);
@@ -93,7 +93,7 @@ fn a_view_is_consistent_whatever_happens_beside_it() {
     // Without a final flush, the row store is in the state after an earlier one.
     let position = store.position();
     drop(store);
-    let mut store = Store::open(Arc::new(FjallRows::open(folder.path()).unwrap()), config).unwrap();
+    let mut store = Store::open(Arc::new(DiskRows::open(folder.path()).unwrap()), config).unwrap();
     assert!(store.applied_index() > 0 && store.applied_index() <= position.applied_index);
     store.publish();
     assert!(store.reader().view().revision() <= position.revision);

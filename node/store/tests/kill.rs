@@ -10,7 +10,7 @@ use std::sync::mpsc::sync_channel;
 use std::thread;
 
 use balsa_store::command::{self, Operation, Put};
-use balsa_store::{FjallRows, FlushJob, MemoryRows, Store, StoreConfig};
+use balsa_store::{DiskRows, FlushJob, MemoryRows, Store, StoreConfig};
 use bytes::Bytes;
 use common::{clear, command, compact, delete, put, with_key};
 
@@ -42,7 +42,7 @@ fn entry(index: u64) -> Bytes {
 
 /// Applies and flushes until it is killed, and prints each time what is durable.
 fn work(folder: &Path) -> ! {
-    let row_store = Arc::new(FjallRows::open(folder).unwrap());
+    let row_store = Arc::new(DiskRows::open(folder).unwrap());
     let mut store = Store::open(row_store, config()).unwrap();
     let (jobs, inbox) = sync_channel::<FlushJob>(1);
     let (outbox, flushed) = sync_channel(1);
@@ -82,7 +82,7 @@ fn what_was_said_to_be_durable_is_there_after_a_kill() {
         process.kill().unwrap();
         process.wait().unwrap();
 
-        let row_store = Arc::new(FjallRows::open(folder.path()).unwrap());
+        let row_store = Arc::new(DiskRows::open(folder.path()).unwrap());
         let mut store = Store::open(row_store, config()).unwrap();
         assert!(store.applied_index() >= durable, "{} is there of {durable}", store.applied_index());
         for index in reference.applied_index() + 1..=store.applied_index() {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use balsa_store::row_store::{RowSnapshot, RowStore};
-use balsa_store::{FjallRows, MemoryRows};
+use balsa_store::{DiskRows, MemoryRows};
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -139,7 +139,7 @@ fn run(steps: Vec<Step>, mut open: impl FnMut() -> Arc<dyn RowStore>) {
 }
 
 fn open_folder(folder: &Path) -> Arc<dyn RowStore> {
-    Arc::new(FjallRows::open(folder).unwrap())
+    Arc::new(DiskRows::open_with_table_bytes(folder, 8 << 10).unwrap())
 }
 
 proptest! {
@@ -163,6 +163,15 @@ proptest! {
         let folder = tempfile::tempdir().unwrap();
         run(steps, || open_folder(folder.path()));
     }
+}
+
+#[test]
+fn a_snapshot_that_is_installed_after_an_aborted_one_and_a_restart_survives_the_next_restart() {
+    let image = Map::from([(Bytes::from_static(&[1, 7]), Bytes::from("value"))]);
+    let steps =
+        vec![Step::Replace(image.clone(), false), Step::Reopen, Step::Replace(image, true), Step::Reopen];
+    let folder = tempfile::tempdir().unwrap();
+    run(steps, || open_folder(folder.path()));
 }
 
 #[test]
@@ -195,11 +204,11 @@ fn a_held_snapshot_outlives_compactions() {
 #[test]
 fn a_folder_is_open_once() {
     let folder = tempfile::tempdir().unwrap();
-    let row_store = FjallRows::open(folder.path()).unwrap();
-    let error = FjallRows::open(folder.path()).err().expect("the folder is locked");
+    let row_store = DiskRows::open(folder.path()).unwrap();
+    let error = DiskRows::open(folder.path()).err().expect("the folder is locked");
     assert_eq!(error.call, "open");
     drop(row_store);
-    FjallRows::open(folder.path()).unwrap();
+    DiskRows::open(folder.path()).unwrap();
 }
 
 /// Waits for the row store's background work. Fails after a long time, with what is still wrong.
@@ -211,44 +220,46 @@ fn wait_until(is_done: impl Fn() -> Result<(), String>) {
     }
 }
 
-/// The number of keyspaces in the row store's folder, and of their tables.
-fn keyspaces_and_tables(folder: &Path) -> (usize, usize) {
-    let count = |folder: &Path| std::fs::read_dir(folder).map_or(0, Iterator::count);
+/// Counts the table files of all keyspaces.
+fn table_files(folder: &Path) -> usize {
     let keyspaces = std::fs::read_dir(folder.join("keyspaces")).unwrap().map(|entry| entry.unwrap().path());
-    let tables: Vec<usize> = keyspaces.map(|keyspace| count(&keyspace.join("tables"))).collect();
-    (tables.len(), tables.iter().sum())
+    keyspaces.map(|keyspace| std::fs::read_dir(keyspace.join("tables")).unwrap().count()).sum()
 }
 
 #[test]
-fn an_image_that_was_replaced_or_given_up_leaves_nothing_on_the_disk() {
+fn a_replaced_or_aborted_image_stays_on_disk_only_while_it_is_read() {
     let folder = tempfile::tempdir().unwrap();
-    let row_store = FjallRows::open(folder.path()).unwrap();
-    let (keyspaces, _) = keyspaces_and_tables(folder.path());
-    for finish in [false, true] {
+    let row_store = DiskRows::open(folder.path()).unwrap();
+    row_store.ingest(&mut [(Bytes::from("old"), Some(Bytes::from("value")))].into_iter()).unwrap();
+    let tables = table_files(folder.path());
+    let stage = || {
         let mut replacement = row_store.begin_replace().unwrap();
-        replacement.add(&mut [(Bytes::from("key"), Bytes::from("value"))].into_iter()).unwrap();
-        assert_eq!(keyspaces_and_tables(folder.path()).0, keyspaces + 1);
-        if finish {
-            replacement.finish().unwrap();
-        } else {
-            drop(replacement);
-        }
-        wait_until(|| match keyspaces_and_tables(folder.path()).0 {
-            left if left > keyspaces => Err(format!("{left} keyspaces, finished: {finish}")),
-            _ => Ok(()),
-        });
-    }
+        replacement.add(&mut [(Bytes::from("new"), Bytes::from("value"))].into_iter()).unwrap();
+        assert_eq!(table_files(folder.path()), tables + 1);
+        replacement
+    };
+    drop(stage());
+    assert_eq!(table_files(folder.path()), tables);
+
+    let before = row_store.snapshot();
+    stage().finish().unwrap();
+    assert!(before.is_outdated() && before.get(b"old").unwrap().is_some());
+    drop(before);
+    wait_until(|| match table_files(folder.path()) {
+        left if left > tables => Err(format!("{left} tables")),
+        _ => Ok(()),
+    });
 }
 
 #[test]
 fn however_many_flushes_there_were_a_read_looks_at_few_tables() {
     let folder = tempfile::tempdir().unwrap();
-    let row_store = FjallRows::open(folder.path()).unwrap();
-    let (_, before) = keyspaces_and_tables(folder.path());
+    let row_store = DiskRows::open(folder.path()).unwrap();
+    let before = table_files(folder.path());
     for round in 0..40u8 {
         row_store.ingest(&mut [(Bytes::from("key"), Some(Bytes::from(vec![round])))].into_iter()).unwrap();
     }
-    wait_until(|| match keyspaces_and_tables(folder.path()).1 - before {
+    wait_until(|| match table_files(folder.path()) - before {
         tables if tables > 20 => Err(format!("{tables} tables")),
         _ => Ok(()),
     });
@@ -264,7 +275,7 @@ fn what_a_making_that_was_cut_off_has_left_goes_and_what_a_file_system_has_stays
     }
     std::fs::write(half_made, "").unwrap();
     for _ in 0..2 {
-        FjallRows::open(folder.path()).unwrap();
+        DiskRows::open(folder.path()).unwrap();
         assert!(lost_and_found.is_dir());
     }
 }
@@ -272,7 +283,7 @@ fn what_a_making_that_was_cut_off_has_left_goes_and_what_a_file_system_has_stays
 #[test]
 fn the_room_of_removed_rows_comes_back_where_nothing_is_written_any_more() {
     let folder = tempfile::tempdir().unwrap();
-    let row_store = FjallRows::open(folder.path()).unwrap();
+    let row_store = DiskRows::open(folder.path()).unwrap();
     let key = |number: u64| Bytes::from(format!("{number:08}"));
     // Noise, which does not compress.
     let value = |number: u64| {

@@ -3,7 +3,7 @@
 //! The disk is a small file system in memory that only this test sees. Without the right to mount one, the tests say so and end.
 
 use balsa_store::row_store::RowStore;
-use balsa_store::{FjallRows, RowStoreError};
+use balsa_store::{DiskRows, RowStoreError};
 use bytes::Bytes;
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
@@ -58,8 +58,8 @@ impl SmallDisk {
         remove_file(self.ballast()).unwrap();
     }
 
-    fn open(&self, name: &str) -> FjallRows {
-        FjallRows::open(&Path::join(self.folder.path(), name)).unwrap()
+    fn open(&self, name: &str) -> DiskRows {
+        DiskRows::open(&Path::join(self.folder.path(), name)).unwrap()
     }
 }
 
@@ -67,11 +67,11 @@ fn row(key: &str) -> (Bytes, Bytes) {
     (Bytes::copy_from_slice(key.as_bytes()), Bytes::from_static(b"value"))
 }
 
-fn ingest(rows: &FjallRows, key: &str) -> Result<(), RowStoreError> {
+fn ingest(rows: &DiskRows, key: &str) -> Result<(), RowStoreError> {
     rows.ingest(&mut std::iter::once(row(key)).map(|(key, value)| (key, Some(value))))
 }
 
-fn has(rows: &FjallRows, key: &str) -> bool {
+fn has(rows: &DiskRows, key: &str) -> bool {
     rows.snapshot().get(key.as_bytes()).unwrap().is_some()
 }
 
@@ -104,7 +104,6 @@ fn a_flush_on_a_full_disk_is_refused_or_done_and_the_next_one_works() {
     assert!(done > 0 && refused > 0, "{done} done, {refused} refused");
 }
 
-/// Each one changes the pointer to the current rows, and one of these changes begins a new page of its file.
 #[test]
 fn a_snapshot_that_is_complete_is_installed_even_on_a_full_disk() {
     let Some(disk) = SmallDisk::new() else { return };
@@ -131,19 +130,19 @@ fn a_snapshot_that_is_complete_is_installed_even_on_a_full_disk() {
 fn replaced_rows_stay_for_those_who_read_them_and_then_take_no_room() {
     let Some(disk) = SmallDisk::new() else { return };
     let rows = disk.open("rows");
-    let keyspaces = || std::fs::read_dir(disk.folder.path().join("rows/keyspaces")).unwrap().count();
-    let usual = keyspaces();
+    let tables = || std::fs::read_dir(disk.folder.path().join("rows/keyspaces/2/tables")).unwrap().count();
+    ingest(&rows, "0").unwrap();
     for number in 1..4 {
         let before = rows.snapshot();
         let mut replacement = rows.begin_replace().unwrap();
         replacement.add(&mut std::iter::once(row(&number.to_string()))).unwrap();
         replacement.finish().unwrap();
         let reads = |number: i32| before.get(number.to_string().as_bytes()).unwrap().is_some();
-        assert_eq!((reads(number - 1), reads(number)), (number > 1, false));
-        assert!(keyspaces() > usual);
+        assert_eq!((reads(number - 1), reads(number)), (true, false));
+        assert_eq!(tables(), 2);
         drop(before);
         let began = Instant::now();
-        while keyspaces() > usual {
+        while tables() > 1 {
             assert!(began.elapsed() < Duration::from_secs(60), "the files of replaced rows are still there");
             std::thread::sleep(Duration::from_millis(10));
         }

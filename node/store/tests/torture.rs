@@ -17,7 +17,7 @@ use std::{env, fs, io};
 
 use balsa_store::command::{self, Operation, Value};
 use balsa_store::row_store::RowStore;
-use balsa_store::{FjallRows, MemoryRows, Position, Store, StoreConfig, StoreError};
+use balsa_store::{DiskRows, MemoryRows, Position, Store, StoreConfig, StoreError};
 use bytes::Bytes;
 use common::{clear, command, compact, delete, put, text, with_key};
 
@@ -121,7 +121,7 @@ enum Damage {
 impl Base {
     fn make(folder: &Path) {
         for index in flushes() {
-            grow(&mut open(FjallRows::open(folder).unwrap()).unwrap(), index);
+            grow(&mut open(DiskRows::open(folder).unwrap()).unwrap(), index);
         }
     }
 
@@ -191,7 +191,7 @@ fn look_at_damages(folder: &Path) {
     for (at, (file, damage)) in base.damages.iter().enumerate().skip(from) {
         let copy = base.damaged(file, *damage);
         println!("\nlook {at}");
-        let row_store = FjallRows::open(copy.path()).map_err(StoreError::from);
+        let row_store = DiskRows::open(copy.path()).map_err(StoreError::from);
         let outcome = match row_store.and_then(open).and_then(|mut store| shown(&mut store)) {
             Ok(shown) => {
                 let index = shown.position.applied_index;

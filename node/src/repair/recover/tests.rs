@@ -9,7 +9,7 @@ use balsa_engine::directory;
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Entry, HardState, Raft};
 use balsa_store::command::{Command, Operation, Put, encode, stamp};
-use balsa_store::{FjallRows, MemoryRows, SUCCESSION_STEP, Store, StoreConfig, Succession};
+use balsa_store::{DiskRows, MemoryRows, SUCCESSION_STEP, Store, StoreConfig, Succession};
 use bytes::Bytes;
 use std::path::Path;
 
@@ -42,7 +42,7 @@ fn membership(voters: &[u64]) -> Membership {
 }
 
 fn store(home: &Path) -> Store {
-    let engine = FjallRows::open(&home.join("state")).unwrap();
+    let engine = DiskRows::open(&home.join("state")).unwrap();
     Store::open(Arc::new(engine), config(home).store()).unwrap()
 }
 
@@ -93,7 +93,7 @@ fn check(home: &Path) -> Identity {
         to_begin: Vec::new(),
         clients: std::collections::BTreeMap::new(),
     };
-    let engine = FjallRows::open(&home.join("state")).unwrap();
+    let engine = DiskRows::open(&home.join("state")).unwrap();
     let booted = boot::open(&folder, Arc::new(engine), &config.boot(&member, 1)).unwrap();
     assert_eq!(booted.raft.membership().voters, [own.node].into());
     assert_eq!(booted.clock.logged_ms(), STAMP_MS, "cluster time goes on");

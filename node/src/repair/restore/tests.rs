@@ -5,7 +5,7 @@ use crate::config::Settings;
 use crate::membership::Member;
 use balsa_engine::boot;
 use balsa_store::command::{AddToken, Command, Operation, Put, encode, stamp};
-use balsa_store::{FjallRows, MemoryRows, SUCCESSION_STEP, Store, StoreConfig};
+use balsa_store::{DiskRows, MemoryRows, SUCCESSION_STEP, Store, StoreConfig};
 use balsa_wire::backup::Writer;
 use bytes::Bytes;
 
@@ -80,7 +80,7 @@ fn check(home: &Path, done: &Restoration) {
         to_begin: Vec::new(),
         clients: std::collections::BTreeMap::new(),
     };
-    let engine = FjallRows::open(&config.data.join("state")).unwrap();
+    let engine = DiskRows::open(&config.data.join("state")).unwrap();
     let booted = boot::open(&folder, Arc::new(engine), &config.boot(&member, 1)).unwrap();
     assert_eq!(booted.raft.membership().voters, [own.node].into());
     let (store, original) = (booted.apply.store(), store());
@@ -224,7 +224,7 @@ fn tokens_come_back_only_if_they_are_wanted() {
         assert_eq!(told.token_owners, owners);
         assert_eq!(told.to_string().contains("--without-tokens"), tokens == Tokens::Kept, "{told}");
         assert!(restore(&config, &file, tokens, true).unwrap().new.is_some());
-        let restored = FjallRows::open(&config.data.join("state")).unwrap();
+        let restored = DiskRows::open(&config.data.join("state")).unwrap();
         let restored = Store::open(Arc::new(restored), config.store()).unwrap();
         assert_eq!(restored.reader().view().access().tokens().len(), left);
     }

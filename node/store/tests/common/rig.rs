@@ -1,5 +1,7 @@
 //! Drives a store and its model together, with crashes, flushes and snapshots between the entries.
 
+mod snapshots;
+
 use super::compare::{check_leases, check_view};
 use super::histories::Step;
 use super::text;
@@ -11,13 +13,15 @@ use balsa_store::command::{
 };
 use balsa_store::model::Model;
 use balsa_store::row_store::RowStore;
-use balsa_store::{FlushJob, LockStanding, MemoryRows, Store, StoreConfig, View};
+use balsa_store::{FlushJob, LockStanding, MemoryRows, StagedSnapshot, Store, StoreConfig, View};
 use bytes::Bytes;
 
 /// Where a rig's state is stored, and what a power failure does to it.
 pub(crate) trait Disk {
     /// The row store after a start.
     fn open(&mut self) -> Arc<dyn RowStore>;
+    /// Records the state that [`Disk::crash`] returns to. Called while the row store is still open.
+    fn freeze(&mut self) {}
     /// Power fails. All handles to the row store have already been dropped.
     fn crash(&mut self);
     /// Another, blank node.
@@ -50,6 +54,10 @@ pub(crate) struct Rig<D: Disk> {
     pub(crate) model: Model,
     published: Model,
     unflushed: Store,
+    /// The sender of snapshots. It catches up with the log only when it sends one.
+    leader: Store,
+    /// A snapshot that has been received, but not installed.
+    staged: Option<StagedSnapshot>,
     sessions: Vec<u64>,
     leases: Vec<u64>,
     tokens: Vec<u64>,
@@ -61,6 +69,7 @@ impl<D: Disk> Rig<D> {
         let store = Store::open(disk.open(), config.clone()).unwrap();
         let model = Model::new(config.clone());
         let unflushed = Store::open(Arc::new(MemoryRows::new()), config.clone()).unwrap();
+        let leader = Store::open(Arc::new(MemoryRows::new()), config.clone()).unwrap();
         Rig {
             config,
             disk,
@@ -70,6 +79,8 @@ impl<D: Disk> Rig<D> {
             published: model.clone(),
             model,
             unflushed,
+            leader,
+            staged: None,
             sessions: Vec::new(),
             leases: Vec::new(),
             tokens: Vec::new(),
@@ -228,22 +239,38 @@ impl<D: Disk> Rig<D> {
     }
 
     fn crash(&mut self) {
-        self.job = None;
-        self.store = None;
-        self.held.clear();
+        self.disk.freeze();
+        let durable = self.stop();
         self.disk.crash();
+        self.start(durable);
+    }
+
+    /// Flushes, closes and reopens the store, as a graceful restart does.
+    pub(crate) fn restart(&mut self) {
+        self.step(Step::Flush);
+        self.store().flush().unwrap();
+        let durable = self.stop();
+        self.start(durable);
+    }
+
+    /// Closes the store, and returns its durable index.
+    fn stop(&mut self) -> u64 {
+        self.job = None;
+        self.staged = None;
+        self.held.clear();
+        self.store.take().unwrap().durable_index()
+    }
+
+    fn start(&mut self, durable: u64) {
         let store = Store::open(self.disk.open(), self.config.clone()).unwrap();
+        // The replay would hide lost rows. A real log has released the entries that were durable.
+        assert!(store.applied_index() >= durable, "durable entries are lost");
         self.replay(store);
     }
 
     /// Applies the part of the log that the store does not have yet.
     fn replay(&mut self, mut store: Store) {
-        for index in store.applied_index() as usize..self.log.len() {
-            match &self.log[index] {
-                Some(entry) => drop(store.apply(index as u64 + 1, entry).unwrap()),
-                None => store.apply_empty(index as u64 + 1),
-            }
-        }
+        catch_up(&mut store, &self.log);
         store.publish();
         self.store = Some(store);
         self.published = self.model.clone();
@@ -264,10 +291,18 @@ impl<D: Disk> Rig<D> {
         other.install_snapshot(sink.stage().unwrap()).unwrap();
         assert_eq!(other.position(), source.position());
         assert_eq!(other.durable_index(), source.index());
-        self.job = None;
-        self.held.clear();
+        self.stop();
         self.disk = blank;
         self.replay(other);
+    }
+}
+
+fn catch_up(store: &mut Store, log: &[Option<Bytes>]) {
+    for (at, entry) in log.iter().enumerate().skip(store.applied_index() as usize) {
+        match entry {
+            Some(entry) => drop(store.apply(at as u64 + 1, entry).unwrap()),
+            None => store.apply_empty(at as u64 + 1),
+        }
     }
 }
 

@@ -1,0 +1,258 @@
+//! The compaction thread.
+//!
+//! It works in rounds. A round gives each section a turn for each reason to compact, so that no kind of work starves another.
+//! A step that runs out of disk space changes nothing and is retried. Any other failure ends the thread, and the next flush
+//! reports it.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::{Bound, Range};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use lsm_tree::Table;
+
+use super::failed;
+use super::garbage::{Garbage, Precision};
+use super::planner::{Plan, Planner};
+use super::tree::Tree;
+use super::version::{KeySpan, Run, max_key, min_key, total_bytes};
+use crate::error::RowStoreError;
+
+/// A span is rewritten when this percentage of it is garbage. Garbage then adds at most a third to the live data, and
+/// reclaiming a byte rewrites at most three.
+const GARBAGE_PERCENT: u64 = 25;
+/// The threshold while space is scarce and writes have paused. Deleting a few keys must then be enough to free space.
+const GARBAGE_PERCENT_SCARCE: u64 = 5;
+/// Space is scarce when the disk has less than this free, or when the store exceeds a percentage of its quota.
+const SCARCE_FREE_BYTES: u64 = 1 << 30;
+const SCARCE_QUOTA_PERCENT: u64 = 80;
+/// The free space that compaction leaves to flushes and the log, unless that is more than half of it.
+const RESERVED_BYTES: u64 = 32 << 20;
+/// Writes count as paused after this time without a flush.
+const PAUSE: Duration = Duration::from_secs(1);
+/// After this time without a flush, garbage is measured exactly.
+const IDLE: Duration = Duration::from_secs(10);
+/// The interval between rounds when there is no work, and no flush wakes the thread.
+const TICK: Duration = Duration::from_millis(250);
+/// The maximum number of tables that one turn moves out of oversized levels. One step from level 0 adds about as many.
+const MOVES_PER_TURN: usize = 10;
+
+/// A function that returns the free disk space in bytes.
+pub(super) type FreeBytes = Arc<dyn Fn() -> Result<u64, RowStoreError> + Send + Sync>;
+
+/// A handle to the compaction thread. Dropping it cancels the current step and joins the thread.
+pub(super) struct Compactor {
+    shared: Arc<Shared>,
+    thread: Option<JoinHandle<()>>,
+}
+
+struct Shared {
+    is_stopping: AtomicBool,
+    lacks_space: AtomicBool,
+    failure: OnceLock<RowStoreError>,
+    quota_bytes: AtomicU64,
+    last_flush: Mutex<Instant>,
+    abandoned: Mutex<Option<KeySpan>>,
+}
+
+impl Compactor {
+    pub(super) fn start(tree: Arc<Tree>, free_bytes: FreeBytes) -> io::Result<Self> {
+        let shared = Arc::new(Shared {
+            is_stopping: AtomicBool::new(false),
+            lacks_space: AtomicBool::new(false),
+            failure: OnceLock::new(),
+            quota_bytes: AtomicU64::new(u64::MAX),
+            last_flush: Mutex::new(Instant::now()),
+            abandoned: Mutex::new(None),
+        });
+        let worker = Worker { tree, free_bytes, shared: Arc::clone(&shared), garbage: Garbage::default() };
+        let thread = std::thread::Builder::new().name("balsa-compact".into()).spawn(move || worker.run())?;
+        Ok(Self { shared, thread: Some(thread) })
+    }
+
+    /// Wakes the thread after a flush.
+    pub(super) fn notify_flush(&self) {
+        *self.shared.last_flush.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        self.wake();
+    }
+
+    /// Implements [`RowStore::abandon`](crate::row_store::RowStore::abandon).
+    pub(super) fn abandon(&self, rows: Range<Bytes>) {
+        let span = KeySpan::between(Bound::Included(&rows.start), Bound::Excluded(&rows.end));
+        *self.shared.abandoned.lock().unwrap_or_else(PoisonError::into_inner) = Some(span);
+        self.wake();
+    }
+
+    pub(super) fn set_quota(&self, bytes: u64) {
+        self.shared.quota_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns whether the last round skipped a step of level 0 for lack of disk space.
+    pub(super) fn lacks_space(&self) -> bool {
+        self.shared.lacks_space.load(Ordering::Relaxed)
+    }
+
+    /// Returns an error if the thread has failed.
+    pub(super) fn check(&self) -> Result<(), RowStoreError> {
+        match self.shared.failure.get() {
+            Some(error) => Err(error.clone()),
+            None if self.thread.as_ref().is_some_and(JoinHandle::is_finished) => {
+                Err(RowStoreError { call: "compact", message: "the thread has ended".into(), no_room: false })
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn wake(&self) {
+        if let Some(thread) = &self.thread {
+            thread.thread().unpark();
+        }
+    }
+}
+
+impl Drop for Compactor {
+    fn drop(&mut self) {
+        self.shared.is_stopping.store(true, Ordering::Relaxed);
+        self.wake();
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join(); // The panic hook has already reported a panic.
+        }
+    }
+}
+
+impl Shared {
+    fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    fn time_since_flush(&self) -> Duration {
+        self.last_flush.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Compacted,
+    NoSpace,
+    Nothing,
+}
+
+struct Worker {
+    tree: Arc<Tree>,
+    free_bytes: FreeBytes,
+    shared: Arc<Shared>,
+    garbage: Garbage,
+}
+
+impl Worker {
+    fn run(mut self) {
+        balsa_background::give_way();
+        while !self.shared.is_stopping() {
+            match self.round() {
+                Ok(true) => continue,
+                Ok(false) => {}
+                Err(error) if error.no_room => self.shared.lacks_space.store(true, Ordering::Relaxed),
+                Err(error) => {
+                    let _ = self.shared.failure.set(error);
+                    return;
+                }
+            }
+            std::thread::park_timeout(TICK);
+        }
+    }
+
+    /// Runs one round, and returns whether it compacted anything.
+    fn round(&mut self) -> Result<bool, RowStoreError> {
+        self.tree.delete_obsolete_tables();
+        let is_disk_low = (self.free_bytes)()? < SCARCE_FREE_BYTES;
+        let abandoned = self.shared.abandoned.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(span) = abandoned.filter(|_| is_disk_low) {
+            self.drop_tables(&span)?;
+        }
+
+        let sections = self.sections();
+        let mut outcomes = Vec::new();
+        for &section in &sections {
+            outcomes.push(self.compact(section, |planner| planner.level_0())?);
+        }
+        self.shared.lacks_space.store(outcomes.contains(&Outcome::NoSpace), Ordering::Relaxed);
+
+        for &section in &sections {
+            for _ in 0..MOVES_PER_TURN {
+                outcomes.push(self.compact(section, |planner| planner.oversized_level())?);
+                if outcomes.last() != Some(&Outcome::Compacted) {
+                    break;
+                }
+            }
+        }
+
+        let is_eager = (is_disk_low || self.is_near_quota()) && self.shared.time_since_flush() >= PAUSE;
+        let percent = if is_eager { GARBAGE_PERCENT_SCARCE } else { GARBAGE_PERCENT };
+        self.measure_garbage(Precision::Sampled)?;
+        for &section in &sections {
+            outcomes.push(self.compact(section, |planner| planner.garbage(percent))?);
+        }
+
+        let skipped = self.tree.current().files().skipped_tombstones.take_sample();
+        if let Some(key) = skipped {
+            outcomes.push(self.compact(key[0], |planner| planner.around(&key))?);
+        }
+
+        let has_compacted = outcomes.contains(&Outcome::Compacted);
+        if !has_compacted && (is_eager || self.shared.time_since_flush() >= IDLE) {
+            self.measure_garbage(Precision::Exact)?;
+        }
+        Ok(has_compacted)
+    }
+
+    /// Plans one step on the current version, and runs it.
+    fn compact(&self, section: u8, plan: impl Fn(&Planner<'_>) -> Plan) -> Result<Outcome, RowStoreError> {
+        self.tree.delete_obsolete_tables();
+        let free = (self.free_bytes)()?;
+        let space_bytes = free.saturating_sub(RESERVED_BYTES).max(free / 2);
+        let section = KeySpan::section(section);
+        let planned =
+            plan(&Planner { version: &self.tree.current(), garbage: &self.garbage, section, space_bytes });
+        let step = match planned {
+            Plan::Step(step) => step,
+            Plan::NoSpace => return Ok(Outcome::NoSpace),
+            Plan::Nothing => return Ok(Outcome::Nothing),
+        };
+        match step.run(&self.tree, space_bytes, &|| self.shared.is_stopping()).map_err(failed("compact")) {
+            Ok(()) => Ok(Outcome::Compacted),
+            Err(error) if error.no_room => Ok(Outcome::NoSpace),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// An exact measurement gives way to the next flush, which may need compaction.
+    fn measure_garbage(&mut self, precision: Precision) -> Result<(), RowStoreError> {
+        let shared = &self.shared;
+        let is_cancelled =
+            || shared.is_stopping() || (precision == Precision::Exact && shared.time_since_flush() < PAUSE);
+        self.garbage.measure(&self.tree.current(), precision, &is_cancelled).map_err(failed("compact"))
+    }
+
+    /// Drops the tables that lie within `span`, which takes no disk space. Tombstones stay, or their rows would come back.
+    fn drop_tables(&self, span: &KeySpan) -> Result<(), RowStoreError> {
+        let is_dropped = |table: &Arc<Table>| span.contains_table(table) && table.tombstone_count() == 0;
+        let keep = |table: &Arc<Table>| if is_dropped(table) { Run::new() } else { vec![Arc::clone(table)] };
+        self.tree
+            .update(|current| current.tables().any(is_dropped).then(|| current.with_replaced(keep)))
+            .map_err(failed("compact"))
+    }
+
+    /// Returns the first bytes of all keys that the tables may contain.
+    fn sections(&self) -> BTreeSet<u8> {
+        self.tree.current().tables().flat_map(|table| min_key(table)[0]..=max_key(table)[0]).collect()
+    }
+
+    fn is_near_quota(&self) -> bool {
+        let quota_bytes = self.shared.quota_bytes.load(Ordering::Relaxed);
+        total_bytes(self.tree.current().tables()) >= quota_bytes / 100 * SCARCE_QUOTA_PERCENT
+    }
+}

@@ -1,0 +1,190 @@
+//! Creation of table files.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use lsm_tree::config::BloomConstructionPolicy;
+use lsm_tree::{AbstractTree, AnyTree, Cache, DescriptorTable, InternalValue, Slice, Table, TreeId};
+
+use super::directory::LockedKeyspace;
+use super::skipped::SkippedTombstones;
+
+const BLOCK_BYTES: u32 = 4 << 10;
+const BLOOM_BITS_PER_KEY: f32 = 10.0;
+/// The approximate size of a row in a table, apart from its key and value.
+pub(super) const ROW_OVERHEAD_BYTES: u64 = 8;
+/// A table is synced in pieces of this size while it is written. One sync of the whole table would delay the next sync of
+/// the Raft log, and with it every client's write.
+const SYNC_BYTES: u64 = 512 << 10;
+
+/// The state that all tables of a tree share.
+pub(super) struct TableFiles {
+    /// The size at which a table ends.
+    pub(super) table_bytes: u64,
+    pub(super) skipped_tombstones: SkippedTombstones,
+    tree_id: TreeId,
+    cache: Arc<Cache>,
+    descriptors: Option<Arc<DescriptorTable>>,
+    next_table_id: AtomicU64,
+    next_manifest_id: AtomicU64,
+    keyspace: LockedKeyspace,
+}
+
+impl TableFiles {
+    /// Takes over from the tree that `lsm-tree` has opened.
+    pub(super) fn new(keyspace: LockedKeyspace, opened: &AnyTree, table_bytes: u64) -> Self {
+        let version = opened.current_version();
+        Self {
+            table_bytes,
+            skipped_tombstones: SkippedTombstones::default(),
+            tree_id: opened.id(),
+            cache: Arc::clone(&opened.tree_config().cache),
+            descriptors: opened.tree_config().descriptor_table.clone(),
+            next_table_id: AtomicU64::new(
+                version.iter_tables().map(|table| table.id() + 1).max().unwrap_or(0),
+            ),
+            next_manifest_id: AtomicU64::new(version.id() + 1),
+            keyspace,
+        }
+    }
+
+    pub(super) fn keyspace(&self) -> &Path {
+        &self.keyspace.path
+    }
+
+    pub(super) fn next_manifest_id(&self) -> u64 {
+        self.next_manifest_id.fetch_add(1, Ordering::Relaxed)
+    }
+}
+
+/// Writes rows in ascending order to as many tables as they need. No table spans two sections.
+///
+/// The tables are durable but marked as deleted, so they disappear unless a manifest that lists them is committed.
+pub(super) struct TableWriter<'a> {
+    files: &'a TableFiles,
+    /// The disk space that further tables may take.
+    space_bytes: u64,
+    previous_key: Option<Slice>,
+    open: Option<OpenTable>,
+    finished: Vec<Arc<Table>>,
+}
+
+struct OpenTable {
+    writer: lsm_tree::table::Writer,
+    /// A second handle, because the writer does not expose its own.
+    file: File,
+    path: RemoveOnDrop,
+    /// The size of the rows before prefix compression.
+    row_bytes: u64,
+    unsynced_bytes: u64,
+    next_sync: Instant,
+}
+
+impl<'a> TableWriter<'a> {
+    pub(super) fn new(files: &'a TableFiles) -> Self {
+        Self::within(files, u64::MAX)
+    }
+
+    /// Creates a writer that fails as on a full disk once its tables exceed `space_bytes`.
+    pub(super) fn within(files: &'a TableFiles, space_bytes: u64) -> Self {
+        Self { files, space_bytes, previous_key: None, open: None, finished: Vec::new() }
+    }
+
+    pub(super) fn write(&mut self, row: InternalValue) -> lsm_tree::Result<()> {
+        let key = &row.key.user_key;
+        if let Some(previous) = self.previous_key.replace(key.clone()) {
+            assert!(previous < *key, "rows are out of order: {previous:?} before {key:?}");
+            let is_full = self.open.as_ref().is_some_and(|table| table.row_bytes >= self.files.table_bytes);
+            if is_full || previous[0] != key[0] {
+                self.cut()?;
+            }
+        }
+        let table = match &mut self.open {
+            Some(table) => table,
+            none => none.insert(OpenTable::create(self.files)?),
+        };
+        let bytes = (key.len() + row.value.len()) as u64 + ROW_OVERHEAD_BYTES;
+        table.writer.write(row)?;
+        table.row_bytes += bytes;
+        table.unsynced_bytes += bytes;
+        if table.unsynced_bytes >= SYNC_BYTES {
+            if table.file.metadata()?.len() > self.space_bytes {
+                return Err(io::Error::from(ErrorKind::StorageFull).into());
+            }
+            table.sync_piece()?;
+        }
+        Ok(())
+    }
+
+    /// Ends the current table, so that the next row starts a new one.
+    pub(super) fn cut(&mut self) -> lsm_tree::Result<()> {
+        let Some(OpenTable { writer, mut path, .. }) = self.open.take() else { return Ok(()) };
+        let (_, checksum) = writer.finish()?.expect("a table is created for its first row");
+        let TableFiles { tree_id, cache, descriptors, .. } = self.files;
+        // Filters and indexes are not pinned, so that memory does not grow with the data.
+        let table = Table::recover(
+            path.path.clone(),
+            checksum,
+            0,
+            *tree_id,
+            Arc::clone(cache),
+            descriptors.clone(),
+            false,
+            false,
+        )?;
+        table.is_deleted.store(true, Ordering::Release);
+        path.is_kept = true;
+        self.space_bytes = self.space_bytes.saturating_sub(table.metadata.file_size);
+        self.finished.push(Arc::new(table));
+        Ok(())
+    }
+
+    pub(super) fn finish(mut self) -> lsm_tree::Result<Vec<Arc<Table>>> {
+        self.cut()?;
+        Ok(self.finished)
+    }
+}
+
+impl OpenTable {
+    fn create(files: &TableFiles) -> lsm_tree::Result<Self> {
+        let id = files.next_table_id.fetch_add(1, Ordering::Relaxed);
+        let path = files.keyspace().join(lsm_tree::file::TABLES_FOLDER).join(id.to_string());
+        let path = RemoveOnDrop { path, is_kept: false };
+        let writer = lsm_tree::table::Writer::new(path.path.clone(), id, 0)?
+            .use_data_block_size(BLOCK_BYTES)
+            .use_bloom_policy(BloomConstructionPolicy::BitsPerKey(BLOOM_BITS_PER_KEY))
+            .use_partitioned_index()
+            .use_partitioned_filter();
+        let file = File::open(&path.path)?;
+        Ok(Self { writer, file, path, row_bytes: 0, unsynced_bytes: 0, next_sync: Instant::now() })
+    }
+
+    /// Syncs what has been written so far. On a slow disk, skips pieces so that syncs take at most half of the time.
+    fn sync_piece(&mut self) -> io::Result<()> {
+        self.unsynced_bytes = 0;
+        let start = Instant::now();
+        if start >= self.next_sync {
+            self.file.sync_data()?;
+            self.next_sync = start + 2 * start.elapsed();
+        }
+        Ok(())
+    }
+}
+
+/// Removes the file of an unfinished table.
+struct RemoveOnDrop {
+    path: PathBuf,
+    is_kept: bool,
+}
+
+impl Drop for RemoveOnDrop {
+    fn drop(&mut self) {
+        if !self.is_kept {
+            let _ = fs::remove_file(&self.path); // Otherwise removed at the next start.
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! The current [`Version`] of the tree, and the one way to change it.
+//!
+//! Readers load the current version without a lock. Writers take turns to commit a manifest and publish its version.
+//!
+//! A table that is not part of the current version is marked as deleted, and `lsm-tree` removes its file when the last
+//! reference is dropped. That covers tables of a failed change as well as replaced ones.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use arc_swap::ArcSwap;
+use lsm_tree::config::PinningPolicy;
+use lsm_tree::{
+    AbstractTree, Cache, DescriptorTable, InternalValue, SeqNo, SequenceNumberCounter, Slice, ValueType,
+};
+
+use super::directory;
+use super::manifest::{self, PendingManifest};
+use super::table_writer::{TableFiles, TableWriter};
+use super::version::{KeySpan, LAST_LEVEL, Run, Version, max_key, min_key};
+use crate::row_store::Change;
+
+/// The size of the block cache.
+const CACHE_BYTES: u64 = 24 << 20;
+/// The maximum number of table files that are kept open for reads. macOS allows a process only 256 files by default.
+const OPEN_TABLES_MAX: usize = if cfg!(target_os = "macos") { 150 } else { 900 };
+/// An appended table bypasses compaction if it has at least this fraction of the usual size.
+const APPEND_DIVISOR: u64 = 16;
+
+pub(super) struct Tree {
+    committed: Mutex<Committed>,
+    next_seqno: AtomicU64,
+    current: ArcSwap<Version>,
+}
+
+struct Committed {
+    /// The manifest that describes the current version.
+    manifest_id: u64,
+    /// Replaced tables. They are kept here so that a reader never drops the last reference, which deletes a file.
+    obsolete: Run,
+}
+
+impl Tree {
+    pub(super) fn open(directory: &Path, table_bytes: u64) -> fjall::Result<Self> {
+        let keyspace = directory::open(directory)?;
+        // Opening also removes the tables and manifests that an interrupted change left behind.
+        let opened =
+            lsm_tree::Config::new(&keyspace.path, SequenceNumberCounter::default(), Default::default())
+                .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
+                .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_TABLES_MAX))))
+                .filter_block_pinning_policy(PinningPolicy::all(false))
+                .index_block_pinning_policy(PinningPolicy::all(false))
+                .open()?;
+        let stored = opened.current_version();
+        // Only level 0 may have several runs here. Any other such level joins level 0, with all levels above it.
+        let stacked = (1..=LAST_LEVEL).rfind(|&level| stored.level(level).is_some_and(|runs| runs.len() > 1));
+        let mut levels = stored
+            .iter_levels()
+            .map(|level| -> Run { level.iter().flat_map(|run| run.iter()).cloned().map(Arc::new).collect() });
+        let level_0: Run = levels.by_ref().take(stacked.unwrap_or(0) + 1).flatten().collect();
+        let deeper = std::iter::repeat_n(Run::new(), stacked.unwrap_or(0)).chain(levels).collect();
+        let files = Arc::new(TableFiles::new(keyspace, &opened, table_bytes));
+        Ok(Self {
+            committed: Mutex::new(Committed { manifest_id: stored.id(), obsolete: Run::new() }),
+            next_seqno: AtomicU64::new(opened.get_highest_persisted_seqno().map_or(0, |seqno| seqno + 1)),
+            current: ArcSwap::from_pointee(Version::new(files, level_0, deeper)),
+        })
+    }
+
+    pub(super) fn current(&self) -> Arc<Version> {
+        self.current.load_full()
+    }
+
+    /// Returns a sequence number above those of all rows. Merges use it to find the newest row of a key.
+    pub(super) fn next_seqno(&self) -> SeqNo {
+        self.next_seqno.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Adds sorted rows atomically and durably. Calls must not overlap.
+    ///
+    /// Rows above the last key of their section go directly to the last level. History grows this way, so most of the
+    /// store's bytes are written only once. Compaction cannot interfere, because it never extends a section.
+    pub(super) fn ingest(&self, rows: &mut dyn Iterator<Item = Change>) -> lsm_tree::Result<()> {
+        let before = self.current();
+        let seqno = self.next_seqno();
+        let mut writer = TableWriter::new(before.files());
+        let mut section = None;
+        let mut append_after = None;
+        for (key, value) in rows {
+            let key = Slice::from(key);
+            if section.replace(key[0]) != Some(key[0]) {
+                append_after = last_key(&before, key[0]);
+            }
+            if append_after.take_if(|last| key > **last).is_some() {
+                writer.cut()?;
+            }
+            writer.write(match value {
+                Some(value) => InternalValue::from_components(key, value, seqno, ValueType::Value),
+                None => InternalValue::new_tombstone(key, seqno),
+            })?;
+        }
+        let (appended, level_0): (Run, Run) = writer.finish()?.into_iter().partition(|table| {
+            let first = min_key(table);
+            last_key(&before, first[0]).is_none_or(|last| first > last)
+                && table.tombstone_count() == 0
+                && table.metadata.file_size >= before.files().table_bytes / APPEND_DIVISOR
+        });
+        self.update(|current| Some(current.with_added(0, &level_0).with_added(LAST_LEVEL, &appended)))
+    }
+
+    /// Commits the version that `change` derives from the current one. Does nothing if `change` returns `None`.
+    pub(super) fn update(&self, change: impl FnOnce(&Version) -> Option<Version>) -> lsm_tree::Result<()> {
+        let mut committed = self.lock();
+        let Some(next) = change(&self.current()) else { return Ok(()) };
+        let manifest = PendingManifest::write(&next)?;
+        self.commit(&mut committed, next, manifest)
+    }
+
+    /// Commits a version that is unrelated to the current one.
+    pub(super) fn replace(&self, next: Version, manifest: PendingManifest) -> lsm_tree::Result<()> {
+        self.commit(&mut self.lock(), next, manifest)
+    }
+
+    /// Deletes the files of replaced tables that have no readers left.
+    pub(super) fn delete_obsolete_tables(&self) {
+        let unread: Run =
+            self.lock().obsolete.extract_if(.., |table| Arc::strong_count(table) == 1).collect();
+        drop(unread); // Outside the lock, because deleting files is slow.
+    }
+
+    fn commit(
+        &self,
+        committed: &mut Committed,
+        next: Version,
+        manifest: PendingManifest,
+    ) -> lsm_tree::Result<()> {
+        let manifest_id = manifest.commit(|| {
+            for table in next.tables() {
+                table.is_deleted.store(false, Ordering::Release);
+            }
+        })?;
+        let next = Arc::new(next);
+        let previous = self.current.swap(Arc::clone(&next));
+        let kept: HashSet<_> = next.tables().map(|table| table.id()).collect();
+        for table in previous.tables().filter(|table| !kept.contains(&table.id())) {
+            table.is_deleted.store(true, Ordering::Release);
+            committed.obsolete.push(Arc::clone(table));
+        }
+        manifest::remove(next.files(), std::mem::replace(&mut committed.manifest_id, manifest_id));
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Committed> {
+        self.committed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the highest key of the tables that overlap a section.
+fn last_key(version: &Version, section: u8) -> Option<&Slice> {
+    let section = KeySpan::section(section);
+    version.runs().iter().filter_map(|run| section.tables_in(run).last()).map(|table| max_key(table)).max()
+}
