@@ -1,8 +1,9 @@
 //! The client crate's failover test with three real processes: users of the client do not notice that the leader was
 //! stopped, and lose nothing.
 
-use balsa_client::failover;
-use balsa_tests::cluster::Cluster;
+use balsa_client::Client;
+use balsa_client::failover::{self, LeaderProbe, Striker};
+use balsa_tests::cluster::{Cluster, PATIENCE, eventually};
 use balsa_tests::failure::{Context, Outcome};
 use balsa_tests::strike::{How, Strikes, plan};
 
@@ -26,4 +27,37 @@ async fn a_killed_leader_is_replaced_and_no_client_notices() -> Outcome<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_told_to_stop_is_replaced_and_no_client_notices() -> Outcome<()> {
     strike(How::Terminate).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_probe_tells_a_handover_from_a_crash() -> Outcome<()> {
+    let mut cluster = Cluster::start(3, &[]).await?;
+    let client = Client::builder().endpoints(plan(&cluster).endpoints).build().context("build a client")?;
+    let probe_leader = async || {
+        let leader = eventually("a leader", PATIENCE, async || {
+            let status = client.status().await.context("read the status")?;
+            Ok(status.members.into_iter().find(|member| member.leader && member.slot == status.slot))
+        });
+        let leader = leader.await?;
+        let probe = LeaderProbe::connect(&client, &leader).await.context("connect the probe")?;
+        Outcome::Ok((leader, probe))
+    };
+
+    let (_, probe) = probe_leader().await?;
+    client.transfer_leadership(None).await.context("transfer leadership")?;
+    assert!(probe.saw_handover().await);
+    assert!(!probe.has_restarted().await);
+
+    let (leader, probe) = probe_leader().await?;
+    let mut striker = Strikes::new(&mut cluster, How::Kill);
+    striker.strike(&leader).await.context("kill the leader")?;
+    assert!(!probe.saw_handover().await);
+    assert!(!probe.has_restarted().await);
+    striker.heal(&leader).await.context("restart the node")?;
+    eventually("the probe to see the restart", PATIENCE, async || {
+        Ok(probe.has_restarted().await.then_some(()))
+    })
+    .await?;
+    assert!(!probe.saw_handover().await, "a restarted node follows the new leader, but did not hand over");
+    Ok(())
 }

@@ -23,6 +23,7 @@
 //! ```
 
 mod command;
+mod leader_probe;
 mod load;
 mod processes;
 mod record;
@@ -30,6 +31,7 @@ mod report;
 mod verify;
 
 pub use command::Command;
+pub use leader_probe::LeaderProbe;
 pub use processes::Processes;
 pub use report::{Counts, Pause, Report};
 

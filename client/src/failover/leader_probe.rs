@@ -1,0 +1,65 @@
+//! A probe that follows one leader's process through a fault, to tell a handover from a crash.
+//!
+//! A node counts leader changes from the start of its process. After an election, the count has therefore grown if the same
+//! process answers, and has started over if the node was restarted.
+
+use super::{Failure, LOOK_INTERVAL};
+use crate::Client;
+use crate::transport::{Retry, parse, plain};
+use balsa_wire::cluster::{ClusterAnswer, Member};
+use reqwest::Method;
+use std::time::Duration;
+
+/// How long the node may take to answer.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Polls one node, the leader at the time of [`LeaderProbe::connect`].
+#[derive(Debug)]
+pub struct LeaderProbe {
+    client: Client,
+    address: String,
+    before: ClusterAnswer,
+}
+
+impl LeaderProbe {
+    /// Records the leader's state. Call this before the fault: the connection stays open, and outlives the node's DNS name.
+    pub async fn connect(client: &Client, leader: &Member) -> Result<LeaderProbe, Failure> {
+        let before = status(client, &leader.client_address).await?;
+        Ok(LeaderProbe { client: client.clone(), address: leader.client_address.clone(), before })
+    }
+
+    /// Waits until the process follows a new leader (`true`), or until it stops answering or has restarted (`false`).
+    ///
+    /// A process that exits within milliseconds of its handover may be missed.
+    pub async fn saw_handover(&self) -> bool {
+        while let Ok(now) = status(&self.client, &self.address).await {
+            if self.has_new_leader(&now) {
+                return self.is_same_process(&now) && now.leader != now.node;
+            }
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+        false
+    }
+
+    /// Returns whether a new process has taken the node's place, and has caught up with a new leader.
+    pub async fn has_restarted(&self) -> bool {
+        let now = status(&self.client, &self.address).await;
+        now.is_ok_and(|now| self.has_new_leader(&now) && now.caught_up && !self.is_same_process(&now))
+    }
+
+    fn has_new_leader(&self, now: &ClusterAnswer) -> bool {
+        now.term > self.before.term && now.leader.is_some()
+    }
+
+    fn is_same_process(&self, now: &ClusterAnswer) -> bool {
+        now.leader_changes > self.before.leader_changes
+    }
+}
+
+/// Reads the state of the node at `address`. [`Client::status`] would go on to the leader.
+async fn status(client: &Client, address: &str) -> Result<ClusterAnswer, Failure> {
+    let request = plain(Method::GET, "/v1/cluster".to_owned(), Retry::Harmless);
+    let answer = client.transport().ask_once(address, &request, REQUEST_TIMEOUT).await;
+    let state = answer.and_then(|answer| parse(&answer));
+    state.map_err(|cause| Failure(format!("cannot read the state of {address}: {cause}")))
+}
