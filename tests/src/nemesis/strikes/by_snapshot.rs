@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// The size of a write that only serves to fill the log.
 const FILLER_BYTES: usize = 250_000;
+/// How many such writes are sent between two checks of the members' logs.
+const FILLERS_PER_CHECK: usize = 8;
 /// The links to the receiver, on which even a small snapshot takes long enough to interrupt.
 const SLOW: Weather =
     Weather { cut: Cut::Whole, delay: Duration::from_millis(200), bytes_per_second: Some(1 << 20) };
@@ -103,7 +105,8 @@ impl Strikes<'_> {
                 return Ok(Some(()));
             }
             let put = Ask { headers: &headers, ..Ask::put("/v1/kv/filler", &filler) };
-            if let Ok(answer) = self.cluster.ask(leader, put).await {
+            for _ in 0..FILLERS_PER_CHECK {
+                let Ok(answer) = self.cluster.ask(leader, put).await else { break };
                 ensure(answer.status == 412 || answer.status >= 500, || {
                     format!(
                         "a write whose precondition fails was answered {} {}",
