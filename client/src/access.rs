@@ -9,7 +9,7 @@ use balsa_wire::access::{
 use balsa_wire::duration::format_ms;
 use balsa_wire::percent::encode_segment;
 use balsa_wire::secrets::id_of;
-use hyper::Method;
+use reqwest::Method;
 use std::time::Duration;
 
 impl Client {

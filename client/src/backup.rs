@@ -5,7 +5,7 @@ use crate::transport::{Retry, plain};
 use crate::{Client, transport};
 use balsa_wire::backup::{BackupAnswer, BackupError, Header, Reader, Totals};
 use bytes::Bytes;
-use hyper::Method;
+use reqwest::Method;
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -19,7 +19,7 @@ const READ_BYTES: usize = 1 << 20;
 /// A backup that is being received. Dropping it aborts it.
 #[derive(Debug)]
 pub struct Backup {
-    answer: transport::Response,
+    answer: reqwest::Response,
     endpoint: String,
     reader: Reader,
     header: Header,
@@ -79,10 +79,10 @@ impl Backup {
     }
 }
 
-async fn next_bytes(answer: &mut transport::Response, endpoint: &str) -> Result<Option<Bytes>, ReadError> {
+async fn next_bytes(answer: &mut reqwest::Response, endpoint: &str) -> Result<Option<Bytes>, ReadError> {
     let no_answer =
         |error: String| ReadError { cause: Cause::NoAnswer { endpoint: endpoint.to_owned(), error } };
-    match tokio::time::timeout(STALL_TIMEOUT, transport::next_piece(answer)).await {
+    match tokio::time::timeout(STALL_TIMEOUT, answer.chunk()).await {
         Ok(Ok(bytes)) => Ok(bytes),
         Ok(Err(error)) => {
             Err(no_answer(format!("the connection broke during the backup: {}", transport::describe(&error))))

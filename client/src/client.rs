@@ -1,6 +1,6 @@
 //! The client: how it is built, and the calls it offers.
 
-use crate::connector::Scheme;
+use crate::connections::Scheme;
 use crate::credentials::Token;
 use crate::endpoints::Endpoints;
 use crate::error::{BuildError, Cause, ReadError, WriteError};
@@ -14,7 +14,7 @@ use balsa_wire::address;
 use balsa_wire::cluster::{AddMember, ClusterAnswer, MembershipAnswer, Role, TransferLeadership};
 use balsa_wire::history::{CompactAnswer, CompactRequest};
 use bytes::Bytes;
-use hyper::Method;
+use reqwest::Method;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;

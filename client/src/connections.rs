@@ -1,21 +1,24 @@
-//! The connections of a client: a pool for each endpoint.
+//! Connection pools: one reqwest client per endpoint.
 //!
-//! A call that finds no connection free makes one, and with TLS that costs as much as dozens of calls. When nodes are slow for a
-//! moment, calls pile up. If each made its connection, the handshakes would take so long that all of them run out of time, and begin
-//! again. So with TLS, calls wait for a [`Permit`] for a connection, and few handshakes run at once.
+//! A call that finds no idle connection opens one, and with TLS that costs as much as dozens of calls. When nodes stall briefly,
+//! calls pile up. If each opened a connection, the handshakes would take so long that all of them time out and start again. With
+//! TLS, calls therefore wait for a [`Permit`] to use a connection, and few handshakes run at once.
 
-use crate::connector::{Connector, Scheme};
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper::header::USER_AGENT;
-use hyper::http::request;
-use hyper::{Method, Request};
-use hyper_util::client::legacy::{Client, ResponseFuture};
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use crate::connector::{ConnectTimeouts, Connector};
+#[cfg(feature = "tls")]
+use crate::credentials::ca_of_machine;
+use crate::dns::Dns;
+use crate::transport::describe;
+#[cfg(feature = "tls")]
+use crate::trust::{Trusted, tls_config};
+use balsa_wire::address::host_and_port;
+use reqwest::{Client, Method, RequestBuilder, Url};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tower::layer::layer_fn;
+use tower::{BoxError, Service, ServiceExt, service_fn};
 
 /// The most calls to one endpoint that are the first on their connection. So it gets this many more connections in a round trip.
 const FIRST_CALLS_MAX: usize = 4;
@@ -23,21 +26,49 @@ const FIRST_CALLS_MAX: usize = 4;
 const URGENT_CALLS_MAX: usize = 8;
 /// For how many endpoints connections are kept. Beyond that, all are made anew.
 const POOLS_MAX: usize = 64;
+/// TCP keepalive. A request that waits for a lock or an event receives nothing for a long time, so only probes detect a dead host.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEPALIVE_PROBES: u32 = 3;
 
-/// See above.
+/// The protocol used to reach nodes.
+#[derive(Debug)]
+pub(crate) enum Scheme {
+    Http,
+    #[cfg(feature = "tls")]
+    Https(Trusted),
+}
+
+impl Scheme {
+    /// Returns HTTPS that trusts these certificates (PEM), or by default those configured on this machine.
+    #[cfg(feature = "tls")]
+    pub(crate) fn encrypted(certificates: Option<Vec<u8>>) -> Result<Scheme, String> {
+        let given = |certificates| Ok(Trusted { certificates, file: None });
+        certificates.map_or_else(ca_of_machine, given).map(Scheme::Https)
+    }
+
+    #[cfg(not(feature = "tls"))]
+    pub(crate) fn encrypted(_: Option<Vec<u8>>) -> Result<Scheme, String> {
+        Err("https:// needs balsa-client with its feature `tls`".to_owned())
+    }
+}
+
+/// The connection pools of a client.
 #[derive(Debug)]
 pub(crate) struct Connections {
     pub(crate) is_encrypted: bool,
-    /// The longest time to connect.
-    pub(crate) timeout: Duration,
-    connector: Connector,
+    timeouts: ConnectTimeouts,
+    /// Also set for plain HTTP, because reqwest would otherwise load the system's root certificates.
+    #[cfg(feature = "tls")]
+    tls: rustls::ClientConfig,
+    dns: Dns,
     /// By endpoint, so that one that does not answer holds up no others.
     pools: Mutex<HashMap<String, Arc<Pool>>>,
 }
 
 #[derive(Debug)]
 struct Pool {
-    http: Client<Connector, Full<Bytes>>,
+    http: reqwest::Result<Client>,
+    connector: Arc<Connector>,
     /// A permit for each connection that a call has left free. The library does not tell, so some may have ended or be in use.
     free: Semaphore,
     first_calls: Arc<Semaphore>,
@@ -67,32 +98,40 @@ impl Permit {
 }
 
 impl Connections {
-    pub(crate) fn new(scheme: &Scheme, timeout: Duration) -> Result<Connections, String> {
+    pub(crate) fn new(scheme: &Scheme, timeouts: ConnectTimeouts) -> Result<Connections, String> {
         Ok(Connections {
             is_encrypted: !matches!(scheme, Scheme::Http),
-            timeout,
-            connector: Connector::new(scheme, timeout)?,
+            timeouts,
+            #[cfg(feature = "tls")]
+            tls: match scheme {
+                Scheme::Http => tls_config(None)?,
+                Scheme::Https(trusted) => tls_config(Some(trusted))?,
+            },
+            dns: Dns::system(),
             pools: Mutex::default(),
         })
     }
 
-    /// Begins a request to this endpoint. `target`: path and query, encoded.
-    pub(crate) fn request(&self, endpoint: &str, method: Method, target: &str) -> request::Builder {
+    /// Starts building a request for `target`, an encoded path and query. An error means that the endpoint is unusable.
+    pub(crate) fn request(
+        &self,
+        endpoint: &str,
+        method: Method,
+        target: &str,
+    ) -> Result<RequestBuilder, String> {
         let scheme = if self.is_encrypted { "https" } else { "http" };
-        let request = Request::builder().method(method).uri(format!("{scheme}://{endpoint}{target}"));
-        request.header(USER_AGENT, concat!("balsa-client/", env!("CARGO_PKG_VERSION")))
+        let url = Url::parse(&format!("{scheme}://{endpoint}{target}")).map_err(|error| error.to_string())?;
+        let pool = self.pool(endpoint);
+        Ok(pool.http.as_ref().map_err(describe)?.request(method, url))
     }
 
-    /// Sends it, once and without a proxy, on a connection that is free or on a new one.
-    pub(crate) fn send(&self, endpoint: &str, request: Request<Full<Bytes>>) -> ResponseFuture {
-        self.pool(endpoint).http.request(request)
+    /// Returns the connector of this endpoint.
+    pub(crate) fn connector(&self, endpoint: &str) -> Arc<Connector> {
+        Arc::clone(&self.pool(endpoint).connector)
     }
 
     /// Waits until a connection to this endpoint is free, or another one may be made. A few urgent calls pass the others.
     pub(crate) async fn permit(&self, endpoint: &str, is_urgent: bool) -> Permit {
-        if !self.is_encrypted {
-            return Permit::default();
-        }
         let pool = self.pool(endpoint);
         let first_call = tokio::select! {
             biased;
@@ -118,23 +157,87 @@ impl Connections {
         }
         let [first_calls, urgent_calls] =
             [FIRST_CALLS_MAX, URGENT_CALLS_MAX].map(Semaphore::new).map(Arc::new);
-        let mut builder = Client::builder(TokioExecutor::new());
-        let http = builder.pool_timer(TokioTimer::new()).build(self.connector.for_another_endpoint());
-        let pool = Pool { http, free: Semaphore::new(0), first_calls, urgent_calls };
+        let host = host_and_port(endpoint).map_or(endpoint, |(host, _)| host);
+        let connector = Arc::new(Connector::new(host, self.dns.clone(), self.timeouts, self.is_encrypted));
+        let http = self.http_client(Arc::clone(&connector));
+        let pool = Pool { http, connector, free: Semaphore::new(0), first_calls, urgent_calls };
         pools.entry(endpoint.to_owned()).or_insert(Arc::new(pool)).clone()
     }
+
+    /// Builds a client that sends each request once, and only to its endpoint. Redirects, retries and proxies would hide
+    /// whether a write reached a node.
+    fn http_client(&self, connector: Arc<Connector>) -> reqwest::Result<Client> {
+        let builder = Client::builder()
+            .redirect(reqwest::redirect::Policy::none())
+            .retry(reqwest::retry::never())
+            .no_proxy()
+            .dns_resolver(self.dns.clone())
+            .connector_layer(layer_fn(move |inner| with_limits(inner, Arc::clone(&connector))))
+            .tcp_keepalive(KEEPALIVE_INTERVAL)
+            .tcp_keepalive_interval(KEEPALIVE_INTERVAL)
+            .tcp_keepalive_retries(KEEPALIVE_PROBES)
+            .user_agent(concat!("balsa-client/", env!("CARGO_PKG_VERSION")));
+        #[cfg(feature = "tls")]
+        let builder = builder.tls_backend_preconfigured(self.tls.clone());
+        builder.build()
+    }
+}
+
+/// Wraps reqwest's connector service in the limits of `connector`.
+fn with_limits<To: Send + 'static, S>(
+    inner: S,
+    connector: Arc<Connector>,
+) -> impl Service<To, Response = S::Response, Error = BoxError, Future: Send> + Clone + Send + Sync
+where
+    S: Service<To, Response: Send, Error = BoxError, Future: Send> + Clone + Send + Sync + 'static,
+{
+    service_fn(move |to| {
+        let (inner, connector) = (inner.clone(), Arc::clone(&connector));
+        async move { connector.connect(inner.oneshot(to)).await }
+    })
 }
 
 #[cfg(all(test, feature = "tls"))]
 mod tests {
     use super::*;
     use crate::connector::HANDSHAKES_MAX;
-    use crate::transport::describe;
     use tokio::net::TcpListener;
     use tokio::task::JoinSet;
 
+    fn plain() -> Connections {
+        let timeout = Duration::from_secs(1);
+        Connections::new(&Scheme::Http, ConnectTimeouts { initial: timeout, max: timeout }).unwrap()
+    }
+
     fn encrypted() -> Connections {
-        Connections { is_encrypted: true, ..Connections::new(&Scheme::Http, Duration::from_secs(1)).unwrap() }
+        Connections { is_encrypted: true, ..plain() }
+    }
+
+    /// Only Linux has more than one IPv4 loopback address by default.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn an_address_may_use_the_whole_timeout_and_the_retry_starts_with_the_next_address() {
+        use tokio::net::{TcpSocket, TcpStream};
+        let live = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = live.local_addr().unwrap().port();
+        // A listener with a full accept queue drops SYN packets, like a host that is down.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 2], port).into()).unwrap();
+        let dead = socket.listen(0).unwrap();
+        let _queued = TcpStream::connect(dead.local_addr().unwrap()).await.unwrap();
+        tokio::spawn(async move { while live.accept().await.is_ok() {} });
+
+        let dns = Dns::new(|_| {
+            Box::pin(async { Ok(vec![([127, 0, 0, 2], 0).into(), ([127, 0, 0, 1], 0).into()]) })
+        });
+        let connections = Connections { dns, ..plain() };
+        let send = || connections.request(&format!("nodes:{port}"), Method::GET, "/").unwrap().send();
+        let started = std::time::Instant::now();
+        let error = send().await.unwrap_err();
+        assert!(error.is_connect() && started.elapsed() >= connections.timeouts.initial, "{error:?}");
+        // The name is looked up again by now, and the live address accepts the connection and closes it.
+        let error = send().await.unwrap_err();
+        assert!(!error.is_connect(), "{error:?}");
     }
 
     /// All permits that can be had without waiting.
@@ -176,8 +279,7 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let endpoint = listener.local_addr().unwrap().to_string();
             for _ in 0..CALLS {
-                let request = connections.request(&endpoint, Method::GET, "/").body(Full::default());
-                calls.spawn(connections.send(&endpoint, request.unwrap()));
+                calls.spawn(connections.request(&endpoint, Method::GET, "/").unwrap().send());
             }
             listeners.push(listener.into_std().unwrap());
         }

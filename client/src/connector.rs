@@ -1,115 +1,142 @@
-//! Makes the connections to one endpoint: looks its name up, dials, and shakes hands.
+//! Limits on opening connections to one endpoint, applied as a layer around reqwest's connector.
+//!
+//! The connect timeout starts short, so that a call soon moves on from an unreachable node. It doubles whenever it expires, up
+//! to a maximum, so that a distant node is reached on a retry. reqwest's own `connect_timeout` is not used, because it is fixed
+//! and is divided among the addresses of a name. Here one address may use all of it, and the retry starts with the next address.
 
-#[cfg(feature = "tls")]
-use crate::credentials::ca_of_machine;
 use crate::dns::Dns;
-#[cfg(feature = "tls")]
-use crate::trust::{Trusted, tls_config};
-use hyper::Uri;
-use hyper_util::client::legacy::connect::HttpConnector;
-use std::error::Error;
 use std::io;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
-use tower_service::Service;
+use tokio::time::{Instant, timeout, timeout_at};
+use tower::BoxError;
 
-/// The most handshakes with one endpoint at once, with those of watches and of waits for locks, which each need a connection.
+/// The most concurrent TLS handshakes with one endpoint, including those of watches and lock requests.
 pub(crate) const HANDSHAKES_MAX: usize = 32;
-/// A silent connection is probed at this interval, and given up after this many probes without an answer. A request that waits for a
-/// lock or an event gets no bytes for long, so only probes find out that the machine is gone.
-const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-const PROBES: u32 = 3;
-/// How long what was sent may stay unacknowledged.
-#[cfg(target_os = "linux")]
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(30);
 
-/// How nodes are spoken with.
+/// The range of the connect timeout, which covers the DNS lookup and the TCP and TLS handshakes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ConnectTimeouts {
+    pub(crate) initial: Duration,
+    pub(crate) max: Duration,
+}
+
+/// Applies the connect timeout and the handshake limit of one endpoint.
 #[derive(Debug)]
-pub(crate) enum Scheme {
-    Http,
-    #[cfg(feature = "tls")]
-    Https(Trusted),
-}
-
-impl Scheme {
-    /// HTTPS, with the certificates (PEM) that nodes must show. `None`: those that this machine has.
-    #[cfg(feature = "tls")]
-    pub(crate) fn encrypted(certificates: Option<Vec<u8>>) -> Result<Scheme, String> {
-        let given = |certificates| Ok(Trusted { certificates, file: None });
-        certificates.map_or_else(ca_of_machine, given).map(Scheme::Https)
-    }
-
-    #[cfg(not(feature = "tls"))]
-    pub(crate) fn encrypted(_: Option<Vec<u8>>) -> Result<Scheme, String> {
-        Err("https:// needs balsa-client with its feature `tls`".to_owned())
-    }
-}
-
-#[cfg(feature = "tls")]
-type Dial = hyper_rustls::HttpsConnector<HttpConnector<Dns>>;
-#[cfg(not(feature = "tls"))]
-type Dial = HttpConnector<Dns>;
-
-/// See above.
-#[derive(Clone, Debug)]
 pub(crate) struct Connector {
-    dial: Dial,
-    /// The longest time to connect.
+    host: String,
+    dns: Dns,
+    timeouts: ConnectTimeouts,
+    /// `None` without TLS.
+    handshakes: Option<Semaphore>,
+    backoff: Mutex<Backoff>,
+}
+
+#[derive(Debug)]
+struct Backoff {
     timeout: Duration,
-    handshakes: Arc<Semaphore>,
+    /// When the timeout last expired. Connection attempts that were in progress then count as the same failure.
+    expired: Option<Instant>,
 }
 
 impl Connector {
-    #[cfg_attr(not(feature = "tls"), expect(unused_variables, reason = "there is only one scheme"))]
-    pub(crate) fn new(scheme: &Scheme, timeout: Duration) -> Result<Connector, String> {
-        let mut dial = HttpConnector::new_with_resolver(Dns::system());
-        dial.enforce_http(false);
-        dial.set_nodelay(true);
-        dial.set_connect_timeout(Some(timeout)); // shared among the addresses of a name
-        dial.set_keepalive(Some(PROBE_INTERVAL));
-        dial.set_keepalive_interval(Some(PROBE_INTERVAL));
-        dial.set_keepalive_retries(Some(PROBES));
-        #[cfg(target_os = "linux")]
-        dial.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX));
-        #[cfg(feature = "tls")]
-        let dial = match scheme {
-            Scheme::Http => Dial::from((dial, tls_config(None)?)),
-            Scheme::Https(trusted) => Dial::from((dial, tls_config(Some(trusted))?)),
-        };
-        Ok(Connector { dial, timeout, handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)) })
+    pub(crate) fn new(host: &str, dns: Dns, timeouts: ConnectTimeouts, is_encrypted: bool) -> Connector {
+        Connector {
+            host: host.to_ascii_lowercase(),
+            dns,
+            timeouts,
+            handshakes: is_encrypted.then(|| Semaphore::new(HANDSHAKES_MAX)),
+            backoff: Mutex::new(Backoff { timeout: timeouts.initial, expired: None }),
+        }
     }
 
-    /// The same with its own count of handshakes.
-    pub(crate) fn for_another_endpoint(&self) -> Connector {
-        Connector { handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)), ..self.clone() }
+    /// Returns the timeout for the next connection attempt.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.backoff().timeout
+    }
+
+    /// Returns how many addresses the last DNS lookup of the host found.
+    #[cfg(feature = "cli")]
+    pub(crate) fn address_count(&self) -> usize {
+        self.dns.address_count(&self.host)
+    }
+
+    /// Runs a connection attempt within the limits.
+    pub(crate) async fn connect<T>(
+        &self,
+        connecting: impl Future<Output = Result<T, BoxError>>,
+    ) -> Result<T, BoxError> {
+        let timed_out = || io::Error::from(io::ErrorKind::TimedOut);
+        let (started, limit) = (Instant::now(), self.timeout());
+        let _permit = match &self.handshakes {
+            // Half of the time is reserved for the handshake itself.
+            Some(handshakes) => {
+                Some(timeout(limit / 2, handshakes.acquire()).await.map_err(|_| timed_out())?)
+            }
+            None => None,
+        };
+        let Ok(result) = timeout_at(started + limit, connecting).await else {
+            self.back_off(started);
+            return Err(timed_out().into());
+        };
+        let connection = result?;
+        self.backoff().timeout = (2 * started.elapsed()).clamp(self.timeouts.initial, self.timeouts.max);
+        Ok(connection)
+    }
+
+    fn back_off(&self, started: Instant) {
+        let mut backoff = self.backoff();
+        if backoff.expired.is_none_or(|expired| expired <= started) {
+            let timeout = (2 * backoff.timeout).min(self.timeouts.max);
+            *backoff = Backoff { timeout, expired: Some(Instant::now()) };
+            self.dns.demote_first_address(&self.host);
+        }
+    }
+
+    fn backoff(&self) -> MutexGuard<'_, Backoff> {
+        self.backoff.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Service<Uri> for Connector {
-    type Response = <Dial as Service<Uri>>::Response;
-    type Error = Box<dyn Error + Send + Sync>;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::{pending, ready};
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        Poll::Ready(Ok(())) // as all that it consists of
+    const INITIAL: Duration = Duration::from_millis(50);
+
+    fn connector(max: Duration) -> Connector {
+        Connector::new("a", Dns::system(), ConnectTimeouts { initial: INITIAL, max }, false)
     }
 
-    fn call(&mut self, to: Uri) -> Self::Future {
-        let Connector { mut dial, timeout: limit, handshakes } = self.clone();
-        let too_late = |_| io::Error::from(io::ErrorKind::TimedOut);
-        let connecting = async move {
-            let _permit = match to.scheme_str() {
-                // A handshake that begins must have time to end.
-                Some("https") => Some(timeout(limit / 2, handshakes.acquire()).await.map_err(too_late)?),
-                _ => None,
-            };
-            let stream = dial.call(to).await?;
-            Ok(stream)
+    #[tokio::test]
+    async fn the_timeout_doubles_once_per_failure_up_to_the_maximum_and_resets_after_a_fast_connect() {
+        let connector = connector(5 * INITIAL);
+        for factor in [2, 4, 5, 5] {
+            let (first, second) =
+                tokio::join!(connector.connect::<()>(pending()), connector.connect::<()>(pending()));
+            assert!(first.is_err() && second.is_err());
+            assert_eq!(connector.timeout(), factor * INITIAL);
+        }
+        let started = Instant::now();
+        connector.connect(ready(Ok(()))).await.unwrap();
+        assert!(connector.timeout() <= INITIAL.max(2 * started.elapsed()));
+    }
+
+    #[tokio::test]
+    async fn a_distant_node_is_reached_on_a_retry_and_then_at_once() {
+        let connector = connector(100 * INITIAL);
+        let slow = || async {
+            tokio::time::sleep(3 * INITIAL).await;
+            Ok(())
         };
-        Box::pin(async move { timeout(limit, connecting).await.map_err(too_late)? })
+        // The timeouts are 1, 2 and 4 times the initial one.
+        let mut failures = 0;
+        while connector.connect(slow()).await.is_err() {
+            failures += 1;
+            assert!(failures <= 2);
+        }
+        connector.connect(slow()).await.unwrap();
     }
 }

@@ -4,16 +4,14 @@
 //! need the same name share one lookup, and an answer serves all connections of the next second. If the name servers do not
 //! answer in time, the last known addresses are used.
 
-use hyper_util::client::legacy::connect::dns::Name;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
-use tower_service::Service;
 
 /// How long an answer is used without asking again: not for long, since a restarted Pod has a new address.
 const FRESH: Duration = Duration::from_secs(1);
@@ -23,10 +21,8 @@ const PATIENCE: Duration = Duration::from_millis(500);
 /// How many names to remember. Beyond that, all are looked up again.
 const HOSTS_MAX: usize = 256;
 
-type Resolving<T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send>>;
-
-/// Asks the system's name servers.
-type Lookup = fn(String) -> Resolving<Vec<SocketAddr>>;
+/// Queries the name servers.
+type Lookup = fn(String) -> Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 
 /// The shared lookups. Clones are the same.
 #[derive(Clone, Debug)]
@@ -39,6 +35,8 @@ pub(crate) struct Dns {
 struct Host {
     /// From the last lookup that succeeded.
     addresses: Vec<SocketAddr>,
+    /// The addresses at which connecting timed out, oldest first. They are tried last.
+    demoted: Vec<SocketAddr>,
     answered: Option<Instant>,
     /// Why the last lookup failed, if it did.
     error: Option<String>,
@@ -46,13 +44,37 @@ struct Host {
     lookup: Option<watch::Receiver<()>>,
 }
 
+impl Host {
+    fn sort_addresses(&mut self) {
+        self.demoted.retain(|address| self.addresses.contains(address));
+        self.addresses.sort_by_key(|address| self.demoted.iter().position(|demoted| demoted == address));
+    }
+}
+
 impl Dns {
     pub(crate) fn system() -> Dns {
         Dns::new(|host| Box::pin(async move { Ok(tokio::net::lookup_host((host, 0)).await?.collect()) }))
     }
 
-    fn new(lookup: Lookup) -> Dns {
+    pub(crate) fn new(lookup: Lookup) -> Dns {
         Dns { hosts: Arc::default(), lookup }
+    }
+
+    /// Moves the first address of `host` to the end, also in the results of later lookups.
+    pub(crate) fn demote_first_address(&self, host: &str) {
+        if let Some(known) = self.hosts().get_mut(host)
+            && let Some(&first) = known.addresses.first()
+        {
+            known.demoted.retain(|address| *address != first);
+            known.demoted.push(first);
+            known.sort_addresses();
+        }
+    }
+
+    /// Returns how many addresses the last successful lookup of `host` found.
+    #[cfg(feature = "cli")]
+    pub(crate) fn address_count(&self, host: &str) -> usize {
+        self.hosts().get(host).map_or(0, |known| known.addresses.len())
     }
 
     fn hosts(&self) -> MutexGuard<'_, HashMap<String, Host>> {
@@ -99,6 +121,7 @@ impl Dns {
             match found {
                 Ok(addresses) if !addresses.is_empty() => {
                     (known.addresses, known.answered, known.error) = (addresses, Some(Instant::now()), None);
+                    known.sort_addresses();
                 }
                 Ok(_) => known.error = None,
                 Err(error) => known.error = Some(error.to_string()),
@@ -109,18 +132,10 @@ impl Dns {
     }
 }
 
-impl Service<Name> for Dns {
-    type Response = std::vec::IntoIter<SocketAddr>;
-    type Error = io::Error;
-    type Future = Resolving<Self::Response>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, name: Name) -> Self::Future {
+impl Resolve for Dns {
+    fn resolve(&self, name: Name) -> Resolving {
         let found = self.clone().addresses(name.as_str().to_owned());
-        Box::pin(async move { Ok(found.await?.into_iter()) })
+        Box::pin(async move { Ok(Box::new(found.await?.into_iter()) as Addrs) })
     }
 }
 
@@ -151,6 +166,17 @@ mod tests {
             assert_eq!(dns.clone().addresses("a".into()).await.unwrap().len(), 1);
         }
         assert_eq!(LOOKUPS.load(Ordering::SeqCst), 2);
+    }
+
+    #[tokio::test]
+    async fn every_address_gets_its_turn_across_lookups() {
+        let dns = Dns::new(|_| Box::pin(async { Ok((1..=3).map(|n| ([127, 0, 0, n], 0).into()).collect()) }));
+        for expected in [1, 2, 3, 1, 2] {
+            let addresses = dns.clone().addresses("a".into()).await.unwrap();
+            assert_eq!((addresses[0], addresses.len()), (([127, 0, 0, expected], 0).into(), 3));
+            dns.demote_first_address("a");
+            dns.hosts().get_mut("a").unwrap().answered = None;
+        }
     }
 
     #[tokio::test]

@@ -10,7 +10,7 @@ use balsa_wire::leases::{
 };
 use balsa_wire::percent;
 use balsa_wire::problem::Code;
-use hyper::Method;
+use reqwest::Method;
 use std::time::Duration;
 
 impl Client {

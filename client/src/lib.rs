@@ -29,8 +29,7 @@
 //! leases and locks; [`failover`], the failover test; [`mod@bench`]; `cli`.
 //!
 //! A program that only talks to a cluster needs no features: with `default-features = false`, command line tool, benchmark,
-//! failover test and TLS are left out, and with them more than a third of the crates that are built. For endpoints that begin
-//! with `https://`, add the feature `tls`.
+//! failover test and TLS are left out. For endpoints that begin with `https://`, add the feature `tls`.
 //!
 //! Deliberately not here: caching, and any rule of the store. Every value comes from a node.
 

@@ -6,7 +6,7 @@ use crate::transport::{Retry, plain};
 use balsa_wire::kv::Item;
 use balsa_wire::percent;
 use balsa_wire::txn::{LevelAnswer, RangeAnswer, RangeDeleteAnswer};
-use hyper::Method;
+use reqwest::Method;
 use serde::de::DeserializeOwned;
 use std::future::IntoFuture;
 

@@ -7,7 +7,7 @@ use balsa_wire::kv::{ClearAnswer, DeleteAnswer, Item, PutAnswer};
 use balsa_wire::percent;
 use balsa_wire::problem::Code;
 use bytes::Bytes;
-use hyper::Method;
+use reqwest::Method;
 use std::future::IntoFuture;
 use std::time::Duration;
 

@@ -4,8 +4,8 @@
 //! nothing about keys or the rules of the store.
 
 use crate::boot_clock::BootInstant;
-use crate::connections::{Connections, Permit};
-use crate::connector::Scheme;
+use crate::connections::{Connections, Permit, Scheme};
+use crate::connector::ConnectTimeouts;
 use crate::credentials::Token;
 use crate::endpoints::Endpoints;
 use crate::error::Cause;
@@ -16,18 +16,17 @@ use balsa_wire::header;
 use balsa_wire::kv::SessionAnswer;
 use balsa_wire::problem::{CONTENT_TYPE, Code, Outcome, Problem};
 use bytes::{Bytes, BytesMut};
-use http_body_util::{BodyExt, Full};
-use hyper::header::{AUTHORIZATION, HeaderMap};
-use hyper::http::request;
-use hyper::{Method, StatusCode};
+use reqwest::header::HeaderMap;
+use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use std::error::Error;
-use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The longest time to connect. It is always shorter than an attempt, so that "not connected" can be told from "not
-/// answered".
-const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(1);
+/// The first connect timeout for an endpoint. It can grow to half of an attempt, but no further, so that "not connected" can be
+/// told from "not answered".
+const CONNECT_TIMEOUT_INITIAL: Duration = Duration::from_secs(1);
+/// The longest URL that the `http` crate accepts.
+const URL_BYTES_MAX: usize = 65_534;
 /// The node is asked to answer this much earlier than the attempt ends.
 const ANSWER_MARGIN: Duration = Duration::from_millis(200);
 /// Bounds of one attempt. It is shorter than the call, so that a node that hangs leaves time to try another.
@@ -65,9 +64,6 @@ pub(crate) enum Retry {
     /// Nothing: it is only repeated if it was certainly not applied.
     Unsafe,
 }
-
-/// An answer whose body is still to be read.
-pub(crate) type Response = hyper::Response<hyper::body::Incoming>;
 
 /// A successful answer.
 #[derive(Debug)]
@@ -122,8 +118,10 @@ impl Transport {
         exactly_once: ExactlyOnce,
     ) -> Result<Transport, String> {
         let attempt_timeout = attempt_timeout(timeout);
+        let max = attempt_timeout / 2;
+        let connect_timeouts = ConnectTimeouts { initial: CONNECT_TIMEOUT_INITIAL.min(max), max };
         Ok(Transport {
-            connections: Connections::new(&scheme, CONNECT_TIMEOUT_MAX.min(attempt_timeout / 2))?,
+            connections: Connections::new(&scheme, connect_timeouts)?,
             token,
             endpoints: Mutex::new(endpoints),
             exactly_once,
@@ -173,7 +171,7 @@ impl Transport {
             // If it may have been applied, and the cluster has forgotten the key, another attempt might apply it twice.
             let is_forgotten =
                 matches!(mark, Mark::Key(_, until) if retry_state.is_in_doubt() && until.left().is_zero());
-            if left.is_zero() || is_forgotten || (would_doubt && left <= self.connections.timeout) {
+            if left.is_zero() || is_forgotten || (would_doubt && left <= self.connect_timeout(&endpoint)) {
                 return Err(retry_state.at_deadline());
             }
             let limit = match request.retry {
@@ -219,7 +217,7 @@ impl Transport {
             }
             let limit = left.min(self.attempt_timeout);
             let beginning = async {
-                let answer = self.begin(self.sending(&endpoint, request), &request.body, &endpoint).await?;
+                let answer = self.begin(self.sending(&endpoint, request)?, &endpoint).await?;
                 match answer.status().is_success() {
                     true => Ok(answer),
                     false => Err(self.refused(&endpoint, answer, limit, deadline).await),
@@ -256,32 +254,39 @@ impl Transport {
         }
     }
 
-    fn sending(&self, endpoint: &str, request: &Request) -> request::Builder {
-        let sending = self.to(endpoint, request.method.clone(), &request.target);
-        request.headers.iter().fold(sending, |sending, (name, value)| sending.header(*name, value))
+    fn connect_timeout(&self, endpoint: &str) -> Duration {
+        self.connections.connector(endpoint).timeout()
     }
 
-    /// A request to this endpoint, with what proves who asks.
-    fn to(&self, endpoint: &str, method: Method, target: &str) -> request::Builder {
-        let asking = self.connections.request(endpoint, method, target);
-        match self.token.for_endpoint(endpoint, self.connections.is_encrypted) {
-            Some(token) => asking.header(AUTHORIZATION, format!("Bearer {token}")),
-            None => asking,
+    /// Builds the HTTP request for this endpoint, with the caller's credentials.
+    fn sending(&self, endpoint: &str, request: &Request) -> Result<RequestBuilder, Attempt> {
+        // URL parsers resolve these segments even if they are percent-encoded, so the request would reach another resource.
+        let path = request.target.split('?').next().unwrap_or_default();
+        if let Some(name) = path.split('/').find(|segment| matches!(*segment, "." | "..")) {
+            return Err(invalid(format!("the name `{name}` cannot be written in a URL; use another one")));
         }
+        let sending = self.connections.request(endpoint, request.method.clone(), &request.target);
+        let mut sending = sending
+            .map_err(|error| Attempt::NotSent(Cause::NoAnswer { endpoint: endpoint.to_owned(), error }))?;
+        if let Some(token) = self.token.for_endpoint(endpoint, self.connections.is_encrypted) {
+            sending = sending.bearer_auth(token);
+        }
+        for (name, value) in &request.headers {
+            sending = sending.header(*name, value);
+        }
+        Ok(sending.body(request.body.clone()))
     }
 
     /// Sends a request, waits for the head of its answer, and learns the leader from that.
-    async fn begin(
-        self: &Arc<Self>,
-        sending: request::Builder,
-        body: &Bytes,
-        endpoint: &str,
-    ) -> Result<Response, Attempt> {
-        let request = sending.body(Full::new(body.clone())).map_err(|error| Attempt::Foreign {
-            status: 400,
-            cause: Cause::Invalid(format!("the request cannot be sent: {error}")),
-        })?;
-        match self.connections.send(endpoint, request).await {
+    async fn begin(self: &Arc<Self>, sending: RequestBuilder, endpoint: &str) -> Result<Response, Attempt> {
+        // Validate first: after `execute`, `is_builder` does not prove that nothing was sent, because a redirect can cause it.
+        let (client, request) = sending.build_split();
+        let request =
+            request.map_err(|error| invalid(format!("the request cannot be sent: {}", describe(&error))))?;
+        if request.url().as_str().len() > URL_BYTES_MAX {
+            return Err(invalid("the request cannot be sent: uri too long".to_owned()));
+        }
+        match client.execute(request).await {
             Ok(answer) => {
                 let (status, is_node) = (answer.status(), answer.headers().contains_key(header::REVISION));
                 if is_node {
@@ -345,7 +350,10 @@ impl Transport {
         };
         let (silence, end) = (limit, began + left);
         let limit = limit.min(left).saturating_sub(began.elapsed());
-        let mut sending = self.sending(endpoint, request);
+        let mut sending = match self.sending(endpoint, request) {
+            Ok(sending) => sending,
+            Err(attempt) => return (attempt, None),
+        };
         sending = match mark {
             Mark::None => sending,
             Mark::Key(key, _) => sending.header(header::IDEMPOTENCY_KEY, key),
@@ -356,7 +364,7 @@ impl Transport {
             sending = sending
                 .header(header::TIMEOUT_MS, answered_within.min(header::TIMEOUT_MS_MAX.into()).to_string());
         }
-        let beginning = tokio::time::timeout(limit, self.begin(sending, &request.body, endpoint));
+        let beginning = tokio::time::timeout(limit, self.begin(sending, endpoint));
         let mut answer = match beginning.await {
             Ok(Ok(answer)) => answer,
             Ok(Err(attempt)) => return (attempt, None),
@@ -379,13 +387,13 @@ impl Transport {
     }
 
     /// A permit that leaves a write its time to connect, and half of the rest. A request that waits for something at the node needs
-    /// none: it would keep it long.
+    /// none: it would keep it long. Nor does plain HTTP, where connections are cheap.
     async fn permit(&self, endpoint: &str, request: &Request, limit: Duration) -> Option<Permit> {
-        if !request.patience.is_zero() {
+        if !request.patience.is_zero() || !self.connections.is_encrypted {
             return Some(Permit::default());
         }
         let to_connect =
-            if request.retry == Retry::Harmless { Duration::ZERO } else { self.connections.timeout };
+            if request.retry == Retry::Harmless { Duration::ZERO } else { self.connect_timeout(endpoint) };
         let spare = limit.min(self.attempt_timeout).saturating_sub(to_connect);
         tokio::time::timeout(spare / 2, self.connections.permit(endpoint, request.is_urgent)).await.ok()
     }
@@ -396,15 +404,25 @@ impl Transport {
         self.with_endpoints(|endpoints| endpoints.given_addresses().map(str::to_owned).collect())
     }
 
-    /// Sends a request that changes nothing to this endpoint, once.
-    #[cfg(feature = "cli")]
+    /// Sends a request that changes nothing to this endpoint, once. If the endpoint has several addresses, tries each until one
+    /// connects.
+    #[cfg(feature = "failover")]
     pub(crate) async fn ask_once(
         self: &Arc<Self>,
         endpoint: &str,
         request: &Request,
         limit: Duration,
     ) -> Result<Answer, Cause> {
-        match self.attempt(endpoint, request, &Mark::None, limit, limit).await {
+        let deadline = Instant::now() + limit;
+        let mut ended = self.attempt(endpoint, request, &Mark::None, limit, limit).await;
+        for _ in 1..self.connections.connector(endpoint).address_count() {
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() || !matches!(ended.0, Attempt::NotSent(_)) {
+                break;
+            }
+            ended = self.attempt(endpoint, request, &Mark::None, left, left).await;
+        }
+        match ended {
             (Attempt::Success, Some(answer)) => Ok(answer),
             (Attempt::Problem(problem), _) => Err(Cause::Problem(problem)),
             (
@@ -434,13 +452,10 @@ impl Transport {
 
     /// Whether a node of `cluster` answers at `address`.
     async fn is_member(&self, address: &str, cluster: Option<&str>) -> bool {
-        let Ok(request) = self.to(address, Method::GET, "/v1/cluster").body(Full::default()) else {
-            return false;
-        };
-        let end = Instant::now() + PROBE_TIMEOUT;
-        let asked = tokio::time::timeout(PROBE_TIMEOUT, self.connections.send(address, request));
-        let Ok(Ok(answer)) = asked.await else { return false };
-        let Ok(body) = whole(answer, address, PROBE_TIMEOUT, end).await else { return false };
+        let request = plain(Method::GET, "/v1/cluster".to_owned(), Retry::Harmless);
+        let Ok(sending) = self.sending(address, &request) else { return false };
+        let Ok(answer) = sending.timeout(PROBE_TIMEOUT).send().await else { return false };
+        let Ok(body) = answer.bytes().await else { return false };
         let seen = serde_json::from_slice::<ClusterAnswer>(&body).ok().and_then(|seen| seen.cluster);
         cluster.is_some() && seen.as_deref() == cluster
     }
@@ -523,7 +538,7 @@ async fn whole(
 ) -> Result<Bytes, Cause> {
     let mut body = BytesMut::new();
     while let Some(left) = end.checked_duration_since(Instant::now()) {
-        match tokio::time::timeout(silence.min(left), next_piece(&mut answer)).await {
+        match tokio::time::timeout(silence.min(left), answer.chunk()).await {
             Ok(Ok(Some(piece))) => body.extend_from_slice(&piece),
             Ok(Ok(None)) => return Ok(body.freeze()),
             Ok(Err(error)) => return Err(no_answer(endpoint, &error)),
@@ -533,10 +548,9 @@ async fn whole(
     Err(timed_out(endpoint))
 }
 
-/// The next bytes of an answer's body. `None`: it is complete. Nothing is lost if this is cancelled.
-pub(crate) async fn next_piece(answer: &mut Response) -> hyper::Result<Option<Bytes>> {
-    let frame = answer.body_mut().frame().await.transpose()?;
-    Ok(frame.and_then(|frame| frame.into_data().ok())) // only trailers are no data
+/// Returns the result of a request that cannot be sent to any endpoint.
+fn invalid(why: String) -> Attempt {
+    Attempt::Foreign { status: 400, cause: Cause::Invalid(why) }
 }
 
 fn is_success(status: StatusCode) -> bool {
@@ -559,7 +573,7 @@ async fn pause(wait: Duration, deadline: Instant) {
     }
 }
 
-fn no_answer(endpoint: &str, error: &(dyn Error + 'static)) -> Cause {
+fn no_answer(endpoint: &str, error: &reqwest::Error) -> Cause {
     let mut error = describe(error);
     if error.contains("UnknownIssuer") {
         error +=
@@ -585,12 +599,13 @@ pub(crate) fn random() -> u32 {
     getrandom::u32().unwrap_or_else(|error| unreachable!("the system gives no randomness: {error}"))
 }
 
-/// What an error comes from. The errors around that only say where in a library it came up.
-pub(crate) fn describe(error: &(dyn Error + 'static)) -> String {
-    let cause = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
-    if cause.downcast_ref::<io::Error>().is_some_and(|cause| cause.kind() == io::ErrorKind::TimedOut) {
+/// Describes the root cause of an error. reqwest's own message only says which step failed.
+pub(crate) fn describe(error: &reqwest::Error) -> String {
+    if error.is_timeout() {
         return "timed out".to_owned();
     }
+    let error: &dyn Error = error;
+    let cause = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
     cause.to_string().split(" (os error").next().unwrap_or_default().to_owned()
 }
 
@@ -622,7 +637,7 @@ pub(crate) fn plain(method: Method, target: String, retry: Retry) -> Request {
 mod tests {
     use super::*;
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use tokio::io::AsyncReadExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
     /// Goes on with a write after a first attempt that ended as `before`, at a server that answers nothing. `left`: until the
@@ -648,7 +663,6 @@ mod tests {
             ExactlyOnce::IdempotencyKey,
         );
         let transport = Arc::new(transport.unwrap());
-        assert_eq!(transport.connections.timeout, CONNECT_TIMEOUT_MAX);
         let request = plain(Method::DELETE, "/v1/kv/a".to_owned(), Retry::Recognised);
         let mut retry_state = transport.retry_state(true);
         assert!(matches!(retry_state.next_step(before, 0), Step::Retry { .. }));
@@ -656,6 +670,54 @@ mod tests {
         let deadline = Instant::now() + left;
         let failed = transport.go_on(&mut Progress { retry_state, mark }, &request, deadline).await;
         (failed.unwrap_err().0, asked.load(Ordering::SeqCst))
+    }
+
+    /// Makes one attempt to delete `target` at `endpoint`.
+    async fn delete(endpoint: &str, target: &str) -> Attempt {
+        let endpoints = Endpoints::new(vec![endpoint.to_owned()], 0);
+        let limit = Duration::from_secs(10);
+        let transport = Transport::new(endpoints, Scheme::Http, Token::None, limit, ExactlyOnce::Session);
+        let request = plain(Method::DELETE, target.to_owned(), Retry::Unsafe);
+        Arc::new(transport.unwrap()).attempt(endpoint, &request, &Mark::None, limit, limit).await.0
+    }
+
+    #[tokio::test]
+    async fn a_target_that_a_url_cannot_hold_is_rejected_without_being_sent() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = listener.local_addr().unwrap().to_string();
+        let long = format!("/v1/kv/{}", "a".repeat(URL_BYTES_MAX));
+        for target in ["/v1/locks/..?token=1", "/v1/tokens/.", "/v1/cluster/members/../promote", &long] {
+            let attempt = delete(&endpoint, target).await;
+            assert!(matches!(attempt, Attempt::Foreign { cause: Cause::Invalid(_), .. }), "{attempt:?}");
+        }
+        assert!(listener.into_std().unwrap().accept().is_err());
+    }
+
+    #[tokio::test]
+    async fn a_malformed_host_fails_only_its_endpoint() {
+        let attempt = delete("127.0.0.256:1", "/v1/kv/a").await;
+        assert!(matches!(attempt, Attempt::NotSent(_)), "{attempt:?}");
+    }
+
+    #[tokio::test]
+    async fn a_redirect_is_not_followed_and_leaves_a_write_in_doubt() {
+        for location in ["/elsewhere", "http://127.0.0.256/"] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let endpoint = listener.local_addr().unwrap().to_string();
+            let serve = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                stream.read_u8().await.unwrap();
+                let head = format!(
+                    "HTTP/1.1 307 \r\nlocation: {location}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
+                );
+                stream.write_all(head.as_bytes()).await.unwrap();
+                stream
+            };
+            let (attempt, _stream) = tokio::join!(delete(&endpoint, "/v1/kv/a"), serve);
+            let step = RetryState::new(false, 1).next_step(attempt, 0);
+            assert!(matches!(step, Step::Fail { outcome: Outcome::Unknown, .. }), "{location}: {step:?}");
+            assert!(listener.into_std().unwrap().accept().is_err());
+        }
     }
 
     #[tokio::test]
@@ -689,7 +751,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_write_that_was_refused_stays_so_if_there_is_no_time_for_another_attempt() {
-        let (short, long) = (CONNECT_TIMEOUT_MAX / 2, Duration::from_secs(60));
+        let (short, long) = (CONNECT_TIMEOUT_INITIAL / 2, Duration::from_secs(60));
         let refused = Attempt::NotSent(Cause::Deadline);
         assert_eq!(go_on_after(refused, short, long).await, (Outcome::NotApplied, 0));
     }

@@ -23,7 +23,7 @@ pub(crate) struct Trusted {
     pub(crate) file: Option<PathBuf>,
 }
 
-/// For connections to nodes. `None`: there will be none with TLS, but a library wants to know.
+/// Builds the TLS configuration. With `None`, for plain HTTP, it trusts no certificate.
 pub(crate) fn tls_config(trusted: Option<&Trusted>) -> Result<ClientConfig, String> {
     let provider = Arc::new(ring::default_provider());
     let config =

@@ -4,7 +4,7 @@ use crate::client::{Client, RequestFuture, with_json};
 use crate::error::{Cause, WriteError};
 use crate::transport::Retry;
 use balsa_wire::txn::{Condition, KeyOp, Op, PutOp, RangeOp, TxnAnswer, TxnRequest};
-use hyper::Method;
+use reqwest::Method;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::future::IntoFuture;

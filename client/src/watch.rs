@@ -7,13 +7,13 @@
 use crate::client::Client;
 use crate::error::Cause;
 use crate::sse::{Event as Received, Parser};
-use crate::transport::{Response, Retry, next_piece, plain, random, text};
+use crate::transport::{Retry, plain, random, text};
 use balsa_wire::header;
 use balsa_wire::history::{CompactedEvent, DeleteEvent, Previous, ProgressEvent};
 use balsa_wire::kv::Item;
 use balsa_wire::percent;
 use balsa_wire::problem::Code;
-use hyper::Method;
+use reqwest::{Method, Response};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -187,7 +187,7 @@ impl Watch {
             }
             let Some(connection) = &mut self.connection else { continue };
             let silent = connection.heard + SILENCE_MAX;
-            match tokio::time::timeout_at(silent.into(), next_piece(&mut connection.answer)).await {
+            match tokio::time::timeout_at(silent.into(), connection.answer.chunk()).await {
                 Ok(Ok(Some(piece))) => {
                     connection.heard = Instant::now();
                     for received in connection.parser.take(&piece) {

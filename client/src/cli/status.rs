@@ -10,7 +10,7 @@ use crate::transport::{Answer, Retry, parse, plain};
 use balsa_wire::access::Security;
 use balsa_wire::cluster::{Member, Phase, Role};
 use balsa_wire::verdict::{Finding, Outlook, Place, Tone, Verdict, judge};
-use hyper::Method;
+use reqwest::Method;
 use serde::Deserialize as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

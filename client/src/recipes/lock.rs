@@ -10,7 +10,7 @@ use crate::transport::{Progress, Request, Retry, parse};
 use balsa_wire::leases::{AcquireLock, LockAnswer};
 use balsa_wire::problem::{Code, Outcome};
 use balsa_wire::{header, percent};
-use hyper::Method;
+use reqwest::Method;
 use serde::Serialize;
 use std::future::IntoFuture;
 use std::sync::Arc;
