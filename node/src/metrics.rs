@@ -2,7 +2,8 @@
 //!
 //! This module does not know where the numbers come from: other parts of the node update the fields. Labels have fixed sets
 //! of values, so the number of series is fixed when the process starts. The series of hot paths are looked up once, never
-//! during a request. Names have the prefix `balsa_`, base units, and the suffix `_total` on counters.
+//! during a request. Names have the prefix `balsa_`, base units, and the suffix `_total` on counters. On Linux, the standard
+//! `process_*` metrics are exported too.
 
 use crate::routes::Route;
 use balsa_engine::apply_stage::DIGEST_INTERVALS;
@@ -241,6 +242,8 @@ impl Metrics {
     /// Registers all metrics. Fails only if a name is invalid or given twice.
     pub fn new() -> prometheus::Result<Metrics> {
         let r = Register { registry: Registry::new() };
+        #[cfg(target_os = "linux")]
+        r.registry.register(Box::new(prometheus::process_collector::ProcessCollector::for_self()))?;
         let requests = r.counters(
             "balsa_http_requests_total",
             "HTTP requests answered, by route, method and status class.",
@@ -543,11 +546,28 @@ mod tests {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn process_metrics_describe_this_process() {
+        let text = text(&Metrics::new().unwrap());
+        let value = |name: &str| -> f64 {
+            let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+            value.unwrap_or_else(|| panic!("{name} is not in\n{text}")).parse().unwrap()
+        };
+        assert!(value("process_resident_memory_bytes") > 1e6);
+        assert!((3.0..=value("process_max_fds")).contains(&value("process_open_fds")));
+        assert!(value("process_start_time_seconds") > 1e9);
+    }
+
     #[test]
     fn names_follow_the_rules() {
         let metrics = Metrics::new().unwrap();
         for family in metrics.registry.gather() {
-            assert!(family.name().starts_with("balsa_"), "{}", family.name());
+            assert!(
+                ["balsa_", "process_"].iter().any(|prefix| family.name().starts_with(prefix)),
+                "{}",
+                family.name()
+            );
             assert!(!family.help().is_empty());
             let counter = family.get_field_type() == prometheus::proto::MetricType::COUNTER;
             assert_eq!(counter, family.name().ends_with("_total"), "{}", family.name());

@@ -95,13 +95,14 @@ fn settings_file_of_the_packages() {
     check("../deploy/package/node.env", &page);
 }
 
+#[cfg_attr(not(target_os = "linux"), ignore = "the page includes the process metrics")]
 #[test]
 fn metrics() {
     let mut page = "\
 # Metrics
 
 Each node serves its metrics at `/metrics`, in Prometheus' text format. [runbook.md](runbook.md) explains the alerts that are
-made of them.
+made of them. The `process_*` metrics are exported on Linux only, and `process_cpu_seconds_total` counts whole seconds.
 
 | metric | kind | labels | meaning |
 | --- | --- | --- | --- |
