@@ -62,7 +62,7 @@ impl AtomicFile {
                 if let Some(former) = former {
                     file.set_permissions(former.permissions())?; // who could not read it before still cannot
                 }
-                let _ = pass_cache(&file, true); // if the file system cannot do that, the page cache is used
+                let _ = balsa_background::set_direct(&file, true); // if the file system cannot do that, the page cache is used
                 (place, Some(partial), file)
             }
         };
@@ -73,7 +73,7 @@ impl AtomicFile {
     /// Completes the file: syncs it to the disk and renames it.
     pub fn finish(mut self) -> io::Result<()> {
         let Some(partial) = self.partial.clone() else { return self.write_piece() };
-        pass_cache(&self.file, false)?; // the last piece may have any length
+        balsa_background::set_direct(&self.file, false)?; // the last piece may have any length
         self.write_piece()?;
         self.file.sync_all()?;
         std::fs::rename(partial, &self.place)?;
@@ -93,7 +93,7 @@ impl AtomicFile {
         match self.file.write_all_at(piece, self.written) {
             // The file system allows `O_DIRECT`, but not with this alignment.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                pass_cache(&self.file, false)?;
+                balsa_background::set_direct(&self.file, false)?;
                 self.file.write_all_at(piece, self.written)?;
             }
             done => done?,
@@ -134,21 +134,6 @@ fn take_partial(path: &Path) -> io::Result<File> {
             return Ok(file);
         }
     }
-}
-
-/// Whether writes go past the page cache.
-#[cfg(target_os = "linux")]
-fn pass_cache(file: &File, passes: bool) -> io::Result<()> {
-    use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
-    let mut flags = fcntl_getfl(file)?;
-    flags.set(OFlags::DIRECT, passes);
-    Ok(fcntl_setfl(file, flags)?)
-}
-
-/// Other systems always use the page cache.
-#[cfg(not(target_os = "linux"))]
-fn pass_cache(_: &File, _: bool) -> io::Result<()> {
-    Ok(())
 }
 
 impl Write for AtomicFile {
@@ -267,11 +252,10 @@ mod tests {
     /// With a pipe, since a test that fails would replace a device.
     #[test]
     fn a_pipe_stays_and_gets_the_bytes() {
-        use rustix::fs::{CWD, FileType, Mode, mknodat};
         let folder = std::env::temp_dir().join(format!("whole-file-pipe-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
         let (pipe, link) = (folder.join("pipe"), folder.join("link"));
-        mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
+        assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         std::os::unix::fs::symlink("pipe", &link).unwrap();
         let content = vec![7; PIECE_BYTES + 1];
         for place in [&pipe, &link] {

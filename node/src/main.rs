@@ -76,8 +76,7 @@ enum Command {
 fn main() -> ExitCode {
     // A huge page is cleared and kept as a whole, however little of it is needed: that takes a fifth more memory, and delays
     // what needs the first byte.
-    #[cfg(target_os = "linux")]
-    let _ = rustix::thread::disable_transparent_huge_pages(true); // without it, things are merely less smooth
+    balsa_background::disable_huge_pages();
     let parser = Cli::command().mut_subcommands(config::without_empty_variables);
     let parsed = parser.try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches));
     let Cli { command } = parsed.unwrap_or_else(|error| refuse(&error));

@@ -63,7 +63,8 @@ impl Baseline {
 
 impl From<&Baseline> for Target {
     fn from(baseline: &Baseline) -> Target {
-        Target { kind: Kind::Baseline, endpoints: vec![baseline.address.clone()], pids: vec![baseline.pid()] }
+        let pids = if cfg!(target_os = "linux") { vec![baseline.pid()] } else { Vec::new() };
+        Target { kind: Kind::Baseline, endpoints: vec![baseline.address.clone()], pids }
     }
 }
 

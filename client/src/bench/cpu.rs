@@ -1,13 +1,19 @@
-//! The processor time of processes, as Linux counts it (proc(5), `/proc/PID/stat`).
+//! CPU time of processes. For other processes it comes from `/proc/PID/stat` (proc(5)), which only Linux has.
 
 use super::Failure;
+use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
 
 /// The unit of `stat`: `USER_HZ`, which is 100 on every architecture that Linux runs on today.
 const TICKS_PER_SECOND: u64 = 100;
 
+/// Returns the user and system time of this process.
+pub(super) fn own() -> Duration {
+    clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
+}
+
 /// User and system time of a process and of all its threads since it began.
-pub(super) fn used(pid: u32) -> Result<Duration, Failure> {
+fn used(pid: u32) -> Result<Duration, Failure> {
     let path = format!("/proc/{pid}/stat");
     let stat =
         std::fs::read_to_string(&path).map_err(|error| Failure(format!("cannot read {path}: {error}")))?;
@@ -43,12 +49,14 @@ mod tests {
         }
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn this_process_has_used_some() {
         let spin = std::time::Instant::now();
         while used(std::process::id()).unwrap() == Duration::ZERO {
             assert!(spin.elapsed() < Duration::from_secs(20), "no tick was counted in {:?}", spin.elapsed());
         }
+        assert!(used(std::process::id()).unwrap() <= own());
         assert!(used_by_all(&[std::process::id(), u32::MAX]).is_err());
     }
 }

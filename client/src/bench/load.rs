@@ -63,11 +63,10 @@ pub(super) async fn run(
         loops.push(tokio::spawn(close_loop(address, requests, keys, tally.clone())));
     }
     tokio::time::sleep_until(from.into()).await;
-    let (began, servers, own) =
-        (Instant::now(), cpu::used_by_all(&target.pids)?, cpu::used(std::process::id())?);
+    let (began, servers, own) = (Instant::now(), cpu::used_by_all(&target.pids)?, cpu::own());
     tokio::time::sleep_until(until.into()).await;
     let seconds = began.elapsed().as_secs_f64();
-    let (servers, own) = (cpu::used_by_all(&target.pids)? - servers, cpu::used(std::process::id())? - own);
+    let (servers, own) = (cpu::used_by_all(&target.pids)? - servers, cpu::own() - own);
     for ended in loops {
         ended.await.map_err(|error| Failure(format!("a connection's task failed: {error}")))?;
     }

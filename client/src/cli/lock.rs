@@ -169,7 +169,8 @@ impl Told {
         let listen = |kind| {
             unix::signal(kind).map_err(|error| CliError::Failed(format!("cannot handle signals: {error}")))
         };
-        let hangup = if ignores_hangups() { None } else { Some(listen(SignalKind::hangup())?) };
+        let hangup =
+            if balsa_background::ignores_hangups() { None } else { Some(listen(SignalKind::hangup())?) };
         let (interrupt, terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
         Ok(Told { interrupt, terminate, hangup })
     }
@@ -187,14 +188,6 @@ impl Told {
             _ = self.terminate.recv() => SignalKind::terminate(),
         }
     }
-}
-
-/// Whether this process was started with hangups ignored; see `SigIgn` in proc(5).
-fn ignores_hangups() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    ignored.is_some_and(|mask| mask & 1 << (SignalKind::hangup().as_raw_value() - 1) != 0)
 }
 
 /// A running command. Without a terminal it gets a process group of its own, so that everything it has started ends with it;

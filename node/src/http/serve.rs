@@ -412,15 +412,8 @@ pub(crate) fn is_of_the_connection(error: &io::Error) -> bool {
 /// Raises the limit of open files as far as allowed, and lowers the number of connections to what it permits. Some files are
 /// reserved, because log, store and peers need them, and a node that cannot open a file ends.
 pub fn within_open_files(limits: ConnectionLimits) -> ConnectionLimits {
-    use rustix::process::{Resource, getrlimit, setrlimit};
-    let mut files = getrlimit(Resource::Nofile);
-    if files.current != files.maximum {
-        let raised = rustix::process::Rlimit { current: files.maximum, ..files };
-        if setrlimit(Resource::Nofile, raised).is_ok() {
-            files = raised;
-        }
-    }
-    let Some(files) = files.current.and_then(|files| usize::try_from(files).ok()) else { return limits };
+    let files = balsa_background::raise_open_files_limit();
+    let Some(files) = files.and_then(|files| usize::try_from(files).ok()) else { return limits };
     let connections = limits.connections.min(connections_among(files));
     if connections < limits.connections {
         tracing::warn!(

@@ -10,6 +10,8 @@
 //! the disk through the C library, as Rust's `std::fs` does. `rustix` does not, so reserving space (`fallocate`) and
 //! measuring it (`statvfs`) always work normally here.
 
+#![cfg(target_os = "linux")]
+
 mod before;
 mod names;
 mod order;

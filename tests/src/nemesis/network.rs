@@ -12,12 +12,10 @@
 
 use super::link::{Link, Route, forward};
 use crate::failure::{Context, Failure, Outcome, ensure};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::Write as _;
 use std::net::TcpListener;
-use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -178,13 +176,25 @@ impl Drop for Network {
     }
 }
 
+/// Moves the calling thread into a network namespace.
+#[cfg(target_os = "linux")]
+fn enter(namespace: &File) -> std::io::Result<()> {
+    use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+    use std::os::fd::AsFd;
+    Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn enter(_namespace: &File) -> std::io::Result<()> {
+    Err(std::io::ErrorKind::Unsupported.into())
+}
+
 /// Listens in another namespace. The thread that enters it cannot leave, so it runs in a thread of its own.
 fn listen_in(namespace: &str, addresses: &[String]) -> Outcome<Vec<TcpListener>> {
     let path = Path::new(NAMESPACES).join(namespace);
     let listen = || {
         let namespace = File::open(&path).context(format!("open {}", path.display()))?;
-        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
-            .context(format!("enter {}", path.display()))?;
+        enter(&namespace).context(format!("enter {}", path.display()))?;
         // The other nodes' addresses are on the loopback interface here, so this namespace must not answer ARP requests for
         // them on the bridge.
         std::fs::write(ARP_IGNORE, "1").context(format!("write {ARP_IGNORE}"))?;

@@ -3,7 +3,6 @@
 
 use crate::failure::{Context, Failure, Outcome, ensure};
 use rustix::fs::{FallocateFlags, fallocate};
-use rustix::mount::{UnmountFlags, unmount};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -65,7 +64,8 @@ impl SmallDisk {
 impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Detach it, because somebody may still be using it. Errors cannot be handled here.
-        let _ = unmount(&self.at, UnmountFlags::DETACH);
+        #[cfg(target_os = "linux")]
+        let _ = rustix::mount::unmount(&self.at, rustix::mount::UnmountFlags::DETACH);
         let _ = std::fs::remove_file(&self.image);
     }
 }

@@ -4,12 +4,10 @@
 //! or virtio disk, this takes about a third of the total time.
 
 use super::BLOCK_BYTES;
-use rustix::fs::OFlags;
 use rustix::io::Errno;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
@@ -28,11 +26,9 @@ pub(super) struct Direct {
 }
 
 impl Direct {
-    /// Opens the same file again; `None` if its file system does not support this.
+    /// Opens the same file again; `None` if the platform or the file system does not support this.
     pub(super) fn reopen(file: &File) -> Option<Direct> {
-        let flags = OFlags::DIRECT.bits().cast_signed();
-        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-        let file = OpenOptions::new().write(true).custom_flags(flags).open(path).ok()?;
+        let file = balsa_background::reopen_direct(file)?;
         Some(Direct { file, memory: Mutex::default(), refused: AtomicBool::new(false) })
     }
 

@@ -2,8 +2,6 @@
 
 use super::direct::Direct;
 use super::{Disk, DiskFile};
-use rustix::fs::FallocateFlags;
-use rustix::io::Errno;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -127,10 +125,7 @@ impl DiskFile for RealFile {
         // First allocate everything at once, so that the blocks are contiguous and a full disk is noticed immediately.
         // Then write real zeros: blocks that are only reserved still change metadata when first written, which costs a
         // journal commit.
-        match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, len_bytes) {
-            Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
-            Err(errno) => return Err(errno.into()),
-        }
+        balsa_background::preallocate(&self.file, len_bytes)?;
         let zeros = vec![0; len_bytes.min(1 << 20) as usize];
         let mut offset = 0;
         while offset < len_bytes {
