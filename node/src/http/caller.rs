@@ -4,6 +4,7 @@
 //! answer is read, it is judged again ([`Asker::view_for`](super::asker::Asker::view_for)); for writes, the store does that.
 
 use super::denied::{Denied, in_words, verb};
+use super::local_access::Suspension;
 use super::service_accounts::Unproven;
 use super::state::Shared;
 use super::stream::Way;
@@ -33,6 +34,8 @@ pub(crate) struct Caller {
     rights: Arc<Rights>,
     /// See [`command::Caller::judged_at`].
     judged_at: u64,
+    /// Set if local access would have made this caller an administrator, but is suspended.
+    suspension: Option<Suspension>,
 }
 
 #[derive(Clone)]
@@ -62,7 +65,7 @@ impl Caller {
     /// Nobody, who may do nothing.
     pub(super) fn nobody() -> Caller {
         static NOTHING: LazyLock<Arc<Rights>> = LazyLock::new(Arc::default);
-        Caller { named: None, rights: Arc::clone(&NOTHING), judged_at: 0 }
+        Caller { named: None, rights: Arc::clone(&NOTHING), judged_at: 0, suspension: None }
     }
 
     /// Finds out who has sent these headers. `certified`: the name in the client's certificate, which counts if they prove none.
@@ -74,6 +77,7 @@ impl Caller {
     ) -> Result<Caller, super::problem::Failure> {
         let view = state.view();
         let judged_at = view.position().access;
+        let mut suspension = None;
         let named = match headers.get(AUTHORIZATION) {
             _ if way.node_key.is_some() => Some(node(state, way)?),
             Some(shown) if judged_at != 0 || state.tls.is_some() => recognise(state, &view, shown, way)?,
@@ -81,11 +85,10 @@ impl Caller {
             None if certified.is_some() => certified
                 .filter(|name| !ADMINISTRATORS.contains(name) && !name.starts_with(KUBERNETES))
                 .map(|name| Named::without_id(name, None)),
-            None if way.is_local
-                && !way.is_encrypted
-                && state.local_access.as_ref().is_some_and(|it| it.admits(headers)) =>
-            {
-                Some(Named::without_id("local", None))
+            None if way.is_local && !way.is_encrypted => {
+                let admitted = state.local_access.as_ref().map_or(Ok(false), |it| it.admits(headers));
+                suspension = admitted.err();
+                (admitted == Ok(true)).then(|| Named::without_id("local", None))
             }
             _ => None,
         };
@@ -105,7 +108,7 @@ impl Caller {
             None => Arc::clone(view.access().anonymous()),
             Some(named) => view.access().rights_of(&named.name),
         };
-        Ok(Caller { named: named.map(Box::new), rights, judged_at })
+        Ok(Caller { named: named.map(Box::new), rights, judged_at, suspension })
     }
 
     /// The same caller by the roles and tokens of this state: nobody, if its token is revoked or has ended.
@@ -115,7 +118,7 @@ impl Caller {
         let named = self.named.as_deref().filter(lives).filter(|_| !self.has_ended());
         let rights =
             named.map_or_else(|| Arc::clone(access.anonymous()), |named| access.rights_of(&named.name));
-        Caller { named: named.cloned().map(Box::new), rights, judged_at: view.position().access }
+        Caller { named: named.cloned().map(Box::new), rights, judged_at: view.position().access, ..*self }
     }
 
     /// Whether its token has ended, or the cluster key that it had was deleted.
@@ -178,10 +181,11 @@ impl Caller {
     fn denied(&self, missing: Forbidden) -> Denied {
         let (what, missing) = (in_words(&missing), Box::new(missing));
         match &self.named {
-            None if missing.can() == Can::Anything => {
-                Denied::Unknown { what: String::new(), in_pods: String::new(), missing }
-            }
-            None => Denied::Unknown { what: format!(" to {what}"), in_pods: String::new(), missing },
+            None => Denied::Unknown {
+                what: if missing.can() == Can::Anything { String::new() } else { format!(" to {what}") },
+                hint: self.suspension.map(|why| format!(". {why}")).unwrap_or_default(),
+                missing,
+            },
             Some(named) => Denied::Forbidden {
                 name: named.name.clone(),
                 what,

@@ -12,13 +12,13 @@ pub enum Denied {
     /// Nobody knows who asks.
     #[error(
         "this cluster has to know who asks{what}. Send a token: `curl -u :TOKEN …`. An administrator makes one with `balsa token \
-         new NAME`{in_pods}"
+         new NAME`{hint}"
     )]
     Unknown {
         /// For what, if that matters.
         what: String,
-        /// How a Pod gets a token.
-        in_pods: String,
+        /// Further advice: why local access is suspended, or how a Pod gets a token.
+        hint: String,
         /// The right that is missing.
         missing: Box<Forbidden>,
     },
@@ -72,10 +72,10 @@ impl Denied {
 
     /// The same for a cluster that accepts tokens of service accounts.
     pub(super) fn in_kubernetes(mut self, accounts: &ServiceAccounts) -> Denied {
-        if let Denied::Unknown { in_pods, .. } = &mut self {
+        if let Denied::Unknown { hint, .. } = &mut self {
             let audience = accounts.audience();
             let name = audience.split('.').next().unwrap_or_default();
-            *in_pods = format!(
+            *hint += &format!(
                 ". A Pod mounts a projected volume at /var/run/secrets/balsa, with `serviceAccountToken: {{audience: {audience}, \
                  path: token}}` and the `ca.crt` of the ConfigMap {name}-ca. It uses https://, trusts `ca.crt` and sends `token`"
             );
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_pod_learns_all_that_it_needs() {
-        let denied = Denied::Unknown { what: String::new(), in_pods: String::new(), missing: Box::default() };
+        let denied = Denied::Unknown { what: String::new(), hint: String::new(), missing: Box::default() };
         let said = denied.in_kubernetes(&ServiceAccounts::new("kv.db.svc".to_owned())).to_string();
         for needed in
             ["/var/run/secrets/balsa", "audience: kv.db.svc, path: token", "ca.crt", "kv-ca", "https://"]

@@ -1,8 +1,8 @@
-//! Whether a caller on this machine counts as an administrator (`local_access`).
+//! Local access: a caller on the loopback interface is an administrator without a token.
 //!
-//! That is for Pods, where only Kubernetes' administrators can open a connection from inside (`kubectl port-forward`). A proxy in
-//! the same Pod would make strangers local, so nobody counts while another program there listens for other machines. Nor
-//! does anybody where that cannot be found out.
+//! This is meant for Pods, where only Kubernetes administrators can open such a connection (`kubectl port-forward`). A proxy in
+//! the same Pod would make remote clients look local. Local access is therefore suspended while another process listens on a
+//! non-loopback address, and whenever the socket tables cannot be read.
 
 use super::origin::is_nobodys_name;
 use hyper::header::{HOST, HeaderMap};
@@ -10,11 +10,11 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind};
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long a look at the other programs is good for.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the result of a scan of the socket tables is reused.
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// The state of a listening socket.
 const LISTENS: &str = "0A";
 /// Where Linux has its tables of sockets. `/proc/net` is missing under systemd's `ProcSubset=pid`.
@@ -22,46 +22,76 @@ const TABLES: &str = "/proc/self/net";
 /// About one row. The kernel searches its connections for as many rows as are asked for.
 const READ_BYTES: usize = 256;
 
-/// See above.
+/// Decides whether local callers are administrators.
 #[derive(Debug)]
 pub struct LocalAccess {
     /// The inodes of the sockets on which this node listens. Another program may have the same ports at another address.
     own: Vec<u64>,
-    since: Instant,
-    /// When the next look is due, in ms after `since`.
-    due_ms: AtomicU64,
-    is_alone: AtomicBool,
+    last_scan: Mutex<Scan>,
+}
+
+/// The cached result of reading the socket tables.
+#[derive(Debug)]
+struct Scan {
+    expires: Instant,
+    suspension: Option<Suspension>,
+}
+
+/// The reason why local access is suspended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(super) enum Suspension {
+    #[error(
+        "local_access is suspended, because another process in this Pod or machine (a sidecar?) listens on port {port} and \
+         could forward remote clients; bind it to loopback, or use a token from `balsa-node admin-token`"
+    )]
+    ForeignListener { port: u16 },
+    #[error(
+        "local_access is suspended, because {TABLES} cannot be read ({0}) to rule out a local proxy; use a token from \
+         `balsa-node admin-token`"
+    )]
+    Unreadable(ErrorKind),
 }
 
 impl LocalAccess {
-    /// For a node that listens on these sockets.
+    /// Creates the check for a node that listens on these sockets.
     pub fn new(listeners: impl IntoIterator<Item = impl AsFd>) -> LocalAccess {
         let own: Vec<u64> = listeners.into_iter().flat_map(rustix::fs::fstat).map(|it| it.st_ino).collect();
-        if let Err(error) = has_foreign_listener(Path::new(TABLES), &own) {
-            tracing::warn!(%error, "local_access admits nobody: cannot read in {TABLES} which programs listen here");
-        }
-        let (due_ms, is_alone) = (AtomicU64::new(0), AtomicBool::new(false));
-        LocalAccess { own, since: Instant::now(), due_ms, is_alone }
+        let last_scan = Mutex::new(Scan { expires: Instant::now(), suspension: None });
+        let access = LocalAccess { own, last_scan };
+        access.suspension(); // logs a suspension at startup
+        access
     }
 
-    /// Whether a local caller with these headers is an administrator.
-    pub(super) fn admits(&self, headers: &HeaderMap) -> bool {
-        headers.get(HOST).is_none_or(|host| is_nobodys_name(host.as_bytes())) && self.is_alone()
+    /// Returns whether a local caller with these headers is an administrator, or why no local caller is.
+    pub(super) fn admits(&self, headers: &HeaderMap) -> Result<bool, Suspension> {
+        if !headers.get(HOST).is_none_or(|host| is_nobodys_name(host.as_bytes())) {
+            return Ok(false);
+        }
+        self.suspension().map_or(Ok(true), Err)
     }
 
-    fn is_alone(&self) -> bool {
-        let now_ms = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
-        if now_ms >= self.due_ms.load(Ordering::Relaxed) {
-            let alone = matches!(has_foreign_listener(Path::new(TABLES), &self.own), Ok(false));
-            self.is_alone.store(alone, Ordering::Relaxed);
-            self.due_ms.store(now_ms + LOOK_INTERVAL.as_millis() as u64, Ordering::Relaxed);
+    /// Scans the socket tables if the last scan has expired, and logs each change.
+    fn suspension(&self) -> Option<Suspension> {
+        let mut scan = self.last_scan.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        if now >= scan.expires {
+            let suspension = match foreign_listener(Path::new(TABLES), &self.own) {
+                Ok(port) => port.map(|port| Suspension::ForeignListener { port }),
+                Err(error) => Some(Suspension::Unreadable(error.kind())),
+            };
+            match suspension {
+                _ if suspension == scan.suspension => {}
+                Some(why) => tracing::warn!("{why}"),
+                None => tracing::info!("local_access is no longer suspended"),
+            }
+            *scan = Scan { expires: now + SCAN_INTERVAL, suspension };
         }
-        self.is_alone.load(Ordering::Relaxed)
+        scan.suspension
     }
 }
 
-/// Whether the tables in this folder have a socket that listens for other machines, and is none of these.
-fn has_foreign_listener(tables: &Path, own: &[u64]) -> io::Result<bool> {
+/// Returns the port of a non-loopback listener that is not among the inodes in `own`.
+fn foreign_listener(tables: &Path, own: &[u64]) -> io::Result<Option<u16>> {
     for name in ["tcp", "tcp6"] {
         let table = match File::open(tables.join(name)) {
             Err(error) if name == "tcp6" && error.kind() == ErrorKind::NotFound => break, // a kernel without IPv6
@@ -77,12 +107,13 @@ fn has_foreign_listener(tables: &Path, own: &[u64]) -> io::Result<bool> {
                 break; // listeners come first, and thousands of connections may follow
             }
             let is_own = inode.parse().is_ok_and(|inode| own.contains(&inode));
-            if !is_own && !local.split_once(':').is_some_and(|(address, _)| is_loopback(address)) {
-                return Ok(true);
+            let (address, port) = local.split_once(':').ok_or(ErrorKind::InvalidData)?;
+            if !is_own && !is_loopback(address) {
+                return u16::from_str_radix(port, 16).map(Some).map_err(|_| ErrorKind::InvalidData.into());
             }
         }
     }
-    Ok(false)
+    Ok(None)
 }
 
 /// Whether an address in such a table is one of the machine itself. Each group of four bytes is reversed.
@@ -106,11 +137,11 @@ mod tests {
     }
 
     /// What is found where there is only this table.
-    fn found(name: &str, rows: &str) -> Option<bool> {
+    fn found(name: &str, rows: &str) -> Result<Option<u16>, ErrorKind> {
         let tables = tempfile::tempdir().unwrap();
         std::fs::write(tables.path().join(name), format!("  sl  local_address rem_address st\n{rows}"))
             .unwrap();
-        has_foreign_listener(tables.path(), &[OWN]).ok()
+        foreign_listener(tables.path(), &[OWN]).map_err(|error| error.kind())
     }
 
     #[test]
@@ -127,15 +158,15 @@ mod tests {
             ("0100000A", "01", 8, false),
         ] {
             let rows = row("0100007F", "0A", OWN) + &row(address, state, inode);
-            assert_eq!(found("tcp", &rows), Some(counts), "{rows}");
+            assert_eq!(found("tcp", &rows), Ok(counts.then_some(3000)), "{rows}");
         }
     }
 
     #[test]
     fn nothing_is_known_without_the_table_and_connections_are_not_read() {
-        assert_eq!(found("tcp6", ""), None);
-        assert_eq!(found("tcp", "no row\n"), None);
-        assert_eq!(found("tcp", &(row("0100000A", "01", 8) + "no row\n")), Some(false));
+        assert_eq!(found("tcp6", ""), Err(ErrorKind::NotFound));
+        assert_eq!(found("tcp", "no row\n"), Err(ErrorKind::InvalidData));
+        assert_eq!(found("tcp", &(row("0100000A", "01", 8) + "no row\n")), Ok(None));
     }
 
     #[test]

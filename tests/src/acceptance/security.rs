@@ -183,6 +183,14 @@ async fn places() -> Outcome<String> {
         Ok((curl(network, &[&local]).await? == "401").then_some(()))
     })
     .await?;
+    let mut request = Command::new(&runner[0]);
+    let response = request.args(&runner[1..]).args(["curl", "--silent", &local]).output().await;
+    let response = String::from_utf8_lossy(&response.context("run curl")?.stdout).into_owned();
+    for explanation in [response, cluster.process(0).said()] {
+        ensure(explanation.contains("listens on port 18080"), || {
+            format!("the listener that suspends local access is not named in: {explanation}")
+        })?;
+    }
     sidecar.kill().await.context("end it")?;
     seen.push("401".to_owned());
     ensure(seen == ["200", "401", "401"], || {
