@@ -81,8 +81,7 @@ impl ClusterKey {
         let keys = ClusterKeys::parse(&file).map_err(|error| refused(&error))?;
         let tls = PeerTls::new(&keys, is_closed(&config.data)).map_err(|error| refused(&error))?;
         let clients = ClientTls::new(&keys, tls.clone()).map_err(|error| refused(&error))?;
-        let advertised = config.client_address().parse().ok().map(|address: SocketAddr| address.ip());
-        let clients = clients.advertising(advertised.filter(|address| !address.is_unspecified()));
+        let clients = clients.advertising(hosts_without_sni(config));
         Ok(Some(ClusterKey { tls, clients, source, file }))
     }
 
@@ -150,6 +149,19 @@ impl ClusterKey {
     }
 }
 
+/// Returns the hosts that clients may dial without naming them in the handshake: the advertised IP address or dotless name, and
+/// the short names of the chart's Services.
+fn hosts_without_sni(config: &Config) -> Vec<String> {
+    let advertised = config.client_address();
+    let ip = advertised.parse().ok().map(|address: SocketAddr| address.ip());
+    let ip = ip.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
+    let host = advertised.rsplit_once(':').map(|(host, _)| host.to_owned());
+    let services =
+        config.kubernetes_stateful_set.iter().flat_map(|set| [set.clone(), format!("{set}-headless")]);
+    let is_dotless = |name: &String| name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
+    host.into_iter().chain(services).filter(is_dotless).chain(ip).collect()
+}
+
 /// The key in a Secret, or this node's copy if the API server does not answer. A member of a cluster without a key starts as well, unless
 /// its settings need one. A blank disk waits for an answer, since it also has to know whether a cluster was founded here before.
 async fn from_secret(config: &Config, api: &Api, secret: &str, copy: Option<Vec<u8>>) -> Option<Vec<u8>> {
@@ -202,6 +214,30 @@ pub(super) async fn close_when_all_have_it(
                 tracing::info!("all members have the cluster key: nodes without it are refused from now on");
             }
             Err(error) => tracing::warn!(%error, "cannot record that all members have the cluster key"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Settings;
+
+    #[test]
+    fn certificates_include_the_hosts_that_clients_do_not_name() {
+        for (advertise, set, expected) in [
+            ("kv-0.kv-headless.db.svc:3000", Some("kv"), &["kv", "kv-headless"][..]),
+            ("node1:3000", None, &["node1"]),
+            ("192.0.2.1:3000", None, &["192.0.2.1"]),
+            ("[2001:db8::1]:3000", None, &["2001:db8::1"]),
+            ("0.0.0.0:3000", None, &[]),
+        ] {
+            let config = Config::from_settings(Settings {
+                advertise: Some(advertise.into()),
+                kubernetes_stateful_set: set.map(str::to_owned),
+                ..Settings::default()
+            });
+            assert_eq!(hosts_without_sni(&config), expected, "{advertise}");
         }
     }
 }

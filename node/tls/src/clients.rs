@@ -17,7 +17,6 @@ use rcgen::{
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::io;
-use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -58,7 +57,8 @@ pub struct ClientTls {
     /// One permit for each handshake under way.
     permits: Arc<Semaphore>,
     pace: Arc<Pace>,
-    advertised: Option<IpAddr>,
+    /// Host names and addresses that every generated certificate includes.
+    advertised: Arc<[String]>,
 }
 
 /// A key that a caller has proved to have.
@@ -158,13 +158,14 @@ impl ClientTls {
             provided: Arc::default(),
             permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
             pace: Arc::default(),
-            advertised: None,
+            advertised: Arc::default(),
         })
     }
 
-    /// The same with certificates that are also for this address, which may be translated on the way to the node.
-    pub fn advertising(self, advertised: Option<IpAddr>) -> ClientTls {
-        ClientTls { advertised, ..self }
+    /// Adds these hosts to every generated certificate. Clients send no SNI for an IP address, which may be translated on the
+    /// way to the node, and Java sends none for a name without a dot.
+    pub fn advertising(self, hosts: impl IntoIterator<Item = String>) -> ClientTls {
+        ClientTls { advertised: hosts.into_iter().collect(), ..self }
     }
 
     /// Follows what becomes of a key.
@@ -215,7 +216,7 @@ impl ClientTls {
             let name = hello.client_hello().server_name().map_or_else(|| address.to_string(), str::to_owned);
             let now = SystemTime::now();
             let config =
-                self.signer.load().config(name, self.advertised, protocols, &self.provided.load(), now);
+                self.signer.load().config(name, &self.advertised, protocols, &self.provided.load(), now);
             let config = config.map_err(io::Error::other)?;
             Ok(AcceptedClient { stream: hello.into_stream(config).await?, node_key: None })
         })
@@ -264,7 +265,7 @@ impl Signer {
     fn config(
         &self,
         name: String,
-        advertised: Option<IpAddr>,
+        advertised: &[String],
         protocols: Protocols,
         provided: &Arc<Provided>,
         now: SystemTime,
@@ -306,11 +307,11 @@ impl Signer {
     fn sign(
         &self,
         name: &str,
-        advertised: Option<IpAddr>,
+        advertised: &[String],
         now: SystemTime,
     ) -> Result<CertifiedKey, Box<dyn std::error::Error + Send + Sync>> {
         let mut names = BTreeSet::from(LOOPBACK.map(str::to_owned));
-        names.extend(advertised.iter().map(IpAddr::to_string).chain([name.to_owned()]));
+        names.extend(advertised.iter().cloned().chain([name.to_owned()]));
         let mut params = CertificateParams::new(Vec::from_iter(names))?;
         params.distinguished_name = rcgen::DistinguishedName::new();
         let begins = date_time_ymd(1970, 1, 1) + (now.duration_since(SystemTime::UNIX_EPOCH)? - VALID_BEFORE);
@@ -328,7 +329,7 @@ impl Signer {
 mod tests {
     use super::*;
     use crate::key::new_key;
-    use std::net::Ipv4Addr;
+    use std::net::{IpAddr, Ipv4Addr};
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Instant;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -392,7 +393,7 @@ mod tests {
     async fn loopback_and_the_advertised_address_may_be_translated_on_the_way() {
         let keys = ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap();
         let tls = ClientTls::new(&keys, PeerTls::new(&keys, true).unwrap()).unwrap();
-        let (tls, trusted) = (tls.advertising("192.0.2.1".parse().ok()), ca_certificates(&keys).unwrap());
+        let (tls, trusted) = (tls.advertising(["192.0.2.1".to_owned()]), ca_certificates(&keys).unwrap());
         // Only the name differs: each of them connects to 127.0.0.1.
         for (name, is_reached) in [("::1", true), ("192.0.2.1", true), ("192.0.2.2", false)] {
             let reached = reaches(&tls, &trusted, ServerName::try_from(name).unwrap()).await;
@@ -484,7 +485,7 @@ mod tests {
         let signer = Signer::new(&ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap()).unwrap();
         let (now, provided) = (SystemTime::now(), Arc::default());
         let of =
-            |name: &str, at| signer.config(name.to_owned(), None, Protocols::Http1, &provided, at).unwrap();
+            |name: &str, at| signer.config(name.to_owned(), &[], Protocols::Http1, &provided, at).unwrap();
         let first = of("a", now);
         assert!(Arc::ptr_eq(&first, &of("a", now + USED_FOR / 2)));
         assert!(!Arc::ptr_eq(&first, &of("a", now + USED_FOR)));
