@@ -4,7 +4,7 @@ use crate::context::{CONTAINER, Context};
 use crate::progress::Progress;
 use crate::{Failure, Outcome};
 use k8s_openapi::api::core::v1::{
-    Container, ContainerStateTerminated, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume,
+    Container, ContainerState, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume,
 };
 use kube::api::{AttachParams, AttachedProcess, DeleteParams, ObjectMeta};
 use std::fmt::Display;
@@ -25,6 +25,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(300);
 const LOOK_INTERVAL: Duration = Duration::from_millis(300);
 /// Bytes between two progress messages.
 const PROGRESS_BYTES: u64 = 256 << 20;
+/// Labels and annotations that ask service meshes not to inject a sidecar. The Pod needs no network.
+const NO_SIDECAR: [(&str, &str); 4] = [
+    ("sidecar.istio.io/inject", "false"),
+    ("linkerd.io/inject", "disabled"),
+    ("kuma.io/sidecar-injection", "disabled"),
+    ("consul.hashicorp.com/connect-inject", "false"),
+];
 
 /// A Pod that runs one command of the node's binary on one volume.
 pub(crate) struct Errand<'a> {
@@ -120,8 +127,12 @@ impl<'a> Errand<'a> {
     ) -> Outcome<AttachedProcess> {
         let broke = |error: &dyn Display| Failure(format!("cannot send {}: {error}", input.display()));
         let mut file = std::fs::File::open(input).map_err(|error| broke(&error))?;
-        let only_input =
-            AttachParams::default().stdin(true).stdout(false).stderr(false).max_stdin_buf_size(SEND_BYTES);
+        let only_input = AttachParams::default()
+            .container(CONTAINER)
+            .stdin(true)
+            .stdout(false)
+            .stderr(false)
+            .max_stdin_buf_size(SEND_BYTES);
         let pods = self.context.pods();
         let attached = self.answer("attach to", || pods.attach(&self.name, &only_input)).await;
         let mut attached = attached.map_err(|error| broke(&error))?;
@@ -173,7 +184,7 @@ impl<'a> Errand<'a> {
                 }
             };
             heard = Instant::now();
-            let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default();
+            let phase = phase(&pod);
             if reached(phase) {
                 return Ok(pod);
             }
@@ -210,6 +221,21 @@ impl<'a> Errand<'a> {
     }
 }
 
+/// Returns the state of the command's own container.
+fn own_state(pod: &Pod) -> Option<&ContainerState> {
+    let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
+    containers.iter().find(|container| container.name == CONTAINER)?.state.as_ref()
+}
+
+/// Returns the phase that the Pod would have without sidecars. An injected sidecar keeps it `Running` after the command ends.
+fn phase(pod: &Pod) -> &str {
+    match own_state(pod).and_then(|state| state.terminated.as_ref()) {
+        Some(exit) if exit.exit_code == 0 => "Succeeded",
+        Some(_) => "Failed",
+        None => pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default(),
+    }
+}
+
 fn has_ended(phase: &str) -> bool {
     matches!(phase, "Succeeded" | "Failed")
 }
@@ -217,10 +243,7 @@ fn has_ended(phase: &str) -> bool {
 /// The report of an errand's Pod: its termination message, which is part of the Pod object. Its log may be out of reach.
 fn outcome(pod: &Pod) -> Outcome<String> {
     let status = pod.status.as_ref();
-    let containers = status.and_then(|status| status.container_statuses.as_deref()).unwrap_or_default();
-    let ended: Option<&ContainerStateTerminated> =
-        containers.iter().find_map(|container| container.state.as_ref()?.terminated.as_ref());
-    let Some(ended) = ended else {
+    let Some(ended) = own_state(pod).and_then(|state| state.terminated.as_ref()) else {
         let why = status.and_then(|status| status.message.clone().or_else(|| status.reason.clone()));
         return Err(Failure(why.unwrap_or_else(|| "its Pod ended, and Kubernetes gives no reason".into())));
     };
@@ -280,8 +303,14 @@ fn errand_pod(
     let source = PersistentVolumeClaimVolumeSource { claim_name: claim.to_owned(), read_only: None };
     let data = Volume { name: volume, persistent_volume_claim: Some(source), ..Volume::default() };
     spec.volumes.get_or_insert_default().push(data);
+    let no_sidecar = Some(NO_SIDECAR.map(|(key, value)| (key.to_owned(), value.to_owned())).into());
     Ok(Pod {
-        metadata: ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() },
+        metadata: ObjectMeta {
+            name: Some(name.to_owned()),
+            labels: no_sidecar.clone(),
+            annotations: no_sidecar,
+            ..ObjectMeta::default()
+        },
         spec: Some(spec),
         status: None,
     })
@@ -292,7 +321,9 @@ mod tests {
     use super::*;
     use axum::extract::Request;
     use http::{Method, StatusCode};
-    use k8s_openapi::api::core::v1::{ContainerState, ContainerStatus, EnvVar, EnvVarSource, PodStatus};
+    use k8s_openapi::api::core::v1::{
+        ContainerStateTerminated, ContainerStatus, EnvVar, EnvVarSource, PodStatus,
+    };
     use kube::Config;
     use serde_json::json;
     use std::sync::Arc;
@@ -343,7 +374,8 @@ mod tests {
                 ..ContainerStateTerminated::default()
             };
             let state = ContainerState { terminated: Some(terminated), ..ContainerState::default() };
-            let container = ContainerStatus { state: Some(state), ..ContainerStatus::default() };
+            let container =
+                ContainerStatus { name: CONTAINER.into(), state: Some(state), ..ContainerStatus::default() };
             let status = PodStatus { container_statuses: Some(vec![container]), ..PodStatus::default() };
             outcome(&Pod { status: Some(status), ..Pod::default() })
         };
@@ -405,6 +437,24 @@ mod tests {
         let said = Errand::new(&context, 1, "data-kv-1").run(&["recover"], Duration::from_secs(10)).await;
         assert_eq!(said, Ok("all done".to_owned()));
         assert_eq!(asked.load(Ordering::Relaxed), 5);
+    }
+
+    #[tokio::test]
+    async fn a_sidecar_neither_delays_the_result_nor_replaces_it() {
+        for sidecar in [json!({"running": {}}), json!({"terminated": {"exitCode": 1}})] {
+            let mut pod: serde_json::Value = serde_json::from_str(&done().1).unwrap();
+            pod["status"]["phase"] = "Running".into();
+            let proxy = json!({"name": "a-proxy", "image": "i", "imageID": "", "ready": true, "restartCount": 0,
+                "state": sidecar});
+            pod["status"]["containerStatuses"].as_array_mut().unwrap().insert(0, proxy);
+            let (context, _) = serve(move |nth, _| match nth {
+                1 | 2 => (StatusCode::OK, pod.to_string()),
+                _ => refused(StatusCode::NOT_FOUND),
+            })
+            .await;
+            let said = Errand::new(&context, 1, "data-kv-1").run(&["recover"], Duration::from_secs(10)).await;
+            assert_eq!(said, Ok("all done".to_owned()));
+        }
     }
 
     #[tokio::test]
