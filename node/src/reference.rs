@@ -103,6 +103,7 @@ fn metrics() {
 
 Each node serves its metrics at `/metrics`, in Prometheus' text format. [runbook.md](runbook.md) explains the alerts that are
 made of them. The `process_*` metrics are exported on Linux only, and `process_cpu_seconds_total` counts whole seconds.
+`process_start_time_seconds` is 0 under the packaged systemd unit, whose `ProcSubset=pid` hides the boot time.
 
 | metric | kind | labels | meaning |
 | --- | --- | --- | --- |
