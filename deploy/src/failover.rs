@@ -1,73 +1,234 @@
-//! `failover-test`: runs the client crate's failover test, with deletion of the leader's Pod as the fault.
+//! `failover-test`: the client crate's failover test, with deletion of the leader's Pod as the fault.
 //!
-//! It must run where the nodes' addresses can be reached: in a Pod of the cluster. An account that may only delete Pods has
-//! to pass `--endpoints`; otherwise the test finds them by itself. It leaves nothing behind.
+//! At most one Pod is down at a time: the test starts with a whole cluster, and waits for a whole cluster after each deletion.
+//! It must run where the nodes' addresses are reachable, which means in a Pod. It deletes the keys that it wrote.
+//!
+//! The test also works with an account that may only delete Pods, as in older charts. Such an account must pass `--endpoints`,
+//! and the test then relies on the nodes' own reports to tell that a Pod was replaced.
 
 use crate::context::Context;
+use crate::progress::{LOOK_INTERVAL, Progress};
 use crate::{Failure, Outcome};
-use balsa_client::failover::{self, Plan, Striker};
+use balsa_client::Client;
+use balsa_client::failover::{self, LeaderProbe, Plan, Striker};
 use balsa_wire::access::{Anonymous, Security};
-use balsa_wire::cluster::Member;
-
-/// Deletes the leader's Pod; the StatefulSet creates a new one.
-pub struct DeletePod {
-    context: Context,
-    by_force: bool,
-}
-
-impl Striker for DeletePod {
-    async fn strike(&mut self, leader: &Member) -> Result<(), String> {
-        self.context.delete_pod(leader.slot, self.by_force).await.map_err(|Failure(why)| why)
-    }
-
-    async fn heal(&mut self, _: &Member) -> Result<(), String> {
-        Ok(())
-    }
-}
+use balsa_wire::cluster::{Health, Member, Role};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
+use std::time::{Duration, Instant};
 
 /// Options of the test.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Where the nodes serve clients; empty: the addresses that the members report.
     pub endpoints: Vec<String>,
-    /// How often the leader's Pod is deleted.
+    /// How many times the leader's Pod is deleted.
     pub kills: u32,
-    /// No grace period: the process is killed, and Kubernetes forgets the Pod before the process has ended.
-    pub by_force: bool,
+    /// The deletions that have no grace period.
+    pub forced: Forced,
     /// Writes per second, and as many reads.
     pub per_second: u32,
+    /// The limit for each wait: for the cluster to start, and for a Pod to be replaced.
+    pub timeout: Duration,
 }
 
-/// Runs the test and prints its table. Fails if a write was lost or applied twice, or a request failed within its deadline.
-pub async fn run(context: &Context, options: &Options) -> Outcome<()> {
-    let endpoints = match options.endpoints.is_empty() {
-        false => options.endpoints.clone(),
-        true => {
-            let observed = context.observe().await?;
-            let security = match observed.pods.iter().find(|pod| pod.told.is_some()) {
-                Some(pod) => context.ask_security(pod.ordinal).await?,
-                None => None,
-            };
-            endpoints_of(observed.members(), security)
-        }
-    };
-    if endpoints.is_empty() {
-        return Err(Failure("no member is known: pass --endpoints".into()));
+/// The deletions that have no grace period. Kubernetes forgets such a Pod at once, but the kubelet still gives its process a
+/// moment to stop, which may be enough for a handover.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Forced {
+    /// No deletion.
+    None,
+    /// The last deletion.
+    Last,
+    /// Every deletion.
+    All,
+}
+
+impl Forced {
+    /// Returns whether deletion `number` (from 1) of `total` is forced.
+    fn includes(self, number: u32, total: u32) -> bool {
+        self == Forced::All || (self == Forced::Last && number == total)
     }
+}
+
+/// Runs the test and prints its results. Fails if a write was lost or applied twice, if a request failed, or if the cluster
+/// does not recover.
+pub async fn run(context: &Context, options: &Options) -> Outcome<()> {
+    let mut progress = Progress::start();
+    wait("the cluster to be ready", options.timeout, &mut progress, || check_stateful_set(context)).await?;
+    let endpoints =
+        if options.endpoints.is_empty() { find_endpoints(context).await? } else { options.endpoints.clone() };
     let plan = Plan {
         strikes: options.kills,
         writes_per_second: options.per_second,
         reads_per_second: options.per_second,
+        patience: options.timeout,
         clean: true,
         ..Plan::new(endpoints)
     };
-    let mut striker = DeletePod { context: context.clone(), by_force: options.by_force };
+    let client = Client::builder().endpoints(plan.endpoints.clone()).timeout(plan.timeout).build();
+    let client = client.map_err(|error| Failure(error.to_string()))?;
+    let mut striker = PodDeleter { context, options, client, progress, count: 0, pending: None };
     let report = failover::run(&plan, &mut striker).await.map_err(|failure| Failure(failure.0))?;
     println!("{report}");
-    report.judge().map_err(|failure| Failure(failure.0))
+    report.judge().map_err(|failure| Failure(failure.0))?;
+    println!("PASS: no request failed, no write was lost, and all members are healthy");
+    Ok(())
 }
 
-/// Where the members serve clients: with TLS if the test needs a name, since the client sends no token in the clear.
+/// Deletes the leader's Pod, and waits for the StatefulSet to replace it.
+struct PodDeleter<'a> {
+    context: &'a Context,
+    options: &'a Options,
+    client: Client,
+    progress: Progress,
+    /// The number of deletions so far.
+    count: u32,
+    pending: Option<Deletion>,
+}
+
+/// A deleted Pod that has not been replaced yet.
+struct Deletion {
+    /// The Pod's UID; `None` if the account may not read Pods.
+    uid: Option<String>,
+    probe: LeaderProbe,
+    at: Instant,
+    forced: bool,
+    saw_handover: bool,
+}
+
+impl Striker for PodDeleter<'_> {
+    async fn strike(&mut self, leader: &Member) -> Result<(), String> {
+        self.delete(leader).await.map_err(|Failure(why)| why)
+    }
+
+    async fn heal(&mut self, leader: &Member) -> Result<(), String> {
+        self.wait_for_replacement(leader).await.map_err(|Failure(why)| why)
+    }
+}
+
+impl PodDeleter<'_> {
+    async fn delete(&mut self, leader: &Member) -> Outcome<()> {
+        self.count += 1;
+        let forced = self.options.forced.includes(self.count, self.options.kills);
+        let uid = read_pod(self.context, leader.slot).await?.and_then(|pod| pod.metadata.uid);
+        let probe = LeaderProbe::connect(&self.client, leader).await.map_err(|failure| Failure(failure.0))?;
+        let at = Instant::now();
+        self.context.delete_pod(leader.slot, forced).await?;
+        let saw_handover = tokio::time::timeout(self.options.timeout, probe.saw_handover()).await == Ok(true);
+        self.pending = Some(Deletion { uid, probe, at, forced, saw_handover });
+        Ok(())
+    }
+
+    async fn wait_for_replacement(&mut self, leader: &Member) -> Outcome<()> {
+        let Some(deletion) = self.pending.take() else { return Ok(()) };
+        let (context, client, timeout) = (self.context, &self.client, self.options.timeout);
+        let pod = context.pod_name(leader.slot);
+        let replaced = || check_replaced(context, leader.slot, &deletion);
+        wait(&format!("{pod} to be replaced"), timeout, &mut self.progress, replaced).await?;
+        let replaced_after = deletion.at.elapsed();
+        let whole = || async {
+            check_stateful_set(context).await?;
+            check_members(client).await
+        };
+        wait("the cluster to be ready", timeout, &mut self.progress, whole).await?;
+        println!(
+            "deletion {} of {}: {pod}, {}; {}; replaced and ready after {:.1} s",
+            self.count,
+            self.options.kills,
+            if deletion.forced { "no grace period" } else { "graceful" },
+            if deletion.saw_handover { "the leader handed over" } else { "no handover was seen" },
+            replaced_after.as_secs_f64()
+        );
+        Ok(())
+    }
+}
+
+/// Repeats `check` until it succeeds. Its error describes the state, and is printed as progress.
+async fn wait<F: Future<Output = Outcome<()>>>(
+    what: &str,
+    timeout: Duration,
+    progress: &mut Progress,
+    check: impl Fn() -> F,
+) -> Outcome<()> {
+    let started = Instant::now();
+    while let Err(Failure(why)) = check().await {
+        if started.elapsed() >= timeout {
+            return Err(Failure(format!(
+                "timed out after {} s waiting for {what}: {why}. `kubectl balsa status` shows more",
+                timeout.as_secs()
+            )));
+        }
+        progress.say(&format!("waiting for {what}: {why}"));
+        tokio::time::sleep(LOOK_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn check_replaced(context: &Context, slot: u32, deletion: &Deletion) -> Outcome<()> {
+    let Some(pod) = read_pod(context, slot).await? else {
+        return require(deletion.probe.has_restarted().await, "its node has not restarted");
+    };
+    require(pod.metadata.uid != deletion.uid, "the old Pod is terminating")?;
+    let conditions = pod.status.and_then(|status| status.conditions).unwrap_or_default();
+    let is_ready =
+        conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True");
+    require(is_ready, "the new Pod is not ready")
+}
+
+async fn check_stateful_set(context: &Context) -> Outcome<()> {
+    let sets = context.sets();
+    let set = context.answer("read the StatefulSet", || unless_forbidden(sets.get(&context.name))).await?;
+    set.as_ref().map_or(Ok(()), check_rollout)
+}
+
+/// Checks that Kubernetes is not about to stop a Pod itself, and that every Pod has been ready for `minReadySeconds`.
+fn check_rollout(set: &StatefulSet) -> Outcome<()> {
+    let replicas = set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1);
+    let status = set.status.clone().unwrap_or_default();
+    let available = status.available_replicas.unwrap_or(0);
+    require(replicas > 0, "the StatefulSet is scaled to zero")?;
+    require(available == replicas, &format!("{available} of {replicas} Pods are available"))?;
+    let is_updated = status.observed_generation == set.metadata.generation
+        && status.updated_replicas == Some(replicas)
+        && status.replicas == replicas;
+    require(is_updated, "a rolling update is in progress")
+}
+
+async fn check_members(client: &Client) -> Outcome<()> {
+    let status = client.status().await.map_err(|error| Failure(error.to_string()))?;
+    require(status.role == Role::Leader, "the leader does not answer")?;
+    require(status.members.iter().all(|member| member.health == Health::Healthy), "a member is unreachable")
+}
+
+fn require(condition: bool, otherwise: &str) -> Outcome<()> {
+    if condition { Ok(()) } else { Err(Failure(otherwise.to_owned())) }
+}
+
+/// Reads a member's Pod. Returns `None` if the account may not read Pods.
+async fn read_pod(context: &Context, slot: u32) -> Outcome<Option<Pod>> {
+    let (pods, name) = (context.pods(), context.pod_name(slot));
+    context.answer(&format!("read {name}"), || unless_forbidden(pods.get(&name))).await
+}
+
+async fn unless_forbidden<T>(request: impl Future<Output = kube::Result<T>>) -> kube::Result<Option<T>> {
+    match request.await {
+        Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+async fn find_endpoints(context: &Context) -> Outcome<Vec<String>> {
+    let observed = context.observe().await?;
+    let security = match observed.pods.iter().find(|pod| pod.told.is_some()) {
+        Some(pod) => context.ask_security(pod.ordinal).await?,
+        None => None,
+    };
+    require(!observed.members().is_empty(), "no member is known: pass --endpoints")?;
+    Ok(endpoints_of(observed.members(), security))
+}
+
+/// Returns the members' client URLs. They use TLS if authentication is enabled, because the client sends no token in the clear.
 fn endpoints_of(members: &[Member], security: Option<Security>) -> Vec<String> {
     let is_open = security.is_none_or(|security| security.anonymous == Anonymous::Everything);
     let scheme = if is_open { "http" } else { "https" };
@@ -79,6 +240,32 @@ mod tests {
     use super::*;
     use crate::sample::installation;
     use balsa_wire::access::Peers;
+
+    #[test]
+    fn only_the_last_deletion_is_forced_by_default() {
+        let of_three = |forced: Forced| [1, 2, 3].map(|number| forced.includes(number, 3));
+        assert_eq!(of_three(Forced::Last), [false, false, true]);
+        assert_eq!(of_three(Forced::All), [true; 3]);
+        assert_eq!(of_three(Forced::None), [false; 3]);
+        assert!(Forced::Last.includes(1, 1));
+    }
+
+    #[test]
+    fn a_stateful_set_is_settled_when_all_pods_are_updated_and_available() {
+        let settled = |observed: i64, updated: i32, available: i32| {
+            let set = serde_json::json!({
+                "metadata": {"generation": 2},
+                "spec": {"replicas": 3, "selector": {}, "template": {}},
+                "status": {"replicas": 3, "observedGeneration": observed, "updatedReplicas": updated,
+                    "availableReplicas": available},
+            });
+            check_rollout(&serde_json::from_value(set).unwrap()).map_err(|Failure(why)| why)
+        };
+        assert_eq!(settled(2, 3, 3), Ok(()));
+        assert_eq!(settled(2, 3, 2).unwrap_err(), "2 of 3 Pods are available");
+        assert_eq!(settled(2, 1, 3).unwrap_err(), "a rolling update is in progress");
+        assert_eq!(settled(1, 3, 3).unwrap_err(), "a rolling update is in progress");
+    }
 
     #[test]
     fn a_closed_cluster_is_asked_with_tls() {
