@@ -1,45 +1,46 @@
 {{- include "balsa.check" . }}
-{{- /* `helm test`: deletes the leader's Pod under load, and checks that nothing is lost and nobody notices. */}}
+{{- /*
+The failover test's account, and the test as a Job. These are ordinary objects and not hooks, because Helm 3 fails to print
+logs if any test hook is not a Pod.
+*/}}
+{{- if include "balsa.failoverTest.enabled" . }}
 {{- $name := include "balsa.fullname" . }}
-{{- $test := printf "%s-failover-test" $name }}
+{{- $test := printf "%s-failover" $name }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ $test }}
   namespace: {{ .Release.Namespace }}
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+  labels:
+    {{- include "balsa.testLabels" . | nindent 4 }}
 ---
-# It may delete the Pods of this StatefulSet, and nothing else.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: {{ $test }}
   namespace: {{ .Release.Namespace }}
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+  labels:
+    {{- include "balsa.testLabels" . | nindent 4 }}
 rules:
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    resourceNames: [{{ $name }}]
+    verbs: [get]
   - apiGroups: [""]
     resources: [pods]
     resourceNames:
       {{- range $slot := until 64 }}
       - {{ $name }}-{{ $slot }}
       {{- end }}
-    verbs: [delete]
+    verbs: [get, delete]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: {{ $test }}
   namespace: {{ .Release.Namespace }}
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+  labels:
+    {{- include "balsa.testLabels" . | nindent 4 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -49,64 +50,27 @@ subjects:
     name: {{ $test }}
     namespace: {{ .Release.Namespace }}
 ---
+# A template that never runs by itself: kubectl create job NAME --from=cronjob/{{ $test }}
 apiVersion: batch/v1
-kind: Job
+kind: CronJob
 metadata:
   name: {{ $test }}
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "balsa.testLabels" . | nindent 4 }}
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
-  backoffLimit: 0
-  template:
-    metadata:
-      labels:
-        {{- include "balsa.testLabels" . | nindent 8 }}
+  suspend: true
+  schedule: "@yearly"
+  concurrencyPolicy: Forbid
+  jobTemplate:
     spec:
-      restartPolicy: Never
-      serviceAccountName: {{ $test }}
-      enableServiceLinks: false
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- include "balsa.pullSecrets" . | nindent 8 }}
-      {{- end }}
-      securityContext:
-        {{- toYaml .Values.podSecurityContext | nindent 8 }}
-      containers:
-        - name: failover-test
-          image: {{ include "balsa.image" . }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [/balsa-deploy]
-          args:
-            - --namespace={{ .Release.Namespace }}
-            - --name={{ $name }}
-            - failover-test
-            {{- $scheme := ternary "https" "http" (eq (include "balsa.isClosed" .) "true") }}
-            {{- $endpoints := list (printf "%s://%s.%s.svc:%v" $scheme $name $.Release.Namespace (int .Values.service.port)) }}
-            {{- range $slot := until (include "balsa.replicas" . | int) }}
-            {{- $endpoints = append $endpoints (printf "%s://%s-%d.%s.%s.svc:3000" $scheme $name $slot (include "balsa.headless" $) $.Release.Namespace) }}
-            {{- end }}
-            - --endpoints={{ join "," $endpoints }}
-            - --kills={{ .Values.failoverTest.kills }}
-            - --per-second={{ .Values.failoverTest.perSecond }}
-          securityContext:
-            {{- toYaml .Values.securityContext | nindent 12 }}
-          {{- if include "balsa.isClosed" . }}
-          # Where every client looks: who it is, and what it trusts.
-          volumeMounts:
-            - name: balsa
-              mountPath: /var/run/secrets/balsa
-              readOnly: true
-      volumes:
-        - name: balsa
-          projected:
-            sources:
-              - serviceAccountToken:
-                  audience: {{ include "balsa.audience" . }}
-                  path: token
-              - configMap:
-                  name: {{ $name }}-ca
-          {{- end }}
+      backoffLimit: 0
+      template:
+        metadata:
+          labels:
+            {{- include "balsa.failoverTest.podLabels" . | nindent 12 }}
+          annotations:
+            {{- include "balsa.failoverTest.podAnnotations" . | nindent 12 }}
+        spec:
+          {{- include "balsa.failoverTest.podSpec" . | nindent 10 }}
+{{- end }}
