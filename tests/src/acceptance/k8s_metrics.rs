@@ -1,16 +1,18 @@
 //! `k8s-metrics`: a real Prometheus scrapes a running cluster. The nodes' metrics must pass `promtool check metrics`, and
 //! the alerts `promtool check rules` and `test rules`. Every expression in the alerts and the dashboard must have data, and
-//! no alert may fire in a healthy cluster.
+//! no alert may fire in a healthy cluster. With the documented configuration, Prometheus must find three nodes, and five after
+//! the cluster is scaled.
 
 use crate::cluster::eventually;
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::k8s::{Forward, Load, Namespace, Prometheus, Release, Steady, chart};
+use crate::k8s::{Forward, Load, NAME, Namespace, Prometheus, Release, Steady, chart};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::process::Command;
 
 const MEMBERS: u32 = 3;
+const MEMBERS_SCALED: u32 = 5;
 /// The scrape interval in seconds.
 const INTERVAL_S: u32 = 2;
 /// How long it may take until all expressions have data: rates need several scrapes.
@@ -28,10 +30,11 @@ async fn scrape(namespace: &Namespace) -> Outcome<String> {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("k8s/alerts.test.yaml");
     promtool(&["test", "rules", text(&tests)?], None).await?;
 
-    let release = Release::install(namespace, &[]).await?;
+    let release = Release::install(namespace, &["image.pullPolicy=Never"]).await?;
     release.wait_until_whole(MEMBERS, WHOLE_LIMIT).await?;
     let load = Load::start(namespace, "load", &Steady::default()).await?;
     let prometheus = Prometheus::start(&release, &rules, INTERVAL_S).await?;
+    wait_for_targets(&prometheus, namespace, MEMBERS).await?;
     let mut families = 0;
     for pod in release.pods().await? {
         families = check_metrics(namespace, &pod.name).await?;
@@ -51,12 +54,32 @@ async fn scrape(namespace: &Namespace) -> Outcome<String> {
     let firing: Vec<_> = noisy.iter().filter(|(_, state)| state == "firing").collect();
     ensure(firing.is_empty(), || format!("alerts fire in a healthy cluster: {firing:?}"))?;
     load.finish().await?.ensure_unharmed()?;
+
+    let replicas = format!("--replicas={MEMBERS_SCALED}");
+    namespace.kubectl(&["scale", &format!("statefulset/{NAME}"), &replicas]).await?;
+    wait_for_targets(&prometheus, namespace, MEMBERS_SCALED).await?;
     Ok(format!(
         "{families} metrics clean, {} alerts and {} expressions of the dashboard have data, none fires in a healthy \
-         cluster",
+         cluster, {MEMBERS} and then {MEMBERS_SCALED} nodes found",
         alerts.len(),
         panels.len()
     ))
+}
+
+/// Waits until the targets are exactly the first `count` Pods, each once, and all of them are up.
+async fn wait_for_targets(prometheus: &Prometheus, namespace: &Namespace, count: u32) -> Outcome<()> {
+    let expected: Vec<String> = (0..count).map(|slot| format!("{NAME}-{slot}")).collect();
+    let query = format!(r#"up{{job="{NAME}", namespace="{}"}}"#, namespace.name());
+    eventually(&format!("Prometheus to scrape {expected:?}"), DATA_LIMIT, async || {
+        let series = prometheus.query(&query).await?;
+        let mut found: Vec<&str> =
+            series.iter().filter_map(|one| one["metric"]["instance"].as_str()).collect();
+        found.sort_unstable();
+        Ok((found == expected && series.iter().all(|one| one["value"][1] == "1")).then_some(()))
+    })
+    .await?;
+    println!("Prometheus scrapes {count} nodes");
+    Ok(())
 }
 
 /// Checks a node's metrics with promtool, and returns their number.

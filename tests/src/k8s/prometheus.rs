@@ -1,7 +1,9 @@
 //! A real Prometheus on this machine, which scrapes a release through `kubectl proxy`. So it reaches any cluster that
-//! kubectl reaches, and needs no permissions in it.
+//! kubectl reaches, and needs no permissions in it. Its configuration is the documented one, `docs/prometheus.yml`.
+//!
+//! `BALSA_PROMETHEUS` names the binary. It needs Kubernetes discovery, which the package of Debian 12 lacks.
 
-use super::{Pod, Release};
+use super::Release;
 use crate::failure::{Context, Failure, Outcome, ensure};
 use crate::http::{Ask, send};
 use crate::ports;
@@ -26,11 +28,9 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts it with these rules and the release's current Pods as targets. It scrapes and evaluates every `interval_s`
-    /// seconds.
+    /// Starts it with these rules. It discovers the release's Pods, and scrapes and evaluates every `interval_s` seconds.
     pub async fn start(release: &Release<'_>, rules: &Path, interval_s: u32) -> Outcome<Prometheus> {
         let namespace = release.namespace();
-        let pods = release.pods().await?;
         let folder = tempfile::tempdir().context("make a folder for Prometheus")?;
         let mut proxy = namespace.lab().command("kubectl");
         proxy.args(["proxy", "--port=0"]).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
@@ -40,7 +40,7 @@ impl Prometheus {
         let said = said.context("see kubectl proxy start")?.context("read what kubectl proxy says")?;
         let api = said.as_deref().and_then(|line| line.rsplit(' ').next()).unwrap_or_default().to_string();
         let file = folder.path().join("prometheus.yml");
-        std::fs::write(&file, config(namespace.name(), &pods, &api, rules, interval_s))
+        std::fs::write(&file, config(namespace.name(), &api, rules, interval_s)?)
             .context("write its settings")?;
         let address = format!("127.0.0.1:{}", ports::free()?);
         let log = std::fs::File::create(folder.path().join("log")).context("make its log")?;
@@ -100,17 +100,18 @@ fn encode(text: &str) -> String {
     text.bytes().map(|b| if plain(&b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
 }
 
-/// The configuration: each Pod is a target, reached through the API server's proxy.
-fn config(namespace: &str, pods: &[Pod], api: &str, rules: &Path, interval_s: u32) -> String {
-    let mut text = format!(
-        "global: {{scrape_interval: {interval_s}s, evaluation_interval: {interval_s}s}}\n\
-         rule_files: [\"{}\"]\nscrape_configs:\n  - job_name: balsa\n    static_configs:\n",
-        rules.display()
-    );
-    for Pod { name, .. } in pods {
-        let path = format!("/api/v1/namespaces/{namespace}/pods/{name}:3000/proxy/metrics");
-        let labels = format!("namespace: {namespace}, instance: {name}, __metrics_path__: \"{path}\"");
-        text.push_str(&format!("      - {{targets: [\"{api}\"], labels: {{{labels}}}}}\n"));
+/// Returns the documented configuration, with this test's namespace, proxy address, rules and interval.
+fn config(namespace: &str, api: &str, rules: &Path, interval_s: u32) -> Outcome<String> {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/prometheus.yml");
+    let mut text = std::fs::read_to_string(path).context("read docs/prometheus.yml")?;
+    for (documented, ours) in [
+        ("names: [balsa]", format!("names: [{namespace}]")),
+        ("127.0.0.1:8001", api.to_owned()),
+        ("../charts/balsa/files/alerts.yaml", format!("{rules:?}")),
+        ("interval: 5s", format!("interval: {interval_s}s")),
+    ] {
+        ensure(text.contains(documented), || format!("docs/prometheus.yml does not contain `{documented}`"))?;
+        text = text.replace(documented, &ours);
     }
-    text
+    Ok(text)
 }
