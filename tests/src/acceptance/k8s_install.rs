@@ -1,56 +1,160 @@
-//! `k8s-install`: on a cluster whose nodes have the image, `helm install` must lead to three ready voters in time. The
-//! README's curl commands must work through a port-forward to each Pod, and `helm test` must pass.
+//! `k8s-install`: a new user's first steps on Kubernetes.
+//!
+//! 1. The README's `helm install`, and at once `helm test --logs`. Three voters must be ready in time. The test must replace one
+//!    Pod at a time, with no failed request. The README's curl commands must work through a port-forward to each Pod.
+//! 2. `deploy/kind-up`, twice, with fakes for docker and kind. Then `helm test --logs`, and the failover test as a Job. This
+//!    part uses the Helm 3 binary that `BALSA_HELM3` names, if it is set. The quick form skips this part.
 
 use super::seed_curl::Session;
-use crate::failure::{Context, Outcome, ensure};
-use crate::k8s::{Forward, NAME, Namespace, Release};
+use crate::cluster::eventually_at;
+use crate::failure::{Context, Failure, Outcome, ensure};
+use crate::k8s::{Disruptions, Forward, NAME, Namespace, PodWatch, Release, run_command};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// The limit from `helm install` to three ready voters.
 const INSTALL_MAX: Duration = Duration::from_secs(30);
-/// How long `helm test` may take.
-const TEST_LIMIT: Duration = Duration::from_secs(240);
+/// The limit for one run of the failover test: Helm's default timeout, and a margin.
+const TEST_LIMIT: Duration = Duration::from_secs(310);
 const MEMBERS: u32 = 3;
+/// The chart's default for `failoverTest.kills`.
+const DEFAULT_KILLS: usize = 3;
 
 /// Runs the test, and returns its measurements.
 pub async fn run(quick: bool) -> Outcome<String> {
-    Namespace::with("balsa-install", async |namespace| install(namespace, quick).await).await
+    let installed =
+        Namespace::with("balsa-install", async |namespace| install(namespace, quick).await).await?;
+    if quick {
+        return Ok(installed);
+    }
+    let on_kind = Namespace::with("balsa-kind", async |namespace| kind_up(namespace).await).await?;
+    Ok(format!("{installed}; {on_kind}"))
 }
 
 async fn install(namespace: &Namespace, quick: bool) -> Outcome<String> {
+    let mut settings = vec!["security.closed=true", "image.pullPolicy=Never"];
+    if quick {
+        settings.push("failoverTest.kills=1");
+    }
+    let kills = if quick { 1 } else { DEFAULT_KILLS };
     let started = Instant::now();
-    // The number of kills in the failover test is a normal setting of the chart.
-    let kills = format!("failoverTest.kills={}", if quick { 1 } else { 3 });
-    let release = Release::install(namespace, &[&kills]).await?;
-    let leader = release.wait_until_whole(MEMBERS, 2 * INSTALL_MAX).await?;
-    let took = started.elapsed();
-    println!(
-        "{MEMBERS} ready voters {:.1} s after the start of helm install; the leader is {}",
-        took.as_secs_f64(),
-        leader.name
-    );
-    ensure(took <= INSTALL_MAX, || format!("the installation took {took:?}, more than {INSTALL_MAX:?}"))?;
+    let release = Release::install(namespace, &settings).await?;
+    let ready = async {
+        release.wait_until_whole(MEMBERS, 2 * INSTALL_MAX).await?;
+        Ok(started.elapsed())
+    };
+    let (ready_after, ()) =
+        tokio::try_join!(ready, check_failover_test(namespace, kills, helm_test(namespace, "helm")))?;
+    let tested_after = started.elapsed();
+    ensure(ready_after <= INSTALL_MAX, || {
+        format!("the installation took {ready_after:?}, more than {INSTALL_MAX:?}")
+    })?;
 
-    let mut session = Session::new();
-    for pod in release.pods().await? {
-        let forward = Forward::open(namespace, &format!("pod/{}", pod.name), 3000).await?;
+    let mut session = Session::at(release.wait_for_leader(INSTALL_MAX).await?.store.revision);
+    let pods = release.pods().await?.into_iter().map(|pod| format!("pod/{}", pod.name));
+    for target in pods.chain([format!("service/{NAME}")]) {
+        let forward = Forward::open(namespace, &target, 3000).await?;
         session.four_lines(forward.port())?;
     }
-    let service = Forward::open(namespace, &format!("service/{NAME}"), 3000).await?;
-    session.four_lines(service.port())?;
-    drop(service);
-
-    let testing = Instant::now();
-    let limit = format!("{}s", TEST_LIMIT.as_secs());
-    let test = ["test", NAME, "--namespace", namespace.name(), "--timeout", &limit];
-    let said = namespace.lab().call("helm", &test, "", TEST_LIMIT + Duration::from_secs(10)).await;
-    let said = said.context("pass helm test")?;
-    print!("{said}");
-    release.wait_until_whole(MEMBERS, Duration::from_secs(60)).await?;
     Ok(format!(
-        "{MEMBERS} ready voters after {:.1} s, {} correct answers to curl, helm test passed after {:.1} s",
-        took.as_secs_f64(),
+        "{MEMBERS} ready voters after {:.1} s, helm test passed after {:.1} s with {kills} Pods replaced one at a time, {} correct \
+         answers to curl",
+        ready_after.as_secs_f64(),
+        tested_after.as_secs_f64(),
         session.compared(),
-        testing.elapsed().as_secs_f64()
     ))
+}
+
+async fn kind_up(namespace: &Namespace) -> Outcome<String> {
+    let state = tempfile::tempdir().context("create a directory for the fakes")?;
+    let helm3 = std::env::var("BALSA_HELM3").ok();
+    if let Some(helm3) = &helm3 {
+        std::os::unix::fs::symlink(helm3, state.path().join("helm")).context("link to Helm 3")?;
+    }
+    let release = Release::found(namespace);
+    let output = run_kind_up(namespace, state.path()).await?;
+    let pods = release.pods().await?;
+    ensure(pods.len() == MEMBERS as usize && pods.iter().all(|pod| pod.ready), || {
+        format!("kind-up returned before all Pods were ready: {pods:?}")
+    })?;
+    let readme = std::fs::read_to_string(root().join("README.md")).context("read the README")?;
+    let printed: Vec<&str> = curl_lines(&output).collect();
+    ensure(printed == curl_lines(&readme).take(4).collect::<Vec<_>>(), || {
+        format!("kind-up does not print the README's curl lines: {output}")
+    })?;
+    let forward = Forward::open(namespace, &format!("service/{NAME}"), 3000).await?;
+    Session::new().four_lines(forward.port())?;
+    drop(forward);
+    run_kind_up(namespace, state.path()).await.context("run kind-up again")?;
+    let unchanged = release.pods().await? == pods;
+    ensure(unchanged, || "kind-up replaced a Pod although nothing had changed".to_owned())?;
+
+    let helm = helm3.as_deref().unwrap_or("helm");
+    check_failover_test(namespace, 1, helm_test(namespace, helm)).await?;
+    check_failover_test(namespace, 1, job(namespace)).await?;
+    let version = namespace.lab().call(helm, &["version", "--short"], "", TEST_LIMIT).await?;
+    Ok(format!("kind-up, helm test and the Job passed with Helm {}", version.trim()))
+}
+
+/// Runs `deploy/kind-up` with the image that the cluster already has, and returns its output.
+async fn run_kind_up(namespace: &Namespace, state: &Path) -> Outcome<String> {
+    const SCRIPT: &str = r#"REAL_KUBECONFIG=$KUBECONFIG KUBECONFIG=$FAKE_STATE/kubeconfig \
+        PATH=$FAKE_STATE:$PWD/tests/k8s/fakes:$PATH exec deploy/kind-up "$@""#;
+    let image = namespace.lab().image();
+    let mut command = namespace.lab().command("bash");
+    command.current_dir(root()).env("FAKE_STATE", state).env("NAMESPACE", namespace.name());
+    command.args(["-c", SCRIPT, "bash", "--set"]);
+    command.arg(format!("image.repository={image},image.tag=,failoverTest.kills=1"));
+    run_command(command, "", TEST_LIMIT).await
+}
+
+/// Runs `test`, and compares its log with what happened to the Pods.
+async fn check_failover_test(
+    namespace: &Namespace,
+    kills: usize,
+    test: impl Future<Output = Outcome<String>>,
+) -> Outcome<()> {
+    let watch = PodWatch::start(namespace)?;
+    let log = test.await?;
+    println!("{log}");
+    let seen = watch.finish().await?;
+    let expected = Disruptions { graceful: kills - 1, forced: 1, most_down: 1, still_down: 0 };
+    ensure(seen == expected, || format!("expected {expected:?}, but saw {seen:?}"))?;
+    for (text, expected) in [
+        (", graceful; the leader handed over;", kills - 1),
+        (", no grace period;", 1),
+        ("PASS: no request failed", 1),
+    ] {
+        let count = log.matches(text).count();
+        ensure(count == expected, || format!("the log has `{text}` {count} times, not {expected}"))?;
+    }
+    Ok(())
+}
+
+async fn helm_test(namespace: &Namespace, helm: &str) -> Outcome<String> {
+    let arguments = ["test", NAME, "--namespace", namespace.name(), "--logs"];
+    namespace.lab().call(helm, &arguments, "", TEST_LIMIT).await.context("pass helm test")
+}
+
+/// Runs the failover test as a Job, and returns its log.
+async fn job(namespace: &Namespace) -> Outcome<String> {
+    namespace.kubectl(&["create", "job", "failover", &format!("--from=cronjob/{NAME}-failover")]).await?;
+    eventually_at(Duration::from_secs(2), "the Job to complete", TEST_LIMIT, async || {
+        let true_conditions = r#"--output=jsonpath={.status.conditions[?(@.status=="True")].type}"#;
+        let conditions = namespace.kubectl(&["get", "job/failover", true_conditions]).await?;
+        if conditions.contains("Failed") {
+            return Err(Failure("the Job failed".to_owned()));
+        }
+        Ok(conditions.contains("Complete").then_some(()))
+    })
+    .await?;
+    namespace.kubectl(&["logs", "job/failover"]).await
+}
+
+fn curl_lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().map(str::trim).filter(|line| line.starts_with("curl "))
+}
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }

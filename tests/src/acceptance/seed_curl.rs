@@ -81,7 +81,12 @@ pub(super) struct Session {
 impl Session {
     /// For a cluster without any writes yet.
     pub(super) fn new() -> Session {
-        Session { revision: 0, compared: 0 }
+        Session::at(0)
+    }
+
+    /// For a cluster that has no keys, and is at this revision.
+    pub(super) fn at(revision: u64) -> Session {
+        Session { revision, compared: 0 }
     }
 
     /// The number of correct answers so far.

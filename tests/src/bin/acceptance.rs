@@ -322,9 +322,9 @@ enum Bar {
         #[arg(long)]
         quick: bool,
     },
-    /// `helm install` until three voters are ready, curl through port-forwards, and `helm test`.
+    /// `helm install` and `helm test`, curl through port-forwards, `deploy/kind-up`, and the failover test as a Job.
     K8sInstall {
-        /// End within about a minute: `helm test` stops the leader only once.
+        /// End within about a minute: only `helm install`, curl, and `helm test` with one deletion.
         #[arg(long)]
         quick: bool,
     },

@@ -11,6 +11,7 @@ mod forward;
 mod lab;
 mod load;
 mod namespace;
+mod pod_watch;
 pub mod process;
 mod prometheus;
 mod release;
@@ -22,8 +23,9 @@ pub use forward::Forward;
 pub use lab::Lab;
 pub use load::{Load, LoadReport, Pause, Steady};
 pub use namespace::Namespace;
+pub use pod_watch::{Disruptions, PodWatch};
 pub use prometheus::Prometheus;
-pub use release::{Pod, Release, chart, is_401};
+pub use release::{Pod, Release, chart, is_401, released_chart};
 pub use tool::deploy;
 
 /// Selects the node Pods of a release.
