@@ -1,6 +1,6 @@
 //! The command line: `balsa-deploy status`, or `kubectl balsa status`.
 
-use crate::context::Context;
+use crate::context::{Context, DEFAULT_NAME};
 use crate::progress::Progress;
 use crate::status::{Severity, diagnose};
 use crate::{Failure, Outcome, backup, failover, recover, render, restore, scale, upgrade};
@@ -20,9 +20,9 @@ pub struct Args {
     /// The namespace; default: the context's
     #[arg(long, short, global = true)]
     pub namespace: Option<String>,
-    /// The name of the StatefulSet
-    #[arg(long, global = true, default_value = "balsa", value_parser = name)]
-    pub name: String,
+    /// The name of the StatefulSet [default: balsa]. If the default does not exist, the namespace's only installation is used
+    #[arg(long, global = true, value_parser = name)]
+    pub name: Option<String>,
     /// The port on which the nodes serve clients
     #[arg(long, global = true, default_value_t = 3000)]
     pub port: u16,
@@ -54,6 +54,9 @@ pub enum Command {
     Upgrade {
         /// The new image, as REPOSITORY:TAG
         image: String,
+        /// Update even if a member is down. Writes may stop until it is back
+        #[arg(long)]
+        allow_degraded: bool,
     },
     /// Delete the leader's Pod under load, and check that no write is lost and clients see no errors
     FailoverTest {
@@ -63,9 +66,12 @@ pub enum Command {
         /// How many times to delete the leader's Pod
         #[arg(long, default_value_t = 1)]
         kills: u32,
-        /// Kill the Pod without a grace period
+        /// Delete every Pod without a grace period; default: only the last one
         #[arg(long)]
         force: bool,
+        /// Delete every Pod with its grace period
+        #[arg(long, conflicts_with = "force")]
+        graceful: bool,
         /// Writes per second, and as many reads
         #[arg(long, default_value_t = 200)]
         per_second: u32,
@@ -120,12 +126,16 @@ fn patience(text: &str) -> Result<Duration, String> {
 
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome<()> {
+    let name = args.name.as_deref().unwrap_or(DEFAULT_NAME);
     if let Command::Render(render) = &args.command {
-        print!("{}", render::render(render, &args.name, args.namespace.as_deref())?);
+        print!("{}", render::render(render, name, args.namespace.as_deref())?);
         return Ok(());
     }
     let patience = args.timeout;
-    let context = Context::connect(args.context, args.namespace, args.name, args.port).await?;
+    let mut context = Context::connect(args.context, args.namespace, name.to_owned(), args.port).await?;
+    if args.name.is_none() {
+        context = context.discover().await?;
+    }
     match args.command {
         Command::Render(_) => Ok(()), // done above, because it needs no cluster
         Command::Status { json } => status(&context, json).await,
@@ -133,9 +143,16 @@ pub async fn run(args: Args) -> Outcome<()> {
             let plan = scale::plan(&context.observe().await?, replicas)?;
             scale::execute(&context, &plan, patience).await
         }
-        Command::Upgrade { image } => upgrade::execute(&context, &image, patience).await,
-        Command::FailoverTest { endpoints, kills, force, per_second } => {
-            let options = failover::Options { endpoints, kills, by_force: force, per_second };
+        Command::Upgrade { image, allow_degraded } => {
+            upgrade::execute(&context, &image, allow_degraded, patience).await
+        }
+        Command::FailoverTest { endpoints, kills, force, graceful, per_second } => {
+            let forced = match (force, graceful) {
+                (true, _) => failover::Forced::All,
+                (_, true) => failover::Forced::None,
+                _ => failover::Forced::Last,
+            };
+            let options = failover::Options { endpoints, kills, forced, per_second, timeout: patience };
             failover::run(&context, &options).await
         }
         Command::Backup { file } => {
@@ -214,13 +231,13 @@ mod tests {
         let read = |arguments: &str| Args::try_parse_from(arguments.split(' '));
         let minutes = |minutes: u64| Duration::from_secs(60 * minutes);
         for (arguments, name, timeout) in [
-            ("balsa-deploy status", "balsa", minutes(5)),
-            ("balsa-deploy status --name kv --timeout 60", "kv", minutes(1)),
-            ("balsa-deploy --name=statefulset.apps/kv status --timeout=10m", "kv", minutes(10)),
-            ("balsa-deploy --name sts/kv -n ns status --timeout 120s", "kv", minutes(2)),
+            ("balsa-deploy status", None, minutes(5)),
+            ("balsa-deploy status --name kv --timeout 60", Some("kv"), minutes(1)),
+            ("balsa-deploy --name=statefulset.apps/kv status --timeout=10m", Some("kv"), minutes(10)),
+            ("balsa-deploy --name sts/kv -n ns status --timeout 120s", Some("kv"), minutes(2)),
         ] {
             let read = read(arguments).unwrap();
-            assert_eq!((read.name.as_str(), read.timeout), (name, timeout), "{arguments}");
+            assert_eq!((read.name.as_deref(), read.timeout), (name, timeout), "{arguments}");
         }
         for (arguments, words) in [
             ("balsa-deploy status --timeout soon", "as in 5m"),

@@ -20,6 +20,10 @@ const API_TIMEOUT: Duration = Duration::from_secs(20);
 const REPEAT_PAUSE: Duration = Duration::from_millis(250);
 /// The name of the node's container.
 pub const CONTAINER: &str = "balsa";
+/// The name of the StatefulSet that the chart and `render` create by default.
+pub const DEFAULT_NAME: &str = "balsa";
+/// The annotation that records the number of initial members. Every Balsa StatefulSet has it.
+const INITIAL_SIZE: &str = "balsa.kv/initial-size";
 
 /// Which installation, and how to reach it.
 #[derive(Clone)]
@@ -63,6 +67,27 @@ impl Context {
         config.default_retry = false; // it would repeat any request, and hide why it fails
         let client = Client::try_from(config).map_err(|error| failed("make a client", &error))?;
         Ok(Context { client, namespace, name, port, api_timeout: API_TIMEOUT })
+    }
+
+    /// Selects the only installation in the namespace, unless a StatefulSet has the current name.
+    pub async fn discover(self) -> Outcome<Context> {
+        let (sets, all) = (self.sets(), ListParams::default());
+        // Checked first, so that the default name works without permission to list StatefulSets.
+        if self.answer("read the StatefulSet", || sets.get_opt(&self.name)).await?.is_some() {
+            return Ok(self);
+        }
+        let found = self.answer("list StatefulSets", || sets.list(&all)).await?;
+        let installations = found.iter().filter(|set| number_in(set, INITIAL_SIZE).is_some());
+        let names: Vec<String> = installations.filter_map(|set| set.metadata.name.clone()).collect();
+        match &names[..] {
+            [] => Ok(self),
+            [name] => Ok(Context { name: name.clone(), ..self }),
+            _ => Err(Failure(format!(
+                "namespace {} has several installations ({}): choose one with --name",
+                self.namespace,
+                names.join(", ")
+            ))),
+        }
     }
 
     /// The StatefulSets.
@@ -354,7 +379,7 @@ fn read_set(set: &StatefulSet) -> Set {
         is_current: status.observed_generation == set.metadata.generation,
         being_deleted: set.metadata.deletion_timestamp.is_some(),
         available: number(status.available_replicas).unwrap_or(0),
-        initial_size: number_in(set, "balsa.kv/initial-size"),
+        initial_size: number_in(set, INITIAL_SIZE),
         deletes_volumes: retention.as_deref() == Some("Delete"),
     }
 }
@@ -363,12 +388,20 @@ fn number_in(set: &StatefulSet, annotation: &str) -> Option<u32> {
     set.metadata.annotations.as_ref()?.get(annotation)?.parse().ok()
 }
 
-/// Why a Pod does not run.
+/// Returns why a Pod does not run. For a container that has exited, this includes its error.
 fn trouble(status: &core::PodStatus, container: Option<&core::ContainerStatus>) -> Option<String> {
-    let waiting = container.and_then(|container| container.state.as_ref()?.waiting.as_ref());
-    if let Some(waiting) = waiting {
+    let state = container.and_then(|container| container.state.as_ref());
+    if let Some(exit) = state.and_then(|state| state.terminated.as_ref()) {
+        return Some(describe_exit(exit));
+    }
+    if let Some(waiting) = state.and_then(|state| state.waiting.as_ref()) {
         let reason = waiting.reason.clone().unwrap_or_default();
-        return Some([reason, waiting.message.clone().unwrap_or_default()].join(" ").trim().to_owned());
+        let last_exit = container.and_then(|container| container.last_state.as_ref()?.terminated.as_ref());
+        let detail = match last_exit {
+            Some(exit) if reason == "CrashLoopBackOff" => describe_exit(exit),
+            _ => waiting.message.clone().unwrap_or_default(),
+        };
+        return Some([reason, detail].join(" ").trim().to_owned());
     }
     let unmet = status
         .conditions
@@ -380,9 +413,57 @@ fn trouble(status: &core::PodStatus, container: Option<&core::ContainerStatus>) 
     })
 }
 
+/// Describes a container's exit. The chart makes the end of the log its termination message.
+fn describe_exit(exit: &core::ContainerStateTerminated) -> String {
+    let reason = exit.reason.as_deref().unwrap_or("Error");
+    let summary = format!("({reason}, exit code {})", exit.exit_code);
+    match exit.message.as_deref().and_then(fatal_error) {
+        Some(error) => format!("{summary}: {error}"),
+        None => summary,
+    }
+}
+
+/// Extracts the error that ended a node from the end of its log: a panic, an argument error, or the final message of `main`.
+fn fatal_error(log: &str) -> Option<String> {
+    let lines: Vec<&str> = log.lines().collect();
+    if let Some(at) = lines.iter().position(|line| line.starts_with("thread ") && line.contains("panicked")) {
+        return Some(lines[at..].iter().take(2).copied().collect::<Vec<_>>().join(" "));
+    }
+    let error =
+        |line: &&str| Some(line.strip_prefix("balsa-node: ").or(line.strip_prefix("error: "))?.to_owned());
+    lines.iter().rev().find_map(error).or_else(|| lines.last().map(|line| (*line).to_owned()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_crashed_container_is_reported_with_its_error() {
+        let trouble_of = |state: Value, last: Value| {
+            let container = json!({"name": CONTAINER, "image": "", "imageID": "", "ready": false, "restartCount": 1,
+                "state": state, "lastState": last});
+            trouble(&core::PodStatus::default(), Some(&serde_json::from_value(container).unwrap()))
+        };
+        let exit = |log: &str| json!({"terminated": {"exitCode": 1, "reason": "Error", "message": log}});
+        for (log, error) in [
+            ("{\"level\":\"INFO\"}\nbalsa-node: the log is damaged\n", "the log is damaged"),
+            ("error: invalid value '16M'\n\nFor more information, try '--help'.\n", "invalid value '16M'"),
+            (
+                "thread 'a' panicked at a.rs:1:1:\nboom\nnote: run with",
+                "thread 'a' panicked at a.rs:1:1: boom",
+            ),
+            ("exec /balsa-node: exec format error\n", "exec /balsa-node: exec format error"),
+        ] {
+            let expected = format!("(Error, exit code 1): {error}");
+            let back_off = json!({"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 10s"}});
+            assert_eq!(trouble_of(back_off, exit(log)), Some(format!("CrashLoopBackOff {expected}")));
+            assert_eq!(trouble_of(exit(log), json!({})), Some(expected));
+            assert_eq!(trouble_of(json!({"running": {}}), exit(log)), None);
+        }
+        let killed = json!({"terminated": {"exitCode": 137, "reason": "OOMKilled"}});
+        assert_eq!(trouble_of(killed, json!({})).as_deref(), Some("(OOMKilled, exit code 137)"));
+    }
 
     #[tokio::test]
     async fn an_api_server_that_says_nothing_is_not_waited_for_without_end() {

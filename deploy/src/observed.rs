@@ -105,6 +105,12 @@ pub struct Pod {
 }
 
 impl Pod {
+    /// Returns why the Pod does not run, unless it is merely starting or stopping.
+    pub fn failure(&self) -> Option<&str> {
+        let is_starting = |trouble: &&str| ["ContainerCreating", "PodInitializing"].contains(trouble);
+        self.trouble.as_deref().filter(|trouble| !is_starting(trouble) && !self.being_deleted)
+    }
+
     /// Its ordinal, and the machine it is on, if known.
     pub fn place(&self) -> String {
         self.node

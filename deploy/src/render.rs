@@ -84,8 +84,11 @@ pub fn read(text: &str) -> Outcome<Vec<Value>> {
     Ok(objects.into_iter().filter(|object| !object.is_null()).collect())
 }
 
-/// Replaces the labels that mark helm's own objects.
+/// Replaces the labels that mark helm's own objects, and removes the template hash, which was computed from the placeholders.
 fn as_our_own(mut object: Value) -> Value {
+    if let Some(Value::Object(annotations)) = object.pointer_mut("/spec/template/metadata/annotations") {
+        annotations.remove("balsa.kv/template-hash");
+    }
     for labels in ["/metadata/labels", "/spec/template/metadata/labels"] {
         if let Some(labels) = object.pointer_mut(labels).and_then(Value::as_object_mut) {
             labels.remove("helm.sh/chart");

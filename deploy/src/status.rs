@@ -4,7 +4,7 @@
 
 use crate::observed::{Observed, Pod, STOPS_NOT};
 use balsa_wire::cluster::{ClusterAnswer, Health, MembershipKind, Phase};
-use balsa_wire::verdict::{AT_RISK, Place, Tone, Verdict, judge};
+use balsa_wire::verdict::{AT_RISK, Tone, Verdict, judge};
 use serde::Serialize;
 use std::fmt;
 
@@ -181,8 +181,7 @@ fn findings(observed: &Observed) -> Vec<Finding> {
         return found;
     }
     for pod in &observed.pods {
-        if let Some(trouble) = &pod.trouble {
-            let what = format!("Pod {} is not running: {trouble}", pod.ordinal);
+        if let Some(what) = cause(pod) {
             say(Severity::Warning, what, "See `kubectl describe pod` and `kubectl logs`.");
         }
         let waits =
@@ -211,7 +210,7 @@ fn findings(observed: &Observed) -> Vec<Finding> {
     }
     match observed.leader() {
         None => no_leader(observed, set.replicas, &mut say),
-        Some(leader) => with_leader(leader, set.replicas, &observed.place(), &mut say),
+        Some(leader) => with_leader(observed, leader, set.replicas, &mut say),
     }
     if set.partition > 0 {
         let what =
@@ -223,6 +222,12 @@ fn findings(observed: &Observed) -> Vec<Finding> {
         );
     }
     found
+}
+
+/// Returns a sentence that says why a Pod is not running.
+fn cause(pod: &Pod) -> Option<String> {
+    let trouble = pod.trouble.as_deref()?.trim_end_matches('.');
+    Some(format!("Pod {} is not running: {trouble}.", pod.ordinal))
 }
 
 fn no_leader(observed: &Observed, replicas: u32, say: &mut impl FnMut(Severity, String, &str)) {
@@ -287,17 +292,20 @@ fn no_leader(observed: &Observed, replicas: u32, say: &mut impl FnMut(Severity, 
 }
 
 fn with_leader(
+    observed: &Observed,
     leader: &ClusterAnswer,
     replicas: u32,
-    place: &Place,
     say: &mut impl FnMut(Severity, String, &str),
 ) {
-    for finding in judge(leader, &[], place).1 {
+    for finding in judge(leader, &[], &observed.place()).1 {
         let is_critical = finding.tone == Tone::Bad || finding.code == AT_RISK;
         let steps: Vec<String> =
             finding.steps.iter().map(|step| format!("{} `{}`", step.text, step.run)).collect();
         let severity = if is_critical { Severity::Critical } else { Severity::Warning };
-        say(severity, finding.sentence, &steps.join(" "));
+        // The steps may end with deleting a volume, so a known cause comes before them.
+        let causes = finding.slots.iter().filter_map(|slot| cause(observed.pod(*slot)?));
+        let sentences: Vec<String> = std::iter::once(finding.sentence).chain(causes).collect();
+        say(severity, sentences.join(" "), &steps.join(" "));
     }
     for member in &leader.members {
         if member.membership != MembershipKind::Voter {
@@ -391,6 +399,14 @@ impl fmt::Display for Finding {
 mod tests {
     use super::*;
     use crate::sample::installation;
+
+    #[test]
+    fn the_cause_comes_before_the_offer_to_delete_a_volume() {
+        let mut crashed = installation(3, "0 1 2?", Some(0));
+        crashed.pods[2].trouble = Some("CrashLoopBackOff (Error, exit code 2): invalid value '16M'".into());
+        let text = diagnose(&crashed).to_string();
+        assert!(text.find("invalid value '16M'").unwrap() < text.find("delete pvc").unwrap(), "{text}");
+    }
 
     #[test]
     fn what_is_found() {

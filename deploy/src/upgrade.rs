@@ -8,6 +8,10 @@
 //! If an update went wrong, the next one (back to the old image, or to a third) starts with the Pod that does not run: it is
 //! deleted while all others are held back, and Kubernetes creates it again from the previous template. Nothing else is
 //! touched before that.
+//!
+//! An upgrade is rejected while any other member is down, because restarting a healthy one could cost the quorum. With
+//! `--allow-degraded`, or if no Pod runs at all, it becomes a repair instead: failed Pods are replaced first, and Kubernetes
+//! updates the rest without further checks.
 
 use crate::context::Context;
 use crate::observed::{Observed, Pod};
@@ -63,7 +67,15 @@ pub fn next(observed: &Observed, image: &str) -> Outcome<Step> {
         // not run because of a previous update's image does not count.
         let of_update = |pod: &&Pod| pod.revision == set.revision && set.revision != set.current_revision;
         let left = observed.pods.iter().filter(of_update).find(|pod| !pod.ready);
-        return Ok(if observed.is_whole_but(set.replicas, left.map(|pod| pod.ordinal)) {
+        let left = left.map(|pod| pod.ordinal);
+        let mut others = observed.pods.iter().filter(|pod| Some(pod.ordinal) != left);
+        if let Some((ordinal, why)) = others.find_map(|pod| Some((pod.ordinal, pod.failure()?))) {
+            return Err(Failure(format!(
+                "the upgrade would restart a healthy member while Pod {ordinal} is down: bring that Pod back first, or pass \
+                 --allow-degraded and accept that writes may stop. Kubernetes reports: {why}"
+            )));
+        }
+        return Ok(if observed.is_whole_but(set.replicas, left) {
             Step::SetImage
         } else {
             Step::Wait("all members to be healthy before the first Pod is updated".into())
@@ -120,6 +132,36 @@ pub fn next(observed: &Observed, image: &str) -> Outcome<Step> {
     Ok(Step::Release { ordinal: last })
 }
 
+/// Returns whether the upgrade is a repair, which skips the health checks.
+fn is_repair(observed: &Observed, image: &str, allow_degraded: bool) -> Outcome<bool> {
+    let Some(set) = observed.set.as_ref().filter(|set| set.replicas > 0 && !set.being_deleted) else {
+        return Ok(false);
+    };
+    if set.image != image {
+        refuse_tag(image, &set.image)?;
+    }
+    let has_failed = |ordinal| observed.pod(ordinal).and_then(Pod::failure).is_some();
+    Ok((0..set.replicas).all(has_failed) || allow_degraded && !observed.is_whole(set.replicas))
+}
+
+/// Sets the image without holding Pods back, replaces the failed Pods, and waits until Kubernetes has updated the others.
+async fn repair(context: &Context, image: &str, patience: Duration, progress: &mut Progress) -> Outcome<()> {
+    progress.say(&format!("the cluster is degraded: setting the image to {image} for all Pods"));
+    context.set_image(image, 0).await?;
+    let is_current = |seen: &Observed| seen.set.as_ref().is_some_and(|set| set.is_current);
+    let observed = progress.wait(context, "Kubernetes to notice the change", patience, is_current).await?;
+    let set = observed.set.unwrap_or_default();
+    // Kubernetes goes by ordinal, and would reach a failed Pod only after healthy ones.
+    for pod in observed.pods.iter().filter(|pod| pod.failure().is_some() && pod.revision != set.revision) {
+        progress.say(&format!("replacing Pod {}, which does not run", pod.ordinal));
+        context.delete_pod(pod.ordinal, false).await?;
+    }
+    let is_done = |seen: &Observed| {
+        seen.is_whole(set.replicas) && seen.pods.iter().all(|pod| pod.revision == set.revision)
+    };
+    progress.wait(context, "all Pods to be updated", patience * set.replicas, is_done).await.map(drop)
+}
+
 /// Refuses a version or digest without an image: Kubernetes would take it for the name of one.
 fn refuse_tag(image: &str, current: &str) -> Outcome<()> {
     let name = current.split_once('@').map_or(current, |(name, _)| name);
@@ -136,8 +178,18 @@ fn refuse_tag(image: &str, current: &str) -> Outcome<()> {
 }
 
 /// Carries out the steps one by one. `patience` applies to each wait.
-pub async fn execute(context: &Context, image: &str, patience: Duration) -> Outcome<()> {
+pub async fn execute(
+    context: &Context,
+    image: &str,
+    allow_degraded: bool,
+    patience: Duration,
+) -> Outcome<()> {
     let mut progress = Progress::start();
+    // Decided once: a normal upgrade also makes the cluster look degraded between its steps.
+    let observed = progress.wait(context, "the state of the installation", patience, |_| true).await?;
+    if is_repair(&observed, image, allow_degraded)? {
+        repair(context, image, patience, &mut progress).await?;
+    }
     let mut is_set = false;
     loop {
         let observed = progress.wait(context, "the state of the installation", patience, |_| true).await?;
@@ -340,6 +392,26 @@ mod tests {
         wait(&young, "balsa:2", "ready for minReadySeconds");
         let asleep = installation(0, "", None);
         assert!(next(&asleep, "balsa:2").is_err());
+    }
+
+    #[test]
+    fn a_degraded_cluster_is_upgraded_only_as_a_repair() {
+        let whole = installation(3, "0 1 2", Some(0));
+        assert_eq!(is_repair(&whole, "balsa:2", true), Ok(false));
+
+        let mut drained = installation(3, "0? 1 2", Some(1));
+        drained.pods[0].trouble = Some("ContainerCreating".into());
+        assert!(matches!(next(&drained, "balsa:2"), Ok(Step::Wait(_))), "the Pod is about to run");
+        drained.pods[0].trouble = Some("1 node(s) were unschedulable".into());
+        let why = next(&drained, "balsa:2").unwrap_err().to_string();
+        assert!(why.contains("while Pod 0 is down") && why.contains("unschedulable"), "{why}");
+        assert_eq!(is_repair(&drained, "balsa:2", false), Ok(false));
+        assert_eq!(is_repair(&drained, "balsa:2", true), Ok(true));
+        assert!(is_repair(&drained, "0.2.0", true).is_err(), "a tag is not an image");
+
+        let mut single = installation(1, "0?", None);
+        single.pods[0].trouble = Some("ImagePullBackOff".into());
+        assert_eq!(is_repair(&single, "balsa:2", false), Ok(true), "no healthy member is left to protect");
     }
 
     #[test]
