@@ -1,3 +1,11 @@
+# -- For a parent chart's `condition: balsa.enabled`
+enabled: true
+global:
+  # -- Registry of the image. It replaces the one in `image.repository`
+  imageRegistry: ""
+  # -- Secrets for pulling the image, in addition to `imagePullSecrets`
+  imagePullSecrets: []
+
 # -- Number of members. Membership follows it, up and down, and also follows `kubectl scale`. An upgrade that does not change
 # this value keeps the current size.
 replicaCount: 3
@@ -83,6 +91,12 @@ networkPolicy:
   # -- Who may reach the API, as a list of NetworkPolicy peers. Empty: everyone who can reach the Pods. Besides your clients,
   # include Prometheus, which scrapes the same port.
   clients: []
+
+upgrade:
+  # -- Before an upgrade restarts any Pod, validate the settings with the new image, in a hook Pod
+  checkSettings: true
+  # -- Accept an upgrade that restarts a healthy member while another is down. Writes may stop. Set it back to false afterwards
+  allowDegraded: false
 
 podDisruptionBudget:
   # -- Limit how many members drains and similar operations may evict at a time
@@ -174,7 +188,20 @@ metrics:
       grafana_dashboard: "1"
 
 failoverTest:
-  # -- How often `helm test` deletes the leader's Pod under load
+  # -- Provide the failover test, for `helm test` and as a suspended CronJob. Its ServiceAccount may delete the nodes' Pods
+  enabled: true
+  # -- How often `helm test` deletes the leader's Pod under load. The last deletion has no grace period
   kills: 3
   # -- Writes per second, and reads per second, during that test
   perSecond: 200
+  # -- Requests and limits of the test's Pod. Without a CPU request, it may be starved on a busy node, and its requests time out
+  resources:
+    requests:
+      cpu: 100m
+      memory: 64Mi
+    limits:
+      memory: 512Mi
+  # -- Labels of the test's Pod. They override the defaults, which turn off the sidecar injection of service meshes
+  podLabels: {}
+  # -- Annotations of the test's Pod, which override the defaults in the same way
+  podAnnotations: {}

@@ -273,6 +273,7 @@ spec:
         app.kubernetes.io/component: node
       annotations:
         kubectl.kubernetes.io/default-container: balsa
+        balsa.kv/template-hash: "13002b39e7e668b7"
     spec:
       serviceAccountName: balsa-placeholder-name
       automountServiceAccountToken: true
@@ -291,6 +292,7 @@ spec:
           image: balsa.placeholder/image:placeholder-tag
           imagePullPolicy: IfNotPresent
           args: [serve]
+          terminationMessagePolicy: FallbackToLogsOnError # `kubectl balsa status` shows it
           ports:
             - name: client
               containerPort: 3000

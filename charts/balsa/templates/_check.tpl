@@ -1,6 +1,9 @@
 {{/* Refuses values that could not work, each with a sentence that says what would. Every template includes it first. The
 schema knows only which values there are, and of which kind. */}}
 {{- define "balsa.check" -}}
+{{- if eq (toString .Values.enabled) "false" -}}
+{{- fail (printf "enabled is false, but nothing switches this chart off: add `condition: %s.enabled` to its entry in the parent chart's dependencies" .Chart.Name) -}}
+{{- end -}}
 {{- range list "image" "persistence" "service" "serviceAccount" "networkPolicy" "podDisruptionBudget" "metrics" "failoverTest" "startupProbe" "livenessProbe" "readinessProbe" -}}
 {{- if not (index $.Values .) -}}
 {{- fail (printf "%s has no settings below it: leave its line out to get the defaults" .) -}}

@@ -55,9 +55,21 @@ its name, a Service may not. */}}
 {{ .Values.serviceAccount.name | default (include "balsa.fullname" .) }}
 {{- end }}
 
+{{/* The image's repository, with global.imageRegistry in place of its own registry. As in `docker pull`, the first path
+component is a registry if it has a dot or a port, or is localhost. */}}
+{{- define "balsa.repository" -}}
+{{- $repository := .Values.image.repository -}}
+{{- $registry := (.Values.global).imageRegistry | default "" | toString | trimSuffix "/" -}}
+{{- if and $registry (not (hasPrefix (printf "%s/" $registry) $repository)) -}}
+{{ $registry }}/{{ regexReplaceAll "^([^/]*[.:][^/]*|localhost)/" $repository "" }}
+{{- else -}}
+{{ $repository }}
+{{- end -}}
+{{- end }}
+
 {{/* The tag may also be a digest, and the repository may have either with it, as in `docker pull`. */}}
 {{- define "balsa.image" -}}
-{{- $repository := .Values.image.repository -}}
+{{- $repository := include "balsa.repository" . -}}
 {{- $tag := include "balsa.text" .Values.image.tag -}}
 {{- if regexMatch "(@|:[^/]+$)" $repository -}}
 {{- if $tag -}}
@@ -95,20 +107,20 @@ BALSA_{{ . | replace "-" "_" | upper | trimPrefix "BALSA_" }}
 {{- define "balsa.roles" -}}
 {{- $roles := deepCopy (.Values.security.roles | default dict) -}}
 {{- if include "balsa.isClosed" . -}}
-{{- $account := printf "kubernetes:%s/%s-failover-test" .Release.Namespace (include "balsa.fullname" .) -}}
+{{- $account := printf "kubernetes:%s/%s-failover" .Release.Namespace (include "balsa.fullname" .) -}}
 {{- $allow := dict "prefix" "failover-test/" "can" (list "read" "write") -}}
 {{- $roles = merge $roles (dict "anonymous" dict "failover-test" (dict "allow" (list $allow) "members" (list $account))) -}}
 {{- end -}}
 {{- if $roles }}{{ toJson $roles }}{{ end -}}
 {{- end }}
 
-{{/* A secret may be given by its name alone. */}}
+{{/* The chart's and the global image pull secrets as a YAML list, or nothing. A secret may be given by its name alone. */}}
 {{- define "balsa.pullSecrets" -}}
 {{- $secrets := list -}}
-{{- range . -}}
+{{- range concat (.Values.imagePullSecrets | default list) ((.Values.global).imagePullSecrets | default list) -}}
 {{- $secrets = append $secrets (kindIs "map" . | ternary . (dict "name" .)) -}}
 {{- end -}}
-{{ toYaml $secrets }}
+{{- with $secrets }}{{ uniq . | toYaml }}{{ end -}}
 {{- end }}
 
 {{/* Values of variables are texts, too. */}}

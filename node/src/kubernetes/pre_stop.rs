@@ -13,6 +13,9 @@
 //!   ignores `minReadySeconds`.
 //!
 //! These waits end in time for the node to stop in order within the Pod's grace period.
+//!
+//! The chart's pre-upgrade hook also runs this command, in a Pod without a node, to validate new settings with any released
+//! image. It relies on the command failing for invalid settings, and succeeding if no node responds.
 
 use super::decide::{Seen, Unsaid};
 use super::{Api, FORGET_TIME};

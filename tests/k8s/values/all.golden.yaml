@@ -82,6 +82,18 @@ metadata:
     example.com/role: balsa
 
 ---
+# Source: balsa/templates/tests/failover.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: store-failover
+  namespace: golden
+  labels:
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/component: failover-test
+
+---
 # Source: balsa/templates/access.yaml
 # The cluster key. The first founder writes it, and whoever has a copy writes it again if it is lost.
 apiVersion: v1
@@ -1643,6 +1655,91 @@ rules:
     verbs: [get, patch]
 
 ---
+# Source: balsa/templates/tests/failover.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: store-failover
+  namespace: golden
+  labels:
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/component: failover-test
+rules:
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    resourceNames: [store]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [pods]
+    resourceNames:
+      - store-0
+      - store-1
+      - store-2
+      - store-3
+      - store-4
+      - store-5
+      - store-6
+      - store-7
+      - store-8
+      - store-9
+      - store-10
+      - store-11
+      - store-12
+      - store-13
+      - store-14
+      - store-15
+      - store-16
+      - store-17
+      - store-18
+      - store-19
+      - store-20
+      - store-21
+      - store-22
+      - store-23
+      - store-24
+      - store-25
+      - store-26
+      - store-27
+      - store-28
+      - store-29
+      - store-30
+      - store-31
+      - store-32
+      - store-33
+      - store-34
+      - store-35
+      - store-36
+      - store-37
+      - store-38
+      - store-39
+      - store-40
+      - store-41
+      - store-42
+      - store-43
+      - store-44
+      - store-45
+      - store-46
+      - store-47
+      - store-48
+      - store-49
+      - store-50
+      - store-51
+      - store-52
+      - store-53
+      - store-54
+      - store-55
+      - store-56
+      - store-57
+      - store-58
+      - store-59
+      - store-60
+      - store-61
+      - store-62
+      - store-63
+    verbs: [get, delete]
+
+---
 # Source: balsa/templates/access.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -1663,6 +1760,26 @@ roleRef:
 subjects:
   - kind: ServiceAccount
     name: store
+    namespace: golden
+
+---
+# Source: balsa/templates/tests/failover.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: store-failover
+  namespace: golden
+  labels:
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/component: failover-test
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: store-failover
+subjects:
+  - kind: ServiceAccount
+    name: store-failover
     namespace: golden
 
 ---
@@ -1769,6 +1886,7 @@ spec:
         team: platform
       annotations:
         kubectl.kubernetes.io/default-container: balsa
+        balsa.kv/template-hash: "d54f4b83685cf4d9"
         example.com/note: "yes"
     spec:
       serviceAccountName: store
@@ -1791,6 +1909,7 @@ spec:
           image: registry.example/balsa:1.2.3
           imagePullPolicy: Always
           args: [serve]
+          terminationMessagePolicy: FallbackToLogsOnError # `kubectl balsa status` shows it
           ports:
             - name: client
               containerPort: 3000
@@ -1827,6 +1946,10 @@ spec:
               value: "true"
             - name: BALSA_PLAIN_TOKENS
               value: "false"
+            - name: BALSA_TLS
+              value: /etc/balsa/tls
+            - name: BALSA_ETCD_CLIENT_CA
+              value: /etc/balsa/tls/ca.crt
             - name: BALSA_ELECTION_TIMEOUT_MS
               value: "1000"
             - name: BALSA_LOG_FORMAT
@@ -1877,6 +2000,19 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/balsa
+            - name: tls
+              mountPath: /etc/balsa/tls
+              readOnly: true
+      volumes:
+        - name: tls
+          projected:
+            sources:
+              - secret:
+                  name: "kv-tls"
+                  items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]
+              - configMap:
+                  name: "kv-clients"
+                  items: [{key: ca.crt, path: ca.crt}]
       nodeSelector:
         disk: nvme
       affinity:
@@ -1923,6 +2059,75 @@ spec:
         resources:
           requests:
             storage: 100Gi
+
+---
+# Source: balsa/templates/tests/failover.yaml
+# A template that never runs by itself: kubectl create job NAME --from=cronjob/store-failover
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: store-failover
+  namespace: golden
+  labels:
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/component: failover-test
+spec:
+  suspend: true
+  schedule: "@yearly"
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 0
+      template:
+        metadata:
+          labels:
+            app.kubernetes.io/name: balsa
+            app.kubernetes.io/instance: balsa
+            app.kubernetes.io/component: failover-test
+            kuma.io/sidecar-injection: disabled
+            sidecar.istio.io/inject: "false"
+          annotations:
+            consul.hashicorp.com/connect-inject: "false"
+            linkerd.io/inject: disabled
+        spec:
+          restartPolicy: Never
+          serviceAccountName: store-failover
+          enableServiceLinks: false
+          imagePullSecrets:
+            - name: pull
+          securityContext:
+            fsGroup: 65532
+            fsGroupChangePolicy: OnRootMismatch
+            runAsGroup: 65532
+            runAsNonRoot: true
+            runAsUser: 65532
+            seccompProfile:
+              type: RuntimeDefault
+          containers:
+            - name: failover-test
+              image: registry.example/balsa:1.2.3
+              imagePullPolicy: Always
+              command: [/balsa-deploy]
+              args:
+                - --namespace=golden
+                - --name=store
+                - failover-test
+                - --endpoints=http://store.golden.svc:80,http://store-0.store-headless.golden.svc:3000,http://store-1.store-headless.golden.svc:3000,http://store-2.store-headless.golden.svc:3000,http://store-3.store-headless.golden.svc:3000,http://store-4.store-headless.golden.svc:3000
+                - --kills=3
+                - --per-second=200
+              resources:
+                limits:
+                  memory: 512Mi
+                requests:
+                  cpu: 100m
+                  memory: 64Mi
+              securityContext:
+                allowPrivilegeEscalation: false
+                capabilities:
+                  drop:
+                  - ALL
+                readOnlyRootFilesystem: true
 
 ---
 # Source: balsa/templates/metrics.yaml
@@ -2032,6 +2237,24 @@ spec:
             summary: "{{ $labels.instance }} cannot use its file with the cluster key"
             description: It goes on with the key that it had. A new key reaches it only when this is repaired.
             runbook: docs/runbook.md#balsakeynotread
+        - alert: BalsaCertificateNotRead
+          expr: max by (namespace, job, instance) (balsa_certificates_unusable) > 0
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: "{{ $labels.instance }} cannot use its files with certificates"
+            description: It goes on with those that it had, and would not start again.
+            runbook: docs/runbook.md#balsacertificatenotread
+        - alert: BalsaCertificateEnds
+          expr: min by (namespace, job, instance) (balsa_certificate_end_time_seconds > 0) - time() < 14 * 86400
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: "{{ $labels.instance }} has a certificate that ends within 14 days"
+            description: After that, it shows one that the cluster key has signed, which clients may not trust.
+            runbook: docs/runbook.md#balsacertificateends
         - alert: BalsaFrequentElections
           expr: max by (namespace, job) (increase(balsa_leader_changes_total[15m])) > 5
           for: 1m
@@ -2087,172 +2310,3 @@ spec:
     - port: client
       path: /metrics
       interval: 5s
----
-# Source: balsa/templates/tests/failover.yaml
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: store-failover-test
-  namespace: golden
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-
----
-# Source: balsa/templates/tests/failover.yaml
-# It may delete the Pods of this StatefulSet, and nothing else.
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: store-failover-test
-  namespace: golden
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-rules:
-  - apiGroups: [""]
-    resources: [pods]
-    resourceNames:
-      - store-0
-      - store-1
-      - store-2
-      - store-3
-      - store-4
-      - store-5
-      - store-6
-      - store-7
-      - store-8
-      - store-9
-      - store-10
-      - store-11
-      - store-12
-      - store-13
-      - store-14
-      - store-15
-      - store-16
-      - store-17
-      - store-18
-      - store-19
-      - store-20
-      - store-21
-      - store-22
-      - store-23
-      - store-24
-      - store-25
-      - store-26
-      - store-27
-      - store-28
-      - store-29
-      - store-30
-      - store-31
-      - store-32
-      - store-33
-      - store-34
-      - store-35
-      - store-36
-      - store-37
-      - store-38
-      - store-39
-      - store-40
-      - store-41
-      - store-42
-      - store-43
-      - store-44
-      - store-45
-      - store-46
-      - store-47
-      - store-48
-      - store-49
-      - store-50
-      - store-51
-      - store-52
-      - store-53
-      - store-54
-      - store-55
-      - store-56
-      - store-57
-      - store-58
-      - store-59
-      - store-60
-      - store-61
-      - store-62
-      - store-63
-    verbs: [delete]
-
----
-# Source: balsa/templates/tests/failover.yaml
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: store-failover-test
-  namespace: golden
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: store-failover-test
-subjects:
-  - kind: ServiceAccount
-    name: store-failover-test
-    namespace: golden
-
----
-# Source: balsa/templates/tests/failover.yaml
-apiVersion: batch/v1
-kind: Job
-metadata:
-  name: store-failover-test
-  namespace: golden
-  labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
-    app.kubernetes.io/component: failover-test
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-spec:
-  backoffLimit: 0
-  template:
-    metadata:
-      labels:
-        app.kubernetes.io/name: balsa
-        app.kubernetes.io/instance: balsa
-        app.kubernetes.io/component: failover-test
-    spec:
-      restartPolicy: Never
-      serviceAccountName: store-failover-test
-      enableServiceLinks: false
-      imagePullSecrets:
-        - name: pull
-      securityContext:
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        runAsGroup: 65532
-        runAsNonRoot: true
-        runAsUser: 65532
-        seccompProfile:
-          type: RuntimeDefault
-      containers:
-        - name: failover-test
-          image: registry.example/balsa:1.2.3
-          imagePullPolicy: Always
-          command: [/balsa-deploy]
-          args:
-            - --namespace=golden
-            - --name=store
-            - failover-test
-            - --endpoints=http://store.golden.svc:80,http://store-0.store-headless.golden.svc:3000,http://store-1.store-headless.golden.svc:3000,http://store-2.store-headless.golden.svc:3000,http://store-3.store-headless.golden.svc:3000,http://store-4.store-headless.golden.svc:3000
-            - --kills=3
-            - --per-second=200
-          securityContext:
-            allowPrivilegeEscalation: false
-            capabilities:
-              drop:
-              - ALL
-            readOnlyRootFilesystem: true
-

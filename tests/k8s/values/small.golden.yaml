@@ -1,4 +1,16 @@
 ---
+# Source: balsa/templates/tests/failover.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: balsa-failover
+  namespace: golden
+  labels:
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/component: failover-test
+
+---
 # Source: balsa/templates/access.yaml
 # The cluster key. The first founder writes it, and whoever has a copy writes it again if it is lost.
 apiVersion: v1
@@ -78,6 +90,91 @@ rules:
     verbs: [get, patch]
 
 ---
+# Source: balsa/templates/tests/failover.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: balsa-failover
+  namespace: golden
+  labels:
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/component: failover-test
+rules:
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    resourceNames: [balsa]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [pods]
+    resourceNames:
+      - balsa-0
+      - balsa-1
+      - balsa-2
+      - balsa-3
+      - balsa-4
+      - balsa-5
+      - balsa-6
+      - balsa-7
+      - balsa-8
+      - balsa-9
+      - balsa-10
+      - balsa-11
+      - balsa-12
+      - balsa-13
+      - balsa-14
+      - balsa-15
+      - balsa-16
+      - balsa-17
+      - balsa-18
+      - balsa-19
+      - balsa-20
+      - balsa-21
+      - balsa-22
+      - balsa-23
+      - balsa-24
+      - balsa-25
+      - balsa-26
+      - balsa-27
+      - balsa-28
+      - balsa-29
+      - balsa-30
+      - balsa-31
+      - balsa-32
+      - balsa-33
+      - balsa-34
+      - balsa-35
+      - balsa-36
+      - balsa-37
+      - balsa-38
+      - balsa-39
+      - balsa-40
+      - balsa-41
+      - balsa-42
+      - balsa-43
+      - balsa-44
+      - balsa-45
+      - balsa-46
+      - balsa-47
+      - balsa-48
+      - balsa-49
+      - balsa-50
+      - balsa-51
+      - balsa-52
+      - balsa-53
+      - balsa-54
+      - balsa-55
+      - balsa-56
+      - balsa-57
+      - balsa-58
+      - balsa-59
+      - balsa-60
+      - balsa-61
+      - balsa-62
+      - balsa-63
+    verbs: [get, delete]
+
+---
 # Source: balsa/templates/access.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -98,6 +195,26 @@ roleRef:
 subjects:
   - kind: ServiceAccount
     name: default
+    namespace: golden
+
+---
+# Source: balsa/templates/tests/failover.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: balsa-failover
+  namespace: golden
+  labels:
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/component: failover-test
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: balsa-failover
+subjects:
+  - kind: ServiceAccount
+    name: balsa-failover
     namespace: golden
 
 ---
@@ -201,6 +318,7 @@ spec:
         app.kubernetes.io/component: node
       annotations:
         kubectl.kubernetes.io/default-container: balsa
+        balsa.kv/template-hash: "8586c4ecc4ca7368"
     spec:
       serviceAccountName: default
       automountServiceAccountToken: true
@@ -219,6 +337,7 @@ spec:
           image: balsa:0.1.0
           imagePullPolicy: IfNotPresent
           args: [serve]
+          terminationMessagePolicy: FallbackToLogsOnError # `kubectl balsa status` shows it
           ports:
             - name: client
               containerPort: 3000
@@ -320,170 +439,70 @@ spec:
         resources:
           requests:
             storage: 8Gi
----
-# Source: balsa/templates/tests/failover.yaml
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: balsa-failover-test
-  namespace: golden
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 
 ---
 # Source: balsa/templates/tests/failover.yaml
-# It may delete the Pods of this StatefulSet, and nothing else.
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: balsa-failover-test
-  namespace: golden
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-rules:
-  - apiGroups: [""]
-    resources: [pods]
-    resourceNames:
-      - balsa-0
-      - balsa-1
-      - balsa-2
-      - balsa-3
-      - balsa-4
-      - balsa-5
-      - balsa-6
-      - balsa-7
-      - balsa-8
-      - balsa-9
-      - balsa-10
-      - balsa-11
-      - balsa-12
-      - balsa-13
-      - balsa-14
-      - balsa-15
-      - balsa-16
-      - balsa-17
-      - balsa-18
-      - balsa-19
-      - balsa-20
-      - balsa-21
-      - balsa-22
-      - balsa-23
-      - balsa-24
-      - balsa-25
-      - balsa-26
-      - balsa-27
-      - balsa-28
-      - balsa-29
-      - balsa-30
-      - balsa-31
-      - balsa-32
-      - balsa-33
-      - balsa-34
-      - balsa-35
-      - balsa-36
-      - balsa-37
-      - balsa-38
-      - balsa-39
-      - balsa-40
-      - balsa-41
-      - balsa-42
-      - balsa-43
-      - balsa-44
-      - balsa-45
-      - balsa-46
-      - balsa-47
-      - balsa-48
-      - balsa-49
-      - balsa-50
-      - balsa-51
-      - balsa-52
-      - balsa-53
-      - balsa-54
-      - balsa-55
-      - balsa-56
-      - balsa-57
-      - balsa-58
-      - balsa-59
-      - balsa-60
-      - balsa-61
-      - balsa-62
-      - balsa-63
-    verbs: [delete]
-
----
-# Source: balsa/templates/tests/failover.yaml
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: balsa-failover-test
-  namespace: golden
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: balsa-failover-test
-subjects:
-  - kind: ServiceAccount
-    name: balsa-failover-test
-    namespace: golden
-
----
-# Source: balsa/templates/tests/failover.yaml
+# A template that never runs by itself: kubectl create job NAME --from=cronjob/balsa-failover
 apiVersion: batch/v1
-kind: Job
+kind: CronJob
 metadata:
-  name: balsa-failover-test
+  name: balsa-failover
   namespace: golden
   labels:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: failover-test
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
-  backoffLimit: 0
-  template:
-    metadata:
-      labels:
-        app.kubernetes.io/name: balsa
-        app.kubernetes.io/instance: balsa
-        app.kubernetes.io/component: failover-test
+  suspend: true
+  schedule: "@yearly"
+  concurrencyPolicy: Forbid
+  jobTemplate:
     spec:
-      restartPolicy: Never
-      serviceAccountName: balsa-failover-test
-      enableServiceLinks: false
-      securityContext:
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        runAsGroup: 65532
-        runAsNonRoot: true
-        runAsUser: 65532
-        seccompProfile:
-          type: RuntimeDefault
-      containers:
-        - name: failover-test
-          image: balsa:0.1.0
-          imagePullPolicy: IfNotPresent
-          command: [/balsa-deploy]
-          args:
-            - --namespace=golden
-            - --name=balsa
-            - failover-test
-            - --endpoints=http://balsa.golden.svc:3000,http://balsa-0.balsa-headless.golden.svc:3000
-            - --kills=3
-            - --per-second=200
+      backoffLimit: 0
+      template:
+        metadata:
+          labels:
+            app.kubernetes.io/name: balsa
+            app.kubernetes.io/instance: balsa
+            app.kubernetes.io/component: failover-test
+            kuma.io/sidecar-injection: disabled
+            sidecar.istio.io/inject: "false"
+          annotations:
+            consul.hashicorp.com/connect-inject: "false"
+            linkerd.io/inject: disabled
+        spec:
+          restartPolicy: Never
+          serviceAccountName: balsa-failover
+          enableServiceLinks: false
           securityContext:
-            allowPrivilegeEscalation: false
-            capabilities:
-              drop:
-              - ALL
-            readOnlyRootFilesystem: true
-
+            fsGroup: 65532
+            fsGroupChangePolicy: OnRootMismatch
+            runAsGroup: 65532
+            runAsNonRoot: true
+            runAsUser: 65532
+            seccompProfile:
+              type: RuntimeDefault
+          containers:
+            - name: failover-test
+              image: balsa:0.1.0
+              imagePullPolicy: IfNotPresent
+              command: [/balsa-deploy]
+              args:
+                - --namespace=golden
+                - --name=balsa
+                - failover-test
+                - --endpoints=http://balsa.golden.svc:3000,http://balsa-0.balsa-headless.golden.svc:3000
+                - --kills=3
+                - --per-second=200
+              resources:
+                limits:
+                  memory: 512Mi
+                requests:
+                  cpu: 100m
+                  memory: 64Mi
+              securityContext:
+                allowPrivilegeEscalation: false
+                capabilities:
+                  drop:
+                  - ALL
+                readOnlyRootFilesystem: true

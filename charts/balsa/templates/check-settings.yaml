@@ -1,0 +1,49 @@
+{{- include "balsa.check" . }}
+{{- /* A pre-upgrade hook: the new image validates the new settings before any Pod stops.
+
+It runs `pre-stop`, which validates the settings as `serve` does and has nothing to wait for in a Pod without a node. Every
+released image has that command, so an upgrade back to an older image is checked, too. */}}
+{{- if and (ne (toString (.Values.upgrade).checkSettings) "false") (include "balsa.rollout" . | fromJson) }}
+{{- $name := include "balsa.fullname" . }}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $spec := include "balsa.podSpec" . | fromYaml }}
+{{- $node := first $spec.containers }}
+{{- /* The upgrade itself may create the Secrets and ConfigMaps that variables refer to. */}}
+{{- range $node.env }}
+{{- with or (.valueFrom).secretKeyRef (.valueFrom).configMapKeyRef }}{{ $_ := set . "optional" true }}{{ end }}
+{{- end }}
+{{- /* An injected sidecar would keep the Pod from finishing. */}}
+{{- $noSidecar := dict "sidecar.istio.io/inject" "false" "linkerd.io/inject" "disabled" "kuma.io/sidecar-injection" "disabled" "consul.hashicorp.com/connect-inject" "false" }}
+{{- /* Not the nodes' labels: Services and anti-affinity rules must not select this Pod. BALSA_SLOT comes from pod-index. */}}
+{{- $labels := dict "app.kubernetes.io/component" "check-settings" "apps.kubernetes.io/pod-index" "0" }}
+apiVersion: v1
+kind: Pod
+metadata:
+  name: {{ $name }}-check-settings
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "balsa.texts" (merge $labels $noSidecar (.Values.podLabels | default dict)) | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    {{- toYaml $noSidecar | nindent 4 }}
+spec:
+  restartPolicy: Never
+  activeDeadlineSeconds: 120 # for an image that cannot be pulled
+  # The current account, because a new one does not exist yet.
+  serviceAccountName: {{ $live.spec.template.spec.serviceAccountName }}
+  {{- pick $spec "automountServiceAccountToken" "enableServiceLinks" "imagePullSecrets" "securityContext" "nodeSelector" "tolerations" | toYaml | nindent 2 }}
+  {{- with ($spec.affinity).nodeAffinity }}
+  affinity:
+    nodeAffinity:
+      {{- toYaml . | nindent 6 }}
+  {{- end }}
+  containers:
+    - name: check-settings
+      args: [pre-stop]
+      resources:
+        requests: {cpu: 10m, memory: 32Mi}
+        limits: {cpu: 500m, memory: 128Mi}
+      {{- pick $node "image" "imagePullPolicy" "env" "securityContext" "terminationMessagePolicy" | toYaml | nindent 6 }}
+{{- end }}
