@@ -1,15 +1,34 @@
 //! `k8s-chart`: the chart passes lint, renders as recorded for several sets of values, is accepted by the API server
 //! (server-side dry run in a namespace that enforces the `restricted` Pod security standard), and refuses values that cannot
-//! work. Its README matches its values.
+//! work. Its README matches its values. It works as a dependency, as rendered manifests that are applied twice, and as an upgrade
+//! from each released chart, and its notes fit the installation.
 //!
 //! `BALSA_BLESS=1` records the current output.
 
+use crate::binary;
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::k8s::{Lab, NAME, Namespace, chart, run_command};
+use crate::k8s::{Lab, NAME, Namespace, Release, chart, released_chart, run_command};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(60);
+/// How long a Pod may take to be replaced and ready.
+const ROLLOUT_LIMIT: Duration = Duration::from_secs(120);
+/// The commits whose charts were released.
+const RELEASED: [&str; 2] = ["aa0670a", "35f9389"];
+/// A chart that has Balsa as a dependency.
+const PARENT: &str = "\
+apiVersion: v2
+name: shop
+version: 1.0.0
+dependencies: [{name: balsa, version: '*', condition: balsa.enabled}]
+";
+/// The values that docs/kubernetes.md gives for OpenShift.
+const OPENSHIFT: &[&str] = &[
+    "podSecurityContext.runAsUser=null",
+    "podSecurityContext.runAsGroup=null",
+    "podSecurityContext.fsGroup=null",
+];
 /// Objects of this group are known to the API server only if the Prometheus operator is installed.
 const FOREIGN: &str = "monitoring.coreos.com/";
 /// Settings that cannot work, and a part of the error message. Settings are as for `--set`, or whole arguments.
@@ -49,6 +68,7 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["serviceAccount.create=false"], "name the account that the nodes are to have"),
     (&["config.slot=3"], "config.slot cannot be set"),
     (&["config.peer-listen=0.0.0.0:1"], "config.peer-listen cannot be set"),
+    (&["enabled=false"], "add `condition: balsa.enabled`"),
     (&["replicas=3"], "'replicas' not allowed"),
 ];
 
@@ -96,6 +116,24 @@ const TAKEN: &[(&[&str], &str)] = &[
     (&["--set-json=image.tag=20261224"], "image: balsa:20261224\n"),
     (&["image.tag="], "image: balsa:0.1.0\n"),
     (&["imagePullSecrets[0]=registry"], "- name: registry\n"),
+    (
+        &["global.imagePullSecrets[0]=shared", "imagePullSecrets[0].name=own"],
+        "- name: own\n        - name: shared\n",
+    ),
+    (&["global.imageRegistry=mirror.example/"], "image: mirror.example/balsa:0.1.0\n"),
+    (
+        &["global.imageRegistry=mirror.example", "image.repository=team/balsa"],
+        "image: mirror.example/team/balsa:0.1.0\n",
+    ),
+    (
+        &["global.imageRegistry=mirror.example", "image.repository=hub:5000/a/balsa"],
+        "image: mirror.example/a/balsa:0.1.0\n",
+    ),
+    (
+        &["global.imageRegistry=m.example/p", "image.repository=m.example/p/balsa:1"],
+        "image: m.example/p/balsa:1\n",
+    ),
+    (OPENSHIFT, "  fsGroupChangePolicy: OnRootMismatch\n        runAsNonRoot: true\n        seccompProfile:"),
     (&["listenHost=::"], "value: \"[::]:3000\"\n"),
 ];
 
@@ -109,7 +147,120 @@ const NAMES: [(&str, &str); 4] = [
 
 /// Runs the test, and returns its measurements.
 pub async fn run() -> Outcome<String> {
-    Namespace::with("balsa-chart", async |namespace| check(namespace).await).await
+    let mut figures = vec![
+        Namespace::with("balsa-chart", check).await?,
+        Namespace::with("balsa-dependency", as_dependency).await?,
+        Namespace::with("balsa-rendered", apply_twice).await?,
+        Namespace::with("balsa-notes", check_notes).await?,
+    ];
+    for commit in RELEASED {
+        let upgrade = async |namespace: &Namespace| upgrade_from(namespace, commit).await;
+        figures.push(Namespace::with(&format!("balsa-{commit}"), upgrade).await?);
+    }
+    Ok(figures.join("; "))
+}
+
+/// Installs a parent chart with Balsa switched off, and then on. The Pod gets a user from OpenShift's range.
+async fn as_dependency(namespace: &Namespace) -> Outcome<String> {
+    let lab = namespace.lab();
+    let parent = tempfile::tempdir().context("create a directory for the parent chart")?;
+    std::fs::write(parent.path().join("Chart.yaml"), PARENT).context("write the parent chart")?;
+    let (chart, charts) = (chart(), parent.path().join("charts"));
+    lab.call("helm", &["package", text(&chart)?, "--destination", text(&charts)?], "", LIMIT).await?;
+    let install = async |values: &str| {
+        let release = ["upgrade", "--install", "shop", text(parent.path())?, "--namespace", namespace.name()];
+        lab.call("helm", &[&release[..], &["--set", values]].concat(), "", LIMIT).await
+    };
+    install("balsa.enabled=false").await?;
+    let objects = namespace.kubectl(&["get", "all", "--output", "name"]).await?;
+    ensure(objects.is_empty(), || format!("a dependency that is switched off created {objects}"))?;
+
+    let user = ["runAsUser", "fsGroup"]
+        .map(|field| format!("balsa.podSecurityContext.{field}=1000680000"))
+        .join(",");
+    install(&format!(
+        "balsa.enabled=true,balsa.replicaCount=1,balsa.image.repository={},{user}",
+        lab.image()
+    ))
+    .await?;
+    let ready =
+        ["wait", "statefulset/shop-balsa", "--for=jsonpath={.status.readyReplicas}=1", "--timeout=55s"];
+    namespace.kubectl(&ready).await?;
+
+    // The plugin needs no --name, until there is a second installation.
+    let plugin = binary::deploy()?;
+    let status = async || {
+        let mut command = lab.command(text(&plugin)?);
+        command.args(["--namespace", namespace.name(), "status"]);
+        run_command(command, "", LIMIT).await
+    };
+    ensure_contains(&status().await?, "leader    slot 0")?;
+    let second = [
+        "install",
+        "kv",
+        text(&chart)?,
+        "--namespace",
+        namespace.name(),
+        "--set",
+        "replicaCount=0,initialSize=1",
+    ];
+    lab.call("helm", &second, "", LIMIT).await?;
+    ensure_contains(
+        &status().await.unwrap_or_else(|Failure(why)| why),
+        "several installations (kv-balsa, shop-balsa)",
+    )?;
+    Ok("as a dependency off and on".to_owned())
+}
+
+/// Applies the output of `helm template`, and applies it again with another tag.
+async fn apply_twice(namespace: &Namespace) -> Outcome<String> {
+    let (lab, chart, release) = (namespace.lab(), chart(), Release::found(namespace));
+    for image in [lab.old_image()?, lab.image()] {
+        let values = format!("replicaCount=1,initialSize=1,image.repository={image}");
+        let template = ["template", NAME, text(&chart)?, "--namespace", namespace.name(), "--set", &values];
+        let rendered = lab.call("helm", &template, "", LIMIT).await?;
+        lab.call("kubectl", &["apply", "--filename", "-"], &rendered, LIMIT).await?;
+        release.wait_for_rollout(ROLLOUT_LIMIT).await?;
+        let pod = release.wait_until_whole(1, ROLLOUT_LIMIT).await?;
+        ensure(pod.image == image, || format!("the Pod runs {}, not {image}", pod.image))?;
+        let running = namespace.kubectl(&["get", "pods,jobs", "--output", "name"]).await?;
+        ensure(running.trim() == format!("pod/{NAME}-0"), || format!("the manifests started {running}"))?;
+    }
+    Ok("rendered and applied with two tags".to_owned())
+}
+
+/// Checks the notes of an install for a restore, and of one without authentication over volumes that have it.
+async fn check_notes(namespace: &Namespace) -> Outcome<String> {
+    let release =
+        Release::install(namespace, &["replicaCount=0", "initialSize=1", "security.closed=true"]).await?;
+    let notes = release.notes().await?;
+    ensure_contains(&notes, "restore FILE --yes")?;
+    ensure(!notes.contains("port-forward"), || format!("there is no Pod, but the notes say: {notes}"))?;
+    release.upgrade(&["replicaCount=1"]).await?;
+    release.wait_until_whole(1, ROLLOUT_LIMIT).await?;
+    release.uninstall(ROLLOUT_LIMIT).await?;
+
+    let release = Release::install(namespace, &["replicaCount=1"]).await?;
+    ensure_contains(&release.notes().await?, "If authentication was enabled on them, it still is")?;
+    let pod = release.wait_until_whole(1, ROLLOUT_LIMIT).await?;
+    ensure(release.refuses_stranger(&pod.name, "v1/cluster").await, || "authentication is off".to_owned())?;
+    Ok("notes fit a restore and existing volumes".to_owned())
+}
+
+/// Upgrades from a released chart and keeps its values, which lack everything that was added since.
+async fn upgrade_from(namespace: &Namespace, commit: &str) -> Outcome<String> {
+    let (_directory, released) = released_chart(commit)?;
+    let release = Release::install_chart(namespace, &released, &["replicaCount=1"]).await?;
+    let before = release.wait_until_whole(1, ROLLOUT_LIMIT).await?;
+    release.upgrade(&[]).await?;
+    release.wait_for_rollout(ROLLOUT_LIMIT).await?;
+    let after = release.wait_until_whole(1, ROLLOUT_LIMIT).await?;
+    ensure(after.uid != before.uid, || format!("the upgrade from {commit} replaced no Pod"))?;
+    Ok(format!("upgraded from {commit}"))
+}
+
+fn ensure_contains(output: &str, expected: &str) -> Outcome<()> {
+    ensure(output.contains(expected), || format!("`{expected}` is missing in: {output}"))
 }
 
 async fn check(namespace: &Namespace) -> Outcome<String> {

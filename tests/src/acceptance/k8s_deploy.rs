@@ -55,6 +55,17 @@ async fn use_the_tool(namespace: &Namespace) -> Outcome<String> {
     deploy(namespace, &["upgrade", lab.image()]).await?;
     release.wait_until_whole(FOUNDERS, PATIENCE).await?;
 
+    // Kubernetes alone would never reach a failed Pod 0 without restarting the others. The override replaces it first.
+    namespace.kubectl(&["set", "image", &format!("pod/{NAME}-0"), "balsa=no-such-image:1"]).await?;
+    eventually("Pod 0 to fail", PATIENCE, async || {
+        let said = deploy(namespace, &["status"]).await.unwrap_or_else(|Failure(said)| said);
+        Ok(said.contains("no-such-image").then_some(()))
+    })
+    .await?;
+    refuses(namespace, &["upgrade", lab.old_image()?], "while Pod 0 is down").await?;
+    deploy(namespace, &["upgrade", lab.old_image()?, "--allow-degraded"]).await?;
+    release.wait_until_whole(FOUNDERS, PATIENCE).await?;
+
     let retention = |when: &str| {
         format!("{{\"spec\":{{\"persistentVolumeClaimRetentionPolicy\":{{\"whenScaled\":\"{when}\"}}}}}}")
     };

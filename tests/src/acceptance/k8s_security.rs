@@ -6,15 +6,12 @@ use super::seed_curl::Session;
 use crate::binary;
 use crate::cluster::eventually;
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::k8s::{Forward, Load, NAME, Namespace, Release, Steady, deploy, is_401};
+use crate::k8s::{Forward, Load, NAME, Namespace, Release, Steady, deploy, is_401, released_chart};
 use balsa_tls::{ClusterKeys, new_key};
 use balsa_wire::base64;
 use serde_json::{Value, json};
-use std::path::PathBuf;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tempfile::TempDir;
 
 const LIMIT: Duration = Duration::from_secs(150);
 const MEMBERS: u32 = 3;
@@ -228,8 +225,8 @@ async fn use_keys(release: &Release<'_>, file: &str) -> Outcome<()> {
 }
 
 async fn upgrade(namespace: &Namespace) -> Outcome<String> {
-    let (_folder, chart) = released_chart()?;
-    let release = Release::install_chart(namespace, &chart).await?;
+    let (_folder, chart) = released_chart(RELEASED)?;
+    let release = Release::install_chart(namespace, &chart, &[]).await?;
     release.wait_until_whole(MEMBERS, LIMIT).await?;
     let load = Load::start(namespace, "load", &Steady::default()).await?;
     release.wait_for_writes(CALM_WRITES, LIMIT).await?;
@@ -257,17 +254,4 @@ async fn upgrade(namespace: &Namespace) -> Outcome<String> {
         "released chart: {} writes without a failure through the upgrade, then closed",
         report.writes.ok
     ))
-}
-
-/// The chart as it was released.
-fn released_chart() -> Outcome<(TempDir, PathBuf)> {
-    let folder = tempfile::tempdir().context("make a folder")?;
-    let root = env!("CARGO_MANIFEST_DIR");
-    let script = r#"git -C "$1" archive "$2" charts/balsa | tar -x -C "$3""#;
-    let mut shell = Command::new("bash");
-    shell.args(["-o", "pipefail", "-c", script, "bash", &format!("{root}/.."), RELEASED]).arg(folder.path());
-    let status = shell.status().context("unpack the released chart")?;
-    ensure(status.success(), || format!("git has no {RELEASED}: this test needs the whole history"))?;
-    let chart = folder.path().join("charts/balsa");
-    Ok((folder, chart))
 }

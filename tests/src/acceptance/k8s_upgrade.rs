@@ -2,6 +2,10 @@
 //! level, all under load. No operation may fail within its deadline, nothing may be lost, the time without writes must stay
 //! within the limit, and a leader must hand over before its Pod stops. The cluster's level must rise once a write needs
 //! it, and not before the last Pod has the new image.
+//!
+//! Before that, [`degraded`] changes values while a member is down.
+
+mod degraded;
 
 use crate::cluster::{eventually, eventually_at};
 use crate::failure::{Failure, Outcome, ensure};
@@ -27,7 +31,7 @@ const MEMBERS: u32 = 3;
 const STOPPING: &str = "stopping: handing over leadership";
 const FOLLOWS: &str = "\"role\":\"Follower\"";
 
-/// Runs the test, and returns its measurements. `quick`: only the upgrade to another image.
+/// Runs the test, and returns its measurements. `quick`: no rolling restart and no plain `helm upgrade`.
 pub async fn run(quick: bool) -> Outcome<String> {
     Namespace::with("balsa-upgrade", async |namespace| roll_and_judge(namespace, quick).await).await
 }
@@ -36,7 +40,7 @@ async fn roll_and_judge(namespace: &Namespace, quick: bool) -> Outcome<String> {
     let (old, new) = (namespace.lab().old_image()?, namespace.lab().image());
     let release = Release::install_image(namespace, old, &[]).await?;
     release.wait_until_whole(MEMBERS, ROLLOUT_LIMIT).await?;
-    let mut figures = Vec::new();
+    let mut figures = vec![degraded::run(&release).await?];
     if !quick {
         let restart = async || {
             namespace.kubectl(&["rollout", "restart", &format!("statefulset/{NAME}")]).await.map(|_| ())

@@ -7,7 +7,9 @@ use balsa_wire::cluster::{ClusterAnswer, Health, MembershipKind, Role};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
+use tempfile::TempDir;
 
 /// How long helm may take.
 const HELM_LIMIT: Duration = Duration::from_secs(180);
@@ -73,6 +75,12 @@ impl Release<'_> {
             .await
     }
 
+    /// Returns the notes that helm printed for the current revision.
+    pub async fn notes(&self) -> Outcome<String> {
+        let get = ["get", "notes", NAME, "--namespace", self.namespace.name()];
+        self.namespace.lab().call("helm", &get, "", HELM_LIMIT).await
+    }
+
     /// Runs `helm test`.
     pub async fn test(&self) -> Outcome<()> {
         let timeout = format!("--timeout={}s", HELM_LIMIT.as_secs());
@@ -81,9 +89,13 @@ impl Release<'_> {
     }
 
     /// Installs another chart, with the image to upgrade from.
-    pub async fn install_chart<'a>(namespace: &'a Namespace, chart: &Path) -> Outcome<Release<'a>> {
+    pub async fn install_chart<'a>(
+        namespace: &'a Namespace,
+        chart: &Path,
+        settings: &[&str],
+    ) -> Outcome<Release<'a>> {
         let release = Release { namespace, image: namespace.lab().old_image()? };
-        release.helm_chart("install", chart, &[]).await?;
+        release.helm_chart("install", chart, settings).await?;
         Ok(Release { image: namespace.lab().image(), ..release })
     }
 
@@ -242,6 +254,19 @@ pub fn is_401(Failure(why): &Failure) -> bool {
 /// The chart in this tree.
 pub fn chart() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../charts/balsa")
+}
+
+/// Unpacks the chart of a released commit into a temporary directory.
+pub fn released_chart(commit: &str) -> Outcome<(TempDir, PathBuf)> {
+    let folder = tempfile::tempdir().context("make a folder")?;
+    let root = env!("CARGO_MANIFEST_DIR");
+    let script = r#"git -C "$1" archive "$2" charts/balsa | tar -x -C "$3""#;
+    let mut shell = Command::new("bash");
+    shell.args(["-o", "pipefail", "-c", script, "bash", &format!("{root}/.."), commit]).arg(folder.path());
+    let status = shell.status().context("unpack the released chart")?;
+    ensure(status.success(), || format!("git has no {commit}: this test needs the whole history"))?;
+    let chart = folder.path().join("charts/balsa");
+    Ok((folder, chart))
 }
 
 fn pod(of: &Value) -> Pod {

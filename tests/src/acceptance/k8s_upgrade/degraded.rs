@@ -1,0 +1,111 @@
+//! Changes of values while a member is down, under load. No request may fail, each rejection or wait must be explained, and a
+//! repair must go through.
+
+use super::{CALM_WRITES, MEMBERS, ROLLOUT_LIMIT};
+use crate::cluster::eventually;
+use crate::failure::{Failure, Outcome, ensure};
+use crate::k8s::{Load, NAME, Pod, Release, Steady, deploy};
+
+const VALID: &str = "config.quota_bytes=1GiB";
+const INVALID: &str = "config.quota_bytes=16M";
+/// A part of the node's error message for [`INVALID`].
+const INVALID_ERROR: &str = "write the number, or 16MiB";
+
+/// Runs the scenarios, and returns their measurements.
+pub(super) async fn run(release: &Release<'_>) -> Outcome<String> {
+    let load = Load::start(release.namespace(), "load-degraded", &Steady::default()).await?;
+    release.wait_for_writes(CALM_WRITES, ROLLOUT_LIMIT).await?;
+    while_drained(release, 0, async || lowest_pod_is_down(release).await).await?;
+    while_drained(release, MEMBERS - 1, async || highest_pod_is_down(release).await).await?;
+    repair(release).await?;
+    let report = load.finish().await?;
+    report.ensure_unharmed()?;
+    Ok(format!("changes with a member down: {} writes", report.writes.ok))
+}
+
+/// Kubernetes would restart a healthy Pod first, so every change to the Pods is rejected.
+async fn lowest_pod_is_down(release: &Release<'_>) -> Outcome<()> {
+    let namespace = release.namespace();
+    for setting in [VALID, INVALID] {
+        ensure_rejected(
+            release.upgrade(&[setting]).await,
+            "restart the healthy Pod balsa-2 while balsa-0 is down",
+        )?;
+    }
+    // The override skips only the availability check.
+    ensure_rejected(release.upgrade(&[INVALID, "upgrade.allowDegraded=true"]).await, INVALID_ERROR)?;
+    let by_plugin = deploy(namespace, &["upgrade", namespace.lab().image()]).await;
+    ensure_rejected(by_plugin.map(drop), "while Pod 0 is down")?;
+    release.upgrade(&["service.annotations.note=restarts-nothing"]).await
+}
+
+/// Kubernetes waits for the Pod that is down before it restarts another, so a valid change is accepted.
+async fn highest_pod_is_down(release: &Release<'_>) -> Outcome<()> {
+    ensure_rejected(release.upgrade(&[INVALID]).await, INVALID_ERROR)?;
+    release.upgrade(&[VALID]).await?;
+    let notes = release.notes().await?;
+    ensure(notes.contains("The rollout waits for balsa-2"), || {
+        format!("the notes do not explain the wait: {notes}")
+    })?;
+    let updated = ["wait", &format!("statefulset/{NAME}"), "--for=jsonpath={.status.updatedReplicas}=1"];
+    release.namespace().kubectl(&updated).await.map(drop)
+}
+
+/// Lets an invalid setting crash a Pod. `status` must show the error before it offers to delete the volume, and an upgrade
+/// back to the previous value must need no override.
+async fn repair(release: &Release<'_>) -> Outcome<()> {
+    release.upgrade(&[INVALID, "upgrade.checkSettings=false"]).await?;
+    let status = eventually("status to show the crash", ROLLOUT_LIMIT, async || {
+        let status = deploy(release.namespace(), &["status"]).await.unwrap_or_else(|Failure(output)| output);
+        Ok((status.contains(INVALID_ERROR) && status.contains("delete pvc")).then_some(status))
+    })
+    .await?;
+    println!("{status}");
+    ensure(status.find(INVALID_ERROR) < status.find("delete pvc"), || {
+        format!("the cause comes too late: {status}")
+    })?;
+    release.upgrade(&[VALID, "upgrade.checkSettings=true"]).await?;
+    wait_for_rollout(release).await
+}
+
+/// Runs `scenario` while the node of this Pod is drained, and checks that no other Pod is restarted meanwhile.
+async fn while_drained(
+    release: &Release<'_>,
+    ordinal: u32,
+    scenario: impl AsyncFnOnce() -> Outcome<()>,
+) -> Outcome<()> {
+    let lab = release.namespace().lab();
+    let mut others = release.pods().await?;
+    let Pod { name, node, .. } = others.remove(ordinal as usize);
+    let outcome = async {
+        let selector = format!("statefulset.kubernetes.io/pod-name={name}");
+        lab.kubectl(&["drain", &node, "--pod-selector", &selector, "--timeout=50s"]).await?;
+        eventually("the drained Pod to be unschedulable", ROLLOUT_LIMIT, async || {
+            let status =
+                deploy(release.namespace(), &["status"]).await.unwrap_or_else(|Failure(output)| output);
+            Ok(status.contains("unschedulable").then_some(()))
+        })
+        .await?;
+        scenario().await?;
+        release.wait_for_writes(CALM_WRITES, ROLLOUT_LIMIT).await?;
+        let pods = release.pods().await?;
+        ensure(others.iter().all(|pod| pods.contains(pod)), || format!("a healthy Pod was touched: {pods:?}"))
+    }
+    .await;
+    lab.kubectl(&["uncordon", &node]).await?;
+    outcome?;
+    wait_for_rollout(release).await
+}
+
+async fn wait_for_rollout(release: &Release<'_>) -> Outcome<()> {
+    release.wait_for_rollout(ROLLOUT_LIMIT).await?;
+    release.wait_until_whole(MEMBERS, ROLLOUT_LIMIT).await.map(drop)
+}
+
+fn ensure_rejected(outcome: Outcome<()>, reason: &str) -> Outcome<()> {
+    let Err(Failure(output)) = outcome else {
+        return Err(Failure(format!("a change was accepted, but should have been rejected with `{reason}`")));
+    };
+    println!("rejected: {output}");
+    ensure(output.contains(reason), || format!("the rejection does not say `{reason}`: {output}"))
+}
