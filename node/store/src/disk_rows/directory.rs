@@ -11,7 +11,7 @@
 //! uses fjall only at startup, to create the layout or to find that keyspace.
 //!
 //! fjall deletes every keyspace that has no name in the catalog, and released builds can lose the name of the current rows
-//! (see [`catalog`](super::catalog)). So unnamed keyspaces are set aside before fjall sees the directory, and are deleted only
+//! (see [`catalog`](super::catalog)). So unnamed keyspaces are quarantined before fjall sees the directory, and are deleted only
 //! after the current rows have been found.
 
 use std::collections::BTreeSet;
@@ -36,7 +36,7 @@ const ROWS_PREFIX: &str = "rows-";
 const CATALOG_ID: KeyspaceId = 0;
 const LOCK_FILE: &str = "lock";
 /// The prefix of a keyspace directory that has been moved out of [`KEYSPACES`].
-const SET_ASIDE_PREFIX: &str = "set-aside-";
+const QUARANTINE_PREFIX: &str = "quarantined-";
 /// Marks a directory that is being initialised. fjall cannot open a half-initialised directory, which never contains data.
 const INITIALISING_MARKER: &str = "being-made";
 /// File systems create this in their root directory.
@@ -59,7 +59,7 @@ pub(super) fn open(directory: &Path) -> fjall::Result<LockedKeyspace> {
         database.persist(PersistMode::SyncAll)?;
         end_initialisation(directory, sync_directory)?;
     }
-    set_aside_unnamed(directory)?;
+    quarantine_unnamed(directory)?;
     let mut found = read_pointer(directory)?;
     if let Some(number) = found.dangling_pointer
         && restore_hidden(directory, number, found.pointer_id)?
@@ -72,11 +72,11 @@ pub(super) fn open(directory: &Path) -> fjall::Result<LockedKeyspace> {
     let lock = Lock::acquire(directory)?;
     // Renaming first makes the deletion atomic.
     for id in found.other_rows {
-        set_aside(directory, id)?;
+        quarantine(directory, id)?;
     }
-    for id in ids_in(directory, SET_ASIDE_PREFIX)? {
+    for id in ids_in(directory, QUARANTINE_PREFIX)? {
         sync_directory(&directory.join(KEYSPACES))?;
-        fs::remove_dir_all(set_aside_path(directory, id))?;
+        fs::remove_dir_all(quarantine_path(directory, id))?;
     }
     Ok(LockedKeyspace { path: keyspace_path(directory, current), _lock: lock })
 }
@@ -113,8 +113,8 @@ fn read_pointer(directory: &Path) -> fjall::Result<Keyspaces> {
     })
 }
 
-/// Verifies the named keyspaces, and sets aside the others.
-fn set_aside_unnamed(directory: &Path) -> fjall::Result<()> {
+/// Verifies the named keyspaces, and quarantines the others.
+fn quarantine_unnamed(directory: &Path) -> fjall::Result<()> {
     let _lock = Lock::acquire(directory)?;
     let catalog = Catalog::open(&keyspace_path(directory, CATALOG_ID))?;
     for id in ids_in(&directory.join(KEYSPACES), "")?.into_iter().filter(|&id| id != CATALOG_ID) {
@@ -122,18 +122,18 @@ fn set_aside_unnamed(directory: &Path) -> fjall::Result<()> {
         if catalog.is_named(id)? && path.join(POINTER_FILE).try_exists()? {
             manifest::verify(&path)?;
         } else {
-            set_aside(directory, id)?;
+            quarantine(directory, id)?;
         }
     }
     Ok(())
 }
 
-/// Looks for the rows with this number among the keyspaces that were set aside, and restores them if they are there.
+/// Looks for the rows with this number among the quarantined keyspaces, and restores them if they are there.
 fn restore_hidden(directory: &Path, number: u64, pointer_id: KeyspaceId) -> fjall::Result<bool> {
     let _lock = Lock::acquire(directory)?;
     let catalog = Catalog::open(&keyspace_path(directory, CATALOG_ID))?;
     let mut candidates = Vec::new();
-    for id in ids_in(directory, SET_ASIDE_PREFIX)? {
+    for id in ids_in(directory, QUARANTINE_PREFIX)? {
         let numbers: Vec<u64> = catalog.names_ever(id)?.iter().filter_map(|name| rows_number(name)).collect();
         // Only a reused ID can lose its name.
         if numbers.len() > 1 && numbers.contains(&number) {
@@ -143,16 +143,16 @@ fn restore_hidden(directory: &Path, number: u64, pointer_id: KeyspaceId) -> fjal
     // An ID that also had a higher number probably holds a later, unfinished snapshot. Among the rest, the highest ID is the
     // newest.
     let Some((_, id)) = candidates.into_iter().max() else { return Ok(false) };
-    manifest::verify(&set_aside_path(directory, id))?;
+    manifest::verify(&quarantine_path(directory, id))?;
     catalog.restore(id, &rows_name(number), pointer_id)?;
-    fs::rename(set_aside_path(directory, id), keyspace_path(directory, id))?;
+    fs::rename(quarantine_path(directory, id), keyspace_path(directory, id))?;
     sync_directory(&directory.join(KEYSPACES))?;
     sync_directory(directory)?;
     Ok(true)
 }
 
-fn set_aside(directory: &Path, id: KeyspaceId) -> io::Result<()> {
-    let target = set_aside_path(directory, id);
+fn quarantine(directory: &Path, id: KeyspaceId) -> io::Result<()> {
+    let target = quarantine_path(directory, id);
     if target.try_exists()? {
         // An interrupted start left this behind, and a released build has reused the ID since.
         fs::remove_dir_all(&target)?;
@@ -221,8 +221,8 @@ fn keyspace_path(directory: &Path, id: KeyspaceId) -> PathBuf {
     directory.join(KEYSPACES).join(id.to_string())
 }
 
-fn set_aside_path(directory: &Path, id: KeyspaceId) -> PathBuf {
-    directory.join(format!("{SET_ASIDE_PREFIX}{id}"))
+fn quarantine_path(directory: &Path, id: KeyspaceId) -> PathBuf {
+    directory.join(format!("{QUARANTINE_PREFIX}{id}"))
 }
 
 /// Returns the IDs of the entries whose name consists of `prefix` and a number.

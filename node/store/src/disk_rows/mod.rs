@@ -185,9 +185,10 @@ fn detach(value: Slice) -> Bytes {
 
 /// A staged image. Its manifest is written along with its tables, so that finishing needs no free disk space.
 struct DiskReplacement {
-    tree: Arc<Tree>,
-    image: Version,
+    // Dropped in this order, so that the files are removed while the directory is still locked.
     manifest: PendingManifest,
+    image: Version,
+    tree: Arc<Tree>,
 }
 
 impl DiskReplacement {

@@ -153,7 +153,8 @@ fn a_repair_that_was_interrupted_is_finished_by_the_next_start() {
         if is_name_restored {
             drop(DiskRows::open(directory.path()).unwrap());
         }
-        fs::rename(directory.path().join(KEYSPACES).join("3"), directory.path().join("set-aside-3")).unwrap();
+        fs::rename(directory.path().join(KEYSPACES).join("3"), directory.path().join("quarantined-3"))
+            .unwrap();
         assert_eq!(all_rows(&DiskRows::open(directory.path()).unwrap()), rows);
     }
 }
