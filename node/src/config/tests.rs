@@ -134,8 +134,8 @@ fn errors_name_the_setting_its_value_and_what_would_be_right() {
             }),
             "nothing",
         ),
-        (said(|c| c.feature_level = 0), "feature_level is 0: it must be 1 to 3"),
-        (said(|c| c.feature_level = 4), "feature_level is 4: it must be 1 to 3"),
+        (said(|c| c.feature_level = 0), "feature_level is 0: it must be 1 to 4"),
+        (said(|c| c.feature_level = 5), "feature_level is 5: it must be 1 to 4"),
         (said(|c| c.tick_ms = 0), "tick_ms is 0: it must be 1 to 1000"),
         (said(|c| c.heartbeat_ms = 15), "heartbeat_ms is 15: it must be a multiple of tick_ms (10)"),
         (said(|c| c.election_timeout_ms = 240), "election_timeout_ms is 240: it must be at least five times"),
@@ -298,4 +298,13 @@ fn only_a_founder_has_a_slot_unless_it_is_told_one() {
 #[test]
 fn few_processors_have_no_threads_for_clients_alone() {
     assert_eq!([1, 2, 3, 8].map(threads_for_clients), [0, 0, 2, 7]);
+}
+
+#[test]
+fn the_console_works_under_the_advertised_name() {
+    let (advertise, console_hosts) = (Some("db1.example:3000".into()), Some("ingress.example".into()));
+    assert_eq!(
+        Config { advertise, console_hosts, ..valid() }.console().hosts,
+        ["ingress.example", "db1.example"]
+    );
 }

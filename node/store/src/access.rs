@@ -6,9 +6,9 @@
 //! The judge is pure. A node asks it when a request arrives. If roles or tokens have changed by the time at which the command is
 //! applied, it is asked again, so that no write of a caller is applied after its rights were revoked.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use bytes::Bytes;
 
@@ -18,6 +18,7 @@ use crate::command::{
 };
 use crate::error::StoreError;
 use crate::lease_table::Place;
+use crate::position::{EFFECTS_LEVEL, Position};
 use crate::row_store::RowSnapshot;
 use crate::rows::{self, TABLE_ROLES, TABLE_TOKENS};
 
@@ -49,6 +50,9 @@ pub struct Token {
     /// When it ends, in milliseconds of cluster time; 0: when it is revoked.
     #[prost(uint64, tag = "3")]
     pub ends_ms: u64,
+    /// The index of the entry that added it; 0 if that was below [`EFFECTS_LEVEL`].
+    #[prost(uint64, tag = "4")]
+    pub added_at: u64,
 }
 
 impl Token {
@@ -63,9 +67,17 @@ impl Token {
 pub struct Access {
     roles: BTreeMap<String, Role>,
     tokens: BTreeMap<String, Token>,
-    /// The rights of all names that a role lists.
-    named: HashMap<String, Arc<Rights>>,
+    /// All names and patterns that a role lists. Shared, so that a token change does not copy them.
+    members: Arc<HashMap<String, Member>>,
     anonymous: Arc<Rights>,
+}
+
+/// A name, or a pattern of service accounts, that roles list.
+#[derive(Debug, Default)]
+struct Member {
+    roles: Vec<Arc<str>>,
+    /// Computed on first use, so that the cost of a role change does not depend on the number of rules.
+    rights: OnceLock<Arc<Rights>>,
 }
 
 static EVERYTHING: LazyLock<Arc<Rights>> = LazyLock::new(|| Arc::new(Rights::of([&everything()], None)));
@@ -85,10 +97,10 @@ impl Default for Access {
         let mut access = Access {
             roles: first_roles(),
             tokens: BTreeMap::new(),
-            named: HashMap::new(),
+            members: Arc::default(),
             anonymous: Arc::clone(&EVERYTHING),
         };
-        access.find_rights();
+        access.index_members();
         access
     }
 }
@@ -107,7 +119,7 @@ impl Access {
             let (key, row) = row?;
             access.tokens.insert(name(&key), rows::decode(&key, row)?);
         }
-        access.find_rights();
+        access.index_members();
         Ok(access)
     }
 
@@ -131,51 +143,87 @@ impl Access {
         if ADMINISTRATORS.contains(&name) {
             return Arc::clone(&EVERYTHING);
         }
-        let listed = self.named.get(name).map(Arc::clone);
+        let cached =
+            |member: &Member| Arc::clone(member.rights.get_or_init(|| Arc::new(self.find_rights_of(name))));
+        let listed = self.members.get(name).map(cached);
         listed.unwrap_or_else(|| match Account::of(name) {
             Some(_) => Arc::new(self.find_rights_of(name)),
             None => Arc::clone(&self.anonymous),
         })
     }
 
-    fn find_rights(&mut self) {
-        let named = self.roles.values().flat_map(|role| &role.members);
-        let named = named.map(|name| (name.clone(), Arc::new(self.find_rights_of(name)))).collect();
+    /// Rebuilds the index of members, in time linear in their number.
+    fn index_members(&mut self) {
+        let count = self.roles.values().map(|role| role.members.len()).sum();
+        let mut members: HashMap<String, Member> = HashMap::with_capacity(count);
+        for (name, role) in &self.roles {
+            let name = Arc::<str>::from(name.as_str());
+            for member in &role.members {
+                members.entry(member.clone()).or_default().roles.push(Arc::clone(&name));
+            }
+        }
+        self.members = Arc::new(members);
         self.anonymous = Arc::new(self.find_rights_of(ANONYMOUS));
-        self.named = named;
     }
 
     fn find_rights_of(&self, name: &str) -> Rights {
         let account = Account::of(name);
-        let is_of = |role: &Role| role.members.iter().any(|member| is_meant(member, name, account.as_ref()));
-        let roles = self.roles.iter().filter(|(role, content)| *role == ANONYMOUS || is_of(content));
-        let rights = Rights::of(roles.clone().flat_map(|(_, role)| &role.allow), account.as_ref());
-        Rights { roles: roles.map(|(role, _)| role.clone()).collect(), ..rights }
+        let patterns: Vec<String> = account.iter().flat_map(Account::patterns).collect();
+        let members = patterns.iter().map(String::as_str).chain([name]).filter_map(|it| self.members.get(it));
+        let roles: BTreeSet<&str> =
+            members.flat_map(|member| &member.roles).map(|role| &**role).chain([ANONYMOUS]).collect();
+        let rules = roles.iter().filter_map(|role| self.roles.get(*role)).flat_map(|role| &role.allow);
+        let rights = Rights::of(rules, account.as_ref());
+        Rights { roles: roles.into_iter().map(str::to_owned).collect(), ..rights }
+    }
+
+    /// Returns the tokens of a name that have not expired, with their IDs.
+    pub(crate) fn valid_tokens<'a>(
+        &'a self,
+        name: &'a str,
+        now_ms: u64,
+    ) -> impl Iterator<Item = (&'a str, &'a Token)> {
+        let valid =
+            self.tokens.iter().filter(move |(_, token)| token.name == name && !token.has_ended(now_ms));
+        valid.map(|(id, token)| (id.as_str(), token))
+    }
+
+    /// Returns the rights of a caller, which are those of `anonymous` once its token is revoked or has expired.
+    pub(crate) fn current_rights(&self, caller: Option<&Caller>, now_ms: u64) -> Arc<Rights> {
+        match caller {
+            Some(caller) if !self.has_lost(caller, now_ms) => self.rights_of(&caller.name),
+            _ => Arc::clone(&self.anonymous),
+        }
     }
 
     /// What is missing for an operation that is about to be applied, if anything. Operations of the cluster itself, which come
     /// without a caller, are always allowed.
     pub(crate) fn refuses(
         &self,
-        at: u64,
-        now_ms: u64,
+        position: &Position,
         caller: Option<&Caller>,
         operation: &Operation,
     ) -> Option<Forbidden> {
         let rights = match caller {
             None if self.anonymous.is_admin || operation.is_of_cluster() => return None,
-            None => Arc::clone(&self.anonymous),
-            Some(caller) if caller.judged_at == at => return None,
-            Some(caller) if self.has_lost(caller, now_ms) => Arc::clone(&self.anonymous),
-            Some(caller) => self.rights_of(&caller.name),
+            Some(caller) if caller.judged_at == position.access => return None,
+            _ => self.current_rights(caller, position.time_ms),
         };
-        rights.judge(operation).err()
+        match operation {
+            Operation::GrantLease(_) if position.level() < EFFECTS_LEVEL => {
+                rights.check(Can::Write, Over::Any).err()
+            }
+            _ => rights.judge(operation).err(),
+        }
     }
 
-    /// Whether the owner of a place in a lock's queue may still have the lock, and write the key that shows it.
-    pub(crate) fn may_hold(&self, place: &Place, now_ms: u64) -> bool {
-        let has_token =
-            || self.tokens.values().any(|token| token.name == place.owner && !token.has_ended(now_ms));
+    /// Returns whether the waiter that was queued by the entry at `index` may still get the lock and write its key.
+    pub(crate) fn may_hold(&self, index: u64, place: &Place, now_ms: u64) -> bool {
+        let has_token = || match &place.token_id[..] {
+            // The waiter cannot have presented a token that was added after it was queued.
+            "" => self.valid_tokens(&place.owner, now_ms).any(|(_, token)| token.added_at < index),
+            id => self.is_valid(id, &place.owner, now_ms),
+        };
         let needs_none = ADMINISTRATORS.contains(&&place.owner[..]) || place.owner.starts_with(KUBERNETES);
         let rights = match self.anonymous.is_admin || needs_none || has_token() {
             true => self.rights_of(&place.owner),
@@ -187,8 +235,11 @@ impl Access {
 
     /// Whether the caller's token was revoked or has ended.
     fn has_lost(&self, caller: &Caller, now_ms: u64) -> bool {
-        let lives = |token: &Token| token.name == caller.name && !token.has_ended(now_ms);
-        !caller.token.is_empty() && !self.tokens.get(&caller.token).is_some_and(lives)
+        !caller.token.is_empty() && !self.is_valid(&caller.token, &caller.name, now_ms)
+    }
+
+    fn is_valid(&self, id: &str, name: &str, now_ms: u64) -> bool {
+        self.tokens.get(id).is_some_and(|token| token.name == name && !token.has_ended(now_ms))
     }
 
     /// Sets or removes a role. Returns whether it existed, and what its row is now. Roles that always exist only lose what was
@@ -209,12 +260,17 @@ impl Access {
             Some(role) => self.roles.insert(put.name.clone(), role.clone()),
             None => self.roles.remove(&put.name),
         };
-        self.find_rights();
+        self.index_members();
         Ok((before.is_some(), role))
     }
 
     /// Adds a token, and forgets those that ended long ago. Returns their IDs.
-    pub(crate) fn add_token(&mut self, add: &AddToken, now_ms: u64) -> Result<(Token, Vec<String>), Limit> {
+    pub(crate) fn add_token(
+        &mut self,
+        add: &AddToken,
+        now_ms: u64,
+        added_at: Option<u64>,
+    ) -> Result<(Token, Vec<String>), Limit> {
         let old = |token: &Token| token.has_ended(now_ms.saturating_sub(ENDED_FOR_MS));
         let old = self.tokens.iter().filter(|(_, token)| old(token)).map(|(id, _)| id.clone());
         let old: Vec<String> = old.collect();
@@ -225,19 +281,15 @@ impl Access {
             self.tokens.remove(id);
         }
         let ends_ms = if add.ttl_ms == 0 { 0 } else { now_ms.saturating_add(add.ttl_ms) };
-        let token = Token { name: add.name.clone(), digest: Bytes::copy_from_slice(&add.digest), ends_ms };
+        let (digest, added_at) = (Bytes::copy_from_slice(&add.digest), added_at.unwrap_or_default());
+        let token = Token { name: add.name.clone(), digest, ends_ms, added_at };
         self.tokens.insert(add.id.clone(), token.clone());
         Ok((token, old))
     }
 
-    /// Revokes tokens. Returns their IDs.
-    pub(crate) fn revoke_tokens(&mut self, revoke: &RevokeTokens) -> Vec<String> {
-        let is_meant = |id: &String, token: &Token| match &revoke.id[..] {
-            "" => token.name == revoke.name,
-            wanted => id == wanted,
-        };
-        let revoked = self.tokens.extract_if(.., |id, token| is_meant(id, token));
-        revoked.map(|(id, _)| id).collect()
+    /// Revokes tokens, and returns them with their IDs.
+    pub(crate) fn revoke_tokens(&mut self, revoke: &RevokeTokens) -> Vec<(String, Token)> {
+        self.tokens.extract_if(.., |id, token| revoke.matches(id, &token.name)).collect()
     }
 }
 
@@ -252,15 +304,12 @@ impl<'a> Account<'a> {
         let (namespace, account) = name.strip_prefix(KUBERNETES)?.split_once('/')?;
         Some(Account { namespace, account })
     }
-}
 
-/// Whether a role's member means this name. For service accounts, `*` stands for any namespace or account.
-fn is_meant(member: &str, name: &str, account: Option<&Account<'_>>) -> bool {
-    let fits = |pattern: &str, part: &str| pattern == "*" || pattern == part;
-    member == name
-        || account.zip(Account::of(member)).is_some_and(|(account, member)| {
-            fits(member.namespace, account.namespace) && fits(member.account, account.account)
-        })
+    /// Returns the role members with a `*` that match this account.
+    fn patterns(&self) -> [String; 3] {
+        [(self.namespace, "*"), ("*", self.account), ("*", "*")]
+            .map(|(namespace, account)| format!("{KUBERNETES}{namespace}/{account}"))
+    }
 }
 
 /// A rule as it is for this caller. In its prefix, `{namespace}` and `{account}` stand for those of a service account, and mean
@@ -424,7 +473,9 @@ impl Rights {
             }
             Operation::Txn(txn) => self.judge_txn(txn),
             Operation::Steps(steps) => self.judge_steps(steps),
-            Operation::GrantLease(_) => self.check(Can::Write, Over::Any),
+            Operation::GrantLease(_) => {
+                self.check(Can::Lock, Over::Any).or_else(|_| self.check(Can::Write, Over::Any))
+            }
             Operation::OpenSession(_) | Operation::KeepLease(_) | Operation::RevokeLease(_) => {
                 self.check(Can::Anything, Over::Any)
             }
@@ -586,24 +637,56 @@ mod tests {
     }
 
     #[test]
+    fn a_role_change_with_ten_thousand_members_takes_at_most_50_ms_of_cpu_time() {
+        let cpu_time = || {
+            let now = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+            std::time::Duration::try_from(now).unwrap()
+        };
+        let mut before = access(&[(ANONYMOUS, Role::default())]);
+        for team in 0..100 {
+            let allow = (0..10).map(|nth| rule(&format!("{team}/{nth}/"), &[Can::Read])).collect();
+            let members = (0..100).map(|nth| format!("user-{team}-{nth}")).collect();
+            before.roles.insert(format!("team-{team}"), Role { allow, members });
+        }
+        for (id, name) in before.roles.values().flat_map(|role| &role.members).enumerate() {
+            before.tokens.insert(id.to_string(), Token { name: name.clone(), ..Token::default() });
+        }
+        before.index_members();
+        let put =
+            PutRole { name: "new".into(), role: Some(role(&[rule("new/", &[Can::Read])], &["user-7-7"])) };
+
+        let started = cpu_time();
+        let mut after = before.clone(); // readers keep the previous state
+        after.put_role(&put).unwrap();
+        drop(before);
+        let took = cpu_time() - started;
+
+        println!("a role change took {took:?} of CPU time");
+        assert!(took.as_millis() < 50, "{took:?}");
+        assert_eq!(after.rights_of("user-7-7").roles(), [ANONYMOUS, "new", "team-7"]);
+    }
+
+    #[test]
     fn a_command_is_judged_again_only_if_something_has_changed_since() {
         let mut access =
             access(&[(ANONYMOUS, Role::default()), ("shop", role(&[rule("a", &[Can::Write])], &["web"]))]);
         let add = AddToken { id: "1".into(), name: "web".into(), digest: Bytes::new(), ttl_ms: 0 };
-        access.add_token(&add, 5).unwrap();
+        access.add_token(&add, 5, None).unwrap();
         let put = |key: &'static str| {
             Operation::Put(crate::command::Put { key: key.into(), ..crate::command::Put::default() })
         };
         let caller = |judged_at| Caller { name: "web".into(), token: "1".into(), judged_at };
-        let refuses =
-            |access: &Access, caller: Option<&Caller>, key| access.refuses(7, 9, caller, &put(key)).is_some();
+        let position = Position { access: 7, time_ms: 9, ..Position::default() };
+        let refuses = |access: &Access, caller: Option<&Caller>, key| {
+            access.refuses(&position, caller, &put(key)).is_some()
+        };
         assert!(!refuses(&access, Some(&caller(7)), "b"), "it was judged by these roles");
         assert!(refuses(&access, Some(&caller(6)), "b") && !refuses(&access, Some(&caller(6)), "a"));
         assert!(refuses(&access, None, "a"));
-        assert_eq!(access.revoke_tokens(&RevokeTokens { id: String::new(), name: "web".into() }), ["1"]);
+        assert_eq!(access.revoke_tokens(&RevokeTokens { id: String::new(), name: "web".into() })[0].0, "1");
         assert!(refuses(&access, Some(&caller(6)), "a"), "its token was revoked");
         let expire = Operation::Expire(crate::command::Expire { limit: 1 });
-        assert_eq!(access.refuses(7, 9, None, &expire), None, "the cluster asks for this itself");
+        assert_eq!(access.refuses(&position, None, &expire), None, "the cluster asks for this itself");
     }
 
     #[test]
@@ -615,13 +698,13 @@ mod tests {
             digest: Bytes::new(),
             ttl_ms,
         };
-        let (token, _) = access.add_token(&add(0, 10), 100).unwrap();
+        let (token, _) = access.add_token(&add(0, 10), 100, None).unwrap();
         assert!(!token.has_ended(109) && token.has_ended(110));
         for id in 1..TOKENS_MAX {
-            access.add_token(&add(id, 0), 100).unwrap();
+            access.add_token(&add(id, 0), 100, None).unwrap();
         }
-        assert_eq!(access.add_token(&add(TOKENS_MAX, 0), 110), Err(Limit::Tokens));
-        let (_, forgotten) = access.add_token(&add(TOKENS_MAX, 0), 110 + ENDED_FOR_MS).unwrap();
+        assert_eq!(access.add_token(&add(TOKENS_MAX, 0), 110, None), Err(Limit::Tokens));
+        let (_, forgotten) = access.add_token(&add(TOKENS_MAX, 0), 110 + ENDED_FOR_MS, None).unwrap();
         assert_eq!(forgotten, ["0"]);
     }
 }

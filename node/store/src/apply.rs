@@ -10,7 +10,7 @@ use prost::Message;
 
 use crate::batch::{met, no_lease, small_tables_and_leases};
 use crate::command::{
-    AccessChanged, Answer, ClearDone, Compact, Condition, ConditionKind, Delete, DeleteDone, Nothing,
+    AccessChanged, Answer, Caller, ClearDone, Compact, Condition, ConditionKind, Delete, DeleteDone, Nothing,
     Operation, PreconditionFailed, Put, PutDone, Reply, SessionOpened, SetFeatureLevel,
 };
 use crate::error::{ApplyError, StoreError};
@@ -41,13 +41,14 @@ impl Put {
 const REGULARLY_MS: u64 = 15 * 60_000;
 
 impl Store {
-    /// Applies an operation for a caller; an empty name: none.
+    /// Applies an operation for a caller, if there is one.
     pub(crate) fn apply_operation(
         &mut self,
         index: u64,
         operation: &Operation,
-        by: &str,
+        caller: Option<&Caller>,
     ) -> Result<Reply, ApplyError> {
+        let (by, token_id) = caller.map_or(("", ""), |caller| (&caller.name, &caller.token));
         let condition = match operation {
             Operation::Put(put) => put.condition.as_ref(),
             Operation::Delete(delete) => delete.condition.as_ref(),
@@ -79,10 +80,10 @@ impl Store {
             Operation::KeepLease(keep) => Ok(self.keep_lease(keep, by)),
             Operation::RevokeLease(revoke) => self.revoke_lease(revoke, by),
             Operation::Expire(expire) => self.expire_due(expire),
-            Operation::AcquireLock(asked) => self.acquire_lock(index, asked, by),
+            Operation::AcquireLock(asked) => self.acquire_lock(index, asked, by, token_id),
             Operation::ReleaseLock(release) => self.release_lock(release),
             Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_) => {
-                Ok(self.change_access(index, operation))
+                self.change_access(index, operation)
             }
         };
         let answer = answer.map_err(|source| ApplyError::Store { index, source })?;
@@ -313,13 +314,14 @@ impl Store {
     }
 
     fn open_session(&mut self, index: u64, by: &str) -> Result<Answer, StoreError> {
+        let has_quota = self.checks_effects() && !self.access.rights_of(by).is_admin();
         let mut small = SmallTableLayers {
             active: &mut self.active.small,
             frozen: self.frozen.as_ref().map(|frozen| &frozen.small),
             row_store: &*self.layers.row_store,
         };
         // The entry's index is unique, and the same on every node.
-        let opened = self.sessions.open_session(&mut small, self.position.time_ms, index, by)?;
+        let opened = self.sessions.open_session(&mut small, self.position.time_ms, index, by, has_quota)?;
         Ok(if opened {
             Answer::SessionOpened(SessionOpened { session: index })
         } else {
@@ -337,13 +339,13 @@ impl Store {
     }
 
     /// Changes roles or tokens.
-    fn change_access(&mut self, index: u64, operation: &Operation) -> Answer {
-        let now_ms = self.position.time_ms;
+    fn change_access(&mut self, index: u64, operation: &Operation) -> Result<Answer, StoreError> {
+        let (now_ms, checks_effects) = (self.position.time_ms, self.checks_effects());
         let access = Arc::make_mut(&mut self.access);
         let small = &mut self.active.small;
         let existed = match operation {
             Operation::PutRole(put) => match access.put_role(put) {
-                Err(limit) => return met(limit),
+                Err(limit) => return Ok(met(limit)),
                 Ok((existed, role)) => {
                     let key = rows::row_key(TABLE_ROLES, put.name.as_bytes());
                     match role {
@@ -353,28 +355,42 @@ impl Store {
                     u64::from(existed)
                 }
             },
-            Operation::AddToken(add) => match access.add_token(add, now_ms) {
-                Err(limit) => return met(limit),
-                Ok((token, forgotten)) => {
-                    for id in forgotten {
-                        small.delete(rows::row_key(TABLE_TOKENS, id.as_bytes()));
+            Operation::AddToken(add) => {
+                match access.add_token(add, now_ms, checks_effects.then_some(index)) {
+                    Err(limit) => return Ok(met(limit)),
+                    Ok((token, forgotten)) => {
+                        for id in forgotten {
+                            small.delete(rows::row_key(TABLE_TOKENS, id.as_bytes()));
+                        }
+                        let key = rows::row_key(TABLE_TOKENS, add.id.as_bytes());
+                        small.put(key, token.encode_to_vec().into(), false);
+                        0
                     }
-                    let key = rows::row_key(TABLE_TOKENS, add.id.as_bytes());
-                    small.put(key, token.encode_to_vec().into(), false);
-                    0
                 }
-            },
+            }
             Operation::RevokeTokens(revoke) => {
                 let revoked = access.revoke_tokens(revoke);
-                for id in &revoked {
+                for (id, _) in &revoked {
                     small.delete(rows::row_key(TABLE_TOKENS, id.as_bytes()));
+                }
+                // All tokens that one entry revokes belong to the same name.
+                if let Some((_, token)) = revoked.first()
+                    && checks_effects
+                    && access.valid_tokens(&token.name, now_ms).next().is_none()
+                {
+                    let mut small = SmallTableLayers {
+                        active: small,
+                        frozen: self.frozen.as_ref().map(|frozen| &frozen.small),
+                        row_store: &*self.layers.row_store,
+                    };
+                    self.sessions.close_all_of(&mut small, &token.name)?;
                 }
                 revoked.len() as u64
             }
             _ => 0,
         };
         self.position.access = index;
-        Answer::AccessChanged(AccessChanged { existed })
+        Ok(Answer::AccessChanged(AccessChanged { existed }))
     }
 
     fn set_feature_level(&mut self, set: &SetFeatureLevel) -> Answer {

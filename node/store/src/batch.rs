@@ -249,6 +249,7 @@ impl Store {
         index: u64,
         asked: &AcquireLock,
         by: &str,
+        token_id: &str,
     ) -> Result<Answer, StoreError> {
         let ttl_ms = match asked.lease {
             0 => asked.ttl_ms,
@@ -261,7 +262,9 @@ impl Store {
         if let (0, Some((token, _))) = (asked.wait_ms, self.leases.holder(&asked.name)) {
             return Ok(Answer::LockBusy(LockBusy { token }));
         }
-        let place = Place { ttl_ms, ..Place::asked(asked, index, self.position.time_ms, by) };
+        // An older build would not store the ID, and the members would later disagree about the waiter.
+        let token_id = if self.checks_effects() { token_id.to_owned() } else { String::new() };
+        let place = Place { ttl_ms, token_id, ..Place::asked(asked, index, self.position.time_ms, by) };
         if let Err(limit) = self.leases.room_for_place(&place) {
             return Ok(met(limit));
         }
@@ -304,7 +307,7 @@ impl Store {
             self.give_up_places_of(token, staged);
         }
         while let Some((next, place)) = self.leases.holder(&place.name).filter(|(_, next)| !next.held) {
-            if self.access.may_hold(&place, self.position.time_ms) {
+            if self.access.may_hold(next, &place, self.position.time_ms) {
                 return self.hold_lock(next, place, staged);
             }
             let (mut small, leases) = small_tables_and_leases!(self);

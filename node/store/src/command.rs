@@ -25,8 +25,17 @@ const HEADER_BYTES: usize = 9;
 
 /// Encodes a command for the log, with the time not yet stamped.
 pub fn encode(command: &Command) -> Bytes {
+    encode_at(command.required_level(), command)
+}
+
+/// Encodes a command that needs a feature level and does nothing else. Proposing it makes the leader raise the level once all
+/// members support it.
+pub fn encode_level_request(level: u32) -> Bytes {
+    encode_at(level, &Command::of(Operation::SetFeatureLevel(SetFeatureLevel { level })))
+}
+
+fn encode_at(level: u32, command: &Command) -> Bytes {
     let mut buffer = BytesMut::with_capacity(HEADER_BYTES + command.encoded_len());
-    let level = command.required_level();
     buffer.put_u8(u8::try_from(level).unwrap_or(u8::MAX));
     buffer.put_u64_le(0);
     command.encode_raw(&mut buffer);

@@ -76,6 +76,9 @@ pub(crate) struct Place {
     /// When it came to hold the lock, in milliseconds of cluster time; 0: it does not yet, or nobody noted it.
     #[prost(uint64, tag = "10")]
     pub(crate) held_since_ms: u64,
+    /// The ID of the access token that the owner presented; empty if there was none, or below [`crate::EFFECTS_LEVEL`].
+    #[prost(string, tag = "11")]
+    pub(crate) token_id: String,
 }
 
 impl Place {
@@ -93,6 +96,7 @@ impl Place {
             owner: by.to_owned(),
             holder: asked.holder.clone(),
             held_since_ms: 0,
+            token_id: String::new(),
         }
     }
 
@@ -173,6 +177,8 @@ pub(crate) struct Table {
     pub(crate) keys: SkipMap<(u64, Bytes), AtomicU64>,
     /// By name and token, and so in queue order.
     pub(crate) places: SkipMap<(Bytes, u64), PlaceEntry>,
+    /// The lock name of each place, by lease and token.
+    by_lease: SkipMap<(u64, u64), Bytes>,
     /// The number of places in each queue; no entry for empty queues.
     lengths: SkipMap<Bytes, AtomicU64>,
 }
@@ -229,6 +235,7 @@ impl Table {
     /// Adds a place.
     pub(crate) fn add_place(&self, token: u64, place: Place) {
         let name = place.name.clone();
+        self.by_lease.insert((place.lease, token), name.clone());
         let held_since_ms = AtomicU64::new(place.held_since_ms);
         let entry = PlaceEntry { held: AtomicBool::new(place.held), held_since_ms, place };
         self.places.insert((name.clone(), token), entry);
@@ -249,12 +256,31 @@ impl Table {
     /// Removes a place.
     pub(crate) fn remove_place(&self, name: Bytes, token: u64) -> Option<Place> {
         let removed = self.places.remove(&(name.clone(), token))?.value().place();
+        self.by_lease.remove(&(removed.lease, token));
         if let Some(length) = self.lengths.get(&name)
             && length.value().fetch_sub(1, Ordering::Relaxed) == 1
         {
             length.remove();
         }
         Some(removed)
+    }
+
+    /// Returns a place in the queue of a lock.
+    pub(crate) fn place(&self, name: &Bytes, token: u64) -> Option<Place> {
+        self.places.get(&(name.clone(), token)).map(|entry| entry.value().place())
+    }
+
+    /// Returns the token and lock name of each place that ends with a lease, in order of token.
+    pub(crate) fn places_of(&self, lease: u64) -> impl Iterator<Item = (u64, Bytes)> + '_ {
+        let all = from(&self.by_lease, Bound::Included((lease, 0)));
+        all.take_while(move |entry| entry.key().0 == lease)
+            .map(|entry| (entry.key().1, entry.value().clone()))
+    }
+
+    /// Returns whether a name waits for any lock. Scans all queues.
+    pub(crate) fn is_waiting(&self, owner: &str) -> bool {
+        from(&self.places, Bound::Unbounded)
+            .any(|entry| entry.value().place.owner == owner && !entry.value().held.load(Ordering::Relaxed))
     }
 
     /// The queue of a lock.

@@ -47,7 +47,6 @@ pub(crate) struct Leases {
     pub(crate) table: Arc<Table>,
     lease_of: HashMap<Bytes, u64>,
     order: BTreeSet<(u64, Due)>,
-    tokens_of: BTreeSet<(u64, u64)>,
     lock_of: HashMap<u64, Bytes>,
     /// The total size of all places, in bytes.
     place_bytes: usize,
@@ -63,7 +62,6 @@ impl Leases {
             table: Arc::default(),
             lease_of: HashMap::new(),
             order: BTreeSet::new(),
-            tokens_of: BTreeSet::new(),
             lock_of: HashMap::new(),
             place_bytes: 0,
             moved_places: Vec::new(),
@@ -90,7 +88,6 @@ impl Leases {
     }
 
     fn note_place(&mut self, token: u64, place: Place) {
-        self.tokens_of.insert((place.lease, token));
         self.lock_of.insert(token, place.name.clone());
         if !place.held {
             self.order.insert((place.wait_until_ms, Due::Wait(token)));
@@ -268,7 +265,7 @@ impl Leases {
 
     /// The tokens of places that end with a lease.
     pub(crate) fn tokens_of(&self, lease: u64) -> Vec<u64> {
-        self.tokens_of.range((lease, 0)..=(lease, u64::MAX)).map(|(_, token)| *token).collect()
+        self.table.places_of(lease).map(|(token, _)| token).collect()
     }
 
     /// Whether a place holds its lock.
@@ -303,7 +300,6 @@ impl Leases {
         let name = self.lock_of.remove(&token)?;
         let place = self.table.remove_place(name, token)?;
         self.place_bytes -= place.bytes();
-        self.tokens_of.remove(&(place.lease, token));
         if !place.held {
             self.order.remove(&(place.wait_until_ms, Due::Wait(token)));
         }

@@ -115,7 +115,7 @@ impl Model {
         }
         self.sessions.retain(|_, session| session.used_ms + self.config.session_ttl_ms > now_ms);
 
-        if let Some(missing) = self.lacks(command) {
+        if let Some(missing) = self.lacks(command).or_else(|| self.lacks_for_effects(command)) {
             return answer(Answer::Forbidden(missing));
         }
         let by = command.caller.as_ref().map_or("", |caller| &caller.name);
@@ -159,6 +159,12 @@ impl Model {
 
         let Some(operation) = &command.operation else { panic!("a command without an operation") };
         let reply = answer(self.operate(index, operation, by));
+        // A place that this entry created has the entry's index as its token.
+        if let Some(caller) = command.caller.as_ref().filter(|_| self.checks_effects())
+            && let Some(place) = self.locks.values_mut().find_map(|queue| queue.get_mut(&index))
+        {
+            place.token_id.clone_from(&caller.token);
+        }
         if reply.answer.as_ref().is_some_and(Answer::is_refusal) {
             return reply;
         }
@@ -247,7 +253,10 @@ impl Model {
                 Answer::Clear(ClearDone { deleted, revision: self.revision })
             }
             Operation::OpenSession(_) => {
-                if self.sessions.len() >= self.config.session_limit {
+                let has_quota = self.checks_effects() && !self.is_admin(by);
+                let reserved =
+                    self.sessions.values().filter(|session| has_quota && session.owner == by).count();
+                if self.sessions.len() + reserved >= self.config.session_limit {
                     return Answer::ReplyTableFull(Nothing {});
                 }
                 let session =

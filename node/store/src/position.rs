@@ -13,8 +13,11 @@ use crate::rows::{self, FORMAT, META_KEY, MetaRow};
 pub const FIRST_LEVEL: u32 = 1;
 
 /// The highest feature level that this build supports. 2: transactions, leases, locks, and compaction by age.
-/// 3: callers, roles and tokens.
-pub const FEATURE_LEVEL: u32 = 3;
+/// 3: callers, roles and tokens. 4: [`EFFECTS_LEVEL`].
+pub const FEATURE_LEVEL: u32 = 4;
+
+/// The feature level from which the store authorizes indirect effects through leases, locks and sessions.
+pub const EFFECTS_LEVEL: u32 = 4;
 
 /// The position of a state in the log, and other data about the state as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -30,6 +30,8 @@ pub struct Stats {
     pub reply_entries: u64,
     /// Open sessions.
     pub sessions: u64,
+    /// The maximum number of open sessions.
+    pub session_limit: u64,
     /// The number of recorded replies in all sessions together.
     pub session_replies: u64,
     /// Leases.

@@ -35,6 +35,8 @@ pub(crate) struct Sessions {
     order: BTreeSet<(u64, u64)>,
     /// The number of recorded replies in all sessions.
     replies: usize,
+    /// The numbers of the sessions of each name that has any.
+    by_owner: BTreeMap<Box<str>, BTreeSet<u64>>,
 }
 
 struct Session {
@@ -49,13 +51,15 @@ struct Session {
 impl Sessions {
     /// Reads the sessions from the row store.
     pub(crate) fn open(row_store: &dyn RowSnapshot, limits: SessionLimits) -> Result<Self, StoreError> {
-        let mut open = Self { limits, sessions: BTreeMap::new(), order: BTreeSet::new(), replies: 0 };
+        let (sessions, order, by_owner) = Default::default();
+        let mut open = Self { limits, sessions, order, replies: 0, by_owner };
         let end = [TABLE_SESSIONS + 1];
         for row in row_store.scan(Bound::Included(&[TABLE_SESSIONS]), Bound::Excluded(&end)) {
             let (row_key, row) = row?;
             let number = rows::read_number(&row_key[1..])?;
             let row: SessionRow = rows::decode(&row_key, row)?;
             open.order.insert((row.used_ms, number));
+            open.by_owner.entry(row.owner.as_str().into()).or_default().insert(number);
             open.sessions.insert(
                 number,
                 Session {
@@ -124,6 +128,12 @@ impl Sessions {
     fn drop_session(&mut self, small: &mut SmallTableLayers<'_>, number: u64) -> Result<(), StoreError> {
         let Some(session) = self.sessions.remove(&number) else { return Ok(()) };
         self.order.remove(&(session.used_ms, number));
+        if let Some(owned) = self.by_owner.get_mut(&session.owner) {
+            owned.remove(&number);
+            if owned.is_empty() {
+                self.by_owner.remove(&session.owner);
+            }
+        }
         self.replies -= session.recorded.len();
         for sequence in session.recorded {
             small.forget(TABLE_SESSION_REPLIES, &rows::session_key(number, sequence))?;
@@ -132,15 +142,28 @@ impl Sessions {
         Ok(())
     }
 
-    /// Opens a session with a number that was never used. Returns `false` if there are too many.
+    /// Closes all sessions of a name.
+    pub(crate) fn close_all_of(
+        &mut self,
+        small: &mut SmallTableLayers<'_>,
+        owner: &str,
+    ) -> Result<(), StoreError> {
+        let owned = self.by_owner.remove(owner).unwrap_or_default();
+        owned.into_iter().try_for_each(|number| self.drop_session(small, number))
+    }
+
+    /// Opens a session with a number that was never used. Returns `false` if there are too many. An owner that `has_quota` must
+    /// hold fewer sessions than are free, so that it cannot take them all.
     pub(crate) fn open_session(
         &mut self,
         small: &mut SmallTableLayers<'_>,
         now_ms: u64,
         number: u64,
         owner: &str,
+        has_quota: bool,
     ) -> Result<bool, StoreError> {
-        while self.sessions.len() >= self.limits.sessions {
+        let reserved = |this: &Self| this.by_owner.get(owner).filter(|_| has_quota).map_or(0, BTreeSet::len);
+        while self.sessions.len() + reserved(self) >= self.limits.sessions {
             if !self.expire_one(small, now_ms)? {
                 return Ok(false);
             }
@@ -149,6 +172,7 @@ impl Sessions {
             Session { owner: owner.into(), used_ms: now_ms, lowest_unfinished: 0, recorded: BTreeSet::new() };
         put_session(small, number, &session, true);
         self.sessions.insert(number, session);
+        self.by_owner.entry(owner.into()).or_default().insert(number);
         self.order.insert((now_ms, number));
         Ok(true)
     }

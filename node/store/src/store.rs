@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use crate::access::Access;
 use crate::ages::Ages;
-use crate::command::{self, Answer, Command, Nothing, Operation, Reply, RequestId};
+use crate::command::{self, Answer, Caller, Command, Nothing, Operation, Reply, RequestId};
 use crate::config::StoreConfig;
 use crate::counts::Counts;
 use crate::digest;
@@ -211,12 +211,11 @@ impl Store {
         // If the leader's clock ran backwards, that would be a bug, but it must not bring expired replies back to life.
         self.position.time_ms = self.position.time_ms.max(time_ms);
         self.expire().map_err(|source| ApplyError::Store { index, source })?;
-        let refused =
-            self.access.refuses(self.position.access, self.position.time_ms, caller.as_ref(), &operation);
+        let refused = self.missing_permission(caller.as_ref(), &operation);
         let by = caller.as_ref().map_or("", |caller| &caller.name);
         let reply = match refused {
             Some(missing) => refusal(Answer::Forbidden(missing)),
-            None => self.apply_request(index, request, &operation, by)?,
+            None => self.apply_request(index, request, &operation, caller.as_ref())?,
         };
         self.ages.note(self.position.time_ms, self.position.revision, self.config.history_age_ms);
         self.position.applied_index = index;
@@ -260,9 +259,10 @@ impl Store {
         index: u64,
         request: Option<RequestId>,
         operation: &Operation,
-        by: &str,
+        caller: Option<&Caller>,
     ) -> Result<Reply, ApplyError> {
-        let Some(request) = request else { return self.apply_operation(index, operation, by) };
+        let Some(request) = request else { return self.apply_operation(index, operation, caller) };
+        let by = caller.map_or("", |caller| &caller.name);
         let now_ms = self.position.time_ms;
         let admission = {
             let mut small = SmallTableLayers {
@@ -283,7 +283,7 @@ impl Store {
             Admission::Full => return Ok(refusal(Answer::ReplyTableFull(Nothing {}))),
             Admission::Expired => return Ok(refusal(Answer::SessionExpired(Nothing {}))),
         }
-        let reply = self.apply_operation(index, operation, by)?;
+        let reply = self.apply_operation(index, operation, caller)?;
         if reply.is_recorded() {
             let mut small = SmallTableLayers {
                 active: &mut self.active.small,
@@ -338,6 +338,7 @@ impl Store {
             overlay_bytes: (self.active_bytes() + frozen_bytes) as u64,
             reply_entries: self.replies.len() as u64,
             sessions: self.sessions.len() as u64,
+            session_limit: self.config.session_limit as u64,
             session_replies: self.sessions.replies() as u64,
             leases: leases as u64,
             leased_keys: leased_keys as u64,

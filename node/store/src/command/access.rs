@@ -93,6 +93,13 @@ pub struct RevokeTokens {
     pub name: String,
 }
 
+impl RevokeTokens {
+    /// Returns whether this revokes the token with this ID and name.
+    pub fn matches(&self, id: &str, name: &str) -> bool {
+        if self.id.is_empty() { self.name == name } else { self.id == id }
+    }
+}
+
 /// Roles or tokens were set or removed.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AccessChanged {
@@ -113,4 +120,16 @@ pub struct Forbidden {
     /// The first one after the range; `None`: no end.
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub end: Option<Bytes>,
+}
+
+impl Forbidden {
+    /// Reports a missing permission on a key or lock whose name the caller may not learn. The range is empty.
+    pub fn undisclosed(can: Can) -> Forbidden {
+        Forbidden { can: can as i32, start: Bytes::new(), end: Some(Bytes::new()) }
+    }
+
+    /// Returns whether this was created by [`Forbidden::undisclosed`].
+    pub fn is_undisclosed(&self) -> bool {
+        *self == Forbidden::undisclosed(self.can())
+    }
 }

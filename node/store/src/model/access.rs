@@ -8,8 +8,10 @@ use super::Model;
 use super::several::ModelPlace;
 use crate::access::{ADMIN, ANONYMOUS, end_of_prefix};
 use crate::command::{
-    AccessChanged, Answer, Can, Command, Forbidden, Operation, Role, Rule, Span, StepKind, TxnOpKind, TxnTest,
+    AccessChanged, Answer, Caller, Can, Command, Forbidden, Operation, Role, Rule, Span, StepKind, TxnOpKind,
+    TxnTest,
 };
+use crate::position::EFFECTS_LEVEL;
 
 /// A token.
 #[derive(Debug, Clone, PartialEq)]
@@ -18,6 +20,8 @@ pub struct ModelToken {
     pub name: String,
     /// When it ends; 0: never.
     pub ends_ms: u64,
+    /// The index of the entry that added it; 0: unknown.
+    pub added_at: u64,
 }
 
 /// A right, and the range for which it is needed; without a range, some key is enough.
@@ -40,21 +44,79 @@ impl Model {
             if caller.judged_at == self.access {
                 return None;
             }
-            let lives = |token: &ModelToken| {
-                token.name == caller.name && (token.ends_ms == 0 || token.ends_ms > self.time_ms)
-            };
-            if caller.token.is_empty() || self.tokens.get(&caller.token).is_some_and(lives) {
-                name = &caller.name;
-            }
+            name = self.authenticated(caller);
         } else if matches!(
             operation,
             Operation::Compact(_) | Operation::SetFeatureLevel(_) | Operation::Expire(_)
         ) {
             return None;
         }
+        if matches!(operation, Operation::GrantLease(_))
+            && self.checks_effects()
+            && self.may(name, Can::Lock, &None)
+        {
+            return None;
+        }
         let (can, range) = needs(operation).into_iter().find(|(can, range)| !self.may(name, *can, range))?;
         let (start, end) = range.unwrap_or_default();
         Some(Forbidden { can: can as i32, start, end })
+    }
+
+    pub(super) fn checks_effects(&self) -> bool {
+        self.feature_level >= EFFECTS_LEVEL
+    }
+
+    fn is_valid(&self, token: &ModelToken, name: &str) -> bool {
+        token.name == name && (token.ends_ms == 0 || token.ends_ms > self.time_ms)
+    }
+
+    /// Returns the caller's name, or `anonymous` if its token is no longer valid.
+    fn authenticated<'a>(&self, caller: &'a Caller) -> &'a str {
+        let is_valid = self.tokens.get(&caller.token).is_some_and(|token| self.is_valid(token, &caller.name));
+        if caller.token.is_empty() || is_valid { &caller.name } else { ANONYMOUS }
+    }
+
+    /// Returns the first permission that the caller lacks on the keys and locks that would end with a lease or lock.
+    pub(super) fn lacks_for_effects(&self, command: &Command) -> Option<Forbidden> {
+        let by = command.caller.as_ref().map_or("", |caller| &caller.name);
+        let name = command.caller.as_ref().map_or(ANONYMOUS, |caller| self.authenticated(caller));
+        let keys_of = |lease: u64| {
+            let attached = self.leases.get(&lease).into_iter().flat_map(|lease| &lease.keys);
+            attached.filter(|(_, revision)| **revision > self.cleared).map(|(key, _)| (Can::Write, key))
+        };
+        let locks_of = |lease: u64, owner: &str| {
+            let is_foreign = owner.is_empty() || owner != by;
+            let mut locks = BTreeMap::new();
+            for (lock, queue) in &self.locks {
+                let places = queue.iter().filter(|(_, place)| is_foreign && place.lease == lease);
+                locks.extend(places.map(|(token, _)| (*token, (Can::Lock, lock))));
+            }
+            locks.into_values()
+        };
+        let needs: Vec<(Can, &Bytes)> = match command.operation.as_ref().filter(|_| self.checks_effects())? {
+            Operation::RevokeLease(revoke) => {
+                let owner = &self.leases.get(&revoke.lease).filter(|lease| !lease.ended)?.owner;
+                if (!owner.is_empty() && owner == by) || self.is_admin(by) {
+                    keys_of(revoke.lease).chain(locks_of(revoke.lease, owner)).collect()
+                } else {
+                    locks_of(revoke.lease, owner).filter(|_| owner.is_empty()).collect()
+                }
+            }
+            Operation::ReleaseLock(release) => {
+                let place = self.locks.get(&release.name)?.get(&release.token).filter(|place| place.held)?;
+                if place.lease == release.token {
+                    keys_of(place.lease).chain(locks_of(place.lease, &place.owner)).collect()
+                } else {
+                    keys_of(place.lease).filter(|(_, key)| **key == place.key).collect()
+                }
+            }
+            _ => return None,
+        };
+        let (can, key) = needs.into_iter().find(|(can, key)| !self.may_with_one(name, *can, key))?;
+        if !self.may_with_one(name, Can::Read, key) {
+            return Some(Forbidden::undisclosed(can));
+        }
+        Some(Forbidden { can: can as i32, start: key.clone(), end: Some([key, &b"\0"[..]].concat().into()) })
     }
 
     /// The prefixes with which a name can do something.
@@ -76,9 +138,11 @@ impl Model {
     }
 
     /// Whether whoever waits for a lock may still have it.
-    pub(super) fn may_hold(&self, name: &Bytes, place: &ModelPlace) -> bool {
-        let lives = |token: &ModelToken| token.ends_ms == 0 || token.ends_ms > self.time_ms;
-        let has_token = self.tokens.values().any(|token| token.name == place.owner && lives(token));
+    pub(super) fn may_hold(&self, name: &Bytes, index: u64, place: &ModelPlace) -> bool {
+        let mut valid = self.tokens.iter().filter(|(_, token)| self.is_valid(token, &place.owner));
+        let has_token = valid.any(|(id, token)| {
+            *id == place.token_id || (place.token_id.is_empty() && token.added_at < index)
+        });
         let needs_none =
             matches!(&place.owner[..], "root" | "local") || place.owner.starts_with("kubernetes:");
         let who = if has_token || needs_none { &place.owner } else { ANONYMOUS };
@@ -130,16 +194,23 @@ impl Model {
             }
             Operation::AddToken(add) => {
                 let ends_ms = if add.ttl_ms == 0 { 0 } else { self.time_ms + add.ttl_ms };
-                self.tokens.insert(add.id.clone(), ModelToken { name: add.name.clone(), ends_ms });
+                let added_at = if self.checks_effects() { index } else { 0 };
+                self.tokens.insert(add.id.clone(), ModelToken { name: add.name.clone(), ends_ms, added_at });
                 0
             }
             Operation::RevokeTokens(revoke) => {
-                let before = self.tokens.len();
+                let before = self.tokens.clone();
                 self.tokens.retain(|id, token| match &revoke.id[..] {
                     "" => token.name != revoke.name,
                     revoked => id != revoked,
                 });
-                (before - self.tokens.len()) as u64
+                for (id, revoked) in &before {
+                    let has_token = || self.tokens.values().any(|token| self.is_valid(token, &revoked.name));
+                    if self.checks_effects() && !self.tokens.contains_key(id) && !has_token() {
+                        self.sessions.retain(|_, session| session.owner != revoked.name);
+                    }
+                }
+                (before.len() - self.tokens.len()) as u64
             }
             other => panic!("{other:?} changes neither roles nor tokens"),
         };

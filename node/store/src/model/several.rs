@@ -47,6 +47,8 @@ pub struct ModelPlace {
     pub held: bool,
     /// The name that asked for it.
     pub owner: String,
+    /// The ID of the access token that the owner presented; empty: unknown.
+    pub token_id: String,
 }
 
 /// The new value, content type and lease of a key; `None`: it is deleted.
@@ -321,7 +323,16 @@ impl Model {
         let wait_until_ms = self.time_ms + asked.wait_ms;
         let (key, value) = (asked.key.clone(), asked.value.clone());
         let owner = by.to_owned();
-        let place = ModelPlace { lease, ttl_ms, wait_until_ms, key, value, held: false, owner };
+        let place = ModelPlace {
+            lease,
+            ttl_ms,
+            wait_until_ms,
+            key,
+            value,
+            held: false,
+            owner,
+            token_id: String::new(),
+        };
         self.locks.entry(asked.name.clone()).or_default().insert(index, place);
         let mut news = BTreeMap::new();
         if ahead == 0 {
@@ -383,7 +394,7 @@ impl Model {
         while let Some((next, place)) = self.locks.get(&name).and_then(|queue| queue.iter().next())
             && !place.held
         {
-            let (next, may_hold) = (*next, self.may_hold(&name, place));
+            let (next, may_hold) = (*next, self.may_hold(&name, *next, place));
             if may_hold {
                 return self.hold(&name, next, news);
             }

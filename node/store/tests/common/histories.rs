@@ -2,6 +2,7 @@
 
 use super::{command, text};
 
+use balsa_store::FEATURE_LEVEL;
 use balsa_store::command::{
     AcquireLock, AddToken, Caller, Can, Choice, Clear, Command, Compact, Comparison, Condition,
     ConditionKind, Delete, DeleteRange, Expire, Given, GrantLease, IdempotencyKey, KeepLease, Nothing,
@@ -229,7 +230,7 @@ fn any_operation() -> impl Strategy<Value = Operation> {
         2 => Just(Operation::OpenSession(OpenSession {})),
         2 => (0u64..60).prop_map(|revision| Operation::Compact(Compact::at(revision))),
         6 => any_change_of_access(),
-        1 => (0u32..=3).prop_map(|level| Operation::SetFeatureLevel(SetFeatureLevel { level })),
+        2 => prop_oneof![0..=FEATURE_LEVEL, Just(FEATURE_LEVEL)].prop_map(|level| Operation::SetFeatureLevel(SetFeatureLevel { level })),
     ]
 }
 
