@@ -2,7 +2,7 @@
 
 use crate::client::{Client, with_json};
 use crate::error::{ReadError, WriteError};
-use crate::transport::{Retry, plain};
+use crate::transport::{Retry, parse, plain};
 use balsa_wire::duration::format_ms;
 use balsa_wire::leases::{
     DetailedLockState, DetailedLocksAnswer, GrantLease, LeaseAnswer, LeaseState, LeasesAnswer, LockState,
@@ -58,6 +58,21 @@ impl Client {
     /// Who holds a lock, and how many wait for it.
     pub async fn lock_state(&self, name: &str) -> Result<LockState, ReadError> {
         self.read(lock_target(name)).await
+    }
+
+    /// Returns whether the lock is held with this fencing token. The read is linearizable, and skips the queue of calls.
+    pub(crate) async fn holds_lock(
+        &self,
+        name: &str,
+        token: u64,
+        timeout: Duration,
+    ) -> Result<bool, ReadError> {
+        let mut request = plain(Method::GET, lock_target(name), Retry::Harmless);
+        request.is_urgent = true;
+        let answer =
+            self.transport().call(&request, timeout).await.map_err(|(_, cause)| ReadError { cause })?;
+        let state: LockState = parse(&answer).map_err(|cause| ReadError { cause })?;
+        Ok(state.holder.is_some_and(|holder| holder.token == token))
     }
 
     /// Who holds a lock, by its own word, and since when.

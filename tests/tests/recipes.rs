@@ -1,6 +1,9 @@
 //! The client's features that combine several requests: locks and sessions (held, released and lost), transactions, and
 //! ranges.
 
+#[path = "recipes/exclusion.rs"]
+mod exclusion;
+
 use balsa_client::Client;
 use balsa_client::wire::problem::Code;
 use balsa_client::wire::txn::OpResult;

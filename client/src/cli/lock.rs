@@ -1,6 +1,6 @@
 //! `balsa lock` and `balsa elect`: run a command while a lock is held, and stop it when the lock is lost.
 
-use super::args::{ElectArgs, LockArgs};
+use super::args::{ElectArgs, FOREVER, LockArgs};
 use super::error::{CliError, unanswered};
 use super::output::Output;
 use super::{locks, value};
@@ -22,6 +22,8 @@ const GRACE: Duration = Duration::from_secs(5);
 const DANGER: u32 = 6;
 /// How often to check whether all processes that the command started are gone.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// The pause before a standby that has lost its lease tries to get another.
+const REQUEUE_PAUSE: Duration = Duration::from_secs(1);
 /// The environment variable that has the fencing token.
 const TOKEN_VARIABLE: &str = "BALSA_LOCK_TOKEN";
 /// What shells add to the number of a signal to make an exit code.
@@ -39,12 +41,12 @@ enum Ended {
 
 /// Runs a command under a lock; its exit code is the command's.
 pub(super) async fn lock(client: &Client, output: &Output, args: LockArgs) -> Result<u8, CliError> {
-    let mut asking = client.lock(args.name.as_str()).wait(args.wait).owner(owner(&args.command));
+    let mut asking = client.lock(args.name.as_str()).owner(owner(&args.command));
     if let Some(key) = args.show {
         let shown = args.value.unwrap_or_else(|| "held".to_owned());
         asking = asking.show(key, &value::json(shown.into_bytes(), value::QUOTE_IT)?);
     }
-    let ran = run_under(client, args.ttl, asking, output, &args.command, |_| {}).await;
+    let ran = run_under(client, args.ttl, args.wait, asking, output, &args.command, |_| {}).await;
     match ran {
         Err(CliError::Write(error)) if error.cause().code() == Some(Code::LockBusy) => {
             let state = client.lock_details(&args.name).await.ok().and_then(|state| state.holder);
@@ -68,32 +70,43 @@ fn owner(command: &[String]) -> String {
 /// Stands for an election, and runs a command, or waits, while it leads.
 pub(super) async fn elect(client: &Client, output: &Output, args: ElectArgs) -> Result<u8, CliError> {
     let value = value::json(args.value.into_bytes(), value::QUOTE_IT)?;
-    let asking =
-        client.lock(args.name.clone()).wait(args.wait).owner(owner(&args.command)).show(args.name, &value);
+    let asking = client.lock(args.name.clone()).owner(owner(&args.command)).show(args.name, &value);
     // Standard output is the command's.
     let tell = |lock: &Lock| output.leads(lock.name(), lock.token(), !args.command.is_empty());
-    run_under(client, args.ttl, asking, output, &args.command, tell).await
+    run_under(client, args.ttl, args.wait, asking, output, &args.command, tell).await
 }
 
 /// However this ends, it closes the session, and with it goes the lock, or the place in its queue.
 async fn run_under(
     client: &Client,
     ttl: Duration,
+    wait: Duration,
     asking: LockRequest,
     output: &Output,
     command: &[String],
     tell: impl FnOnce(&Lock),
 ) -> Result<u8, CliError> {
     let mut told = Told::listen()?;
-    let session = tokio::select! {
+    let mut session = tokio::select! {
         session = client.session(ttl) => session.map_err(unanswered)?,
         signal = told.word() => return Ok(by_signal(signal)),
     };
-    let ended = run_in(&session, ttl, asking, &mut told, command, tell).await;
+    let acquired = tokio::select! {
+        lock = acquire(client, &mut session, ttl, wait, asking, output) => Ok(lock),
+        signal = told.word() => Err(signal),
+    };
+    let ended = match acquired {
+        Ok(Ok(lock)) => run_holding(client, lock, ttl, &mut told, command, tell).await,
+        Ok(Err(error)) => Err(unanswered(error)),
+        Err(signal) => Ok(by_signal(signal)),
+    };
     let is_in_doubt = matches!(ended, Err(CliError::Write(WriteError::Unknown(_))));
     if !session.is_lost() {
         let failed = tokio::select! {
-            closed = session.close() => closed.err().map(|error| error.to_string()),
+            closed = session.close() => {
+                let error = closed.err().filter(|error| error.cause().code() != Some(Code::LeaseNotFound));
+                error.map(|error| error.to_string())
+            }
             _ = told.word() => Some("interrupted".to_owned()),
         };
         if let Some(why) = failed {
@@ -108,41 +121,74 @@ async fn run_under(
     ended
 }
 
-async fn run_in(
-    session: &KeptLease,
+/// Waits for the lock. A standby, which waits forever, replaces a session that it has lost, and queues again.
+async fn acquire(
+    client: &Client,
+    session: &mut KeptLease,
     ttl: Duration,
+    wait: Duration,
     asking: LockRequest,
+    output: &Output,
+) -> Result<Lock, WriteError> {
+    loop {
+        let acquired = asking.clone().wait(wait).dedicated_session(session).await;
+        let code = acquired.as_ref().err().and_then(|error| error.cause().code());
+        if wait != FOREVER || !(session.is_lost() || code == Some(Code::LeaseNotFound)) {
+            return acquired;
+        }
+        output.aside("balsa: the lease was lost while waiting for the lock; joining the queue again");
+        *session = loop {
+            tokio::time::sleep(REQUEUE_PAUSE).await;
+            match client.session(ttl).await {
+                Err(error) if error.cause().problem().is_none_or(|problem| problem.status >= 500) => {}
+                session => break session?,
+            }
+        };
+    }
+}
+
+/// Runs the command until it exits, the lock is lost, or a signal arrives.
+async fn run_holding(
+    client: &Client,
+    lock: Lock,
+    ttl: Duration,
     told: &mut Told,
     command: &[String],
     tell: impl FnOnce(&Lock),
 ) -> Result<u8, CliError> {
-    let lock = tokio::select! {
-        lock = asking.session(session) => lock.map_err(unanswered)?,
-        signal = told.word() => return Ok(by_signal(signal)),
-    };
+    let lost = |when: &str| Err(CliError::Failed(format!("the lock was lost{when}")));
+    if lock.is_lost() {
+        return lost(" before the command could start");
+    }
     tell(&lock);
     let mut running = match command.split_first() {
         None => None,
         Some((program, arguments)) => Some(Running::start(program, arguments, &lock)?),
     };
+    let margin = GRACE.min(ttl / DANGER);
     let ended = tokio::select! {
+        biased;
+        () = lock.ends_within(margin) => Ended::Lost,
         status = finished(&mut running) => Ended::Command(status?),
-        () = lock.sure_for_less_than(GRACE.min(ttl / DANGER)) => Ended::Lost,
         _ = told.word() => Ended::Told,
     };
-    match (ended, running) {
-        (Ended::Command(status), _) => Ok(exit_code(status)),
-        (Ended::Lost, running) => {
-            if let Some(mut running) = running {
-                // After that the next holder may start.
-                let latest = async { drop(tokio::time::timeout(GRACE, lock.lost()).await) };
-                running.end(latest).await?;
-            }
-            Err(CliError::Failed("the lock was lost, so the command was stopped".into()))
+    // Once the lock is lost, the next holder may start, so the command gets no more time.
+    let latest = async { drop(tokio::time::timeout(GRACE, lock.lost()).await) };
+    let status = match (ended, running) {
+        (Ended::Command(status), _) => status,
+        (Ended::Told, Some(mut running)) => running.end(latest).await?,
+        (Ended::Told, None) => return Ok(0), // without a command, it was to lead until interrupted
+        (Ended::Lost, None) => return lost(""),
+        (Ended::Lost, Some(mut running)) => {
+            running.end(latest).await?;
+            return lost(", so the command was stopped");
         }
-        (Ended::Told, Some(mut running)) => Ok(exit_code(running.end(tokio::time::sleep(GRACE)).await?)),
-        (Ended::Told, None) => Ok(0), // without a command, it was to lead until interrupted
+    };
+    // The lock may have been released since the last periodic check.
+    if lock.is_lost() || client.holds_lock(lock.name(), lock.token(), margin).await == Ok(false) {
+        return lost(" while the command was running");
     }
+    Ok(exit_code(status))
 }
 
 /// As a shell would report it.

@@ -27,7 +27,7 @@ impl Election {
     }
 
     /// Becomes a candidate, and waits for up to `wait` to become the leader. `value`: the key's value while this
-    /// candidate leads.
+    /// candidate leads. With `Duration::MAX`, it waits for as long as its lease lasts.
     pub async fn campaign(
         &self,
         value: &(impl Serialize + ?Sized),

@@ -338,6 +338,41 @@ async fn a_lock_is_waited_for_beyond_the_time_of_other_requests() {
     assert_eq!(client.lock("l").wait(Duration::from_secs(5)).await.unwrap().token(), 4);
 }
 
+/// The cluster forgets a request long before a standby stops waiting. A second request would go to the back of the queue.
+#[tokio::test]
+async fn a_long_wait_keeps_its_position_when_its_request_is_forgotten() {
+    let granted = Reply::ok(r#"{"lease":3,"ttl_ms":600000}"#);
+    let expired = Reply::problem(409, Code::SessionExpired, Some(Outcome::Unknown));
+    let held_by = |lease: u64| {
+        Reply::ok(&format!(
+            r#"{{"name":"l","holder":{{"token":{lease}0,"lease":{lease},"ttl_ms":1}},"waiting":1}}"#
+        ))
+    };
+    let stub =
+        Stub::start([session(5), granted, session(6), Reply::Close, expired, held_by(2), held_by(3)]).await;
+    let client = client(&[stub.address()], LONG, ExactlyOnce::Session);
+    let lock = client.lock("l").ttl(Duration::from_secs(600)).wait(Duration::MAX).await.unwrap();
+    assert_eq!(lock.token(), 30);
+    assert!(stub.heads()[5..].iter().all(|head| head.starts_with("GET /v1/locks/l ")), "{:?}", stub.heads());
+}
+
+/// Older nodes reject a wait of more than ten minutes.
+#[tokio::test]
+async fn a_long_wait_is_repeated_at_a_node_that_limits_it() {
+    let granted = Reply::ok(r#"{"lease":3,"ttl_ms":600000}"#);
+    let too_long = Reply::problem(400, Code::InvalidJson, Some(Outcome::NotApplied));
+    let busy = Reply::problem(409, Code::LockBusy, Some(Outcome::NotApplied));
+    let locked = Reply::ok(r#"{"name":"l","token":4,"lease":3,"ttl_ms":600000}"#);
+    let stub = Stub::start([granted.clone(), too_long.clone(), busy, locked]).await;
+    let wait = async |stub: &Stub| {
+        let client = client(&[stub.address()], LONG, ExactlyOnce::IdempotencyKey);
+        client.lock("l").ttl(Duration::from_secs(600)).wait(Duration::MAX).await
+    };
+    assert_eq!(wait(&stub).await.unwrap().token(), 4);
+    let rejected = wait(&Stub::start([granted, too_long]).await).await.unwrap_err();
+    assert_eq!(rejected.cause().code(), Some(Code::InvalidJson));
+}
+
 /// Its session goes on, and would keep it for ever.
 #[tokio::test]
 async fn a_lock_is_released_wherever_it_is_dropped() {

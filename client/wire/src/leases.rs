@@ -74,7 +74,7 @@ pub struct AcquireLock {
     /// The lease with which the lock ends. Default: its own.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub lease: Option<u64>,
-    /// How long to wait for the lock, such as `30s`. Default: do not wait.
+    /// How long to wait for the lock, such as `30s`: up to 10 minutes, or with `lease` up to a year. Default: do not wait.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub wait: Option<String>,
     /// A key that has `value` for as long as the lock is held.

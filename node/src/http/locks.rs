@@ -15,7 +15,9 @@ use super::query::{self, Param};
 use super::state::Shared;
 use balsa_engine::request::{Unavailable, WriteError};
 use balsa_store::access::{ALL, Over};
-use balsa_store::command::{AcquireLock, Answer as Applied, Can, Command, LockPlace, Operation, ReleaseLock};
+use balsa_store::command::{
+    AcquireLock, Answer as Applied, Caller, Can, Command, LockPlace, Operation, ReleaseLock,
+};
 use balsa_store::{LockInfo, LockStanding, View};
 use balsa_wire::leases::{
     AcquireLock as Acquire, Detailed, DetailedLockState, DetailedLocksAnswer, HeldLock, HolderDetails,
@@ -30,8 +32,10 @@ use std::time::{Duration, Instant};
 
 /// The default time to live of a lock's own lease, in milliseconds.
 const TTL_MS: u64 = 10_000;
-/// The longest wait, in milliseconds.
-pub(super) const WAIT_MS_MAX: u64 = 600_000;
+/// The longest wait without a lease, in milliseconds. Nothing else ends the queue entry of a client that is gone.
+const WAIT_MS_MAX: u64 = 600_000;
+/// The longest wait with a lease, in milliseconds: a year.
+pub(super) const LEASED_WAIT_MS_MAX: u64 = 8_760 * 3_600_000;
 /// How far this node's clock and cluster time may differ: a place that disappears this shortly before the end of its waiting
 /// time, by this node's clock, may have reached that end.
 const CLOCKS_APART: Duration = Duration::from_secs(1);
@@ -75,7 +79,7 @@ pub(super) async fn acquire(WithBody(call, mut body): WithBody) -> Result<Answer
     query::parse(call.parts.uri.query(), &[])?;
     call.refuse_conditions()?;
     call.check_key(name)?;
-    let bytes_max = call.state.limits.value_bytes + body::SMALL_BYTES;
+    let bytes_max = call.state.limits.escaped_value_bytes() + body::SMALL_BYTES;
     let Asked { body, request, admitted } = call.read_write(&mut body, bytes_max).await?;
     let expected = "{\"ttl\"?: \"10s\", \"wait\"?: \"30s\", \"lease\"?: N, \"key\"?: KEY, \"value\"?: JSON}";
     let asked: Acquire = body::members(&body, expected)?;
@@ -98,6 +102,9 @@ pub(super) async fn acquire(WithBody(call, mut body): WithBody) -> Result<Answer
     } else if place.ahead > 0 || call.has_kept_waiting() {
         wait_with_client(&call, name, &place, wait).await?;
     }
+    if place.ahead > 0 && release_if_revoked(&call, name, &place) {
+        return Err(Failure::LockLost { replayed });
+    }
     let LockPlace { token, lease, ttl_ms, .. } = place;
     let mut answer = to_json(&LockAnswer { name: name.to_owned(), token, lease, ttl_ms })?;
     answer.replayed = replayed;
@@ -114,11 +121,12 @@ fn to_command(call: &Call, name: &str, asked: &Acquire) -> Result<AcquireLock, F
     if asked.lease == Some(0) {
         return Err(member("`lease` is 0; lease numbers begin at 1"));
     }
+    let wait_ms_max = if asked.lease.is_some() { LEASED_WAIT_MS_MAX } else { WAIT_MS_MAX };
     let wait_ms = match asked.wait.as_deref() {
         None => 0,
-        Some(text) => duration::parse_ms(text).filter(|ms| *ms <= WAIT_MS_MAX).ok_or_else(|| {
+        Some(text) => duration::parse_ms(text).filter(|ms| *ms <= wait_ms_max).ok_or_else(|| {
             Failure::Member(format!(
-                "`wait` is `{text}`; it must be a number with the unit ms, s or m, up to 10m"
+                "`wait` is `{text}`; it must be a number with the unit ms, s, m or h, up to 10m, or with `lease` up to 8760h"
             ))
         })?,
     };
@@ -128,6 +136,9 @@ fn to_command(call: &Call, name: &str, asked: &Acquire) -> Result<AcquireLock, F
         return Err(member("`value` needs `key`, the key to write it to"));
     }
     let value = asked.value.as_ref().map_or("null", |value| value.get());
+    if asked.key.is_some() {
+        call.state.limits.check_value(value.as_bytes(), None)?;
+    }
     Ok(AcquireLock {
         name: Bytes::copy_from_slice(name.as_bytes()),
         lease: asked.lease.unwrap_or_default(),
@@ -173,6 +184,21 @@ async fn wait_with_client(call: &Call, name: &str, place: &LockPlace, wait: Dura
         let _ = tokio::time::timeout(GIVEN_UP_WITHIN, giving_up).await;
     }
     waited
+}
+
+/// Releases a lock that was granted to a waiter whose access token is no longer valid, and returns whether it did. The store skips
+/// such a waiter, unless it was queued while the feature level could not be raised.
+fn release_if_revoked(call: &Call, name: &str, place: &LockPlace) -> bool {
+    let has_token = call.caller.for_log().is_some_and(|caller| !caller.token.is_empty());
+    if !has_token
+        || call.caller.judged_anew(&call.view()).check(Can::Lock, Over::One(name.as_bytes())).is_ok()
+    {
+        return false;
+    }
+    let release = Operation::ReleaseLock(ReleaseLock { name: name.to_owned().into(), token: place.token });
+    let root = Caller { name: "root".to_owned(), ..Caller::default() };
+    tokio::spawn(give_up(Arc::clone(&call.state), Command { caller: Some(root), ..Command::of(release) }));
+    true
 }
 
 /// Gives up a place in a lock's queue, or releases the lock if it has come to hold it.
@@ -262,13 +288,15 @@ pub(super) async fn get(call: Call) -> Result<Answer, Failure> {
     call.check_key(name)?;
     let age_ms = freshness(&call, query.consistency, Can::Lock, Over::One(name.as_bytes())).await?;
     let view = call.view_for(Can::Lock, Over::One(name.as_bytes()))?;
+    let caller = call.caller.judged_anew(&view);
+    let is_shown = |key: &Bytes| !key.is_empty() && caller.check(Can::Read, Over::One(key)).is_ok();
     let holder = view.lock(name.as_bytes()).next().map(|place| Detailed {
         details: details(&call, &view, &place),
         known: LockHolder {
             token: place.token,
             lease: place.lease,
             ttl_ms: place.ttl_ms,
-            key: (!place.shown.0.is_empty()).then(|| String::from_utf8_lossy(&place.shown.0).into_owned()),
+            key: is_shown(&place.shown.0).then(|| String::from_utf8_lossy(&place.shown.0).into_owned()),
         },
     });
     let waiting = view.lock_length(name.as_bytes()).saturating_sub(1);

@@ -134,3 +134,12 @@ async fn an_owner_may_be_written_with_or_without_codes() {
         assert!(state.text().contains(&format!("\"owner\":\"{owner}\"")), "{}", state.text());
     }
 }
+
+#[tokio::test]
+async fn only_a_request_with_a_lease_may_wait_for_more_than_ten_minutes() {
+    let server = start().await;
+    let lease = acquire(&server).await.lease;
+    assert_eq!(server.send("POST", "/v1/locks/a", &[], r#"{"wait":"11m"}"#).await.status, 400);
+    let _waiting = ask(&server, "", &format!(r#"{{"wait":"8760h","lease":{lease}}}"#)).await;
+    until(&server, true, 1).await;
+}

@@ -18,6 +18,14 @@ pub(super) fn wait(text: &str) -> Result<Duration, String> {
     if parse_ms(text) == Some(0) { Ok(Duration::ZERO) } else { duration(text) }
 }
 
+/// A wait without a limit.
+pub(crate) const FOREVER: Duration = Duration::MAX;
+
+/// Parses how long to wait for a lock: a duration, zero, or `forever`.
+pub(super) fn lock_wait(text: &str) -> Result<Duration, String> {
+    if text == "forever" { Ok(FOREVER) } else { wait(text).map_err(|why| format!("{why}, or `forever`")) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,6 @@
 //! Arguments of commands about leases and locks.
 
-use super::duration::{duration, wait};
+use super::duration::{duration, lock_wait};
 use clap::{Args as ClapArgs, Subcommand};
 use std::time::Duration;
 
@@ -41,8 +41,8 @@ pub struct LockArgs {
     /// How long the lock stays taken if this process dies
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub ttl: Duration,
-    /// How long to wait for the lock; default: do not wait
-    #[arg(long, default_value = "0s", value_parser = wait, value_name = "TIME", hide_default_value = true)]
+    /// How long to wait for the lock, or `forever`; default: do not wait
+    #[arg(long, default_value = "0s", value_parser = lock_wait, value_name = "TIME", hide_default_value = true)]
     pub wait: Duration,
     /// A key that exists while the lock is held
     #[arg(long, value_name = "KEY")]
@@ -67,7 +67,7 @@ pub struct ElectArgs {
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub ttl: Duration,
     /// How long to wait to become the leader
-    #[arg(long, default_value = "10m", value_parser = wait, value_name = "TIME")]
+    #[arg(long, default_value = "forever", value_parser = lock_wait, value_name = "TIME")]
     pub wait: Duration,
     /// The command and its arguments
     #[arg(last = true)]

@@ -11,6 +11,7 @@ mod tree;
 
 pub(super) use access::{RoleCommand, TokenCommand};
 pub(super) use cluster::{BackupArgs, MemberArgs, MembersCommand, StatusArgs};
+pub(super) use duration::FOREVER;
 pub(super) use kv::{Condition, DeleteArgs, Events, GetArgs, PutArgs, RangeArgs, WatchArgs};
 pub(super) use leases::{ElectArgs, LeaseCommand, LockArgs};
 pub(super) use load::{BenchArgs, FailoverArgs, LoadArgs};
@@ -86,6 +87,23 @@ impl Args {
 }
 
 impl Command {
+    /// Returns whether the command must not run if the endpoints belong to different clusters. `status` reports that itself.
+    pub(super) fn needs_one_cluster(&self) -> bool {
+        match self {
+            Command::Backup(args) => !args.verify,
+            Command::Clear { yes } => *yes,
+            Command::FailoverTest(args) => !args.processes,
+            Command::Status(_)
+            | Command::Complete { .. }
+            | Command::Restore { .. }
+            | Command::BenchBaseline
+            | Command::Check { .. }
+            | Command::Completion { .. }
+            | Command::Man { .. } => false,
+            _ => true,
+        }
+    }
+
     /// Whether a person expects the answer at once.
     pub(super) fn is_question(&self) -> bool {
         matches!(
@@ -127,6 +145,7 @@ pub enum Command {
 Examples:
   balsa get app/config                          JSON; arranged and coloured on a terminal, as it is in a pipe
   balsa get -r app/color                        a string without its quotes, with one line break
+  balsa get --exact app/config > config.yaml    a string, byte for byte
   color=$(balsa get -r app/color --default red) the default only if the key certainly does not exist"
     )]
     Get(GetArgs),
@@ -154,7 +173,7 @@ Examples:
     Undo(UndoArgs),
     /// Write the keys with a prefix to a file that people can read
     Export(ExportArgs),
-    /// Read keys from a file: a JSON object, lines KEY=VALUE, or what `balsa export` wrote
+    /// Read keys from a file: a JSON object, lines KEY=VALUE, or the output of `balsa export`, `consul kv export` or `etcdctl get -w json`
     #[command(after_help = "Up to 128 keys are written at one revision, or none of them.")]
     Import(ImportArgs),
     /// Wait until a key exists, has a value, or is gone, for as long as --timeout says
@@ -191,7 +210,7 @@ Examples:
   balsa put app/version 1.10 --text            text, although it looks like a number
   balsa put app/logo - --content-type image/png < logo.png
 
-`balsa get` prints JSON; `balsa get --text` prints text as it was put with --text."
+In a pipe, `balsa get` prints JSON, and `balsa get --exact` prints a string exactly as it was put."
     )]
     Put(PutArgs),
     /// Delete a key; it is not an error if the key does not exist
@@ -233,6 +252,7 @@ The exit code is that of the command, or 128 plus the number of the signal that 
 or was lost.
 
 If the lock is about to be lost, the command gets SIGTERM, and SIGKILL if it is still running when the lock ends.
+If somebody else releases the lock, the command is killed as soon as that is noticed, normally within a second.
 Do not kill `balsa lock` itself with -9: the command would keep running without the lock.
 
 The command finds its fencing token in BALSA_LOCK_TOKEN. Send it with writes that must not come from a former holder.")]
@@ -244,7 +264,8 @@ The command finds its fencing token in BALSA_LOCK_TOKEN. Send it with writes tha
     },
     /// Release a lock that somebody else holds
     #[command(after_help = "\
-Its holder may still be working. Writes that check the fencing token stay safe.")]
+`balsa lock` and `balsa elect` stop their command within the lock's time to live, normally within a second. Until then,
+the holder may still be working. Writes that check the fencing token stay safe.")]
     Unlock {
         /// The lock's name
         name: String,
@@ -255,7 +276,8 @@ Examples:
   balsa elect leader --value \"$HOSTNAME\" -- ./serve.sh
 
 While this candidate leads, the key NAME has its value: `balsa get NAME` shows the leader, `balsa watch NAME` prints
-changes. Without a command it leads until it is interrupted.")]
+changes. Without a command it leads until it is interrupted. If the leadership is lost, the command is stopped as under
+`balsa lock`, and the exit code is 1.")]
     Elect(ElectArgs),
     /// Delete every key in the cluster
     Clear {

@@ -1,7 +1,7 @@
 //! Schemas, derived from the types in `balsa-wire` and completed with what the derivation cannot express.
 
 use crate::http::leases::TTL_MS;
-use crate::http::locks::WAIT_MS_MAX;
+use crate::http::locks::LEASED_WAIT_MS_MAX;
 use balsa_store::access::{ADMINISTRATORS, ANONYMOUS};
 use balsa_store::command::{TXN_OPS_MAX, TXN_RANGE_ITEMS_MAX};
 use balsa_wire::{access, cluster, history, kv, leases, problem, recent, txn, verdict};
@@ -56,6 +56,7 @@ pub(super) fn all() -> Map<String, Value> {
     derive::<history::CompactedEvent>(&mut all);
     derive::<cluster::ClusterAnswer>(&mut all);
     derive::<verdict::Outlook>(&mut all);
+    derive::<verdict::Diagnostics>(&mut all);
     derive::<recent::SamplesAnswer>(&mut all);
     derive::<cluster::AddMember>(&mut all);
     derive::<cluster::TransferLeadership>(&mut all);
@@ -81,7 +82,11 @@ pub(super) fn all() -> Map<String, Value> {
         }
     }
     narrow(&mut all);
-    for (name, member, of) in [("ClusterAnswer", "security", "Security"), ("Problem", "needs", "Needs")] {
+    for (name, member, of) in [
+        ("ClusterAnswer", "security", "Security"),
+        ("ClusterAnswer", "diagnostics", "Diagnostics"),
+        ("Problem", "needs", "Needs"),
+    ] {
         all[name]["properties"][member] = reference("schemas", of);
     }
     for (of, name) in
@@ -293,7 +298,7 @@ fn narrow(all: &mut Map<String, Value>) {
     all["GrantLease"]["properties"]["ttl"]["pattern"] = ttl.clone().into();
     let acquire = &mut all["AcquireLock"]["properties"];
     acquire["ttl"]["pattern"] = ttl.into();
-    acquire["wait"]["pattern"] = duration_pattern(0, WAIT_MS_MAX).into();
+    acquire["wait"]["pattern"] = duration_pattern(0, LEASED_WAIT_MS_MAX).into();
     acquire["lease"]["minimum"] = 1.into();
     acquire["key"]["minLength"] = 1.into();
     acquire["key"]["maxLength"] = KEY_BYTES_MAX.into();
@@ -310,8 +315,8 @@ fn narrow(all: &mut Map<String, Value>) {
 
 const ID: &str = "^(?!0+$)[0-9a-fA-F]{1,16}$";
 const ADDRESS: &str = "^[A-Za-z0-9._-]{1,200}:[1-9][0-9]{0,3}$";
-/// Visible ASCII characters, and not JSON.
-const CONTENT_TYPE: &str = "^(?! *(;|$|[aA]pplication/[jJ][sS][oO][nN] *(;|$)))[ -~]{1,255}$";
+/// Empty, or visible ASCII characters that do not name JSON.
+const CONTENT_TYPE: &str = "^$|^(?! *(;|$|[aA]pplication/[jJ][sS][oO][nN] *(;|$)))[ -~]{1,255}$";
 const BASE64: &str = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$";
 
 /// A pattern for durations from `least_ms` to `most_ms`.

@@ -1,0 +1,82 @@
+//! Waiting for a lock for longer than one request lasts.
+//!
+//! The request takes a queue entry for the whole wait. If the lease is used for nothing else, the waiter does not depend on the
+//! response: once the request has timed out, it polls the lock until its own lease holds it. So it keeps its position in the
+//! queue through any number of node restarts.
+//!
+//! A shared lease does not identify the waiter, and older nodes reject long waits. In both cases the waiter queues again every
+//! [`REQUEST_WAIT_MAX`].
+
+use crate::boot_clock::BootInstant;
+use crate::client::Client;
+use crate::error::WriteError;
+use balsa_wire::leases::LockAnswer;
+use balsa_wire::problem::Code;
+use std::time::Duration;
+
+/// The longest time that one request waits for its response.
+pub(super) const REQUEST_WAIT_MAX: Duration = Duration::from_secs(600);
+/// The longest wait that nodes accept for a queue entry with a lease: a year.
+const QUEUE_WAIT_MAX: Duration = Duration::from_secs(8_760 * 3_600);
+/// How often a waiter without a request in flight reads the lock.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Waits up to `wait` for the lock `name`. `request` sends one request with the given wait. `dedicated_lease`: the lease of
+/// these requests, if nothing else uses it.
+pub(super) async fn acquire<F: Future<Output = Result<LockAnswer, WriteError>>>(
+    client: &Client,
+    name: &str,
+    wait: Duration,
+    dedicated_lease: Option<u64>,
+    request: impl Fn(Duration) -> F,
+) -> Result<LockAnswer, WriteError> {
+    let end = BootInstant::now().after(wait);
+    let mut wait_max = if dedicated_lease.is_some() { QUEUE_WAIT_MAX } else { REQUEST_WAIT_MAX };
+    loop {
+        let wait = end.left().min(wait_max);
+        let error = match request(wait).await {
+            Err(error) if !wait.is_zero() => error,
+            result => return result,
+        };
+        let is_rejected = error.cause().problem().is_some_and(|problem| problem.status == 400);
+        match (&error, dedicated_lease) {
+            _ if matches!(error.cause().code(), Some(Code::LockBusy | Code::LockLost)) => {} // the queue entry is gone
+            (WriteError::NotApplied(_), _) if is_rejected && wait > REQUEST_WAIT_MAX => {
+                wait_max = REQUEST_WAIT_MAX;
+            }
+            (WriteError::Unknown(_) | WriteError::Applied(_), Some(lease)) => {
+                if let Some(held) = poll(client, name, lease, end).await? {
+                    return Ok(held);
+                }
+            }
+            _ => return Err(error),
+        }
+    }
+}
+
+/// Reads the lock until `lease` holds it. Returns `None` at `end`, or once the lease is certainly not in the queue.
+async fn poll(
+    client: &Client,
+    name: &str,
+    lease: u64,
+    end: BootInstant,
+) -> Result<Option<LockAnswer>, WriteError> {
+    while !end.left().is_zero() {
+        match client.lock_state(name).await {
+            Ok(state) => match state.holder {
+                Some(holder) if holder.lease == lease => {
+                    let (token, ttl_ms) = (holder.token, holder.ttl_ms);
+                    return Ok(Some(LockAnswer { name: state.name, token, lease, ttl_ms }));
+                }
+                _ if state.waiting == 0 => break,
+                _ => {}
+            },
+            Err(error) if error.cause.problem().is_some_and(|problem| problem.status < 500) => {
+                return Err(WriteError::Unknown(error.cause));
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(None)
+}

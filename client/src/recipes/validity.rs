@@ -1,0 +1,120 @@
+//! The time for which a lease or a lock is known to be valid, and the background task that extends it.
+//!
+//! Validity is counted from when a successful request was sent, so it never ends later here than in the cluster. Once it has
+//! ended, it is never extended again.
+
+use crate::boot_clock::BootInstant;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+/// A deadline that a background task keeps extending. Dropping it stops the task.
+#[derive(Debug)]
+pub(super) struct Validity {
+    /// `None`: lost for good.
+    until: watch::Sender<Option<BootInstant>>,
+    task: JoinHandle<()>,
+}
+
+/// The timing of renewals.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Schedule {
+    /// How long a successful renewal is valid.
+    pub(super) ttl: Duration,
+    /// The time between renewals.
+    pub(super) interval: Duration,
+    /// The pause after a renewal that failed.
+    pub(super) retry_pause: Duration,
+}
+
+/// The result of one renewal.
+pub(super) enum Renewal {
+    Valid,
+    /// The cluster says that the lease or lock is gone.
+    Lost,
+    /// The request failed, and may be retried.
+    Failed,
+}
+
+impl Validity {
+    /// Starts renewing something that was valid at `since`. `renew` is given the timeout for its request.
+    pub(super) fn start<F: Future<Output = Renewal> + Send + 'static>(
+        schedule: Schedule,
+        since: BootInstant,
+        renew: impl Fn(Duration) -> F + Send + 'static,
+    ) -> Validity {
+        let until = watch::Sender::new(Some(since.after(schedule.ttl)));
+        let shared = until.clone();
+        let task = tokio::spawn(async move {
+            renew_until_lost(schedule, since, renew, &shared).await;
+            shared.send_replace(None);
+        });
+        Validity { until, task }
+    }
+
+    /// Returns whether the validity has ended. Checks the clock too, because the task may not have run for a while.
+    pub(super) fn is_lost(&self) -> bool {
+        self.until.borrow().is_none_or(|until| until.left().is_zero())
+    }
+
+    /// Resolves when no more than `time` of the validity is left.
+    pub(super) fn ends_within(&self, time: Duration) -> impl Future<Output = ()> + Send + 'static + use<> {
+        let mut deadline = self.until.subscribe();
+        async move {
+            loop {
+                let until = deadline.borrow().map(|until| until.before(time));
+                let Some(until) = until.filter(|until| !until.left().is_zero()) else { return };
+                tokio::select! {
+                    _ = deadline.wait_for(Option::is_none) => return, // also if the sender is gone, and with it the renewals
+                    () = until.wait() => {} // a renewal may have succeeded meanwhile
+                }
+            }
+        }
+    }
+
+    /// Stops the renewals, and ends the validity.
+    pub(super) fn end(&self) {
+        self.task.abort();
+        self.until.send_replace(None);
+    }
+}
+
+impl Drop for Validity {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+async fn renew_until_lost<F: Future<Output = Renewal>>(
+    schedule: Schedule,
+    since: BootInstant,
+    renew: impl Fn(Duration) -> F,
+    shared: &watch::Sender<Option<BootInstant>>,
+) {
+    let mut until = since.after(schedule.ttl);
+    let mut next = since.after(schedule.interval);
+    loop {
+        next.min(until).wait().await;
+        let (sent, left) = (BootInstant::now(), until.left());
+        if left.is_zero() {
+            return;
+        }
+        let renewing = renew(left);
+        let renewal = tokio::select! {
+            renewal = renewing => renewal,
+            () = until.wait() => return,
+        };
+        match renewal {
+            Renewal::Valid => {
+                until = sent.after(schedule.ttl);
+                shared.send_if_modified(|shared| {
+                    *shared = shared.map(|_| until);
+                    false // waiters only need to be woken by a loss
+                });
+                next = sent.after(schedule.interval);
+            }
+            Renewal::Lost => return,
+            Renewal::Failed => next = BootInstant::now().after(schedule.retry_pause),
+        }
+    }
+}
