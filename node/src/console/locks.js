@@ -1,6 +1,6 @@
 /** Who holds which lock, and what ends by itself. */
 import { html, useState } from './preact.js';
-import { Command, Wrong, ask, askPerson, count, path, span, toast, useTicking, visible, write } from './kit.js';
+import { Command, Wrong, ask, askPerson, count, isChangedByBrowsers, path, span, toast, useTicking, visible, write } from './kit.js';
 
 /** @typedef {{ name: string, token: number, owner?: string, held_ms?: number, remaining_ms?: number, waiting: number }} Lock */
 /** @typedef {{ lease: number, ttl_ms: number, remaining_ms: number }} Lease */
@@ -25,8 +25,12 @@ export function Locks() {
     text: `Its holder${lock.owner ? `, ${lock.owner},` : ''} still renews it and may be working. ${lock.waiting ? `The next of ${lock.waiting} waiting clients gets the lock at once. ` : ''}Writes that check the fencing token stay safe.`,
     onYes: async () => {
       try {
-        const done = await write(`v1/locks/${path(lock.name)}?token=${lock.token}`, { method: 'DELETE' });
-        done.status === 200 ? toast('Released.') : setWhy(done.problem?.detail ?? 'This did not work.');
+        if (lock.name === '.' || lock.name === '..') throw new Error('Browsers cannot send this name. Use balsa unlock for this lock.');
+        // Browsers resolve . and .. between slashes, so such a name is sent as one segment.
+        const name = isChangedByBrowsers(lock.name) ? encodeURIComponent(lock.name) : path(lock.name);
+        const done = await write(`v1/locks/${name}?token=${lock.token}`, { method: 'DELETE' });
+        if (done.status !== 200) return setWhy(done.problem?.detail ?? 'This did not work.');
+        toast(JSON.parse(done.text).released ? 'Released.' : 'Nothing was released: the lock is no longer held with this token.');
       } catch (error) { setWhy(/** @type {Error} */ (error).message); }
     },
   });
