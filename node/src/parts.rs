@@ -13,6 +13,7 @@ use balsa_peer::PeerConfig;
 use balsa_store::StoreConfig;
 use balsa_store::access::ANONYMOUS;
 use balsa_tls::PeerTls;
+use balsa_wire::address::host_and_port;
 use balsa_wire::verdict::Place;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -61,7 +62,9 @@ impl Config {
     /// Whether the console is served, and to whom.
     pub fn console(&self) -> Console {
         let hosts = self.console_hosts.iter().flat_map(|hosts| hosts.split(','));
-        let hosts = hosts.map(|host| host.trim().to_owned()).filter(|host| !host.is_empty());
+        let advertised = self.advertise.as_deref().and_then(host_and_port).map(|(host, _)| host);
+        let hosts =
+            hosts.chain(advertised).map(|host| host.trim().to_owned()).filter(|host| !host.is_empty());
         Console { is_on: self.console, hosts: hosts.collect() }
     }
 
@@ -166,6 +169,8 @@ impl Config {
             request_timeout: Duration::from_millis(self.request_timeout_ms),
             backup_bytes_per_second: self.backup_bytes_per_second,
             answer_bytes: Limits::default().answer_bytes,
+            history_revisions: self.history_revisions,
+            history_age: (self.history_age_ms > 0).then(|| Duration::from_millis(self.history_age_ms)),
         }
     }
 

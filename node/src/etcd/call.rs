@@ -48,7 +48,15 @@ impl Etcd {
         }
         if let Some(denied) = &refusal.denied {
             let (status, why) = (refusal.http_status().as_u16(), Some(&denied.to_string()[..]));
-            self.api.audit(&Entry { caller: denied.whom(), way, method: &Method::POST, path, status, why });
+            self.api.audit(&Entry {
+                caller: denied.whom(),
+                way,
+                method: &Method::POST,
+                path,
+                status,
+                why,
+                change: None,
+            });
         }
     }
 }
@@ -116,7 +124,15 @@ impl Call {
     pub(super) fn audit(&self, path: &str, status: u16) {
         if self.is_noted.load(Ordering::Relaxed) {
             let (caller, way) = (&self.caller.for_audit()[..], self.whence.way);
-            self.etcd.api.audit(&Entry { caller, way, method: &Method::POST, path, status, why: None });
+            self.etcd.api.audit(&Entry {
+                caller,
+                way,
+                method: &Method::POST,
+                path,
+                status,
+                why: None,
+                change: None,
+            });
         }
     }
 
@@ -158,7 +174,10 @@ impl Call {
         may: impl Fn(&Caller) -> Result<(), Denied>,
     ) -> Result<View, Refusal> {
         self.begin().await?;
-        if !is_stale {
+        if is_stale {
+            self.authorize_if(&may).await?;
+            self.allow_stale_read().await?;
+        } else {
             self.confirm_read().await?;
         }
         Ok(self.view_if(may)?)

@@ -27,7 +27,7 @@ const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 /// How many keys of a revoked lease are deleted at once; the others follow, as after its time.
 const REVOKED_AT_ONCE: u32 = 100_000;
 /// How many leases of a stream are kept alive at once.
-const KEPT_AT_ONCE: usize = 64;
+const KEPT_AT_ONCE: usize = 256;
 /// How long a keep-alive that has failed waits for its next attempt.
 const KEEP_PAUSE: Duration = Duration::from_millis(50);
 
@@ -133,8 +133,9 @@ pub(super) async fn time_to_live(
     let view = call.newest(|caller| caller.check(Can::Anything, Over::Any)).await?;
     let header = call.header(view.revision());
     let number = lease_of_id(request.ID);
-    let is_own = view.owner_of_lease(number).is_none_or(|owner| owner == call.caller.name());
-    let may_see = is_own || call.caller.check(Can::Read, ALL).is_ok();
+    let caller = call.caller.judged_anew(&view);
+    let is_own = view.owner_of_lease(number).is_none_or(|owner| owner == caller.name());
+    let may_see = is_own || caller.check(Can::Read, ALL).is_ok();
     let Some(lease) = view.lease(number).filter(|_| may_see) else {
         return Ok(LeaseTimeToLiveResponse {
             header,
@@ -148,7 +149,7 @@ pub(super) async fn time_to_live(
         true => call.read_many(move || view.keys_of_lease(number, usize::MAX)).await?,
         false => Vec::new(),
     };
-    let keys = keys.into_iter().filter(|key| call.caller.check(Can::Read, Over::One(key)).is_ok()).collect();
+    let keys = keys.into_iter().filter(|key| caller.check(Can::Read, Over::One(key)).is_ok()).collect();
     Ok(LeaseTimeToLiveResponse {
         header,
         ID: request.ID,

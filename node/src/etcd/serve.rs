@@ -4,7 +4,7 @@ use super::call::{Etcd, Whence};
 use super::late_acks::LateAcks;
 use super::router::{Router, router};
 use crate::http::serve::is_of_the_connection;
-use crate::http::stream::{ClientStream, Way};
+use crate::http::stream::{ClientStream, Way, may_warn};
 use crate::http::{ApiState, ConnectionLimits, Spawn};
 use crate::metrics::Rejected;
 use balsa_tls::{Protocols, Socket};
@@ -25,8 +25,14 @@ use tokio::time::timeout;
 const STREAMS_MAX: u32 = 16_384;
 /// How many calls a client may give up before they were looked at, until its connection ends.
 const RESETS_MAX: usize = 4_096;
-/// How much a client may send ahead, in bytes: on a connection, and for a call.
-const WINDOWS: (u32, u32) = (4 << 20, 1 << 20);
+/// The flow control window of a call, in bytes.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// The flow control window of a connection, in bytes.
+///
+/// h2 charges almost 256 bytes for each small DATA frame that it buffers, and closes the connection (`too_many_data_frames`) when
+/// that exceeds half of this window. A burst of keep-alives or watch requests must be stopped by the stream's window first, so
+/// the budget has to cover a full stream window of the smallest request, which takes 7 bytes.
+const CONNECTION_WINDOW_BYTES: u32 = 2 * 256 * (STREAM_WINDOW_BYTES / 7);
 /// How often a silent client is asked whether it is still there, and how long it may take to answer.
 const PING: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(20));
 /// How often a client's certificate is checked again: it may have ended, or its authority may be gone.
@@ -123,6 +129,12 @@ impl Connection {
         let whence =
             Whence { way: Way { node_key: None, ..stream.way() }, certified: name().map(Into::into) };
         let is_certified = whence.certified.is_some();
+        if !is_certified && !certificates.is_empty() && may_warn() {
+            tracing::warn!(
+                from = whence.way.from.map(tracing::field::display),
+                "a client's certificate does not authenticate it: it has no common name (CN), or is no longer valid"
+            );
+        }
         let proof_ends = async {
             loop {
                 tokio::time::sleep(CERTIFICATE_INTERVAL).await;
@@ -149,8 +161,8 @@ impl Connection {
             .auto_date_header(false)
             .max_concurrent_streams(STREAMS_MAX)
             .max_pending_accept_reset_streams(RESETS_MAX)
-            .initial_connection_window_size(WINDOWS.0)
-            .initial_stream_window_size(WINDOWS.1)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .keep_alive_interval(PING.0)
             .keep_alive_timeout(PING.1);
         let mut talk = pin!(builder.serve_connection(TokioIo::new(LateAcks::new(stream)), service));

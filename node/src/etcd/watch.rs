@@ -2,6 +2,10 @@
 //!
 //! A session only runs while its connection can send more. So a client that does not read only holds up its own watches, which then go
 //! on from history.
+//!
+//! A client resumes a watch from the last revision that it was sent. Unlike etcd, Balsa compacts by default, so a quiet watch could
+//! not be resumed after many unrelated writes. It is therefore sent progress that it has not requested, but only when automatic
+//! compaction is about to pass it, and before this node ends the stream.
 
 use super::call::Call;
 use super::kv::{key_and_value, span};
@@ -19,6 +23,7 @@ use futures_util::stream::{self, StreamExt};
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Instant;
 use tokio::sync::watch::Receiver;
 use tonic::Code;
 
@@ -41,6 +46,8 @@ pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messag
         news: News::default(),
         head,
         seen,
+        refreshed: Instant::now(),
+        ending: None,
     });
     Box::pin(stream::try_unfold(session, |mut session| async {
         Ok(session.next().await?.map(|answer| (answer, session)))
@@ -60,6 +67,15 @@ struct Session {
     head: Receiver<Head>,
     /// The hub's state when it last woke all watches.
     seen: Head,
+    /// When all watches were last sent progress because history is compacted by age.
+    refreshed: Instant,
+    ending: Option<Ending>,
+}
+
+/// The end of a stream, which follows one last round for progress.
+struct Ending {
+    error: Refusal,
+    has_last_round_begun: bool,
 }
 
 /// What a client has asked for.
@@ -79,10 +95,13 @@ impl Session {
                 Some(Step::Progress(id, revision)) => {
                     self.answers.push_back(self.answer(id.unwrap_or(NO_WATCH), revision));
                 }
+                // A watch that is catching up must not delay the others' failover.
+                Some(Step::ReadHistory(id)) if self.ending.is_some() => self.multiplex.remove(id),
                 Some(Step::ReadHistory(id)) => self.read_history(id).await?,
                 // The client then reads the keys anew.
                 Some(Step::TooLarge(id, revision)) => self.cancel(id, revision + 1, ""),
                 None if self.requests.is_done() && self.watches.is_empty() => break,
+                None if self.ending.is_some() => self.finish()?,
                 None => self.begin_round().await?,
             }
         }
@@ -101,7 +120,7 @@ impl Session {
             (has_work || !self.answers.is_empty(), self.multiplex.owes_progress());
         tokio::select! {
             biased;
-            _ = self.head.changed() => self.follow_hub()?,
+            _ = self.head.changed() => self.follow_hub(),
             request = self.requests.next(), if !self.requests.is_done() => {
                 if let Some(request) = request {
                     Box::pin(self.handle(request?)).await?;
@@ -115,19 +134,44 @@ impl Session {
     }
 
     /// The hub has something to say to all watches.
-    fn follow_hub(&mut self) -> Result<(), Refusal> {
+    fn follow_hub(&mut self) {
         let head = *self.head.borrow_and_update();
         let before = std::mem::replace(&mut self.seen, head);
         if head.endings > before.endings {
             let why = if head.why == STOPPING { Refusal::stopped() } else { Refusal::no_leader() };
-            return Err(why.for_watches(self.call.needs_leader));
+            let error = why.for_watches(self.call.needs_leader);
+            self.ending = Some(Ending { error, has_last_round_begun: false });
+            return;
         }
         self.multiplex.wake_all();
         if head.proofs > before.proofs {
             let asking = self.watches.iter().filter(|(_, watch)| watch.with_progress);
             asking.for_each(|(id, _)| self.multiplex.ask_one(*id));
         }
-        Ok(())
+        self.outrun_compaction(head.newest.1);
+    }
+
+    /// Sends progress to watches that would resume from the older half of the history that automatic compaction keeps.
+    fn outrun_compaction(&mut self, newest: u64) {
+        let limits = self.call.limits();
+        if limits.history_age.is_some_and(|age| self.refreshed.elapsed() >= age / 2) {
+            self.refreshed = Instant::now();
+            self.multiplex.ask_behind(newest);
+        } else {
+            self.multiplex.ask_behind(newest.saturating_sub(limits.history_revisions / 2));
+        }
+    }
+
+    /// Begins the last round of a stream that is ending, or returns its error once that round is over.
+    fn finish(&mut self) -> Result<(), Refusal> {
+        if let Some(ending) = self.ending.take_if(|ending| ending.has_last_round_begun) {
+            return Err(ending.error);
+        }
+        self.ending.iter_mut().for_each(|ending| ending.has_last_round_begun = true);
+        let head = self.head.borrow().newest;
+        self.multiplex.ask_behind(head.1);
+        self.multiplex.begin_round(head);
+        self.judge_again()
     }
 
     async fn handle(&mut self, request: WatchRequest) -> Result<(), Refusal> {

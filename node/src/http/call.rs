@@ -15,8 +15,6 @@ use super::request_id;
 use super::state::{Limits, Shared};
 use crate::routes::{Admission, Route};
 use axum::extract::{FromRequest, Request};
-use balsa_engine::request::{ReadError, Unavailable};
-use balsa_engine::status::Phase;
 use balsa_store::access::Over;
 use balsa_store::command::{self, Can, Operation, RequestId};
 use balsa_wire::{header, percent};
@@ -52,6 +50,8 @@ pub(super) struct Context {
     pub(super) returned: Cell<Option<Result<Answer, Failure>>>,
     /// Who asks, for the audit log.
     pub(super) noted: Cell<Option<String>>,
+    /// How the request changed a role or token, for the audit log.
+    pub(super) change: Cell<Option<String>>,
     /// The request's headers, once nobody needs them. Their room serves the answer, and through hyper the next request.
     pub(super) headers: Cell<HeaderMap>,
 }
@@ -112,10 +112,13 @@ impl FromRequest<At> for WithBody {
         let nobody = Asker { state, caller: Caller::nobody(), started, timeout };
         let asker = match route.admission() {
             Admission::Everybody => nobody,
-            _ => nobody.recognised(&parts.headers, activity.way, None).await?,
+            _ => nobody
+                .recognised(&parts.headers, activity.way, None)
+                .await
+                .inspect(Asker::count_if_anonymous)?,
         };
         if route.admission() == Admission::SomeRight {
-            asker.caller.check(Can::Anything, Over::Any)?;
+            asker.authorize(Can::Anything, Over::Any).await?;
         }
         if asker.state.tls.is_some() && audit::is_noted(route, &parts.method, parts.uri.query()) {
             let _ = CONTEXT.try_with(|context| context.noted.set(Some(asker.caller.for_audit())));
@@ -162,6 +165,11 @@ impl Call {
         self.started.elapsed() >= self.state.limits.request_timeout / 5
     }
 
+    /// Adds a description of what the request changed to its line in the audit log.
+    pub(super) fn audit_change(&self, change: String) {
+        let _ = CONTEXT.try_with(|context| context.change.set(Some(change)));
+    }
+
     /// Checks a key's length.
     pub(super) fn check_key(&self, key: &str) -> Result<(), Failure> {
         let limit_bytes = self.state.limits.key_bytes;
@@ -175,7 +183,7 @@ impl Call {
     /// Reads a body of at most [`body::SMALL_BYTES`].
     pub(super) async fn read_small_body(&self, body: &mut RequestBody) -> Result<Bytes, Failure> {
         let timeout = self.state.limits.request_timeout;
-        body::read(body, body::SMALL_BYTES, self.started, timeout, || Ok(())).await
+        body::read(body, body::SMALL_BYTES, self.started, timeout, |_| Ok(())).await
     }
 
     /// Takes a place among the writes in flight, and reads the body. Memory for a large body is reserved only when the
@@ -188,9 +196,9 @@ impl Call {
         let size_max = body::size_max(&body.body, limit_bytes);
         let in_flight = &self.state.in_flight;
         let mut admitted = in_flight.admit(size_max.min(body::SMALL_BYTES)).map_err(Failure::InFlight)?;
-        let may_be_large = || admitted.grow(size_max).map_err(Failure::InFlight);
+        let reserve = |bytes| admitted.grow(bytes).map_err(Failure::InFlight);
         let timeout = self.state.limits.request_timeout;
-        let body = body::read(body, limit_bytes, self.started, timeout, may_be_large).await?;
+        let body = body::read(body, limit_bytes, self.started, timeout, reserve).await?;
         Ok((admitted, body))
     }
 
@@ -223,9 +231,6 @@ impl Call {
     }
 }
 
-/// For this long after its start, a node delays stale reads until it has heard from a leader, so that they are not too old.
-const STARTING_TIME: Duration = Duration::from_secs(3);
-
 /// Waits until this node may answer a read that needs this right. Returns how old the state of a stale read may be, in
 /// milliseconds.
 pub(super) async fn freshness(
@@ -234,24 +239,14 @@ pub(super) async fn freshness(
     can: Can,
     over: Over<'_>,
 ) -> Result<Option<u64>, Failure> {
-    call.caller.check(can, over)?;
+    call.authorize(can, over).await?;
     match consistency {
         Consistency::Linearizable => {
             call.confirm_read().await?;
             Ok(None)
         }
         Consistency::Stale => {
-            let status = call.state.handle.status();
-            if status.cluster.is_none() {
-                return Err(ReadError::Unavailable(Unavailable::NoLeader).into()); // the empty store of a blank node is no cluster's state
-            }
-            if status.phase == Phase::Removed {
-                call.confirm_read().await?; // fails, with an error that names other members
-            }
-            let soon = call.state.started + STARTING_TIME;
-            if !status.caught_up && Instant::now() < soon {
-                let _ = call.confirm_read_by(soon.min(call.deadline())).await; // otherwise, use the state from the disk
-            }
+            call.allow_stale_read().await?;
             Ok(Some(u64::try_from((call.state.applied_age)().as_millis()).unwrap_or(u64::MAX)))
         }
     }

@@ -44,6 +44,10 @@ pub struct Limits {
     pub backup_bytes_per_second: u64,
     /// The most bytes of large answers in memory that clients have not read yet; further reads get a 503.
     pub answer_bytes: usize,
+    /// How many revisions of history automatic compaction keeps.
+    pub history_revisions: u64,
+    /// How long automatic compaction keeps a revision at most.
+    pub history_age: Option<Duration>,
 }
 
 impl Default for Limits {
@@ -56,6 +60,8 @@ impl Default for Limits {
             request_timeout: Duration::from_secs(5),
             backup_bytes_per_second: 80 << 20,
             answer_bytes: 256 << 20,
+            history_revisions: 100_000,
+            history_age: None,
         }
     }
 }

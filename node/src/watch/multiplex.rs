@@ -110,6 +110,14 @@ impl Multiplex {
         }
     }
 
+    /// Asks for the progress of each watch whose client would resume from before `revision`.
+    pub fn ask_behind(&mut self, revision: u64) {
+        for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.told < revision) {
+            watch.owes_progress = true;
+            self.due.insert(*id);
+        }
+    }
+
     /// All watches together are to tell their progress, once it reaches this revision.
     pub fn ask_all(&mut self, revision: u64) {
         (self.awaited, self.is_census) = (Some(revision), self.is_census && revision <= self.head.1);

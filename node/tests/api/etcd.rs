@@ -387,3 +387,15 @@ async fn a_ping_is_answered_on_a_connection_that_has_nothing_else_to_say() {
         }
     }
 }
+
+/// Its data is frozen.
+#[tokio::test]
+async fn a_removed_node_serves_no_serializable_reads() {
+    let server = start().await;
+    server.put("/a", "1").await;
+    server.set_status(|status| status.phase = balsa_engine::status::Phase::Removed);
+    server.set_mood(Mood::FailsReads(Unavailable::Removed { ask: String::new() }.into()));
+    let range = json!({"key": text("a"), "serializable": true});
+    assert_eq!(ask(&server, &[], "kv/txn", json!({"success": [{"request_range": range}]})).await.status, 503);
+    assert_eq!(ask(&server, &[], "kv/range", range).await.status, 503);
+}

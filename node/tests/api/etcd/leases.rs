@@ -63,3 +63,15 @@ async fn a_keep_alive_with_a_token_that_has_ended_does_not_hear_that_its_lease_i
     requests.send(keep).unwrap();
     assert_eq!(answers.end().await, "16");
 }
+
+/// etcd's Go client sends all keep-alives that are due at once, each in a frame of its own.
+#[tokio::test]
+async fn a_burst_of_keep_alives_is_answered_completely() {
+    const BURST: usize = 20_000;
+    let server = start().await;
+    let (requests, mut answers, keep) = keeping(&server, "").await;
+    (0..BURST).for_each(|_| requests.send(keep.clone()).unwrap());
+    for _ in 0..BURST {
+        assert_eq!(answers.next::<Kept>().await.ttl, 60);
+    }
+}

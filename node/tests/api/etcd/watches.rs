@@ -5,6 +5,7 @@ use super::{ask, text};
 use crate::access::Closed;
 use crate::server::{Mood, Server, Setup, eventually, start, start_with};
 use balsa_engine::request::Unavailable;
+use balsa_node::http::Limits;
 use balsa_tls::{ClientTls, ClusterKeys, PeerTls, new_key};
 use bytes::Bytes;
 use prost::Message;
@@ -270,4 +271,43 @@ async fn a_watch_ends_with_its_right() {
     let said = tokio::join!(watching, revoking).0;
     assert_eq!(said.text().matches("mod_revision").count(), 1, "{}", said.text());
     assert!(said.text().contains("permission denied"));
+}
+
+/// A client resumes from the last revision that it was sent, which must not be compacted by then.
+#[tokio::test]
+async fn a_quiet_watch_is_sent_progress_before_compaction_passes_it() {
+    let by_count = Limits { history_revisions: 20, ..Limits::default() };
+    let by_age = Limits { history_age: Some(Duration::from_millis(200)), ..Limits::default() };
+    for (limits, revision_min) in [(by_count, 12), (by_age, 2)] {
+        let mut setup = Setup { limits, ..Setup::default() };
+        setup.watches.progress_interval = Duration::from_millis(10);
+        let server = start_with(setup).await;
+        let mut watches = Watches::open(&server).await;
+        watches.create("quiet", "", 0);
+        assert_eq!(watches.next().await.revision(), 1);
+        for _ in 0..15 {
+            server.put("/other", "1").await;
+        }
+        let said = watches.next().await;
+        assert_eq!((said.watch_id, said.canceled, said.events.len()), (0, false, 0));
+        assert!(said.revision() >= revision_min, "progress came too early, at {}", said.revision());
+    }
+}
+
+#[tokio::test]
+async fn a_stopping_node_sends_progress_only_to_watches_that_are_behind() {
+    let mut server = start().await;
+    let mut watches = Watches::open(&server).await;
+    for key in ["busy", "quiet"] {
+        watches.create(key, "", 0);
+        assert!(watches.next().await.created);
+    }
+    for _ in 0..3 {
+        server.put("/busy", "1").await;
+        assert_eq!(watches.next().await.events.len(), 1);
+    }
+    server.stop();
+    let said = watches.next().await;
+    assert_eq!((said.watch_id, said.revision(), said.events.len()), (1, 4, 0));
+    assert_eq!(watches.answers.end().await, "14");
 }
