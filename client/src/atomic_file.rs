@@ -3,10 +3,10 @@
 //! A node's log may be on the same disk, and its next sync would wait for the writes that are queued there. So the file is
 //! written in small pieces, past the page cache (`O_DIRECT`, open(2)), which would collect them and write them all at once.
 
-use std::fs::{File, Metadata};
+use std::fs::{File, Metadata, Permissions};
 use std::io::{self, Write};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// The size of one write to the disk, in bytes.
@@ -42,6 +42,15 @@ pub struct AtomicFile {
 impl AtomicFile {
     /// Starts a file that will be at `place`.
     pub fn create(place: &Path) -> io::Result<AtomicFile> {
+        AtomicFile::create_with_mode(place, 0o666)
+    }
+
+    /// Starts a file that only its owner can read. A file that it replaces keeps its permissions.
+    pub fn create_private(place: &Path) -> io::Result<AtomicFile> {
+        AtomicFile::create_with_mode(place, 0o600)
+    }
+
+    fn create_with_mode(place: &Path, mode: u32) -> io::Result<AtomicFile> {
         let former = std::fs::metadata(place).ok();
         if former.as_ref().is_some_and(Metadata::is_dir) {
             return Err(io::Error::new(
@@ -58,7 +67,7 @@ impl AtomicFile {
                 let mut partial = place.as_os_str().to_owned();
                 partial.push(".partial");
                 let partial = PathBuf::from(partial);
-                let file = take_partial(&partial)?;
+                let file = take_partial(&partial, mode)?;
                 if let Some(former) = former {
                     file.set_permissions(former.permissions())?; // who could not read it before still cannot
                 }
@@ -118,10 +127,10 @@ fn behind_links(place: &Path) -> io::Result<PathBuf> {
 }
 
 /// Opens the partial file, empty, for this process alone: two writers would make a mixture.
-fn take_partial(path: &Path) -> io::Result<File> {
+fn take_partial(path: &Path, mode: u32) -> io::Result<File> {
     use rustix::fs::{FlockOperation, flock};
     loop {
-        let file = File::options().create(true).truncate(false).write(true).open(path)?;
+        let file = File::options().create(true).truncate(false).write(true).mode(mode).open(path)?;
         // A file system may have no locks; then go on without.
         if flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(rustix::io::Errno::WOULDBLOCK) {
             let why = format!("another process is writing {}", path.display());
@@ -131,6 +140,8 @@ fn take_partial(path: &Path) -> io::Result<File> {
         let named = std::fs::metadata(path);
         if named.is_ok_and(|named| named.ino() == file.metadata().map_or(0, |opened| opened.ino())) {
             file.set_len(0)?;
+            // An interrupted process may have left it with wider permissions. Some file systems have none to change.
+            let _ = file.set_permissions(Permissions::from_mode(file.metadata()?.mode() & mode));
             return Ok(file);
         }
     }

@@ -44,7 +44,7 @@ pub async fn execute(
     if is_stdout(file) {
         return receive(stream, file, &mut io::stdout().lock(), progress).await;
     }
-    let mut whole = AtomicFile::create(file).map_err(failed)?;
+    let mut whole = AtomicFile::create_private(file).map_err(failed)?;
     let answer = receive(stream, file, &mut whole, progress).await?;
     whole.finish().map_err(failed)?;
     Ok(answer)

@@ -2,13 +2,23 @@
 //!
 //! Systemd's journal notes the time of a line by itself, and its level if the line begins with it (`<4>`): then
 //! `journalctl --priority warning` finds what is wrong.
+//!
+//! A regular file is written directly. Anything else has a reader that may stall, so lines go through a bounded queue.
+
+mod queue;
 
 use crate::config::{Config, LogFormat};
-use rustix::fs::fstat;
-use std::io::{self, Stderr, StderrLock, Write};
+use queue::Queue;
+use rustix::fs::{FileType, fstat};
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::io::{self, Write};
+use std::sync::OnceLock;
 use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
+
+/// Set if standard error may block.
+static QUEUE: OnceLock<Queue> = OnceLock::new();
 
 /// Starts to write the messages that the settings ask for.
 pub fn start(config: &Config) -> Result<(), String> {
@@ -18,21 +28,48 @@ pub fn start(config: &Config) -> Result<(), String> {
             config.log_filter
         )
     })?;
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
-    // A line that cannot be written is lost. Reporting that on stderr would fail as well, and end the process.
-    let builder = builder.log_internal_errors(false);
-    match config.log_format {
-        LogFormat::Text if goes_to_journal() => {
-            builder
-                .with_ansi(false)
-                .without_time()
-                .with_level(false)
-                .with_writer(Journal(io::stderr()))
-                .init();
-        }
-        LogFormat::Text => builder.with_ansi(false).with_writer(io::stderr).init(),
-        LogFormat::Json => builder.json().with_writer(io::stderr).init(),
+    if !fstat(io::stderr()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_file()) {
+        start_queue().map_err(|error| format!("cannot start the thread that writes the log: {error}"))?;
     }
+    let is_journal = matches!(config.log_format, LogFormat::Text) && goes_to_journal();
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
+    // Internal errors would be printed to standard error directly, which may block or fail.
+    let builder = builder.log_internal_errors(false).with_writer(Lines { is_journal });
+    match config.log_format {
+        LogFormat::Text if is_journal => builder.with_ansi(false).without_time().with_level(false).init(),
+        LogFormat::Text => builder.with_ansi(false).init(),
+        LogFormat::Json => builder.json().init(),
+    }
+    Ok(())
+}
+
+/// Writes a line, with its newline, to standard error, after all earlier log lines. It is lost if it cannot be written.
+pub fn write_line(line: impl Into<Vec<u8>>) {
+    match QUEUE.get() {
+        Some(queue) => queue.push(line.into()),
+        None => drop(io::stderr().write_all(&line.into())),
+    }
+}
+
+/// Waits briefly for queued lines to be written. Call this before the process exits.
+pub fn flush() {
+    if let Some(queue) = QUEUE.get() {
+        queue.flush();
+    }
+}
+
+fn start_queue() -> io::Result<()> {
+    std::thread::Builder::new().name("balsa-stderr".into()).spawn(|| QUEUE.wait().write_forever())?;
+    QUEUE.get_or_init(Queue::default);
+    // A panic aborts the process. The default hook would lose the queued lines, or block instead of aborting.
+    std::panic::set_hook(Box::new(|panic| {
+        write_line(format!("thread '{}' {panic}\n", std::thread::current().name().unwrap_or("<unnamed>")));
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            write_line(backtrace.to_string());
+        }
+        flush();
+    }));
     Ok(())
 }
 
@@ -44,20 +81,40 @@ fn goes_to_journal() -> bool {
     })
 }
 
-/// Begins each line with its level, as syslog numbers them.
-struct Journal(Stderr);
+/// Makes a [`Line`] for each event.
+struct Lines {
+    /// Each line begins with its level, as syslog numbers them.
+    is_journal: bool,
+}
 
-impl<'a> MakeWriter<'a> for Journal {
-    type Writer = StderrLock<'a>;
+impl MakeWriter<'_> for Lines {
+    type Writer = Line;
 
-    fn make_writer(&'a self) -> Self::Writer {
-        self.0.lock()
+    fn make_writer(&self) -> Line {
+        Line(Vec::new())
     }
 
-    fn make_writer_for(&'a self, about: &Metadata<'_>) -> Self::Writer {
-        let mut line = self.0.lock();
-        let _ = line.write_all(priority(*about.level()).as_bytes()); // then the line is lost as well
-        line
+    fn make_writer_for(&self, about: &Metadata<'_>) -> Line {
+        Line(if self.is_journal { priority(*about.level()).into() } else { Vec::new() })
+    }
+}
+
+/// Collects a line, and writes it as a whole when dropped.
+struct Line(Vec<u8>);
+
+impl Write for Line {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for Line {
+    fn drop(&mut self) {
+        write_line(std::mem::take(&mut self.0));
     }
 }
 

@@ -15,6 +15,7 @@ use balsa_wire::repair::RecoveryLook;
 use balsa_wire::secrets::masked;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use rustix::fs::Mode;
 use serde::Serialize;
 use std::fmt::Display;
 use std::io::Write;
@@ -78,6 +79,8 @@ fn main() -> ExitCode {
     // what needs the first byte.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true); // without it, things are merely less smooth
+    // Data directories hold every value, token digest and key of the cluster.
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let parser = Cli::command().mut_subcommands(config::without_empty_variables);
     let parsed = parser.try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches));
     let Cli { command } = parsed.unwrap_or_else(|error| refuse(&error));
@@ -94,15 +97,17 @@ fn main() -> ExitCode {
         Command::NewKey => new_key().map_err(|error| error.to_string()).map(|key| print!("{key}")),
         Command::Ca { cluster_key } => ca(&cluster_key).map(|certificates| print!("{certificates}")),
         Command::AdminToken(args) => admin_token(&args).map(|token| println!("{token}")),
-        Command::Dev(args) => run(1, async { dev::run(args, terminated()).await }),
+        Command::Dev(args) => run(1, async { dev::run(args, terminated_or_hung_up()).await }),
     };
-    match outcome {
+    let code = match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             say(&error);
             ExitCode::FAILURE
         }
-    }
+    };
+    logging::flush();
+    code
 }
 
 /// Ends the process because of its arguments, or after the help that they ask for.
@@ -128,7 +133,7 @@ fn refuse(error: &clap::Error) -> ! {
 
 /// Writes a line to standard error. If that is closed, the exit code still tells.
 fn say(what: impl Display) {
-    let _ = writeln!(std::io::stderr(), "balsa-node: {}", masked(&what.to_string()));
+    logging::write_line(format!("balsa-node: {}\n", masked(&what.to_string())));
 }
 
 fn serve(args: ServeArgs) -> Result<(), String> {
@@ -149,7 +154,11 @@ fn serve(args: ServeArgs) -> Result<(), String> {
         }
     }
     let threads = config.door_threads().max(1);
-    run(threads, async { server::serve(config, terminated()).await.map_err(|error| error.to_string()) })
+    run(threads, async {
+        // People send SIGHUP to have certificates read again, which happens without it. The handler only keeps the node alive.
+        let _hangups = signal(SignalKind::hangup());
+        server::serve(config, terminated()).await.map_err(|error| error.to_string())
+    })
 }
 
 fn pre_stop(args: ServeArgs) -> Result<(), String> {
@@ -381,6 +390,20 @@ fn terminated() -> impl Future<Output = ()> {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
+        }
+    }
+}
+
+/// Resolves like [`terminated`], and on SIGHUP unless that is ignored, as under `nohup`. Nodes survive a hangup, so `dev` has to
+/// stop them when its terminal closes.
+fn terminated_or_hung_up() -> impl Future<Output = ()> {
+    let terminated = terminated();
+    let hangups = if balsa_background::ignores_hangups() { None } else { signal(SignalKind::hangup()).ok() };
+    async {
+        let Some(mut hangups) = hangups else { return terminated.await };
+        tokio::select! {
+            () = terminated => {}
+            _ = hangups.recv() => {}
         }
     }
 }

@@ -13,6 +13,7 @@ mod background;
 mod certificates;
 mod cluster_key;
 mod declared_roles;
+mod disk_probe;
 mod engine_health;
 mod inbox;
 mod listeners;
@@ -149,6 +150,9 @@ async fn take_place(
 ) -> Result<Place, ServeError> {
     let mut lock = take_lock(&config.data).await?;
     lock.write_pid(&config.data);
+    if let Err(error) = crate::data_dir::permissions::restrict(&config.data) {
+        tracing::warn!(%error, "cannot restrict the data directory's permissions; other users may be able to read it");
+    }
     let folder = Folder { disk: Arc::new(RealDisk), path: config.data.clone() };
     if let Some(key) = &listeners.key {
         key.keep(&folder)?;
@@ -290,6 +294,7 @@ async fn start(
     }
     background.spawn(recent::follow(listeners.recent.clone(), listeners.status.clone(), metrics.clone()));
     background.spawn(background::count(peers.clone(), listeners.inbound.clone(), metrics.clone()));
+    background.spawn(disk_probe::run(folder.path.clone(), listeners.inputs.clone(), metrics.clone()));
     background.spawn(background::measure_space(folder.clone(), row_store, listeners.inputs.clone(), metrics));
     let addresses = (settings.peer_address.clone(), settings.client_address.clone());
     background.spawn(background::announce(handle.clone(), addresses));
@@ -297,7 +302,12 @@ async fn start(
         background.spawn(declared_roles::keep(roles, tls, handle.clone(), listeners.reader.clone()));
     }
     if let (Some(api), Some(accounts)) = (&settings.kubernetes, &listeners.service_accounts) {
-        background.spawn(kubernetes::follow_account_keys(api.clone(), folder.clone(), accounts.clone()));
+        background.spawn(kubernetes::follow_account_keys(
+            config,
+            api.clone(),
+            folder.clone(),
+            accounts.clone(),
+        ));
     }
     if let Some(api) = settings.kubernetes.clone() {
         background.spawn(kubernetes::follow(api, handle));

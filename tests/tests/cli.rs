@@ -1,6 +1,9 @@
 //! The command line tool as used by scripts and shells: completion, manual, closed pipes, output that is not a terminal,
 //! exit codes.
 
+#[path = "cli/values.rs"]
+mod values;
+
 use balsa_tests::binary;
 use balsa_tests::cluster::Cluster;
 use balsa_tests::failure::{Context, Outcome};
@@ -233,5 +236,67 @@ async fn a_watch_outlives_its_cluster_and_misses_nothing() -> Outcome<()> {
         assert!(line.starts_with("progress ") || line.starts_with("put "), "{line}");
     }
     assert_eq!(watching.wait().await.context("wait for balsa watch")?.code(), Some(0));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn endpoints_of_two_clusters_are_rejected() -> Outcome<()> {
+    let (mut one, mut other) = (Cluster::start(1, &[]).await?, Cluster::start(1, &[]).await?);
+    one.wait_until_all_are_ready().await?;
+    other.wait_until_all_are_ready().await?;
+    let endpoints = format!("{},{}", one.address(0), other.address(0));
+    for (command, expected) in [("status --check", 1), ("status", 0), ("get a", 2), ("put a 1", 2)] {
+        let (code, _, err) = sh(&format!("$balsa {command}"), &endpoints).await?;
+        assert!(code == Some(expected) && err.contains("different clusters"), "{command}: {code:?}, {err}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn backups_and_data_directories_are_private() -> Outcome<()> {
+    use std::os::unix::fs::PermissionsExt;
+    let mut cluster = Cluster::start(1, &[]).await?;
+    let (directory, data) = (tempfile::tempdir().unwrap(), cluster.process(0).recipe().data.clone());
+    let script = format!(
+        "umask 022; cd {:?}; touch b.partial; $balsa backup b >&2 && {:?} restore b --data r --yes >&2 && \
+         test -d r/state && find b r {data:?}/* -perm /077",
+        directory.path(),
+        binary::node()?,
+    );
+    let (code, readable, err) = sh(&script, &format!("http://{}", cluster.address(0))).await?;
+    assert_eq!((code, readable.as_str()), (Some(0), ""), "{err}");
+
+    // As an older release left them.
+    cluster.kill(0)?;
+    let parts = ["log", "state"].map(|part| data.join(part));
+    parts.iter().for_each(|part| std::fs::set_permissions(part, PermissionsExt::from_mode(0o755)).unwrap());
+    cluster.restart(0)?;
+    cluster.wait_until_ready(0).await?;
+    assert_eq!(parts.map(|part| part.metadata().unwrap().permissions().mode() & 0o777), [0o750; 2]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_node_survives_sighup_and_a_log_that_nobody_reads() -> Outcome<()> {
+    use balsa_tests::http::Ask;
+    use rustix::process::Signal;
+    use std::io::Write;
+    let mut cluster = Cluster::start(1, &[]).await?;
+    cluster.kill(0)?;
+    // The node's standard error is a pipe that is already full.
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("log");
+    assert!(Command::new("mkfifo").arg(&path).status().await.context("run mkfifo")?.success());
+    let mut pipe = std::fs::File::options().read(true).write(true).open(&path).context("open the pipe")?;
+    rustix::fs::fcntl_setfl(&pipe, rustix::fs::OFlags::NONBLOCK).context("configure the pipe")?;
+    while pipe.write(b"\n").is_ok() {}
+    cluster.process(0).recipe_mut().runner =
+        ["sh", "-c", "exec \"$@\" 2>\"$0\"", path.to_str().unwrap()].map(String::from).into();
+    cluster.restart(0)?;
+    cluster.wait_until_ready(0).await?;
+    cluster.process(0).signal(Signal::HUP)?;
+    cluster.ask_well(0, Ask::put("/a", "{\"value\":1}")).await?;
+    cluster.process(0).signal(Signal::TERM)?;
+    assert!(cluster.process(0).wait_for_end(balsa_tests::cluster::PATIENCE).await?.success());
     Ok(())
 }

@@ -27,7 +27,7 @@ pub(super) async fn run(client: &Client, output: &Output, path: &Path) -> Result
         output.aside(&super::output::backup_text(&whole)); // standard output has the backup
         return Ok(());
     }
-    let mut file = AtomicFile::create(path).map_err(failed)?;
+    let mut file = AtomicFile::create_private(path).map_err(failed)?;
     let whole = receive(client, &mut file, &failed, output).await?;
     file.finish().map_err(failed)?;
     output.backup(&whole);

@@ -79,6 +79,18 @@ pub fn since_boot() -> Duration {
     std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
+/// Returns whether this process ignores `SIGHUP`, as it does under `nohup`.
+#[allow(unsafe_code, reason = "sigaction(2) has no safe wrapper")]
+pub fn ignores_hangups() -> bool {
+    let mut action = std::mem::MaybeUninit::<libc::sigaction>::zeroed();
+    // SAFETY: without a new action, the call only fills in `action`, for which all zeros is a valid value.
+    let action = unsafe {
+        libc::sigaction(libc::SIGHUP, std::ptr::null(), action.as_mut_ptr());
+        action.assume_init()
+    };
+    action.sa_sigaction == libc::SIG_IGN
+}
+
 /// sched_getattr(2), sched_setattr(2) and getrusage(2), of the calling thread.
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "the first two have no functions in the C library, the third has no safe one")]

@@ -5,6 +5,7 @@ pub mod identity;
 pub mod incarnation;
 pub mod last_flush;
 mod lock;
+pub(crate) mod permissions;
 pub(crate) mod repair_work;
 pub mod set_aside;
 

@@ -1,0 +1,94 @@
+//! A bounded queue of log lines, written to standard error by a thread of its own.
+//!
+//! A pipe, socket or terminal blocks its writer for as long as nobody reads it. Only this thread may block; when the queue is
+//! full, lines are dropped and counted.
+
+use std::collections::VecDeque;
+use std::io::{self, Write};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The most bytes in the queue.
+const BYTES_MAX: usize = 4 << 20;
+/// How long a process that exits waits for its last lines to be written.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The lines that have not been written yet.
+#[derive(Default)]
+pub(super) struct Queue {
+    state: Mutex<State>,
+    pushed: Condvar,
+    drained: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    lines: VecDeque<Vec<u8>>,
+    /// The size of `lines` and of the line that is being written.
+    bytes: usize,
+    /// The number of dropped lines that have not been reported yet.
+    dropped: u64,
+}
+
+impl Queue {
+    /// Adds a line, or drops it if the queue is full. Never waits for the reader.
+    pub(super) fn push(&self, line: Vec<u8>) {
+        let mut state = self.state();
+        if state.bytes + line.len() > BYTES_MAX {
+            state.dropped += 1;
+            return;
+        }
+        state.bytes += line.len();
+        state.lines.push_back(line);
+        self.pushed.notify_one();
+    }
+
+    /// Waits until all lines are written, for at most [`FLUSH_TIMEOUT`].
+    pub(super) fn flush(&self) {
+        drop(self.drained.wait_timeout_while(self.state(), FLUSH_TIMEOUT, |state| state.bytes > 0));
+    }
+
+    /// Writes lines to standard error until the process exits.
+    pub(super) fn write_forever(&self) -> ! {
+        loop {
+            let dropped = self.write_next(&mut io::stderr());
+            if dropped > 0 {
+                tracing::warn!(dropped, "log lines were dropped because standard error was not being read");
+            }
+        }
+    }
+
+    /// Waits for a line and writes it. If that drains the queue, returns how many lines were dropped since the last time.
+    fn write_next(&self, output: &mut impl Write) -> u64 {
+        let waited = self.pushed.wait_while(self.state(), |state| state.lines.is_empty());
+        let line = waited.unwrap_or_else(PoisonError::into_inner).lines.pop_front().unwrap_or_default();
+        let _ = output.write_all(&line); // there is nowhere to report a failure
+        let mut state = self.state();
+        state.bytes -= line.len();
+        if state.bytes > 0 {
+            return 0;
+        }
+        self.drained.notify_all();
+        std::mem::take(&mut state.dropped)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_queue_drops_new_lines_and_counts_them_once() {
+        let (queue, mut output) = (Queue::default(), Vec::new());
+        let line = |byte| vec![byte; BYTES_MAX / 2];
+        (0..5).for_each(|byte| queue.push(line(byte)));
+        assert_eq!([queue.write_next(&mut output), queue.write_next(&mut output)], [0, 3]);
+        queue.push(line(5));
+        assert_eq!(queue.write_next(&mut output), 0);
+        assert!(output == [line(0), line(1), line(5)].concat());
+    }
+}
