@@ -4,12 +4,13 @@
 //! key.
 
 use balsa_wire::secrets;
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use std::fmt::Display;
 use std::fs;
 use std::path::PathBuf;
@@ -77,6 +78,23 @@ impl Follows {
         }
         Arc::clone(&known.1)
     }
+
+    /// Returns whether exactly this certificate is in the trust store.
+    fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let text = secrets::text_of(&known.0);
+        CertificateDer::pem_slice_iter(text.as_bytes()).flatten().any(|trusted| trusted == *certificate)
+    }
+}
+
+/// Returns whether verification failed only because the certificate has no known issuer, or is a CA certificate.
+fn is_about_issuer(error: &Error) -> bool {
+    match error {
+        Error::InvalidCertificate(CertificateError::UnknownIssuer) => true,
+        // rustls passes this error of webpki through without a variant of its own.
+        Error::InvalidCertificate(CertificateError::Other(other)) => other.to_string() == "CaUsedAsEndEntity",
+        _ => false,
+    }
 }
 
 impl ServerCertVerifier for Follows {
@@ -88,7 +106,15 @@ impl ServerCertVerifier for Follows {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.now().verify_server_cert(end_entity, intermediates, name, ocsp, now)
+        match self.now().verify_server_cert(end_entity, intermediates, name, ocsp, now) {
+            // Like Go and OpenSSL, accept a server certificate that is itself in the trust store, such as the self-signed one of
+            // `openssl req -x509`. webpki reports these two errors only after it has checked the validity period.
+            Err(error) if is_about_issuer(&error) && self.contains(end_entity) => {
+                verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
+                Ok(ServerCertVerified::assertion())
+            }
+            verified => verified,
+        }
     }
 
     fn verify_tls12_signature(

@@ -252,7 +252,7 @@ settings! {
             "BALSA_KUBERNETES_ACCOUNT", "DIR";
 
         /// The highest feature level that this node accepts. The cluster moves to a higher level when a write first needs it and
-        /// all members accept it; then no member can go back to an older build. A lower value prevents that [default: 3]
+        /// all members accept it; then no member can go back to an older build. A lower value prevents that [default: 4]
         feature_level: u32 = balsa_store::FEATURE_LEVEL, "BALSA_FEATURE_LEVEL", "N";
 
         /// The format of log messages [default: text]
@@ -307,6 +307,11 @@ settings! {
         kubernetes_key: String, "BALSA_KUBERNETES_KEY", "NAME";
         /// The audience for which tokens of Kubernetes' service accounts must be made. With it, those are accepted
         kubernetes_audience: String, "BALSA_KUBERNETES_AUDIENCE", "NAME";
+        /// Further issuers of service account tokens, separated by commas. The issuer of the Pod's own token is always accepted
+        kubernetes_issuers: String, "BALSA_KUBERNETES_ISSUERS", "URL,...";
+        /// A file with the public keys that sign service account tokens, as a JWK set, for an API server that does not serve
+        /// /openid/v1/jwks. It is read again while the node runs
+        kubernetes_jwks: PathBuf, "BALSA_KUBERNETES_JWKS", "FILE";
     }
 }
 

@@ -87,6 +87,13 @@ async fn the_last_good_own_certificate_is_shown_for_its_names_until_it_ends() ->
     assert!(files.is_served(&trusting("old")).await && !files.is_served(&trusting("ca")).await);
     assert!(files.is_served(&format!("--cacert ca.crt https://{address}/livez")).await, "by another name");
 
+    // A client that trusts only the operator's authority fails by that name, and the log says why.
+    eventually("the reason in the log", PATIENCE, async || {
+        assert!(!files.is_served(&format!("--cacert old.crt https://{address}/livez")).await);
+        Ok(cluster.process(0).said().contains("do not include the node's address 127.0.0.1").then_some(()))
+    })
+    .await?;
+
     files.issue("next", &new, 3000);
     let next = fs::read(files.path("next.crt")).unwrap();
     for (content, why) in [(&next[..200], "is incomplete"), (&next[..], "the key does not fit")] {
@@ -100,7 +107,72 @@ async fn the_last_good_own_certificate_is_shown_for_its_names_until_it_ends() ->
     files.replace("tls.key", &["next.key"]);
     files.wait_until_served(&trusting("new")).await?;
     files.issue("tls", &new, 2001);
-    files.wait_until_served(&trusting("ca")).await
+    files.wait_until_served(&trusting("ca")).await?;
+    let why = "cannot be used; only clients that trust the cluster key's certificate";
+    eventually(why, PATIENCE, async || Ok(cluster.process(0).said().contains(why).then_some(()))).await?;
+    assert!(cluster.process(0).said().contains("it has expired"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn what_openssl_makes_is_accepted_or_rejected_with_the_real_reason() -> Outcome<()> {
+    let version = Command::new("openssl").arg("version").output().await;
+    if !version.is_ok_and(|version| version.stdout.starts_with(b"OpenSSL 3")) {
+        eprintln!("skipped: OpenSSL 3 is not installed");
+        return Ok(());
+    }
+    let files = Files(KeyFiles::new()?);
+    let san = "-addext subjectAltName=DNS:localhost";
+    for (make_key, extension, problem) in [
+        ("ecparam -genkey -name prime256v1", san, ""),
+        ("ecparam -genkey -name secp384r1", san, ""),
+        ("genrsa 2048", san, ""),
+        ("genpkey -algorithm ed25519", san, ""),
+        ("ecparam -genkey -name secp521r1", san, "the key's type is not supported"),
+        ("genrsa 1024", san, "the key's type is not supported"),
+        ("genpkey -algorithm ed25519 -aes256 -pass pass:secret", san, "the key is encrypted"),
+        ("ecparam -genkey -name prime256v1", "", "no subject alternative name"),
+    ] {
+        let script = format!(
+            "openssl {make_key} >k && openssl req -x509 -key k -passin pass:secret -subj /CN=localhost {extension} -out c"
+        );
+        let made =
+            Command::new("sh").args(["-c", &script]).current_dir(files.path("")).output().await.unwrap();
+        assert!(made.status.success(), "{script}: {made:?}");
+        let [chain, key] = ["c", "k"].map(|name| fs::read(files.path(name)).unwrap());
+        let found = match balsa_tls::OwnCertificate::parse(&chain, &key) {
+            Ok(own) => own.defect(std::time::SystemTime::now()).unwrap_or_default(),
+            Err(error) => error.to_string(),
+        };
+        assert!(found.contains(problem) && found.is_empty() == problem.is_empty(), "{script}: {found}");
+    }
+    Ok(())
+}
+
+/// `openssl req -x509` makes a certificate that is its own authority.
+#[tokio::test]
+async fn the_client_accepts_a_server_certificate_that_is_itself_trusted() -> Outcome<()> {
+    let files = Files(KeyFiles::new()?);
+    let self_signed = |name: &str| {
+        let (key, mut params) =
+            (KeyPair::generate().unwrap(), CertificateParams::new(["localhost".into()]).unwrap());
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        fs::write(files.path(&format!("{name}.crt")), params.self_signed(&key).unwrap().pem()).unwrap();
+        fs::write(files.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
+    };
+    self_signed("tls");
+    self_signed("other");
+    let cluster = files.start("--tls", "").await?;
+    let endpoint = format!("https://{}", cluster.address(0).replace("127.0.0.1", "localhost"));
+    for (trusted, is_accepted) in [("tls.crt", true), ("other.crt", false)] {
+        let mut balsa = Command::new(binary::cli()?);
+        balsa
+            .args(["--endpoints", &endpoint, "--timeout", "3s", "whoami"])
+            .env("BALSA_CA", files.path(trusted));
+        let said = balsa.env("BALSA_TOKEN", files.0.admin_token()?).output().await.unwrap();
+        assert_eq!(said.status.success(), is_accepted, "{trusted}: {said:?}");
+    }
+    Ok(())
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 const PREFIX: &str = "BALSA_";
 
 /// The settings, without the prefix: those of a node, which its tests compare with this list, then the command line tool's.
-const KNOWN: [&str; 60] = [
+const KNOWN: [&str; 62] = [
     "ADVERTISE",
     "BACKUP_BYTES_PER_SECOND",
     "CLUSTER_KEY",
@@ -37,6 +37,8 @@ const KNOWN: [&str; 60] = [
     "KUBERNETES_ACCOUNT",
     "KUBERNETES_API",
     "KUBERNETES_AUDIENCE",
+    "KUBERNETES_ISSUERS",
+    "KUBERNETES_JWKS",
     "KUBERNETES_KEY",
     "KUBERNETES_STATEFUL_SET",
     "LISTEN",

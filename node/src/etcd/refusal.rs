@@ -144,7 +144,7 @@ impl From<Failure> for Refusal {
             Failure::Denied(Denied::Forbidden { .. } | Denied::Revoked { .. }) => {
                 (Code::PermissionDenied, "permission denied")
             }
-            Failure::Denied(Denied::Unchecked) | Failure::Write(WriteError::FeatureLevel { .. }) => {
+            Failure::Denied(Denied::Unchecked(_)) | Failure::Write(WriteError::FeatureLevel { .. }) => {
                 (Code::Unavailable, "")
             }
             Failure::Denied(_) => (Code::Unauthenticated, "invalid auth token"),

@@ -98,9 +98,6 @@ impl Caller {
         {
             return Err(ReadError::Unavailable(Unavailable::NoLeader).into());
         }
-        if named.is_none() && state.tls.is_some() {
-            state.metrics.anonymous_requests.inc();
-        }
         let rights = match &named {
             None => Arc::clone(view.access().anonymous()),
             Some(named) => view.access().rights_of(&named.name),
@@ -175,7 +172,13 @@ impl Caller {
         self.rights.judge(operation).map_err(|missing| self.denied(missing))
     }
 
-    fn denied(&self, missing: Forbidden) -> Denied {
+    /// Returns whether it already lacked this permission when its request arrived.
+    pub(super) fn lacks(&self, missing: &Forbidden) -> bool {
+        missing.is_undisclosed() || self.rights.check(missing.can(), Over::One(&missing.start)).is_err()
+    }
+
+    /// Describes a missing permission.
+    pub(super) fn denied(&self, missing: Forbidden) -> Denied {
         let (what, missing) = (in_words(&missing), Box::new(missing));
         match &self.named {
             None if missing.can() == Can::Anything => {
@@ -298,7 +301,7 @@ fn signed(state: &Shared, secret: &str) -> Result<Named, Denied> {
     };
     accounts.check(secret).map(account).map_err(|unproven| match unproven {
         Unproven::Invalid(why) => invalid(why),
-        Unproven::Unchecked => Denied::Unchecked,
+        Unproven::Unchecked(why) => Denied::Unchecked(why),
     })
 }
 

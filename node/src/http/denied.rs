@@ -38,8 +38,8 @@ pub enum Denied {
         id: String,
     },
     /// Nobody knows yet whether the token of a service account is valid.
-    #[error("the keys of the Kubernetes cluster are not known yet, so this token cannot be checked")]
-    Unchecked,
+    #[error("the keys of the Kubernetes cluster {0}, so this token cannot be checked")]
+    Unchecked(String),
     /// The caller is known, and may not do this.
     #[error("`{name}` may not {what}; {may}")]
     Forbidden {
@@ -97,7 +97,7 @@ impl Denied {
             Denied::Unknown { missing, .. } => (AccessCode::CredentialsRequired, Some(missing)),
             Denied::Invalid(_) | Denied::NotKnown(_) => (AccessCode::CredentialsInvalid, None),
             Denied::InClear { .. } => (AccessCode::CredentialsInClear, None),
-            Denied::Unchecked => (AccessCode::CredentialsUnchecked, None),
+            Denied::Unchecked(_) => (AccessCode::CredentialsUnchecked, None),
             Denied::Forbidden { missing, .. } | Denied::Revoked { missing, .. } => {
                 (AccessCode::Forbidden, Some(missing))
             }
@@ -126,6 +126,10 @@ pub(super) fn in_words(missing: &Forbidden) -> String {
     match &missing.end {
         _ if can == Can::Admin => "administer it".to_owned(),
         _ if can == Can::Anything => "use this cluster".to_owned(),
+        _ if missing.is_undisclosed() && can == Can::Lock => {
+            "release all locks that end with this lease".to_owned()
+        }
+        _ if missing.is_undisclosed() => "delete all keys that end with this lease or lock".to_owned(),
         None if start.is_empty() => format!("{verb} everything"),
         None => format!("{verb} everything from `{start}` on"),
         Some(end) if *end == [&missing.start, &b"\0"[..]].concat() => format!("{verb} `{start}`"),
@@ -139,6 +143,7 @@ pub(super) fn in_words(missing: &Forbidden) -> String {
 /// The right as a rule would give it.
 fn needs(missing: &Forbidden) -> Option<Needs> {
     let can = match missing.can() {
+        _ if missing.is_undisclosed() => return None,
         Can::Read => Right::Read,
         Can::Write => Right::Write,
         Can::Lock => Right::Lock,

@@ -16,6 +16,8 @@ const COMPLETE_FOR: Duration = Duration::from_secs(10);
 pub struct ServiceAccounts {
     audience: String,
     known: ArcSwapOption<Known>,
+    /// Why the last attempt to fetch the keys failed.
+    failure: ArcSwapOption<String>,
     wanted: Notify,
 }
 
@@ -29,14 +31,19 @@ struct Known {
 pub(super) enum Unproven {
     /// It is not valid.
     Invalid(NotProven),
-    /// Nobody can tell before the keys are fetched again.
-    Unchecked,
+    /// Nobody can tell before the keys are fetched again. Says why they are not known.
+    Unchecked(String),
 }
 
 impl ServiceAccounts {
     /// Accepts tokens for this audience.
     pub fn new(audience: String) -> ServiceAccounts {
-        ServiceAccounts { audience, known: ArcSwapOption::empty(), wanted: Notify::new() }
+        ServiceAccounts {
+            audience,
+            known: ArcSwapOption::empty(),
+            failure: ArcSwapOption::empty(),
+            wanted: Notify::new(),
+        }
     }
 
     /// For whom tokens must be made.
@@ -48,6 +55,12 @@ impl ServiceAccounts {
     pub fn learn(&self, keys: ServiceAccountKeys, are_fresh: bool) {
         let fetched = are_fresh.then(Instant::now);
         self.known.store(Some(Arc::new(Known { keys, fetched })));
+        self.failure.store(None);
+    }
+
+    /// Records why the keys cannot be fetched, for callers whose tokens cannot be checked.
+    pub fn fail(&self, why: String) {
+        self.failure.store(Some(Arc::new(why)));
     }
 
     /// Resolves once a token needs keys that may not have been fetched yet.
@@ -71,10 +84,17 @@ impl ServiceAccounts {
                 if is_complete.is_none_or(|fetched| fetched.elapsed() > COMPLETE_FOR) =>
             {
                 self.wanted.notify_one();
-                Err(Unproven::Unchecked)
+                Err(self.unchecked())
             }
             Some(Err(why)) => Err(Unproven::Invalid(why)),
-            None => Err(Unproven::Unchecked),
+            None => Err(self.unchecked()),
         }
+    }
+
+    fn unchecked(&self) -> Unproven {
+        Unproven::Unchecked(match &*self.failure.load() {
+            Some(why) => format!("cannot be read ({why})"),
+            None => "are not known yet".to_owned(),
+        })
     }
 }

@@ -1,6 +1,6 @@
 //! A client's connection, plain or with TLS.
 
-use balsa_tls::{ClientTls, KeyId, Protocols, Socket};
+use balsa_tls::{ClientTls, FallbackRejected, KeyId, Protocols, Socket};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -64,7 +64,12 @@ impl ClientStream {
             }
             _ if is_about_certificate(error) && may_warn() => tracing::warn!(
                 from, %error,
-                "a client's certificate was refused: it must be X.509 version 3, valid now, and by an authority in `etcd_client_ca`"
+                "a client's certificate was refused: it must be X.509 version 3, valid now, issued by an authority in \
+                 `etcd_client_ca` and not be one itself (CA:TRUE), allow clientAuth, and use neither SHA-1, P-521 nor RSA below 2048 bits"
+            ),
+            _ if fallback_reason(error).is_some() && may_warn() => tracing::warn!(
+                from, %error, why = fallback_reason(error),
+                "a client rejected the cluster key's certificate, which it was sent instead of the one in `tls`"
             ),
             _ => tracing::debug!(from, %error, "a client's TLS failed"),
         });
@@ -108,8 +113,13 @@ fn is_about_certificate(error: &io::Error) -> bool {
     matches!(cause, Some(tokio_rustls::rustls::Error::InvalidCertificate(_)))
 }
 
+/// Returns why the operator's certificate was not sent, if the client has rejected the substitute.
+fn fallback_reason(error: &io::Error) -> Option<&str> {
+    Some(&error.get_ref()?.downcast_ref::<FallbackRejected>()?.why)
+}
+
 /// Whether this is the first warning in this second. Anybody can cause one, as often as they like.
-fn may_warn() -> bool {
+pub(crate) fn may_warn() -> bool {
     static WARNED_AT: AtomicU64 = AtomicU64::new(u64::MAX);
     let second = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     WARNED_AT.swap(second, Ordering::Relaxed) != second

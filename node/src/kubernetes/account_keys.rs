@@ -3,12 +3,14 @@
 
 use super::Api;
 use super::api::refusal;
+use crate::config::Config;
 use crate::http::ServiceAccounts;
 use balsa_log::{Folder, durable_file};
 use balsa_tls::jwt::ServiceAccountKeys;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use std::fs;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,15 +20,40 @@ const FETCH_INTERVAL: Duration = Duration::from_secs(10);
 /// How often they are fetched even if no token has an unknown one: a key may be withdrawn.
 const RENEW_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Teaches `accounts` the keys of this Kubernetes cluster, again and again.
-pub async fn follow_account_keys(api: Api, folder: Folder, accounts: Arc<ServiceAccounts>) {
-    let read = |keys: &[u8]| ServiceAccountKeys::new(keys, &api.account_file("token")?, accounts.audience());
+/// Returns a task that keeps `accounts` up to date with the keys of this Kubernetes cluster.
+pub fn follow_account_keys(
+    config: &Config,
+    api: Api,
+    folder: Folder,
+    accounts: Arc<ServiceAccounts>,
+) -> impl Future<Output = ()> + use<> {
+    let issuers = config.kubernetes_issuers.iter().flat_map(|issuers| issuers.split(','));
+    let issuers = issuers.map(str::trim).filter(|issuer| !issuer.is_empty()).map(str::to_owned).collect();
+    follow(api, config.kubernetes_jwks.clone(), issuers, folder, accounts)
+}
+
+/// `file` replaces the API server as the source of the keys. `issuers` are accepted besides that of the Pod's own token.
+async fn follow(
+    api: Api,
+    file: Option<PathBuf>,
+    issuers: Vec<String>,
+    folder: Folder,
+    accounts: Arc<ServiceAccounts>,
+) {
+    let read = |keys: &[u8]| {
+        ServiceAccountKeys::new(keys, &api.account_file("token")?, &issuers, accounts.audience())
+    };
     if let Ok(Ok(keys)) = fs::read(folder.path.join(KEPT)).map(|kept| read(&kept)) {
         accounts.learn(keys, false);
     }
     let (mut kept, mut is_told) = (Bytes::new(), false);
     loop {
-        let fetched = api.account_keys().await;
+        let fetched = match &file {
+            Some(file) => {
+                fs::read(file).map(Bytes::from).map_err(|error| format!("{}: {error}", file.display()))
+            }
+            None => api.account_keys().await,
+        };
         match fetched.and_then(|keys| read(&keys).map(|read| (keys, read))) {
             Ok((keys, read)) => {
                 accounts.learn(read, true);
@@ -44,9 +71,10 @@ pub async fn follow_account_keys(api: Api, folder: Folder, accounts: Arc<Service
                 if !std::mem::replace(&mut is_told, true) {
                     tracing::warn!(
                         why,
-                        "cannot read the keys of service accounts; those that are known stay valid"
+                        "cannot read the keys of service accounts, so only tokens of keys that are already known are accepted"
                     );
                 }
+                accounts.fail(why);
                 tokio::time::sleep(FETCH_INTERVAL).await;
             }
         }
@@ -57,6 +85,10 @@ impl Api {
     async fn account_keys(&self) -> Result<Bytes, String> {
         match self.call(Method::GET, "/openid/v1/jwks", None).await? {
             (StatusCode::OK, keys) => Ok(keys),
+            (status @ (StatusCode::NOT_FOUND | StatusCode::FORBIDDEN), _) => Err(format!(
+                "the API server answers {status} at /openid/v1/jwks; enable service account issuer discovery, or put the keys \
+                 in a file and set `kubernetes_jwks`"
+            )),
             (status, body) => Err(refusal(status, &body)),
         }
     }

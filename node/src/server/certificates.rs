@@ -24,6 +24,7 @@ pub(super) fn provide(
     let mut authorities =
         Files::new("etcd_client_ca", config.etcd_client_ca.clone(), |files| Authorities::parse(&files[0]));
     let has_files = !own.paths.is_empty() || !authorities.paths.is_empty();
+    let mut logged_defect = None;
     let mut read = move || {
         let (of_own, of_authorities) = (own.read(), authorities.read());
         if of_own == Ok(true) || of_authorities == Ok(true) {
@@ -32,7 +33,15 @@ pub(super) fn provide(
         let ends = own.good.as_ref().and_then(|own| own.ends.duration_since(SystemTime::UNIX_EPOCH).ok());
         metrics.certificate_end.set(ends.map_or(0, |ends| ends.as_secs().cast_signed()));
         let trouble = of_own.and(of_authorities).err();
-        metrics.certificates_unusable.set(i64::from(trouble.is_some()));
+        let defect = own.good.as_ref().and_then(|own| own.defect(SystemTime::now()));
+        metrics.certificates_unusable.set(i64::from(trouble.is_some() || defect.is_some()));
+        if defect.is_some() && defect != logged_defect {
+            tracing::warn!(
+                why = defect,
+                "the certificate in `tls` cannot be used; only clients that trust the cluster key's certificate can connect with TLS"
+            );
+        }
+        logged_defect = defect;
         trouble
     };
     if let Some(why) = read() {

@@ -4,7 +4,7 @@
 //! Since a node signs any name, these certificates belong to the programs that use Balsa, and not into a system's trust store.
 
 use crate::jwt::{self, Checked, NotProven, Proven};
-use crate::key::{ClusterKeys, Key, KeyId};
+use crate::key::{ClusterKeys, Key, KeyError, KeyId};
 use crate::pace::Pace;
 use crate::peers::{FIRST_BYTE_OF_TLS, PROTOCOL, PeerTls};
 use crate::provided::Provided;
@@ -12,7 +12,8 @@ use crate::socket::Socket;
 use arc_swap::ArcSwap;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm, SigningKey, date_time_ymd,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber, SignatureAlgorithm, SigningKey,
+    date_time_ymd,
 };
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -29,7 +30,7 @@ use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::{Acceptor, ServerConfig};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
-use tokio_rustls::rustls::{DEFAULT_VERSIONS, SignatureScheme};
+use tokio_rustls::rustls::{self, DEFAULT_VERSIONS, SignatureScheme};
 use tokio_rustls::server::TlsStream;
 
 /// A certificate is valid from a week ago, because clocks differ, for 90 days: some clients refuse a much longer time.
@@ -93,6 +94,17 @@ pub struct AcceptedClient {
     pub node_key: Option<KeyId>,
 }
 
+/// A handshake failed after the client was sent a certificate of the cluster key instead of the operator's. It is the inner
+/// error of the [`io::Error`] that [`ClientTls::accept`] returns.
+#[derive(Debug, thiserror::Error)]
+#[error("{error}")]
+pub struct FallbackRejected {
+    /// Why the operator's certificate was not sent.
+    pub why: String,
+    /// How the handshake failed.
+    pub error: rustls::Error,
+}
+
 /// The settings for one name and protocols.
 struct Made {
     config: Arc<ServerConfig>,
@@ -142,11 +154,25 @@ fn authority(key: &Key) -> CertificateParams {
     params
 }
 
+/// Returns a random serial number. RFC 5280 (4.1.2.2) requires a different, positive one for each certificate of an issuer.
+fn random_serial() -> io::Result<SerialNumber> {
+    let mut bytes = [0; 16];
+    ring::default_provider()
+        .secure_random
+        .fill(&mut bytes)
+        .map_err(|_| io::Error::other(KeyError::Random))?;
+    bytes[0] = bytes[0] & 0x7f | 0x40;
+    Ok(SerialNumber::from_slice(&bytes))
+}
+
 /// The certificates that clients of a cluster with these keys must trust, as PEM. Each call gives other bytes that mean the same.
 pub fn ca_certificates(keys: &ClusterKeys) -> io::Result<String> {
-    let made =
-        keys.all().iter().map(|key| authority(key).self_signed(key).map(|certificate| certificate.pem()));
-    made.collect::<Result<String, _>>().map_err(io::Error::other)
+    let self_signed = |key: &Key| {
+        let mut params = authority(key);
+        params.serial_number = Some(random_serial()?);
+        Ok(params.self_signed(key).map_err(io::Error::other)?.pem())
+    };
+    keys.all().iter().map(self_signed).collect()
 }
 
 impl ClientTls {
@@ -214,12 +240,35 @@ impl ClientTls {
             }
             let name = hello.client_hello().server_name().map_or_else(|| address.to_string(), str::to_owned);
             let now = SystemTime::now();
+            let has_sni = hello.client_hello().server_name().is_some();
+            let explain = self.explaining_fallback(name.clone(), has_sni);
             let config =
                 self.signer.load().config(name, self.advertised, protocols, &self.provided.load(), now);
             let config = config.map_err(io::Error::other)?;
-            Ok(AcceptedClient { stream: hello.into_stream(config).await?, node_key: None })
+            Ok(AcceptedClient { stream: hello.into_stream(config).await.map_err(explain)?, node_key: None })
         })
         .await
+    }
+
+    /// Returns a function that turns a handshake error into [`FallbackRejected`] if the operator's certificate was not sent.
+    fn explaining_fallback(
+        &self,
+        name: String,
+        has_sni: bool,
+    ) -> impl FnOnce(io::Error) -> io::Error + use<> {
+        let provided = self.provided.load_full();
+        move |failure| {
+            let error = failure.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
+            // OpenSSL may send its alert unencrypted, which then fails to decrypt.
+            let error = error.filter(|error| {
+                matches!(error, rustls::Error::AlertReceived(_) | rustls::Error::DecryptError)
+            });
+            let own = provided.certificate.as_ref();
+            match (error.cloned(), own.and_then(|own| own.why_not_for(&name, has_sni, SystemTime::now()))) {
+                (Some(error), Some(why)) => io::Error::other(FallbackRejected { why, error }),
+                _ => failure,
+            }
+        }
     }
 
     /// Runs a handshake once there is room for it, until it ends or has had its time.
@@ -318,6 +367,7 @@ impl Signer {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
+        params.serial_number = Some(random_serial()?);
         let certificate: CertificateDer<'static> = params.signed_by(&self.own, &self.issuer)?.into();
         let private = PrivateKeyDer::try_from(self.own.serialize_der())?;
         Ok(CertifiedKey::from_der(vec![certificate], private, &ring::default_provider())?)
@@ -477,6 +527,17 @@ mod tests {
             };
             assert_eq!(tokio::join!(serving, asking).0.as_deref(), proven);
         }
+    }
+
+    #[test]
+    fn no_two_certificates_share_a_serial_number() {
+        let keys = ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap();
+        let signer = Signer::new(&keys).unwrap();
+        let leaf = || signer.sign("a", Default::default(), SystemTime::now()).unwrap().cert.remove(0);
+        let root = || CertificateDer::from_pem_slice(ca_certificates(&keys).unwrap().as_bytes()).unwrap();
+        let serials = [leaf(), leaf(), root(), root()]
+            .map(|der| x509_parser::parse_x509_certificate(&der).unwrap().1.raw_serial().to_vec());
+        assert_eq!(BTreeSet::from(serials).len(), 4);
     }
 
     #[test]

@@ -13,7 +13,8 @@ use jsonwebtoken::{
     get_current_timestamp,
 };
 use ring::signature::{
-    ECDSA_P256_SHA256_FIXED, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents, UnparsedPublicKey,
+    ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents,
+    UnparsedPublicKey,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -34,6 +35,8 @@ const CLOCKS_APART: u64 = 60;
 const CHECKED_MAX: usize = 4_096;
 /// The sizes of the numbers in a signature of P-256.
 const HALF_BYTES: usize = 32;
+/// The size of an uncompressed point of P-384.
+const P384_POINT_BYTES: usize = 97;
 
 /// What a valid token says.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -155,10 +158,16 @@ pub struct ServiceAccountKeys {
 
 impl ServiceAccountKeys {
     /// `keys`: what the API server has at `/openid/v1/jwks`. `own`: a token of that cluster, which names its issuer.
-    pub fn new(keys: &[u8], own: &str, audience: &str) -> Result<ServiceAccountKeys, String> {
+    /// `other_issuers` are accepted too.
+    pub fn new(
+        keys: &[u8],
+        own: &str,
+        other_issuers: &[String],
+        audience: &str,
+    ) -> Result<ServiceAccountKeys, String> {
         let said: Claims = insecure_decode_claims(own).map_err(|error| error.to_string())?;
         let mut validation = Validation::new(Algorithm::RS256);
-        validation.set_issuer(&[said.iss]);
+        validation.set_issuer(&[&[said.iss], other_issuers].concat());
         validation.set_audience(&[audience]);
         validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
         validation.validate_nbf = true;
@@ -184,6 +193,7 @@ impl ServiceAccountKeys {
         // Whatever the token says, its key decides how it must be signed.
         let algorithm = match key.kind() {
             DecodingKeyKind::RsaModulusExponent { .. } => Algorithm::RS256,
+            DecodingKeyKind::SecretOrDer(point) if point.len() == P384_POINT_BYTES => Algorithm::ES384,
             DecodingKeyKind::SecretOrDer(_) => Algorithm::ES256,
         };
         let validation = Validation { algorithms: vec![algorithm], ..self.validation.clone() };
@@ -225,7 +235,9 @@ fn wrong(error: Error) -> NotProven {
         ErrorKind::ImmatureSignature => "it is not valid yet, by this node's clock".to_owned(),
         ErrorKind::InvalidSignature => "its signature is wrong".to_owned(),
         ErrorKind::InvalidAlgorithm => "it is not signed as its key wants".to_owned(),
-        ErrorKind::InvalidIssuer => "another Kubernetes cluster has issued it".to_owned(),
+        ErrorKind::InvalidIssuer => {
+            "another Kubernetes cluster has issued it; if this one has several issuers, list them in `kubernetes_issuers`".to_owned()
+        }
         ErrorKind::Base64(_) | ErrorKind::Utf8(_) | ErrorKind::InvalidToken => {
             "it is incomplete or mistyped".to_owned()
         }
@@ -259,7 +271,9 @@ static PROVIDER: CryptoProvider = CryptoProvider {
         Err(ErrorKind::UnsupportedAlgorithm.into())
     },
     verifier_factory: |algorithm, key| match algorithm {
-        Algorithm::ES256 | Algorithm::RS256 => Ok(Box::new(Ring { algorithm: *algorithm, key: key.clone() })),
+        Algorithm::ES256 | Algorithm::ES384 | Algorithm::RS256 => {
+            Ok(Box::new(Ring { algorithm: *algorithm, key: key.clone() }))
+        }
         _ => Err(ErrorKind::UnsupportedAlgorithm.into()),
     },
     key_utils: KeyUtils::new_unimplemented(),
@@ -275,6 +289,9 @@ impl signature::Verifier<Vec<u8>> for Ring {
         let verified = match (self.algorithm, self.key.kind()) {
             (Algorithm::ES256, DecodingKeyKind::SecretOrDer(point)) => {
                 UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(message, signature)
+            }
+            (Algorithm::ES384, DecodingKeyKind::SecretOrDer(point)) => {
+                UnparsedPublicKey::new(&ECDSA_P384_SHA384_FIXED, point).verify(message, signature)
             }
             (Algorithm::RS256, DecodingKeyKind::RsaModulusExponent { n, e }) => {
                 RsaPublicKeyComponents { n, e }.verify(&RSA_PKCS1_2048_8192_SHA256, message, signature)
@@ -348,6 +365,33 @@ mod tests {
     }
 
     #[test]
+    fn a_cluster_may_sign_with_es384() {
+        use ring::signature::{ECDSA_P384_SHA384_FIXED_SIGNING as SIGNING, EcdsaKeyPair, KeyPair};
+        let random = ring::rand::SystemRandom::new();
+        let pkcs8 = EcdsaKeyPair::generate_pkcs8(&SIGNING, &random).unwrap();
+        let key = EcdsaKeyPair::from_pkcs8(&SIGNING, pkcs8.as_ref(), &random).unwrap();
+        let (x, y) = key.public_key().as_ref()[1..].split_at(P384_POINT_BYTES / 2);
+        let jwk = serde_json::json!({
+            "kty": "EC", "crv": "P-384", "alg": "ES384", "use": "sig", "kid": "k", "x": url_safe(x), "y": url_safe(y),
+        });
+        let claims = serde_json::json!({
+            "iss": "https://k8s", "aud": ["balsa"], "sub": "system:serviceaccount:shop:web", "exp": get_current_timestamp() + 60,
+        });
+        let head = url_safe(br#"{"alg":"ES384","kid":"k"}"#);
+        let message = format!("{head}.{}", url_safe(claims.to_string().as_bytes()));
+        let token = |signed: &str| {
+            format!("{message}.{}", url_safe(key.sign(&random, signed.as_bytes()).unwrap().as_ref()))
+        };
+        let jwks = serde_json::json!({ "keys": [jwk] }).to_string();
+        let accounts = ServiceAccountKeys::new(jwks.as_bytes(), &token(&message), &[], "balsa").unwrap();
+        assert_eq!(accounts.check(&token(&message)).unwrap().name, "shop/web");
+        assert_eq!(
+            accounts.check(&token("other")),
+            Err(NotProven::Wrong("its signature is wrong".to_owned()))
+        );
+    }
+
+    #[test]
     fn a_service_account_is_known_by_the_keys_of_its_cluster() {
         let own = keys();
         let (x, y) = own.first().point()[1..].split_at(HALF_BYTES);
@@ -365,13 +409,18 @@ mod tests {
             signed(&own, &format!("{{\"alg\":\"ES256\",\"kid\":\"{kid}\"}}"), &claims)
         };
         let web = "system:serviceaccount:shop:web";
-        let accounts =
-            ServiceAccountKeys::new(jwks.as_bytes(), &token("k", "https://k8s", "api", web), "balsa.db.svc")
-                .unwrap();
+        let accounts = ServiceAccountKeys::new(
+            jwks.as_bytes(),
+            &token("k", "https://k8s", "api", web),
+            &["https://old".to_owned()],
+            "balsa.db.svc",
+        )
+        .unwrap();
         let good = token("k", "https://k8s", "balsa.db.svc", web);
         assert_eq!(accounts.remembered(&good), None);
         assert_eq!(accounts.check(&good).unwrap().name, "shop/web");
         assert_eq!(accounts.remembered(&good).unwrap().name, "shop/web");
+        assert_eq!(accounts.check(&token("k", "https://old", "balsa.db.svc", web)).unwrap().name, "shop/web");
         let (nbf, exp) = (now + 600, now + 900);
         let early = serde_json::json!({ "iss": "https://k8s", "aud": "balsa.db.svc", "sub": web, "nbf": nbf, "exp": exp });
         let early = signed(&own, "{\"alg\":\"ES256\",\"kid\":\"k\"}", &early.to_string());

@@ -17,7 +17,7 @@ pub mod provided;
 pub mod socket;
 pub mod token;
 
-pub use clients::{ClientTls, HeldKey, Protocols, ca_certificates};
+pub use clients::{ClientTls, FallbackRejected, HeldKey, Protocols, ca_certificates};
 pub use key::{ClusterKeys, KeyError, KeyId, new_key};
 pub use peers::{Accepted, PeerTls, Stream, accept, connect};
 pub use provided::{Authorities, OwnCertificate, Provided};

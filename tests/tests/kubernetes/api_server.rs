@@ -27,6 +27,8 @@ pub(crate) struct Now {
     /// The data of the Secret kv-key and the ConfigMap kv-ca, by name. Each change makes a new version.
     pub(crate) objects: BTreeMap<String, Value>,
     version: u64,
+    /// Service account issuer discovery is disabled.
+    pub(crate) lacks_jwks: bool,
     /// How many times the StatefulSet was read.
     pub(crate) looks: u64,
 }
@@ -55,6 +57,7 @@ impl ApiServer {
             rival: None,
             objects: BTreeMap::new(),
             version: 1,
+            lacks_jwks: false,
             looks: 0,
         };
         let state = Arc::new(Mutex::new(state));
@@ -118,6 +121,9 @@ async fn stateful_set(State(state): Shared, headers: HeaderMap) -> Answer {
 
 /// As the real server, which has no other representation.
 async fn account_keys(State(state): Shared, headers: HeaderMap) -> Answer {
+    if state.lock().unwrap().lacks_jwks {
+        return status(StatusCode::NOT_FOUND, "not found");
+    }
     let accepts = headers["accept"].to_str().unwrap().contains("application/jwk-set+json");
     let refused = refused(&state.lock().unwrap(), &headers);
     refused.unwrap_or_else(|| match accepts {

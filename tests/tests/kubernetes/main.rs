@@ -336,6 +336,32 @@ async fn founders_agree_on_a_key_in_the_secret_and_serve_everybody_unless_told_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn without_a_jwks_endpoint_callers_learn_why_and_a_file_replaces_it() -> Outcome<()> {
+    let api = ApiServer::start(3).await;
+    api.state().lacks_jwks = true;
+    let mut cluster = start_with_secret(&api, &[]).await?;
+    let file = api.account.path().join("jwks.json");
+    std::fs::write(&file, r#"{"keys":[]}"#).context("write the keys")?;
+    cluster.kill(1)?;
+    cluster
+        .process(1)
+        .recipe_mut()
+        .arguments
+        .extend(["--kubernetes-jwks".into(), file.display().to_string()]);
+    cluster.restart(1)?;
+    cluster.wait_until_ready(1).await?;
+    let token = [("authorization", FOREIGN_TOKEN)];
+    for (node, status, why) in [(0, 503, "kubernetes_jwks"), (1, 401, "knows the key")] {
+        eventually(why, PATIENCE, async || {
+            let answer = cluster.ask(node, Ask { headers: &token, ..Ask::get("/a") }).await.context("ask")?;
+            Ok((answer.status == status && answer.text().contains(why)).then_some(()))
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_without_a_key_stays_as_it_is() -> Outcome<()> {
     let (api, mut cluster) = start(3).await?;
     cluster.ask_well(0, Ask::put("/a", "{\"value\":1}")).await?;
