@@ -111,6 +111,7 @@ impl Config {
             quota_bytes: self.quota_bytes,
             max_snapshots: SNAPSHOTS_MAX,
             alive_ms: 2 * self.election_timeout_ms,
+            stalled_sync_ms: self.election_timeout_ms * u64::from(self.election_stretch_max) / 2,
             handover_ms: self.handover_timeout_ms,
         };
         BootConfig {

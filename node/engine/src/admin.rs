@@ -11,6 +11,7 @@
 
 use super::directory::Member;
 use super::event::{Effect, Tickets};
+use super::health::Impairment;
 use super::message::{AdminResult, PeerMessage};
 use super::request::{AdminError, AdminReply, AdminRequest, MemberSeat, Unavailable};
 use super::safety::{Unsafe, may_promote, may_remove};
@@ -293,6 +294,9 @@ impl<T: Tickets> Engine<T> {
             peer.matched.0 + NEARLY_ALL_ENTRIES >= self.raft.commit_index().0
                 || self.committed_before.older.is_some_and(|index| peer.matched >= index)
         };
+        if self.impairment(id).is_some_and(Impairment::is_disabling) {
+            return false;
+        }
         id == self.config.id
             || (self.is_alive(id) && self.raft.answers(id) && self.raft.peer_status(id).is_some_and(keeps_up))
     }

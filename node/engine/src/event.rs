@@ -123,6 +123,11 @@ pub enum Event<T: Tickets> {
     },
     /// How much room there is.
     Space(Space),
+    /// A synced test write to the disk has ended, or is still in progress.
+    DiskProbed {
+        /// Its duration so far, in ms; `u64::MAX` if it failed.
+        took_ms: u64,
+    },
     /// Hand over leadership and stop.
     Stop,
 }

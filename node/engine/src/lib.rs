@@ -25,6 +25,7 @@ pub mod directory;
 pub mod event;
 mod expiry;
 pub mod flush_stage;
+pub mod health;
 mod levels;
 pub mod log_stage;
 mod members;
@@ -49,6 +50,7 @@ use crate::admin::{Admins, CommittedBefore};
 use crate::clock::ClusterClock;
 use crate::directory::Directory;
 use crate::expiry::Expiry;
+use crate::health::Health;
 use crate::levels::Levels;
 use crate::members::Members;
 use crate::message::PeerMessage;
@@ -106,6 +108,9 @@ pub struct EngineConfig {
     pub max_snapshots: usize,
     /// A peer that was heard from within this time counts as alive, in ms.
     pub alive_ms: u64,
+    /// A disk whose syncs take this long counts as stalled, in ms. At most half of the longest election timeout, because an
+    /// election waits for two syncs in a row.
+    pub stalled_sync_ms: u64,
     /// How long a leader that stops waits for another to take over, in ms.
     pub handover_ms: u64,
 }
@@ -149,6 +154,7 @@ pub struct Engine<T: Tickets> {
     members: Members,
     levels: Levels,
     storage: Storage,
+    health: Health,
     expiry: Expiry,
     /// Messages that wait for a write to the log, in order.
     behind_disk: VecDeque<(PersistToken, Vec<balsa_raft::message::Message>)>,
@@ -199,6 +205,7 @@ impl<T: Tickets> Engine<T> {
             members: Members::default(),
             levels: Levels::new(hints),
             storage: Storage::default(),
+            health: Health::default(),
             expiry: Expiry::default(),
             behind_disk: VecDeque::new(),
             writes: Writes::new(last_id),
@@ -261,6 +268,7 @@ impl<T: Tickets> Engine<T> {
                 self.handle_snapshot_installed(meta, time_ms, hints);
             }
             Event::Space(space) => self.handle_space(space),
+            Event::DiskProbed { took_ms } => self.health.disk_probed(self.now_ms, took_ms),
             Event::Stop => self.handle_stop(),
         }
     }
@@ -291,6 +299,7 @@ impl<T: Tickets> Engine<T> {
             self.expire_reads();
             self.expire_admins();
             self.expire_leaving();
+            self.review_health();
             self.tell_standing();
             self.note_committed();
             self.forget_snapshots_done();
@@ -322,9 +331,10 @@ impl<T: Tickets> Engine<T> {
                     self.heard_from_leader(told);
                 }
             }
-            PeerMessage::Introduce { peer_address, build, is_low_on_disk, free_bytes } => {
+            PeerMessage::Introduce { peer_address, build, is_low_on_disk, free_bytes, report } => {
                 self.handle_introduction(from, peer_address, build);
                 self.note_disk(from, is_low_on_disk, free_bytes);
+                self.note_report(from, report);
             }
             PeerMessage::Standing { members } => self.handle_standing(from, members),
             PeerMessage::Forward { id, command } => self.handle_forward(from, id, command),
@@ -377,6 +387,7 @@ impl<T: Tickets> Engine<T> {
             self.send_all(messages);
         }
         self.raft.handle_persisted(token);
+        self.health.persist_ended(self.now_ms, !self.behind_disk.is_empty());
     }
 
     fn handle_applied(&mut self, index: Index, hints: LeaderHints) {
@@ -461,6 +472,7 @@ impl<T: Tickets> Engine<T> {
         }
         self.send_all(ready.send);
         if let Some(persist) = ready.persist {
+            self.health.persist_began(self.now_ms);
             self.persist(persist);
         }
         if !ready.apply.is_empty() {
@@ -486,6 +498,7 @@ impl<T: Tickets> Engine<T> {
         }
         self.forget_raising();
         self.forget_expiry();
+        self.health.leader_changed();
         self.members.leader_changed(self.raft.is_leader().then_some(self.now_ms));
         if self.raft.is_leader() {
             self.clock.start_leading(self.now_ms);
@@ -599,6 +612,7 @@ impl<T: Tickets> Engine<T> {
             feature_level: self.level(),
             cluster_time_ms: self.clock.estimate(self.now_ms),
             storage_full: self.storage_full().map(str::to_owned),
+            store_bytes: self.store_bytes(),
             members: self.directory.members.iter().map(|member| self.member_status(member)).collect(),
             leader_changes: self.leader_changes,
         }

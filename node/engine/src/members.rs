@@ -9,6 +9,7 @@
 use super::Engine;
 use super::directory::{self, Directory};
 use super::event::{Effect, Tickets};
+use super::health::Impairment;
 use super::message::{BUILD, Build, MemberStanding, PeerMessage};
 use super::status::MemberStatus;
 use balsa_raft::{Index, NodeId};
@@ -136,6 +137,7 @@ impl<T: Tickets> Engine<T> {
         let known: BTreeSet<NodeId> = ids.union(&self.connected).copied().collect();
         members.builds.retain(|id, _| known.contains(id));
         self.storage.keep(&known);
+        self.health.keep(&known);
         members.introduced.retain(|id, introduced| {
             self.directory.get(*id).is_none_or(|member| member.peer_address != introduced.address)
         });
@@ -282,9 +284,17 @@ impl<T: Tickets> Engine<T> {
         let peer_address = self.config.peer_address.clone();
         let build = Build { feature_level: self.own_level(), ..BUILD.clone() };
         let is_low_on_disk = self.is_low_on_disk(self.config.id);
-        let free_bytes = self.free_bytes(self.config.id).unwrap_or_default();
-        let message = PeerMessage::Introduce { peer_address, build, is_low_on_disk, free_bytes };
+        // On the wire, 0 means "not measured", and peers would keep showing the previous value for a full disk.
+        let free_bytes = self.free_bytes(self.config.id).map_or(0, |free_bytes| free_bytes.max(1));
+        let report = self.health.own_report().clone();
+        let message = PeerMessage::Introduce { peer_address, build, is_low_on_disk, free_bytes, report };
         self.effects.push(Effect::Send { to: peer, message });
+    }
+
+    pub(super) fn introduce_to_all(&mut self) {
+        for peer in self.connected.clone() {
+            self.introduce_to(peer);
+        }
     }
 
     pub(super) fn handle_introduction(&mut self, from: NodeId, peer_address: String, build: Build) {
@@ -384,15 +394,7 @@ impl<T: Tickets> Engine<T> {
             return;
         }
         self.members.told_standing_ms = self.now_ms;
-        let standing = |member: &directory::Member| {
-            let id = NodeId(member.id);
-            let matched = if id == self.config.id {
-                Some(self.raft.last_index())
-            } else {
-                self.raft.peer_status(id).map(|peer| peer.matched)
-            };
-            MemberStanding { id, matched: matched.unwrap_or_default(), alive: self.is_alive(id) }
-        };
+        let standing = |member: &directory::Member| self.observed_standing(NodeId(member.id));
         let members: Vec<MemberStanding> = self.directory.members.iter().map(standing).collect();
         for to in self.other_members() {
             if self.connected.contains(&to) {
@@ -400,6 +402,19 @@ impl<T: Tickets> Engine<T> {
                 self.effects.push(Effect::Send { to, message });
             }
         }
+    }
+
+    /// As leader: returns the state of a member.
+    fn observed_standing(&self, id: NodeId) -> MemberStanding {
+        let matched = if id == self.config.id {
+            self.raft.last_index()
+        } else {
+            self.raft.peer_status(id).map(|peer| peer.matched).unwrap_or_default()
+        };
+        let is_responsive = self.is_responsive(id);
+        let impairment = self.impairment(id).filter(|_| is_responsive);
+        let alive = is_responsive && !impairment.is_some_and(Impairment::is_disabling);
+        MemberStanding { id, matched, alive, impairment }
     }
 
     /// What the leader knows about each member.
@@ -420,14 +435,17 @@ impl<T: Tickets> Engine<T> {
 
     /// A member as this node knows it.
     pub(super) fn member_status(&self, member: &directory::Member) -> MemberStatus {
-        let (id, leads) = (NodeId(member.id), self.raft.is_leader());
+        let id = NodeId(member.id);
         let own = id == self.config.id;
-        let told = self.told_standing(id);
-        let match_index = match leads {
-            true if own => Some(self.raft.last_index()),
-            true => self.raft.peer_status(id).map(|peer| peer.matched),
-            false => told.map(|told| told.matched),
+        let standing = if self.raft.is_leader() {
+            Some(self.observed_standing(id))
+        } else {
+            self.told_standing(id).copied()
         };
+        // A leader of an older build ignores the members' reports, and without a leader they are all there is.
+        let reported = || self.impairment(id).filter(|_| own || standing.is_none_or(|it| it.alive));
+        let impairment = standing.and_then(|it| it.impairment).or_else(reported);
+        let is_disabled = impairment.is_some_and(Impairment::is_disabling);
         let build = if own { Some(&*BUILD) } else { self.members.builds.get(&id) };
         MemberStatus {
             id,
@@ -436,8 +454,9 @@ impl<T: Tickets> Engine<T> {
             client_address: member.client_address.clone(),
             voter: self.raft.membership().voters.contains(&id),
             promote: member.promote,
-            match_index,
-            active: if leads { Some(self.is_alive(id)) } else { told.map(|told| told.alive) },
+            match_index: standing.map(|it| it.matched),
+            active: if is_disabled { Some(false) } else { standing.map(|it| it.alive) },
+            impairment,
             version: build.map(|build| build.version.clone()),
             feature_level: self.told_level(id),
             is_low_on_disk: self.is_low_on_disk(id),

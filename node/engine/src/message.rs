@@ -7,6 +7,7 @@
 
 mod wire;
 
+use super::health::{Impairment, SelfReport};
 use super::request::{AdminReply, AdminRequest, MemberSeat};
 use super::status::ClusterId;
 use balsa_raft::message::{Body, Message};
@@ -68,6 +69,8 @@ pub enum PeerMessage {
         is_low_on_disk: bool,
         /// How much room its disk has; 0: it did not say. Sent again from time to time.
         free_bytes: u64,
+        /// Its faults. Sent again whenever they change. Older builds neither send nor read this.
+        report: SelfReport,
     },
     /// What the leader knows about each member.
     Standing {
@@ -110,8 +113,10 @@ pub struct MemberStanding {
     pub id: NodeId,
     /// The last entry that it is known to hold durably.
     pub matched: Index,
-    /// It was heard from recently.
+    /// It has answered recently, and has no disabling impairment.
     pub alive: bool,
+    /// Its fault, if it answers. Older builds neither send nor read this.
+    pub impairment: Option<Impairment>,
 }
 
 /// The outcome of a forwarded write.
@@ -183,19 +188,26 @@ fn to_wire(message: &PeerMessage) -> wire::Kind {
                 ForwardResult::Unknown => wire::ForwardOutcome::Unknown(true),
             }),
         }),
-        PeerMessage::Introduce { peer_address, build, is_low_on_disk, free_bytes } => {
+        PeerMessage::Introduce { peer_address, build, is_low_on_disk, free_bytes, report } => {
             wire::Kind::Introduce(wire::Introduce {
                 peer_address: peer_address.clone(),
                 version: build.version.clone(),
                 feature_level: build.feature_level,
                 is_low_on_disk: *is_low_on_disk,
                 free_bytes: *free_bytes,
+                disk: impairment_to_wire(report.disk),
+                disconnected: report.disconnected.iter().map(|id| id.0).collect(),
             })
         }
         PeerMessage::Standing { members } => wire::Kind::Standing(wire::Standing {
             members: members
                 .iter()
-                .map(|m| wire::MemberStanding { id: m.id.0, matched: m.matched.0, alive: m.alive })
+                .map(|m| wire::MemberStanding {
+                    id: m.id.0,
+                    matched: m.matched.0,
+                    alive: m.alive,
+                    impairment: impairment_to_wire(m.impairment),
+                })
                 .collect(),
         }),
         PeerMessage::ReadIndex { id, term } => {
@@ -253,16 +265,26 @@ fn from_wire(kind: wire::Kind) -> Result<PeerMessage, MessageError> {
             build: Build::default(),
             is_low_on_disk: false,
             free_bytes: 0,
+            report: SelfReport::default(),
         },
         wire::Kind::Introduce(m) => PeerMessage::Introduce {
             peer_address: m.peer_address,
             build: Build { version: m.version, feature_level: m.feature_level },
             is_low_on_disk: m.is_low_on_disk,
             free_bytes: m.free_bytes,
+            report: SelfReport {
+                disk: impairment_from_wire(m.disk),
+                disconnected: m.disconnected.into_iter().map(NodeId).collect(),
+            },
         },
         wire::Kind::Standing(m) => PeerMessage::Standing {
             members: (m.members.into_iter())
-                .map(|m| MemberStanding { id: NodeId(m.id), matched: Index(m.matched), alive: m.alive })
+                .map(|m| MemberStanding {
+                    id: NodeId(m.id),
+                    matched: Index(m.matched),
+                    alive: m.alive,
+                    impairment: impairment_from_wire(m.impairment),
+                })
                 .collect(),
         },
         wire::Kind::ReadIndex(m) => PeerMessage::ReadIndex { id: m.id, term: Term(m.term) },
@@ -296,6 +318,28 @@ fn from_wire(kind: wire::Kind) -> Result<PeerMessage, MessageError> {
             },
         },
     })
+}
+
+fn impairment_to_wire(impairment: Option<Impairment>) -> u32 {
+    match impairment {
+        None => 0,
+        Some(Impairment::DiskFull) => 1,
+        Some(Impairment::DiskStalled) => 2,
+        Some(Impairment::Behind) => 3,
+        Some(Impairment::Partitioned) => 4,
+        Some(Impairment::DiskSlow) => 5,
+    }
+}
+
+fn impairment_from_wire(code: u32) -> Option<Impairment> {
+    match code {
+        1 => Some(Impairment::DiskFull),
+        2 => Some(Impairment::DiskStalled),
+        3 => Some(Impairment::Behind),
+        4 => Some(Impairment::Partitioned),
+        5 => Some(Impairment::DiskSlow),
+        _ => None,
+    }
 }
 
 fn admin_to_wire(request: &AdminRequest) -> wire::AdminAsk {

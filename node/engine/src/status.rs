@@ -1,5 +1,6 @@
 //! What the engine publishes about itself: read by listeners, metrics and tests, written only by the engine.
 
+use super::health::Impairment;
 use balsa_raft::{Index, NodeId, Term};
 use balsa_store::FIRST_LEVEL;
 use std::fmt;
@@ -65,8 +66,10 @@ pub struct MemberStatus {
     pub promote: bool,
     /// The last index that it is known to hold durably, as the leader knows or recently said.
     pub match_index: Option<Index>,
-    /// Whether it answers the leader, as the leader knows or recently said.
+    /// Whether it answers the leader and has no disabling impairment, as the leader knows or recently said.
     pub active: Option<bool>,
+    /// Its fault, if it has one and is not known to be silent.
+    pub impairment: Option<Impairment>,
     /// The software version that it last reported, if any.
     pub version: Option<String>,
     /// The feature level that it supports, as it last reported.
@@ -114,6 +117,8 @@ pub struct Status {
     pub cluster_time_ms: u64,
     /// Why writes that need room are refused, if they are.
     pub storage_full: Option<String>,
+    /// The size of this node's store on disk; `None`: not measured yet.
+    pub store_bytes: Option<u64>,
     /// The members, by slot.
     pub members: Vec<MemberStatus>,
     /// Leader changes seen since start.
@@ -140,6 +145,7 @@ impl Default for Status {
             feature_level: FIRST_LEVEL,
             cluster_time_ms: 0,
             storage_full: None,
+            store_bytes: None,
             members: Vec::new(),
             leader_changes: 0,
         }

@@ -93,9 +93,7 @@ impl<T: Tickets> Engine<T> {
         }
         if is_due || has_changed {
             self.storage.reported_ms = self.now_ms;
-            for peer in self.connected.clone() {
-                self.introduce_to(peer);
-            }
+            self.introduce_to_all();
         }
         self.judge_storage();
         self.maybe_give_up_history();
@@ -196,6 +194,11 @@ impl<T: Tickets> Engine<T> {
             true => self.storage.own_free_bytes,
             false => self.storage.free_bytes.get(&id).copied(),
         }
+    }
+
+    /// Returns the size of the store on disk, once it has been measured.
+    pub(super) fn store_bytes(&self) -> Option<u64> {
+        self.storage.own_free_bytes.map(|_| self.storage.store_bytes)
     }
 
     /// Why writes that need room would be refused here, if this node led.

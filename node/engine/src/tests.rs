@@ -1,5 +1,6 @@
 //! One engine, whose peers are played by hand: what it answers, and when.
 
+mod health;
 mod levels;
 mod membership;
 mod own;
@@ -10,6 +11,7 @@ mod writes;
 
 use super::clock::ClusterClock;
 use super::directory::{Directory, Member};
+use super::health::SelfReport;
 use super::message::{BUILD, ForwardResult, PeerMessage};
 use super::request::{Unavailable, WriteError};
 use super::status::ClusterId;
@@ -58,6 +60,7 @@ fn config() -> EngineConfig {
         quota_bytes: 0,
         max_snapshots: 1,
         alive_ms: 1_000,
+        stalled_sync_ms: 1_000,
         handover_ms: 1_000,
     }
 }
@@ -250,6 +253,7 @@ fn a_leader_that_this_nodes_old_membership_does_not_list_is_answered_all_the_sam
             build,
             is_low_on_disk: false,
             free_bytes: 0,
+            report: SelfReport::default(),
         }),
     );
     assert!(engine.finish().is_empty(), "not before it leads");
@@ -279,7 +283,13 @@ fn a_member_that_the_membership_lists_elsewhere_is_answered_where_it_says_that_i
     };
     let introduce = |engine: &mut Engine<Numbers>, peer_address: &str| {
         let (peer_address, build) = (peer_address.to_string(), BUILD.clone());
-        let message = PeerMessage::Introduce { peer_address, build, is_low_on_disk: false, free_bytes: 0 };
+        let message = PeerMessage::Introduce {
+            peer_address,
+            build,
+            is_low_on_disk: false,
+            free_bytes: 0,
+            report: SelfReport::default(),
+        };
         engine.handle(1, Event::Message { from: LEADER, message });
         engine.finish()
     };
@@ -313,6 +323,7 @@ fn a_candidate_that_this_nodes_old_membership_does_not_list_is_answered_all_the_
         build: BUILD.clone(),
         is_low_on_disk: false,
         free_bytes: 0,
+        report: SelfReport::default(),
     };
     engine.handle(1, message(introduction));
     assert!(engine.finish().is_empty(), "not before it asks");
@@ -348,6 +359,7 @@ fn a_node_introduces_itself_first_on_each_connection() {
         build: BUILD.clone(),
         is_low_on_disk: false,
         free_bytes: 0,
+        report: SelfReport::default(),
     };
     assert!(
         matches!(&effects[..], [Effect::Send { to: OTHER, message }, ..] if *message == expected),

@@ -274,13 +274,15 @@ impl<T: Tickets> Engine<T> {
             }
         }
         for write in self.writes.forwarded.take_if(|_, write| write.deadline_ms <= now) {
-            let error = WriteError::Unknown { why: "the leader did not answer in time" };
+            let error = WriteError::Unknown {
+                why: "the leader did not confirm the write in time; it may lack a quorum",
+            };
             self.effects.push(Effect::AnswerWrite(write.ticket, Err(error)));
         }
         for proposed in self.writes.proposed.take_if(|proposed| proposed.deadline_ms <= now) {
             // A peer has a deadline of its own.
             if let Origin::Local(ticket) = proposed.origin {
-                let error = WriteError::Unknown { why: "the write was not committed in time" };
+                let error = WriteError::Unknown { why: "no quorum acknowledged the write in time" };
                 self.effects.push(Effect::AnswerWrite(ticket, Err(error)));
             }
         }

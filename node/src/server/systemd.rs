@@ -90,6 +90,7 @@ mod tests {
             active,
             version: None,
             feature_level: None,
+            impairment: None,
             is_low_on_disk: false,
             heard_ms_ago: None,
             free_bytes: None,

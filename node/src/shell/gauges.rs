@@ -98,6 +98,7 @@ mod tests {
             active: Some(active),
             version: None,
             feature_level: Some(2),
+            impairment: None,
             is_low_on_disk: false,
             heard_ms_ago: None,
             free_bytes: None,

@@ -109,6 +109,7 @@ pub(crate) fn status() -> Status {
         match_index: Some(Index(90 + id)),
         active,
         version: None,
+        impairment: None,
         is_low_on_disk: false,
         heard_ms_ago: None,
         free_bytes: None,

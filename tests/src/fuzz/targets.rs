@@ -2,6 +2,7 @@
 
 use super::{Target, credentials, http, mutate};
 use crate::random::Random;
+use balsa_engine::health::SelfReport;
 use balsa_engine::message::{self, BUILD, ForwardResult, MemberStanding, PeerMessage};
 use balsa_engine::request::AdminRequest;
 use balsa_engine::snapshot_frame::{self, Answer, Offer, SnapshotFrame};
@@ -143,9 +144,13 @@ fn messages() -> Box<dyn FnMut(&mut Random)> {
             build: BUILD.clone(),
             is_low_on_disk: false,
             free_bytes: 0,
+            report: SelfReport::default(),
         },
         PeerMessage::Standing {
-            members: vec![MemberStanding { id: NodeId(1), matched: Index(7), alive: true }; 3],
+            members: vec![
+                MemberStanding { id: NodeId(1), matched: Index(7), alive: true, impairment: None };
+                3
+            ],
         },
         admin(AdminRequest::AddMember {
             id: NodeId(9),

@@ -255,6 +255,7 @@ impl SimNode {
                 quota_bytes: 0,
                 max_snapshots: 1,
                 alive_ms: 600,
+                stalled_sync_ms: u64::from(raft.election_ticks * raft.election_stretch_max) * TICK_MS / 2,
                 handover_ms: 1_000,
             },
             raft,

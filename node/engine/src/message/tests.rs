@@ -83,9 +83,15 @@ fn others() -> Vec<PeerMessage> {
             build: BUILD.clone(),
             is_low_on_disk: true,
             free_bytes: 0,
+            report: SelfReport { disk: Some(Impairment::DiskFull), disconnected: [NodeId(3)].into() },
         },
         PeerMessage::Standing {
-            members: vec![MemberStanding { id: NodeId(u64::MAX), matched: Index(7), alive: true }],
+            members: vec![MemberStanding {
+                id: NodeId(u64::MAX),
+                matched: Index(7),
+                alive: true,
+                impairment: Some(Impairment::DiskSlow),
+            }],
         },
         PeerMessage::ReadIndexReply { id: 2, index: Some(Index(0)) },
         PeerMessage::ReadIndexReply { id: 2, index: None },

@@ -44,6 +44,10 @@ pub(crate) struct Introduce {
     pub is_low_on_disk: bool,
     #[prost(uint64, tag = "5")]
     pub free_bytes: u64,
+    #[prost(uint32, tag = "6")]
+    pub disk: u32,
+    #[prost(fixed64, repeated, tag = "7")]
+    pub disconnected: Vec<u64>,
 }
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Standing {
@@ -58,6 +62,8 @@ pub(crate) struct MemberStanding {
     pub matched: u64,
     #[prost(bool, tag = "3")]
     pub alive: bool,
+    #[prost(uint32, tag = "4")]
+    pub impairment: u32,
 }
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Raft {

@@ -12,7 +12,7 @@ pub(super) struct Node {
     pub(super) engine: Engine<Numbers>,
     pub(super) now_ms: u64,
     pub(super) hints: LeaderHints,
-    answers: BTreeMap<u64, Result<AdminReply, AdminError>>,
+    pub(super) answers: BTreeMap<u64, Result<AdminReply, AdminError>>,
     pub(super) writes: Vec<Result<balsa_store::command::Reply, WriteError>>,
     pub(super) sent: Vec<(NodeId, PeerMessage)>,
     peers: Vec<(NodeId, String)>,
@@ -554,9 +554,11 @@ fn any_node_knows_what_the_leader_knows_and_what_the_others_run() {
             build,
             is_low_on_disk: false,
             free_bytes: 0,
+            report: SelfReport::default(),
         },
     );
-    let standing = |id: u64, alive| MemberStanding { id: NodeId(id), matched: Index(id), alive };
+    let standing =
+        |id: u64, alive| MemberStanding { id: NodeId(id), matched: Index(id), alive, impairment: None };
     let members = vec![standing(1, true), standing(2, true), standing(3, false)];
     node.says(3, PeerMessage::Standing { members: members.clone() });
     let seen = |node: &Node| {
@@ -587,6 +589,7 @@ fn what_a_node_said_that_it_runs_is_known_once_it_is_a_member() {
             build,
             is_low_on_disk: false,
             free_bytes: 0,
+            report: SelfReport::default(),
         },
     );
     for (ticket, id) in [(1, 8), (2, 9)] {

@@ -36,7 +36,13 @@ fn says(node: &mut Node, id: u64, is_low_on_disk: bool) {
     let peer_address = format!("node-{}:3300", id - 1);
     node.says(
         id,
-        PeerMessage::Introduce { peer_address, build: BUILD.clone(), is_low_on_disk, free_bytes: 0 },
+        PeerMessage::Introduce {
+            peer_address,
+            build: BUILD.clone(),
+            is_low_on_disk,
+            free_bytes: 0,
+            report: SelfReport::default(),
+        },
     );
 }
 

@@ -25,6 +25,7 @@ fn member(text: &str) -> MemberStatus {
         active: Some(!text.contains('?')),
         version: None,
         feature_level: Some(2),
+        impairment: None,
         is_low_on_disk: false,
         heard_ms_ago: None,
         free_bytes: None,

@@ -1,0 +1,263 @@
+//! Member health: detects members that answer, but cannot take part in a quorum.
+//!
+//! Answering heartbeats needs no disk, so liveness alone overstates fault tolerance. Two sources complete it:
+//! - Each node reports the state of its own disk, and the members to which it has no connection ([`SelfReport`]).
+//! - The leader checks that each member answers Raft messages and acknowledges entries. This covers causes that a member
+//!   cannot see, and builds that send no report.
+//!
+//! The result is an [`Impairment`]. Status and the safety checks of membership changes use it; Raft itself does not.
+
+use super::Engine;
+use super::event::Tickets;
+use balsa_raft::{Index, NodeId};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// How often the shell probes a disk that the log has not written to, in ms.
+pub const PROBE_INTERVAL_MS: u64 = 4_000;
+/// A disk is slow if its median sync takes this long, in ms. The alert `BalsaFsyncSlow` has the same limit.
+const SLOW_SYNC_MS: u64 = 100;
+/// The number of sync times over which the median is taken.
+const SYNC_SAMPLES: usize = 5;
+/// The minimum time between two samples, in ms, so that one short stall cannot shift the median.
+const SAMPLE_INTERVAL_MS: u64 = 3_000;
+/// How long a member may lack an entry or a connection before it counts as impaired, in ms.
+const GRACE_MS: u64 = 5_000;
+
+/// A fault of a member that still answers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Impairment {
+    /// Its disk has no space for log entries.
+    DiskFull,
+    /// Its syncs fail, or take too long for an election to finish.
+    DiskStalled,
+    /// It has not acknowledged entries that the leader appended several seconds ago.
+    Behind,
+    /// It reaches the leader, but not another voter. The two cannot elect a leader together.
+    Partitioned,
+    /// Its syncs are slow, but it can be part of a quorum.
+    DiskSlow,
+}
+
+impl Impairment {
+    /// Returns whether the member must be left out when counting how many others may fail.
+    pub fn is_disabling(self) -> bool {
+        self != Impairment::DiskSlow
+    }
+}
+
+/// A node's report about itself. The default reports no fault.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct SelfReport {
+    /// The fault of its disk.
+    pub disk: Option<Impairment>,
+    /// The members to which it has no connection.
+    pub disconnected: BTreeSet<NodeId>,
+}
+
+/// The observations from which impairments are derived.
+#[derive(Debug, Default)]
+pub(super) struct Health {
+    syncs: SyncTimes,
+    /// This node's report, as last sent.
+    own: SelfReport,
+    /// The latest report of each other member or connected node.
+    reports: BTreeMap<NodeId, SelfReport>,
+    leading: Option<LeaderView>,
+}
+
+/// Recent sync times of this node's disk.
+#[derive(Debug, Default)]
+struct SyncTimes {
+    /// When the oldest unfinished log write began.
+    busy_since_ms: Option<u64>,
+    /// At most [`SYNC_SAMPLES`] durations in ms, oldest first.
+    samples: VecDeque<u64>,
+    next_sample_ms: u64,
+}
+
+/// The leader's observations since it was elected.
+#[derive(Debug, Default)]
+struct LeaderView {
+    /// When each member last answered a Raft message, or was first observed.
+    answered_ms: BTreeMap<NodeId, u64>,
+    /// Since when each voter has been partitioned from another.
+    partitioned_since_ms: BTreeMap<NodeId, u64>,
+    /// The log ended at this index at least [`GRACE_MS`] ago.
+    overdue: Index,
+    /// The next value of `overdue`, and when it takes effect.
+    next_overdue: Index,
+    next_overdue_ms: u64,
+}
+
+impl SyncTimes {
+    fn sample(&mut self, now_ms: u64, took_ms: u64) {
+        if now_ms < self.next_sample_ms {
+            return;
+        }
+        self.next_sample_ms = now_ms + SAMPLE_INTERVAL_MS;
+        if self.samples.len() == SYNC_SAMPLES {
+            self.samples.pop_front();
+        }
+        self.samples.push_back(took_ms);
+    }
+
+    /// Returns whether the median is at least `limit_ms`. Missing samples count as fast.
+    fn median_reaches(&self, limit_ms: u64) -> bool {
+        self.samples.iter().filter(|took_ms| **took_ms >= limit_ms).count() > SYNC_SAMPLES / 2
+    }
+}
+
+impl Health {
+    /// Records that a log write was handed to the disk.
+    pub(super) fn persist_began(&mut self, now_ms: u64) {
+        self.syncs.busy_since_ms.get_or_insert(now_ms);
+    }
+
+    /// Records that a log write is durable. `has_more`: later writes are still unfinished.
+    pub(super) fn persist_ended(&mut self, now_ms: u64, has_more: bool) {
+        if let Some(since_ms) = self.syncs.busy_since_ms {
+            self.syncs.sample(now_ms, now_ms - since_ms);
+        }
+        self.syncs.busy_since_ms = has_more.then_some(now_ms);
+    }
+
+    /// Records the result of a disk probe. A fast probe must not hide a log write that is stuck.
+    pub(super) fn disk_probed(&mut self, now_ms: u64, took_ms: u64) {
+        if self.syncs.busy_since_ms.is_none() {
+            self.syncs.sample(now_ms, took_ms);
+        }
+    }
+
+    /// Returns this node's report.
+    pub(super) fn own_report(&self) -> &SelfReport {
+        &self.own
+    }
+
+    /// Forgets the reports of all nodes except these.
+    pub(super) fn keep(&mut self, others: &BTreeSet<NodeId>) {
+        self.reports.retain(|id, _| others.contains(id));
+    }
+
+    /// Forgets the observations that are only valid for one leadership.
+    pub(super) fn leader_changed(&mut self) {
+        self.leading = None;
+    }
+
+    /// Returns whether either node reports that it has no connection to the other.
+    fn are_disconnected(&self, one: NodeId, other: NodeId) -> bool {
+        let lacks = |from, to| self.reports.get(&from).is_some_and(|it| it.disconnected.contains(&to));
+        lacks(one, other) || lacks(other, one)
+    }
+}
+
+impl<T: Tickets> Engine<T> {
+    /// Records another node's report.
+    pub(super) fn note_report(&mut self, from: NodeId, report: SelfReport) {
+        if self.directory.get(from).is_some() || self.connected.contains(&from) {
+            self.health.reports.insert(from, report);
+        }
+    }
+
+    /// Updates all observations, and sends this node's report if it has changed.
+    pub(super) fn review_health(&mut self) {
+        if let Some(since_ms) = self.health.syncs.busy_since_ms
+            && self.now_ms - since_ms >= self.config.stalled_sync_ms
+        {
+            self.health.syncs.sample(self.now_ms, self.now_ms - since_ms);
+        }
+        let disconnected = self.other_members().difference(&self.connected).copied().collect();
+        let report = SelfReport { disk: self.own_disk_fault(), disconnected };
+        if report != self.health.own {
+            self.health.own = report;
+            self.introduce_to_all();
+        }
+        if self.raft.is_leader() {
+            self.review_followers();
+        }
+    }
+
+    /// As leader: returns whether a member is alive and also receives this node's messages.
+    pub(super) fn is_responsive(&self, id: NodeId) -> bool {
+        let answered_ms = self.health.leading.as_ref().and_then(|view| view.answered_ms.get(&id));
+        self.is_alive(id) && answered_ms.is_none_or(|at_ms| at_ms + self.config.alive_ms >= self.now_ms)
+    }
+
+    /// Returns the worst known impairment of a member. Only the leader knows of faults other than those of disks.
+    pub(super) fn impairment(&self, id: NodeId) -> Option<Impairment> {
+        let disk = self.disk_fault(id);
+        let Some(view) = &self.health.leading else { return disk };
+        let partitioned_since_ms = view.partitioned_since_ms.get(&id);
+        if disk.is_some_and(Impairment::is_disabling) {
+            disk
+        } else if self.is_behind(view, id) {
+            Some(Impairment::Behind)
+        } else if partitioned_since_ms.is_some_and(|since_ms| since_ms + GRACE_MS <= self.now_ms) {
+            Some(Impairment::Partitioned)
+        } else {
+            disk
+        }
+    }
+
+    fn is_behind(&self, view: &LeaderView, id: NodeId) -> bool {
+        self.raft.peer_status(id).is_some_and(|peer| peer.matched < view.overdue)
+    }
+
+    fn disk_fault(&self, id: NodeId) -> Option<Impairment> {
+        if id == self.config.id {
+            return self.health.own.disk;
+        }
+        self.health.reports.get(&id).filter(|_| self.connected.contains(&id))?.disk
+    }
+
+    fn own_disk_fault(&self) -> Option<Impairment> {
+        // The log takes entries until half of the headroom is left.
+        let reserve = self.config.disk_headroom_bytes / 2;
+        let is_stalled = self.health.syncs.median_reaches(self.config.stalled_sync_ms);
+        if self.free_bytes(self.config.id).is_some_and(|free| free <= reserve)
+            || (is_stalled && self.is_low_on_disk(self.config.id))
+        {
+            Some(Impairment::DiskFull)
+        } else if is_stalled {
+            Some(Impairment::DiskStalled)
+        } else {
+            self.health.syncs.median_reaches(SLOW_SYNC_MS).then_some(Impairment::DiskSlow)
+        }
+    }
+
+    fn review_followers(&mut self) {
+        let now_ms = self.now_ms;
+        let mut view = self.health.leading.take().unwrap_or_default();
+        if now_ms >= view.next_overdue_ms {
+            view.overdue = std::mem::replace(&mut view.next_overdue, self.raft.last_index());
+            view.next_overdue_ms = now_ms + GRACE_MS;
+        }
+        let others = self.other_members();
+        view.answered_ms.retain(|id, _| others.contains(id));
+        for id in others {
+            if self.raft.answers(id) || !view.answered_ms.contains_key(&id) {
+                view.answered_ms.insert(id, now_ms);
+            }
+        }
+        // Greedily selects voters that are all connected to each other. Any quorum among them can elect a leader.
+        let mut connected: Vec<NodeId> = Vec::new();
+        let mut partitioned = BTreeMap::new();
+        for id in self.directory.members.iter().map(|member| NodeId(member.id)) {
+            let is_candidate = id != self.config.id
+                && self.raft.membership().is_voter(id)
+                && self.is_alive(id)
+                && self.raft.answers(id)
+                && !self.disk_fault(id).is_some_and(Impairment::is_disabling)
+                && !self.is_behind(&view, id);
+            if !is_candidate {
+                continue;
+            }
+            if connected.iter().any(|other| self.health.are_disconnected(id, *other)) {
+                partitioned.insert(id, view.partitioned_since_ms.get(&id).copied().unwrap_or(now_ms));
+            } else {
+                connected.push(id);
+            }
+        }
+        view.partitioned_since_ms = partitioned;
+        self.health.leading = Some(view);
+    }
+}
