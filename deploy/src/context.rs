@@ -3,6 +3,7 @@
 
 use crate::observed::{Claim, Mark, Observed, Pod, Set};
 use crate::{Failure, Outcome};
+use balsa_wire::verdict::Diagnostics;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim};
@@ -167,10 +168,10 @@ impl Context {
         }
         while let Some(Ok((ordinal, told))) = asking.join_next().await {
             if let Some(pod) = observed.pods.iter_mut().find(|pod| pod.ordinal == ordinal) {
-                (pod.told, pod.silence) = match told {
-                    Ok(told) => (Some(told), None),
-                    Err(Failure(why)) => (None, Some(why)),
-                };
+                match told {
+                    Ok((told, diagnostics)) => (pod.told, pod.diagnostics) = (Some(told), diagnostics),
+                    Err(Failure(why)) => pod.silence = Some(why),
+                }
             }
         }
         Ok(observed)
@@ -211,6 +212,7 @@ impl Context {
             restarts: container.map_or(0, |container| u32::try_from(container.restart_count).unwrap_or(0)),
             node: spec.and_then(|spec| spec.node_name.clone()),
             told: None,
+            diagnostics: Diagnostics::default(),
             silence: None,
         })
     }

@@ -9,6 +9,7 @@ use crate::{Failure, Outcome};
 use balsa_wire::access::Security;
 use balsa_wire::cluster::{ClusterAnswer, TransferLeadership};
 use balsa_wire::secrets;
+use balsa_wire::verdict::Diagnostics;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{Method, Request, Response, StatusCode};
@@ -53,8 +54,16 @@ impl Stream {
 
 impl Context {
     /// Asks a node for its view of the cluster.
-    pub async fn ask(&self, ordinal: u32) -> Outcome<ClusterAnswer> {
-        self.view(ordinal).await
+    pub async fn ask(&self, ordinal: u32) -> Outcome<(ClusterAnswer, Diagnostics)> {
+        #[derive(Deserialize)]
+        struct View {
+            #[serde(flatten)]
+            cluster: ClusterAnswer,
+            #[serde(default)]
+            diagnostics: Diagnostics,
+        }
+        let View { cluster, diagnostics } = self.view(ordinal).await?;
+        Ok((cluster, diagnostics))
     }
 
     /// Asks a node who can reach the cluster. `None`: its build knows nothing of that, so everybody can.

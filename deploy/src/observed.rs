@@ -1,7 +1,7 @@
 //! The state of an installation at one moment, as plain data: what Kubernetes reports, and what each node reports.
 
 use balsa_wire::cluster::{ClusterAnswer, Health, Member, MembershipKind, Role};
-use balsa_wire::verdict::Place;
+use balsa_wire::verdict::{Diagnostics, Finding, Place, Verdict, assess};
 
 /// An installation.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -100,6 +100,8 @@ pub struct Pod {
     pub node: Option<String>,
     /// Its node's view of the cluster, if it answered.
     pub told: Option<ClusterAnswer>,
+    /// The faults that its node reports.
+    pub diagnostics: Diagnostics,
     /// The error if the node could not be asked.
     pub silence: Option<String>,
 }
@@ -140,6 +142,12 @@ impl Observed {
     pub fn leader(&self) -> Option<&ClusterAnswer> {
         let told = self.pods.iter().filter_map(|pod| pod.told.as_ref());
         told.filter(|told| told.role == Role::Leader && told.leader.is_some()).max_by_key(|told| told.term)
+    }
+
+    /// Returns the verdict and the findings for a node's view.
+    pub fn assess(&self, told: &ClusterAnswer) -> (Verdict, Vec<Finding>) {
+        let diagnostics = self.pod(told.slot).map(|pod| pod.diagnostics.clone()).unwrap_or_default();
+        assess(told, &[], &diagnostics, &self.place())
     }
 
     /// The members as the leader knows them; without a leader, as the node with the most recent log does.

@@ -4,7 +4,7 @@
 
 use crate::observed::{Observed, Pod, STOPS_NOT};
 use balsa_wire::cluster::{ClusterAnswer, Health, MembershipKind, Phase};
-use balsa_wire::verdict::{AT_RISK, Place, Tone, Verdict, judge};
+use balsa_wire::verdict::{AT_RISK, Tone, Verdict};
 use serde::Serialize;
 use std::fmt;
 
@@ -94,7 +94,7 @@ pub fn diagnose(observed: &Observed) -> Report {
         leader: leader.map(|told| told.slot),
         term: told.map(|told| told.term),
         revision: told.map(|told| told.store.revision),
-        verdict: leader.map(|told| judge(told, &[], &observed.place()).0),
+        verdict: leader.map(|told| observed.assess(told).0),
         rows: rows(observed),
         findings,
     }
@@ -211,7 +211,7 @@ fn findings(observed: &Observed) -> Vec<Finding> {
     }
     match observed.leader() {
         None => no_leader(observed, set.replicas, &mut say),
-        Some(leader) => with_leader(leader, set.replicas, &observed.place(), &mut say),
+        Some(leader) => with_leader(leader, set.replicas, observed, &mut say),
     }
     if set.partition > 0 {
         let what =
@@ -289,10 +289,10 @@ fn no_leader(observed: &Observed, replicas: u32, say: &mut impl FnMut(Severity, 
 fn with_leader(
     leader: &ClusterAnswer,
     replicas: u32,
-    place: &Place,
+    observed: &Observed,
     say: &mut impl FnMut(Severity, String, &str),
 ) {
-    for finding in judge(leader, &[], place).1 {
+    for finding in observed.assess(leader).1 {
         let is_critical = finding.tone == Tone::Bad || finding.code == AT_RISK;
         let steps: Vec<String> =
             finding.steps.iter().map(|step| format!("{} `{}`", step.text, step.run)).collect();
@@ -391,6 +391,18 @@ impl fmt::Display for Finding {
 mod tests {
     use super::*;
     use crate::sample::installation;
+
+    #[test]
+    fn a_member_with_a_full_disk_puts_the_quorum_at_risk() {
+        use balsa_wire::verdict::{Fault, MemberFault};
+        let mut observed = installation(3, "0 1 2?!", Some(0));
+        let id = observed.members()[2].id.clone();
+        observed.pods[0].diagnostics.faults.push(MemberFault { id, fault: Fault::DiskFull });
+        let report = diagnose(&observed);
+        let text = report.to_string();
+        assert!(text.contains("Slot 2 has a full disk") && text.contains("edit pvc data-balsa-2"), "{text}");
+        assert_eq!(report.severity(), Severity::Critical);
+    }
 
     #[test]
     fn what_is_found() {

@@ -21,6 +21,8 @@ pub mod metrics;
 
 pub mod data_dir;
 
+pub mod status;
+
 pub mod recent;
 
 pub mod shell;

@@ -3,6 +3,7 @@
 //! One task writes it ([`follow`]), and publishes it as a whole, so that requests never wait. Its size is fixed: about 100 KB.
 
 use crate::metrics::{Counts, LATENCY_SECONDS, Metrics};
+use crate::status::{FaultLog, Line};
 use arc_swap::ArcSwap;
 use balsa_engine::status::{MemberStatus, Phase, Status};
 use balsa_raft::NodeId;
@@ -10,7 +11,7 @@ use balsa_wire::recent::{Happening, SamplesAnswer};
 use balsa_wire::verdict::Standing;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 /// How often a sample is taken.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -51,12 +52,19 @@ struct Seen {
 /// The past, for whoever asks.
 pub type Recent = Arc<ArcSwap<Past>>;
 
-/// Writes it until dropped.
+/// Takes samples and logs lasting faults, until dropped.
 pub async fn follow(recent: Recent, status: Arc<ArcSwap<Status>>, metrics: Arc<Metrics>) {
     let (mut past, mut before) = (Past::default(), None);
+    let (mut faults, started) = (FaultLog::default(), Instant::now());
     loop {
         let counts = metrics.counts();
         let seen = status.load_full();
+        for line in faults.update(u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX), &seen) {
+            match line {
+                Line::Warning(fault) => tracing::warn!("{fault}"),
+                Line::Cleared(fault) => tracing::info!(fault, "a fault is over"),
+            }
+        }
         past.note((now_ms(), &seen), &counts, before.as_ref());
         recent.store(Arc::new(past.clone()));
         before = Some((seen, counts));
@@ -129,7 +137,7 @@ impl Past {
     fn note_member(&mut self, now_ms: u64, status: &Status, member: &MemberStatus) {
         let answers = match member.active {
             _ if Some(member.id) == status.node => Some(true),
-            Some(answers) => Some(answers),
+            Some(is_active) => Some(is_active || member.impairment.is_some()),
             // Without a leader, this node knows only whom it heard itself.
             None => member.heard_ms_ago.map(|ms| ms < 2 * INTERVAL.as_millis() as u64),
         };
@@ -234,6 +242,7 @@ mod tests {
             active,
             version: None,
             feature_level: None,
+            impairment: None,
             is_low_on_disk: false,
             heard_ms_ago: None,
             free_bytes: Some(7),

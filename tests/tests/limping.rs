@@ -220,3 +220,33 @@ async fn large_values_on_a_slow_disk_and_busy_processors_elect_nobody() -> Outco
     }
     Ok(())
 }
+
+/// No client writes, so only the disk probe can notice.
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_and_hung_disks_show_in_status_readiness_and_the_log() -> Outcome<()> {
+    let mut cluster = Cluster::start_on(Disks::Limping, NODES, &TIMEOUTS).await?;
+    cluster.wait_until_all_are_ready().await?;
+    let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
+    let (slow, hung) = ((leader + 1) % NODES, (leader + 2) % NODES);
+    cluster.disk(slow).stall(Duration::from_millis(300))?;
+    cluster.disk(hung).stall(Duration::from_secs(600))?;
+    let faults = [format!("slot {slow} at "), format!("slot {hung} at ")];
+    eventually("one warning for each disk", Duration::from_secs(30), async || {
+        let log = cluster.process(leader).said();
+        let warnings =
+            |fault: &String| log.lines().filter(|it| it.contains("WARN") && it.contains(fault)).count();
+        Ok(faults.iter().all(|fault| warnings(fault) == 1).then_some(()))
+    })
+    .await?;
+    let status = cluster.ask_well(leader, Ask::get("/v1/cluster")).await?.text();
+    for expected in [
+        format!("Slot {slow} has a slow disk"),
+        format!("Slot {hung} has a stalled disk"),
+        format!("Until slot {hung} is healthy, no other node may fail."),
+    ] {
+        assert!(status.contains(&expected), "no `{expected}` in {status}");
+    }
+    cluster.ask_well(slow, Ask::get("/readyz")).await?;
+    assert_eq!(cluster.ask(hung, Ask::get("/readyz")).await.ok().map(|answer| answer.status), Some(503));
+    Ok(())
+}

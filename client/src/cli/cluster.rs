@@ -6,7 +6,7 @@ use super::output::Output;
 use super::status::REMOVED;
 use crate::Client;
 use balsa_wire::cluster::{AddMember, ClusterAnswer, Phase};
-use balsa_wire::verdict::{Place, Tone, judge};
+use balsa_wire::verdict::{Tone, without_member};
 
 pub(super) async fn members(
     client: &Client,
@@ -30,7 +30,7 @@ pub(super) async fn members(
             let id = identity(client, which).await?;
             // What is left is known only if the cluster can be asked.
             if let Ok(seen) = client.status().await {
-                output.note(&left_without(seen, &id));
+                output.note(&left_without(&seen, &id));
             }
             if dry_run {
                 return Ok(());
@@ -43,9 +43,8 @@ pub(super) async fn members(
 }
 
 /// How the cluster is without a member.
-fn left_without(mut seen: ClusterAnswer, id: &str) -> String {
-    seen.members.retain(|member| member.id != id);
-    let (verdict, _) = judge(&seen, &[], &Place::Machines);
+fn left_without(seen: &ClusterAnswer, id: &str) -> String {
+    let verdict = without_member(seen, id);
     match verdict.tone {
         Tone::Bad => format!("this will be refused, because without this member: {}", verdict.text),
         _ => format!("without this member: {}", verdict.text),

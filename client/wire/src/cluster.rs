@@ -63,7 +63,7 @@ pub struct StoreState {
     /// The store's revision.
     pub revision: u64,
     /// A digest of everything applied, including refused commands, as 32 hexadecimal digits. Nodes with the same
-    /// `applied_index` have the same digest.
+    /// `applied_index` have the same digest. Empty unless the caller may read all keys.
     pub digest: String,
 }
 
@@ -156,9 +156,9 @@ pub enum MembershipKind {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
-    /// It answered the leader within an election timeout, or is the answering node itself.
+    /// It answers the leader and acknowledges writes. Without a leader: it is the answering node, and its disk works.
     Healthy,
-    /// It did not.
+    /// It does not answer the leader, or cannot be part of a quorum, for example because its disk is full.
     Unreachable,
     /// The answering node does not know, because it knows no leader.
     Unknown,

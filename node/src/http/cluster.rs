@@ -7,21 +7,19 @@ use super::problem::Failure;
 use super::query::{self, Param, QueryError};
 use super::request_id;
 use crate::recent;
+use crate::status::{describe, diagnostics, membership};
 use balsa_engine::request::{AdminReply, AdminRequest};
-use balsa_engine::status::{MemberStatus, Phase, Role, Status};
 use balsa_raft::NodeId;
 use balsa_store::View;
-use balsa_store::access::Over;
+use balsa_store::access::{ALL, Over};
 use balsa_store::command::Can;
 use balsa_tls::{ClientTls, PeerTls};
 use balsa_wire::access::{Anonymous, Peers, Security};
 use balsa_wire::address::host_and_port;
-use balsa_wire::cluster as wire;
 use balsa_wire::cluster::{
-    AddMember, ClusterAnswer, Health, Member, MemberAddress, MembershipAnswer, MembershipKind, StoreState,
-    TransferLeadership,
+    AddMember, ClusterAnswer, MemberAddress, MembershipAnswer, StoreState, TransferLeadership,
 };
-use balsa_wire::verdict::{self, Outlook};
+use balsa_wire::verdict::{self, Diagnostics, Outlook};
 use serde::Serialize;
 
 /// The parameters of the samples.
@@ -32,14 +30,17 @@ pub(super) async fn get(call: Call) -> Result<Answer, Failure> {
     query::parse(call.parts.uri.query(), &[])?;
     let status = call.state.handle.status();
     let view = call.state.view();
+    // The digest is an unkeyed hash, so it would let a caller confirm a guess about a value that it may not read.
+    let may_read_all = call.caller.judged_anew(&view).check(Can::Read, ALL).is_ok();
     let store = StoreState {
         applied_index: view.applied_index(),
         revision: view.revision(),
-        digest: format!("{:032x}", view.digest()),
+        digest: if may_read_all { format!("{:032x}", view.digest()) } else { String::new() },
     };
     let cluster = describe(&status, store);
     let standing = call.state.recent.load().standing(&status, recent::now_ms());
-    let (verdict, findings) = verdict::judge(&cluster, &standing, &call.state.place);
+    let diagnostics = diagnostics(&status);
+    let (verdict, findings) = verdict::assess(&cluster, &standing, &diagnostics, &call.state.place);
     let outlook = Outlook {
         name: call.state.cluster_name.clone(),
         verdict,
@@ -48,7 +49,7 @@ pub(super) async fn get(call: Call) -> Result<Answer, Failure> {
         keys: view.stats().live_keys,
         oldest_revision: view.compacted_revision(),
     };
-    to_json(&Told { cluster, security: security(&call, &view), outlook })
+    to_json(&Told { cluster, security: security(&call, &view), outlook, diagnostics })
 }
 
 /// `GET /v1/samples`.
@@ -70,6 +71,7 @@ struct Told {
     security: Security,
     #[serde(flatten)]
     outlook: Outlook,
+    diagnostics: Diagnostics,
 }
 
 fn security(call: &Call, view: &View) -> Security {
@@ -160,70 +162,6 @@ async fn change(call: &Call, request: AdminRequest) -> Result<Answer, Failure> {
 
 pub(super) fn to_json(answer: &impl Serialize) -> Result<Answer, Failure> {
     serde_json::to_vec(answer).map(Answer::json).map_err(|_| Failure::Misfit)
-}
-
-fn describe(status: &Status, store: StoreState) -> ClusterAnswer {
-    ClusterAnswer {
-        cluster: status.cluster.map(|id| id.to_string()),
-        node: status.node.map(|id| id.to_string()),
-        slot: status.slot,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        phase: match status.phase {
-            Phase::Founding => wire::Phase::Founding,
-            Phase::Joining => wire::Phase::Joining,
-            Phase::Running => wire::Phase::Running,
-            Phase::Removed => wire::Phase::Removed,
-            Phase::Stopping => wire::Phase::Stopping,
-        },
-        waiting_for: status.waiting_for.clone(),
-        role: match status.role {
-            Role::Follower => wire::Role::Follower,
-            Role::Candidate => wire::Role::Candidate,
-            Role::Leader => wire::Role::Leader,
-            Role::Learner => wire::Role::Learner,
-        },
-        term: status.term.0,
-        leader: status.leader.map(|id| id.to_string()),
-        leader_address: status.leader_client_address().map(str::to_owned),
-        leader_changes: status.leader_changes,
-        first_index: status.first_index.0,
-        last_index: status.last_index.0,
-        commit_index: status.commit_index.0,
-        caught_up: status.caught_up,
-        feature_level: status.feature_level,
-        storage_full: status.storage_full.clone(),
-        store,
-        members: status.members.iter().map(|member| describe_member(status, member)).collect(),
-    }
-}
-
-fn describe_member(status: &Status, member: &MemberStatus) -> Member {
-    let own = status.node == Some(member.id);
-    // A node knows its own version without a leader.
-    let version = member.version.clone().or_else(|| own.then(|| env!("CARGO_PKG_VERSION").to_owned()));
-    Member {
-        id: member.id.to_string(),
-        slot: member.slot,
-        membership: membership(member.voter),
-        leader: status.leader == Some(member.id),
-        peer_address: member.peer_address.clone(),
-        client_address: member.client_address.clone(),
-        match_index: member.match_index.map(|index| index.0),
-        lag: member.match_index.map(|index| status.last_index.0.saturating_sub(index.0)),
-        health: match member.active {
-            _ if own => Health::Healthy,
-            Some(true) => Health::Healthy,
-            Some(false) => Health::Unreachable,
-            None => Health::Unknown,
-        },
-        version,
-        feature_level: member.feature_level,
-        disk_low: member.is_low_on_disk,
-    }
-}
-
-fn membership(voter: bool) -> MembershipKind {
-    if voter { MembershipKind::Voter } else { MembershipKind::Learner }
 }
 
 /// Parses a member's ID in a body.

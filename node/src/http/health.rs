@@ -1,8 +1,8 @@
 //! `/livez`, `/readyz`, `/metrics` and `/`: for probes and scrapers. They accept any parameters.
 //!
 //! Alive means only that the engine's event loop is running: a node that waits for its peers is alive. Ready means that this
-//! node can serve requests, and that a rolling restart may stop the next one: it has caught up, knows a leader, and votes if
-//! it is meant to.
+//! node can serve requests, and that a rolling restart may stop the next one: it has caught up, knows a leader, votes if it
+//! is meant to, and can write to its disk.
 
 use super::answer::Answer;
 use super::call::Call;
@@ -11,6 +11,7 @@ use super::problem::Failure;
 use super::query::{self, Param};
 use super::state::Shared;
 use crate::metrics;
+use balsa_engine::health::Impairment;
 use balsa_engine::status::{Phase, Status};
 use balsa_wire::cluster::{Check, ReadyAnswer};
 
@@ -89,15 +90,22 @@ fn checks(status: &Status, flush_waits: bool) -> Vec<Check> {
         true => "is not a voter yet",
         false => "is not waiting to become a voter",
     };
-    let disk = match flush_waits {
-        true => "the store waits for disk space",
-        false => "the store has enough disk space",
+    let own = status.members.iter().find(|member| Some(member.id) == status.node);
+    let disk_fault = match own.and_then(|member| member.impairment) {
+        _ if flush_waits => Some("the store waits for disk space"),
+        Some(Impairment::DiskFull) => Some("the disk is full"),
+        Some(Impairment::DiskStalled) => Some("writes to the disk stall or fail"),
+        _ => None,
     };
     vec![
         check("member", status.phase == Phase::Running, phase),
         check("leader", status.leader.is_some(), leader),
         check("caught_up", status.caught_up, caught_up),
         check("vote", !awaits_vote, vote.to_owned()),
-        check("disk", !flush_waits, disk.to_owned()),
+        check(
+            "disk",
+            disk_fault.is_none(),
+            disk_fault.unwrap_or("the store has enough disk space").to_owned(),
+        ),
     ]
 }

@@ -7,8 +7,8 @@
 //! Kubernetes tells the kubelet to stop a Pod at the same time as it tells Services to forget it, so clients still connect to
 //! it for a while. A Pod that comes back therefore serves them for `FORGET_TIME` before it stops. It waits longer, up to
 //! `NEEDED_PATIENCE`, in two cases that a rolling update does not rule out:
-//! - Another member is down, so that the rest have no quorum without this one: the update does not check the other Pods before
-//!   it begins.
+//! - Another member is down or cannot acknowledge writes, so that the rest have no quorum without this one: the update does
+//!   not check the other Pods before it begins.
 //! - Another Pod has just become ready: before Kubernetes 1.34, the update of a StatefulSet that starts its Pods in parallel
 //!   ignores `minReadySeconds`.
 //!
@@ -100,13 +100,13 @@ fn step(wanted: &Result<bool, Unsaid>, node: Option<Phase>, is_needed: bool, tim
 
 /// Whether the cluster has a quorum that it would lose without this node. Always `false` for clusters of one or two, which
 /// cannot avoid that.
-fn is_needed(told: &ClusterAnswer) -> bool {
+pub fn is_needed(told: &ClusterAnswer) -> bool {
     let voters = || told.members.iter().filter(|member| member.membership == MembershipKind::Voter);
     let others = voters().filter(|member| told.node.as_ref() != Some(&member.id));
     let quorum = voters().count() / 2 + 1;
     told.leader.is_some()
         && voters().count() > 2
-        && others.filter(|member| member.health != Health::Unreachable).count() < quorum
+        && others.filter(|member| member.health == Health::Healthy).count() < quorum
 }
 
 /// Waits until the Pod of the node with these settings may stop. After a scale-in, this means until the member has been
@@ -375,7 +375,7 @@ mod tests {
     fn a_node_is_needed_if_the_others_have_no_quorum() {
         let told = |leader: Option<&str>, health: &[&str]| told("running", leader, health);
         assert!(is_needed(&told(Some("1"), &["healthy", "healthy", "unreachable"])));
-        assert!(!is_needed(&told(Some("1"), &["healthy", "healthy", "unknown"])), "it may be running");
+        assert!(is_needed(&told(Some("1"), &["healthy", "healthy", "unknown"])), "it may be down");
         assert!(
             !is_needed(&told(None, &["healthy", "unreachable", "unreachable"])),
             "there is no quorum to lose"

@@ -1,0 +1,191 @@
+//! Cluster status for operators: converts the engine's [`Status`] to the API's types, and logs faults that last.
+
+use balsa_engine::health::Impairment;
+use balsa_engine::status::{MemberStatus, Phase, Role, Status};
+use balsa_wire::cluster::{self as wire, ClusterAnswer, Health, Member, MembershipKind, StoreState};
+use balsa_wire::verdict::{Diagnostics, Fault, MemberFault};
+use std::collections::BTreeMap;
+
+/// A fault is logged once it has lasted this long, and counts as over once it has been absent this long, in ms. Elections
+/// and quick restarts therefore log nothing.
+const SETTLE_MS: u64 = 5_000;
+
+/// Describes the cluster as this node sees it.
+pub fn describe(status: &Status, store: StoreState) -> ClusterAnswer {
+    ClusterAnswer {
+        cluster: status.cluster.map(|id| id.to_string()),
+        node: status.node.map(|id| id.to_string()),
+        slot: status.slot,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        phase: match status.phase {
+            Phase::Founding => wire::Phase::Founding,
+            Phase::Joining => wire::Phase::Joining,
+            Phase::Running => wire::Phase::Running,
+            Phase::Removed => wire::Phase::Removed,
+            Phase::Stopping => wire::Phase::Stopping,
+        },
+        waiting_for: status.waiting_for.clone(),
+        role: match status.role {
+            Role::Follower => wire::Role::Follower,
+            Role::Candidate => wire::Role::Candidate,
+            Role::Leader => wire::Role::Leader,
+            Role::Learner => wire::Role::Learner,
+        },
+        term: status.term.0,
+        leader: status.leader.map(|id| id.to_string()),
+        leader_address: status.leader_client_address().map(str::to_owned),
+        leader_changes: status.leader_changes,
+        first_index: status.first_index.0,
+        last_index: status.last_index.0,
+        commit_index: status.commit_index.0,
+        caught_up: status.caught_up,
+        feature_level: status.feature_level,
+        storage_full: status.storage_full.clone(),
+        store,
+        members: status.members.iter().map(|member| describe_member(status, member)).collect(),
+    }
+}
+
+fn describe_member(status: &Status, member: &MemberStatus) -> Member {
+    let own = status.node == Some(member.id);
+    // A node knows its own version without a leader.
+    let version = member.version.clone().or_else(|| own.then(|| env!("CARGO_PKG_VERSION").to_owned()));
+    Member {
+        id: member.id.to_string(),
+        slot: member.slot,
+        membership: membership(member.voter),
+        leader: status.leader == Some(member.id),
+        peer_address: member.peer_address.clone(),
+        client_address: member.client_address.clone(),
+        match_index: member.match_index.map(|index| index.0),
+        lag: member.match_index.map(|index| status.last_index.0.saturating_sub(index.0)),
+        health: match member.active {
+            Some(true) => Health::Healthy,
+            Some(false) => Health::Unreachable,
+            None if own => Health::Healthy,
+            None => Health::Unknown,
+        },
+        version,
+        feature_level: member.feature_level,
+        disk_low: member.is_low_on_disk,
+    }
+}
+
+pub(crate) fn membership(voter: bool) -> MembershipKind {
+    if voter { MembershipKind::Voter } else { MembershipKind::Learner }
+}
+
+/// Lists the faults of members that still answer.
+pub fn diagnostics(status: &Status) -> Diagnostics {
+    let fault = |member: &MemberStatus| {
+        Some(MemberFault { id: member.id.to_string(), fault: fault_of(member.impairment?) })
+    };
+    Diagnostics { faults: status.members.iter().filter_map(fault).collect(), store_bytes: status.store_bytes }
+}
+
+fn fault_of(impairment: Impairment) -> Fault {
+    match impairment {
+        Impairment::DiskFull => Fault::DiskFull,
+        Impairment::DiskStalled => Fault::DiskStalled,
+        Impairment::Behind => Fault::Behind,
+        Impairment::Partitioned => Fault::Partitioned,
+        Impairment::DiskSlow => Fault::DiskSlow,
+    }
+}
+
+/// Produces one warning for each fault that lasts, and one notice when it is over.
+#[derive(Debug, Default)]
+pub struct FaultLog {
+    episodes: BTreeMap<Topic, Episode>,
+}
+
+/// A line for the log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Line {
+    /// A fault has begun.
+    Warning(String),
+    /// A fault is over.
+    Cleared(String),
+}
+
+/// The identity of a fault. Members are named by slot.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Topic {
+    NoLeader,
+    NoQuorum,
+    Silent(u32),
+    Disabled(u32),
+    Slow(u32),
+}
+
+#[derive(Debug)]
+struct Episode {
+    first_seen_ms: u64,
+    last_seen_ms: u64,
+    /// The warning, once it has been logged.
+    logged: Option<String>,
+}
+
+impl FaultLog {
+    /// Returns the lines to log. Call it about once a second, with the time of a monotonic clock.
+    pub fn update(&mut self, now_ms: u64, status: &Status) -> Vec<Line> {
+        let mut lines = Vec::new();
+        for (topic, text) in faults(status) {
+            let new = Episode { first_seen_ms: now_ms, last_seen_ms: now_ms, logged: None };
+            let episode = self.episodes.entry(topic).or_insert(new);
+            episode.last_seen_ms = now_ms;
+            if episode.logged.is_none() && now_ms >= episode.first_seen_ms + SETTLE_MS {
+                episode.logged = Some(text.clone());
+                lines.push(Line::Warning(text));
+            }
+        }
+        // Without a leader, the state of the other members is unknown, so no fault is declared over.
+        if status.leader.is_some() {
+            let over = self.episodes.extract_if(.., |_, episode| now_ms >= episode.last_seen_ms + SETTLE_MS);
+            lines.extend(over.filter_map(|(_, episode)| episode.logged).map(Line::Cleared));
+        }
+        lines
+    }
+}
+
+/// Lists the current faults, each with its warning.
+fn faults(status: &Status) -> Vec<(Topic, String)> {
+    let mut found = Vec::new();
+    if status.phase != Phase::Running {
+        return found;
+    }
+    for member in &status.members {
+        let (slot, address) = (member.slot, &member.peer_address);
+        match member.impairment {
+            Some(impairment) => {
+                let topic = if impairment.is_disabling() { Topic::Disabled(slot) } else { Topic::Slow(slot) };
+                found.push((topic, format!("slot {slot} at {address} {}", fault_of(impairment).describe())));
+            }
+            None if member.active == Some(false) => {
+                found.push((
+                    Topic::Silent(slot),
+                    format!("slot {slot} at {address} does not answer the leader"),
+                ));
+            }
+            None => {}
+        }
+    }
+    let voters = status.members.iter().filter(|member| member.voter);
+    let (all, needed) = (voters.clone().count(), voters.clone().count() / 2 + 1);
+    let acknowledges = |member: &&MemberStatus| {
+        member.active != Some(false) || member.impairment == Some(Impairment::Partitioned)
+    };
+    let acknowledging = voters.filter(acknowledges).count();
+    if status.leader.is_none() {
+        let text = format!(
+            "no leader: this node serves no writes until {needed} of {all} voters run and reach each other; see `balsa status`"
+        );
+        found.push((Topic::NoLeader, text));
+    } else if all > 0 && acknowledging < needed {
+        let text = format!(
+            "no quorum: {acknowledging} of {all} voters acknowledge writes, and {needed} are needed; see `balsa status`"
+        );
+        found.push((Topic::NoQuorum, text));
+    }
+    found
+}
