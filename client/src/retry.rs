@@ -191,7 +191,13 @@ impl RetryState {
         if !self.repeatable && self.outcome != Outcome::NotApplied {
             return self.fail(cause);
         }
-        self.last = cause;
+        // A node's report that the cluster has no quorum explains more than the silence of a later attempt, which the
+        // deadline may have cut short at a healthy node.
+        let names_root_cause =
+            matches!(self.last.code(), Some(Code::NoLeader | Code::NotConfirmed | Code::OutcomeUnknown));
+        if !names_root_cause || !matches!(cause, Cause::NoAnswer { .. }) {
+            self.last = cause;
+        }
         let wait = backoff(self.retries, random);
         self.retries += 1;
         Step::Retry { wait, endpoint }

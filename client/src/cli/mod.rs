@@ -30,6 +30,7 @@ mod watch;
 
 mod backup;
 mod cluster;
+mod one_cluster;
 mod restore;
 mod status;
 
@@ -49,6 +50,7 @@ use error::CliError;
 use output::Output;
 use std::pin::pin;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 /// The shortest deadline of a backup: it begins only once a node has written out its state.
@@ -115,14 +117,17 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Backup(_) => timeout.max(BACKUP_TIMEOUT_MIN),
         _ => timeout,
     };
-    let client = || {
+    let built = LazyLock::new(|| {
         if let Some(warning) = balsa_wire::environment::warning(std::env::vars_os()) {
             output.note(&warning);
         }
         let building = Client::builder().endpoints(endpoints.iter().copied()).timeout(timeout);
-        let built = building.exactly_once(ExactlyOnce::IdempotencyKey).build();
-        built.map_err(|error| CliError::Usage(error.to_string()))
-    };
+        building.exactly_once(ExactlyOnce::IdempotencyKey).build()
+    });
+    let client = || built.as_ref().cloned().map_err(|error| CliError::Usage(error.to_string()));
+    if command.needs_one_cluster() {
+        one_cluster::check(&client()?).await?;
+    }
     match command {
         // The exit code is that of another program.
         Command::Lock(args) => return lock::lock(&client()?, output, args).await,

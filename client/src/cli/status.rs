@@ -2,6 +2,7 @@
 
 use super::args::{Format, StatusArgs};
 use super::error::CliError;
+use super::one_cluster;
 use super::output::Output;
 use crate::Client;
 use crate::client::Told;
@@ -49,6 +50,12 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
         for (address, why) in &round.silent {
             output.note(&format!("{address} does not answer: {why}"));
         }
+        let conflict = one_cluster::conflict(&round.clusters);
+        match conflict {
+            Some(conflict) if args.check && !args.watch => return Err(CliError::Failed(conflict)),
+            Some(conflict) => output.note(&conflict),
+            None => {}
+        }
         if args.watch && is_read {
             tokio::time::sleep(PAUSE).await;
             continue;
@@ -66,10 +73,13 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
 }
 
 /// What was heard in one round.
+#[derive(Default)]
 struct Round {
     answers: Vec<Told>,
     /// The endpoints that did not answer, and why.
     silent: Vec<(String, Cause)>,
+    /// The cluster ID of each endpoint that is a member of one.
+    clusters: BTreeMap<String, String>,
 }
 
 /// Asks the endpoints, and the members that they name. It waits for all endpoints, but for other members only as long as no leader
@@ -88,13 +98,18 @@ async fn ask_all(client: &Client, format: Format) -> Round {
         });
     };
     given.iter().for_each(|address| ask(&mut asking, address.clone()));
-    let (mut round, mut given_left) = (Round { answers: Vec::new(), silent: Vec::new() }, given.len());
+    let (mut round, mut given_left) = (Round::default(), given.len());
     while let Some(asked) = asking.join_next().await {
         let Ok((address, answered)) = asked else { continue };
         let is_given = given.contains(&address);
         given_left -= usize::from(is_given);
         match answered.and_then(|answer| parse::<Told>(&answer)) {
+            // From here, a member's address may lead to an unrelated cluster, as behind a port forward.
+            Ok(told) if !is_given && round.answers.iter().all(|it| it.seen.cluster != told.seen.cluster) => {}
             Ok(told) => {
+                if is_given && told.seen.phase == Phase::Running {
+                    round.clusters.extend(told.seen.cluster.clone().map(|cluster| (address, cluster)));
+                }
                 for member in &told.seen.members {
                     if known.insert(member.client_address.clone()) {
                         ask(&mut asking, member.client_address.clone());

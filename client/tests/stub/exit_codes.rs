@@ -52,3 +52,11 @@ async fn a_command_whose_lock_is_lost_has_failed() {
     let said = String::from_utf8_lossy(&done.stderr);
     assert!(done.status.code() == Some(1) && said.contains("the lock was lost"), "{done:?}");
 }
+
+#[tokio::test]
+async fn a_write_that_times_out_names_the_missing_quorum_and_not_the_last_node() {
+    let no_leader = Reply::problem(503, Code::NoLeader, Some(Outcome::NotApplied));
+    let done = balsa([no_leader, Reply::Hang], "put a 1").await;
+    let said = String::from_utf8_lossy(&done.stderr);
+    assert!(said.contains("no_leader") && !said.contains("no answer from"), "{said}");
+}
