@@ -27,7 +27,7 @@ use balsa_engine::directory::{Directory, Member};
 use balsa_engine::status::ClusterId;
 use balsa_log::{Folder, Log, LogIdentity, RealDisk, Recovered};
 use balsa_raft::membership::Membership;
-use balsa_raft::{EntryKind, Index, NodeId, Term};
+use balsa_raft::{Entry, EntryKind, Index, NodeId, Term};
 use balsa_store::{SUCCESSION_STEP, Store};
 use balsa_wire::repair::RecoveryAnswer;
 use serde::{Deserialize, Serialize};
@@ -49,6 +49,9 @@ struct Begun {
     /// Term and index of the last entry in the old log.
     #[serde(default)]
     last: (u64, u64),
+    /// The revision at the end of the old log.
+    #[serde(default)]
+    revision: u64,
     /// The old cluster's voters.
     #[serde(default)]
     voters: Vec<u64>,
@@ -67,7 +70,7 @@ pub struct Recovery {
     pub slot: u32,
     /// Its last entry. Of several survivors, the one with the highest term, then index, has the most data.
     pub last: (Term, Index),
-    /// The revision of its state, before the rest of its log is applied.
+    /// The revision of its state once its whole log is applied.
     pub revision: u64,
     /// The voters, according to the end of its log.
     pub voters: Vec<NodeId>,
@@ -218,7 +221,7 @@ impl Work<'_> {
                 "this member was removed from its cluster, and its state is outdated".into(),
             ));
         }
-        let (recovered, store) = self.open(LogIdentity { cluster: old_cluster.0, node: own.node.0 })?;
+        let (recovered, mut store) = self.open(LogIdentity { cluster: old_cluster.0, node: own.node.0 })?;
         let (membership, directory) = last_membership(&recovered)?;
         let Some(member) = directory.get(own.node).cloned() else {
             return Err(RepairError::Nothing("this node's log does not list it as a member".into()));
@@ -227,6 +230,10 @@ impl Work<'_> {
             .entries
             .last()
             .map_or((recovered.start.term, recovered.start.index), |entry| (entry.term, entry.index));
+        // The store on disk lags behind the log. Without a flush, applying the rest changes only memory.
+        for entry in &recovered.entries {
+            apply(&mut store, entry)?;
+        }
         let others = directory.members.iter().filter(|other| other.id != own.node.0);
         let found = Recovery {
             old_cluster,
@@ -252,6 +259,7 @@ impl Work<'_> {
             successor,
             voters: found.voters.iter().map(|voter| voter.0).collect(),
             last: (found.last.0.0, found.last.1.0),
+            revision: found.revision,
             leap: None,
         })
     }
@@ -284,11 +292,7 @@ impl Work<'_> {
         let names = LogIdentity { cluster: begun.old_cluster, node: begun.old_node };
         let (recovered, mut store) = self.open(names)?;
         for entry in &recovered.entries {
-            match entry.kind {
-                _ if entry.index.0 <= store.applied_index() => {}
-                EntryKind::Command => drop(store.apply(entry.index.0, &entry.data)?),
-                _ => store.apply_empty(entry.index.0),
-            }
+            apply(&mut store, entry)?;
             if let Some(job) = store.maybe_rotate() {
                 let index = job.run()?;
                 store.handle_flushed(index)?;
@@ -338,7 +342,7 @@ impl Work<'_> {
             old_node: NodeId(begun.old_node),
             slot: begun.successor.slot,
             last: (Term(begun.last.0), Index(begun.last.1)),
-            revision: 0,
+            revision: begun.revision,
             voters: begun.voters.iter().copied().map(NodeId).collect(),
             outgoing: Vec::new(),
             others: Vec::new(),
@@ -360,6 +364,16 @@ impl Work<'_> {
             new: Some(begun.successor.names()),
         }
     }
+}
+
+/// Applies an entry, unless the store already has it.
+fn apply(store: &mut Store, entry: &Entry) -> Result<(), RepairError> {
+    match entry.kind {
+        _ if entry.index.0 <= store.applied_index() => {}
+        EntryKind::Command => drop(store.apply(entry.index.0, &entry.data)?),
+        _ => store.apply_empty(entry.index.0),
+    }
+    Ok(())
 }
 
 /// The membership at the end of the log: a change in the log counts, committed or not.

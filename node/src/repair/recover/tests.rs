@@ -117,7 +117,8 @@ fn it_says_what_it_would_do_and_does_it_once() {
     let config = config(home.path());
     let told = recover(&config, false, None).unwrap();
     assert_eq!((told.old_cluster, told.slot, told.new), (ClusterId(7), 0, None));
-    assert_eq!((told.last, told.revision), ((Term(4), Index(6)), 2));
+    assert_eq!((told.last, told.revision), ((Term(4), Index(6)), 4));
+    assert_eq!(store(home.path()).applied_index(), 3, "a dry run must not change the store");
     assert_eq!(told.voters, [0xa, 0xb, 0xc].map(NodeId));
     assert_eq!(told.to_answer().generation, 0);
     assert_eq!(told.others, [(1, "kv-1:3300".to_owned()), (2, "kv-2:3300".to_owned())]);
