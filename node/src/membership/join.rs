@@ -8,10 +8,11 @@ use crate::data_dir::identity::{self, Identity, mint_id};
 use crate::http_call;
 use balsa_engine::status::ClusterId;
 use balsa_raft::NodeId;
-use balsa_wire::address::of_endpoint;
+use balsa_wire::address::{host_and_port, of_endpoint};
 use balsa_wire::cluster::{AddMember, MembershipAnswer};
 use hyper::{Method, StatusCode};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -34,6 +35,16 @@ pub(super) async fn join(mut blank: Blank<'_>, mut url: String) -> Result<Member
         }
     };
     own.slot = own.slot.or(blank.settings.slot); // may have been set since
+    let MembershipSettings { peer_address, client_address, .. } = blank.settings;
+    if is_unreachable_from(&url, peer_address) || is_unreachable_from(&url, client_address) {
+        tracing::warn!(
+            url,
+            peer_address,
+            client_address,
+            "joining a remote cluster with a loopback address, which other machines cannot reach: set --listen and \
+             --peer-listen, or --advertise and --peer-advertise, to this machine's address"
+        );
+    }
     let (mut attempts, mut refusals) = (0, 0);
     loop {
         blank.waiting.wait_for(format!("{url} to add this node"));
@@ -71,6 +82,17 @@ pub(super) async fn join(mut blank: Blank<'_>, mut url: String) -> Result<Member
             url = whom_to_ask_next(&blank, &own, attempts / ATTEMPTS_AT_ONE).await;
         }
     }
+}
+
+/// Returns whether `address` is a loopback address although `url` names another machine.
+fn is_unreachable_from(url: &str, address: &str) -> bool {
+    let is_loopback = |address: &str| {
+        host_and_port(address).is_some_and(|(host, _)| {
+            host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+        })
+    };
+    let member = of_endpoint(url.strip_prefix("https://").unwrap_or(url));
+    is_loopback(address) && member.is_some_and(|member| !is_loopback(member))
 }
 
 /// The member that answered first may have been removed itself since, so others are asked. Each attempt begins with another
@@ -204,6 +226,14 @@ mod tests {
             (settings.membership(), watch::channel(None).1, Waiting::default());
         let joining = become_member(&folder, &settings, &mut calls, &callers, &waiting);
         timeout(Duration::from_secs(60), joining).await.expect("it is refused for ever")
+    }
+
+    #[test]
+    fn a_loopback_address_is_unreachable_only_from_another_machine() {
+        assert!(is_unreachable_from("http://10.0.0.1:3000", "127.0.0.1:3300"));
+        assert!(is_unreachable_from("https://kv-0:3000", "[::1]:3300"));
+        assert!(!is_unreachable_from("http://10.0.0.1:3000", "10.0.0.2:3300"));
+        assert!(!is_unreachable_from("http://localhost:3000", "127.0.0.1:3300"));
     }
 
     /// It may have been added and removed again before this node heard of it, and is then refused for ever.

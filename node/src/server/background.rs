@@ -18,7 +18,9 @@ use tokio::sync::mpsc;
 /// How often the metrics of the transport and the disk are updated.
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a node checks whether the cluster knows its addresses, until it does.
-const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
+const ANNOUNCE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The timeout of a request to record them, and the pause after one that failed.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// As a member: answers founders that ask again.
 pub(super) async fn answer_founders(
@@ -87,7 +89,9 @@ pub(super) async fn measure_space(
 pub(super) async fn announce(handle: Handle, (peer_address, client_address): (String, String)) {
     loop {
         let status = handle.status();
-        if let (Some(id), Some(_)) = (status.node, status.leader)
+        // Until the node has caught up, its membership may lack a later change of address.
+        if status.caught_up
+            && let (Some(id), Some(_)) = (status.node, status.leader)
             && let Some(own) = status.members.iter().find(|member| member.id == id)
         {
             if own.peer_address == peer_address && own.client_address == client_address {
@@ -95,10 +99,11 @@ pub(super) async fn announce(handle: Handle, (peer_address, client_address): (St
             }
             let (peer_address, client_address) = (peer_address.clone(), client_address.clone());
             let request = AdminRequest::AddMember { id, slot: Some(own.slot), peer_address, client_address };
-            if let Err(error) = handle.admin(request, Instant::now() + ANNOUNCE_INTERVAL).await {
+            if let Err(error) = handle.admin(request, Instant::now() + ANNOUNCE_TIMEOUT).await {
                 tracing::debug!(%error, "the cluster has not recorded this node's addresses yet");
+                tokio::time::sleep(ANNOUNCE_TIMEOUT).await;
             }
         }
-        tokio::time::sleep(ANNOUNCE_INTERVAL).await;
+        tokio::time::sleep(ANNOUNCE_CHECK_INTERVAL).await;
     }
 }
