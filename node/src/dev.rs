@@ -23,10 +23,11 @@ pub struct DevArgs {
     /// The number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// The first node's port for clients; the other nodes use the following ports. Ports for peers are 300 higher
+    /// The first node's port for clients; the other nodes use the following ports. Ports for peers are 300 higher, and
+    /// those for etcd's API 621 lower
     #[arg(long, default_value_t = 3000, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     pub base_port: u16,
-    /// The directory for the nodes' data directories (node-1, node-2, ...)
+    /// The directory for the nodes' data directories (node-1 for slot 0, node-2 for slot 1, ...)
     #[arg(
         long,
         default_value = "balsa-data",
@@ -45,8 +46,8 @@ const CERTIFICATES: &str = "ca.crt";
 
 /// The distance from a node's port for clients to that for peers.
 const PEER_PORTS_ABOVE: u16 = 300;
-/// The port for etcd's API on the first of these nodes, as its clients expect it; the other nodes use the following ones.
-const ETCD_PORT: u16 = 2379;
+/// The distance from a node's port for clients to that for etcd's API. The default ports map to etcd's usual 2379.
+const ETCD_PORTS_BELOW: u16 = 3000 - 2379;
 /// Variables that describe a single node; all others are settings of each node here, too.
 const OF_ONE_NODE: [&str; 4] =
     ["BALSA_ADVERTISE", "BALSA_PEER_ADVERTISE", "BALSA_JOIN", "BALSA_KUBERNETES_STATEFUL_SET"];
@@ -64,7 +65,7 @@ macro_rules! say {
 
 /// One node of the cluster.
 struct Node {
-    number: u16,
+    slot: u16,
     client_address: String,
     folder: PathBuf,
     arguments: Vec<String>,
@@ -81,15 +82,14 @@ pub async fn run(mut args: DevArgs, shutdown: impl Future<Output = ()>) -> Resul
     let key = if args.secure { Some(make_key(&args.data)?) } else { None };
     let program =
         std::env::current_exe().map_err(|error| format!("cannot find the path of this program: {error}"))?;
-    let is_free = |number: &u16| TcpListener::bind(etcd_address(*number)).is_ok();
-    let with_etcd = (1..=args.nodes).all(|number| is_free(&number));
+    let etcd_port = free_etcd_port(&args);
     let mut nodes = Vec::new();
     for number in 1..=args.nodes {
-        nodes.push(start(&program, &args, number, with_etcd)?);
+        nodes.push(start(&program, &args, number, etcd_port)?);
     }
     say!("starting {} nodes, with their data in {}", args.nodes, args.data.display());
     let outcome = tokio::select! {
-        outcome = watch(&program, &mut nodes, key.as_ref(), with_etcd) => outcome,
+        outcome = watch(&program, &mut nodes, key.as_ref(), etcd_port) => outcome,
         () = &mut shutdown => Ok(()),
     };
     say!("stopping ...");
@@ -169,15 +169,17 @@ fn peer_address(args: &DevArgs, number: u16) -> String {
     format!("127.0.0.1:{}", args.base_port + PEER_PORTS_ABOVE + number - 1)
 }
 
-fn etcd_address(number: u16) -> String {
-    format!("127.0.0.1:{}", ETCD_PORT + number - 1)
+/// Returns the first node's port for etcd's API, if the ports of all nodes are free.
+fn free_etcd_port(args: &DevArgs) -> Option<u16> {
+    let first = args.base_port.checked_sub(ETCD_PORTS_BELOW).filter(|port| *port > 0)?;
+    (first..first + args.nodes).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()).then_some(first)
 }
 
 fn folder_of(data: &Path, number: u16) -> PathBuf {
     data.join(format!("node-{number}"))
 }
 
-fn start(program: &Path, args: &DevArgs, number: u16, with_etcd: bool) -> Result<Node, String> {
+fn start(program: &Path, args: &DevArgs, number: u16, etcd_port: Option<u16>) -> Result<Node, String> {
     let folder = folder_of(&args.data, number);
     fs::create_dir_all(&folder).map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
     let founders: Vec<String> =
@@ -199,14 +201,21 @@ fn start(program: &Path, args: &DevArgs, number: u16, with_etcd: bool) -> Result
     ]
     .map(str::to_string)
     .into();
-    if with_etcd {
-        arguments.extend(["--etcd-listen".to_owned(), etcd_address(number)]);
+    if let Some(first) = etcd_port {
+        arguments.extend(["--etcd-listen".to_owned(), format!("127.0.0.1:{}", first + number - 1)]);
     }
     if args.secure {
         arguments.extend(["--cluster-key".to_owned(), from_anywhere(&args.data.join(KEY))]);
     }
     let child = spawn(program, &arguments, &folder)?;
-    Ok(Node { number, client_address: client_address(args, number), folder, arguments, child, ended: false })
+    Ok(Node {
+        slot: number - 1,
+        client_address: client_address(args, number),
+        folder,
+        arguments,
+        child,
+        ended: false,
+    })
 }
 
 /// The path as it can be used in another folder, too.
@@ -242,22 +251,22 @@ async fn watch(
     program: &Path,
     nodes: &mut [Node],
     key: Option<&PeerTls>,
-    with_etcd: bool,
+    etcd_port: Option<u16>,
 ) -> Result<(), String> {
     let addresses: Vec<(u16, String)> =
-        nodes.iter().map(|node| (node.number, node.client_address.clone())).collect();
+        nodes.iter().map(|node| (node.slot, node.client_address.clone())).collect();
     let mut told = false;
     loop {
         tokio::select! {
             leader = find_leader(&addresses, key), if !told => {
                 told = true;
                 greet(program, nodes, &leader, key.is_some());
-                greet_etcd(with_etcd, key.is_some());
+                greet_etcd(etcd_port, key.is_some());
             }
             (at, status) = next_end(nodes) => {
                 nodes[at].ended = true;
                 let node = &nodes[at];
-                say!("node {} has ended ({status}); see its log, {}", node.number, node.folder.join("node.log").display());
+                say!("slot {} has ended ({status}); see its log, {}", node.slot, node.folder.join("node.log").display());
                 let words = node.arguments.iter().map(|word| quoted(word)).collect::<Vec<_>>();
                 let program = quoted(&program.to_string_lossy());
                 say!("  to restart it, until you stop it yourself: {program} {}", words.join(" "));
@@ -297,8 +306,8 @@ fn greet(program: &Path, nodes: &[Node], leader: &str, is_secure: bool) {
         let leads = if node.client_address == leader { "  (leader)" } else { "" };
         let pid = node.child.id().map_or("ended".to_string(), |pid| format!("pid {pid}"));
         say!(
-            "  node {}  {scheme}://{}  {pid}  {}{leads}",
-            node.number,
+            "  slot {}  {scheme}://{}  {pid}  {}{leads}",
+            node.slot,
             node.client_address,
             node.folder.display()
         );
@@ -332,13 +341,20 @@ fn greet(program: &Path, nodes: &[Node], leader: &str, is_secure: bool) {
 }
 
 /// Says how etcd's clients reach the cluster, and how to stop it.
-fn greet_etcd(is_served: bool, is_secure: bool) {
-    match (is_served, is_secure) {
-        (true, false) => say!("etcd's clients find the cluster at its usual port: etcdctl get exampleKey"),
-        (true, true) => say!(
-            "etcd's clients, too: etcdctl --endpoints https://localhost:{ETCD_PORT} --cacert $CURL_CA_BUNDLE --user root:$T get exampleKey"
+fn greet_etcd(port: Option<u16>, is_secure: bool) {
+    match (port, is_secure) {
+        (Some(2379), false) => {
+            say!("etcd's clients find the cluster at its usual port: etcdctl get exampleKey")
+        }
+        (Some(port), false) => {
+            say!("etcd's clients, too: etcdctl --endpoints localhost:{port} get exampleKey")
+        }
+        (Some(port), true) => say!(
+            "etcd's clients, too: etcdctl --endpoints https://localhost:{port} --cacert $CURL_CA_BUNDLE --user root:$T get exampleKey"
         ),
-        (false, _) => say!("etcd's API is not served, because a port from {ETCD_PORT} on is taken"),
+        (None, _) => say!(
+            "etcd's API is not served, because the ports {ETCD_PORTS_BELOW} below those for clients are not all free"
+        ),
     }
     say!("Ctrl-C stops all nodes. The data is kept for the next start.");
 }
@@ -374,7 +390,7 @@ async fn stop(nodes: &mut [Node]) {
     }
     for node in nodes.iter_mut().filter(|node| !node.ended) {
         if tokio::time::timeout(STOP_PATIENCE, node.child.wait()).await.is_err() {
-            say!("node {} did not stop in time, killing it", node.number);
+            say!("slot {} did not stop in time, killing it", node.slot);
             let _ = node.child.kill().await;
         }
     }

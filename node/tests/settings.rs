@@ -67,15 +67,18 @@ fn a_cluster_on_this_machine_ignores_what_describes_a_single_node() {
     let folder = tempfile::tempdir().unwrap();
     // The peer port is 300 above the client port. Both are below the ephemeral range, so no outgoing connection takes them.
     let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let port = (9_000..9_300).find(|port| is_free(*port) && is_free(port + 300)).unwrap().to_string();
+    let port = (9_000..9_300).find(|port| [*port, port + 300, port - 621].into_iter().all(is_free)).unwrap();
+    let (port, etcd) = (port.to_string(), format!("localhost:{}", port - 621));
     let mut command = Command::new(env!("CARGO_BIN_EXE_balsa-node"));
     command.env_clear().envs([("BALSA_JOIN", "http://127.0.0.1:1"), ("BALSA_ADVERTISE", "elsewhere:1")]);
     command.args(["dev", "--nodes", "1", "--base-port", &port, "--data"]).arg(folder.path());
     let mut dev = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(dev.stdout.take().unwrap()).lines().map_while(Result::ok);
-    let about_node = lines.find(|line| line.contains("node 1 "));
+    let about_node = lines.find(|line| line.contains("slot 0 "));
+    let about_etcd = lines.find(|line| line.starts_with("etcd's"));
     let _ = kill_process(Pid::from_child(&dev), Signal::TERM); // it has ended if its node did
     lines.for_each(drop);
     dev.wait().unwrap();
     assert!(about_node.as_ref().is_some_and(|line| line.ends_with("(leader)")), "{about_node:?}");
+    assert!(about_etcd.as_ref().is_some_and(|line| line.contains(&etcd)), "{about_etcd:?}");
 }

@@ -152,11 +152,11 @@ impl Ports {
 
     /// The first of ten free ports, whose peer ports 300 higher are free, too.
     fn ten(taken: &[u16]) -> Outcome<u16> {
-        for _ in 0..100 {
-            let base = (10_000 + crate::ports::free()? % 21_000) / 10 * 10; // below the ports that systems hand out
+        for step in (0..21_000).step_by(210) {
+            let base = (10_000 + (crate::ports::free()? + step) % 21_000) / 10 * 10; // below the ports that systems hand out
             let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-            let is_apart =
-                taken.iter().all(|other| base.abs_diff(*other) != 0 && base.abs_diff(*other) != 300);
+            // `dev` also uses ports 621 below its base, for etcd's API.
+            let is_apart = taken.iter().all(|other| base.abs_diff(*other) > 1_000);
             if is_apart && (base..base + 10).all(|port| free(port) && free(port + 300)) {
                 return Ok(base);
             }
