@@ -1,6 +1,7 @@
 //! Short simulated runs under faults: no violation, the same trace for the same seed, and the situations that such runs
 //! exist for. `tests/acceptance/simulate` runs whole hours.
 
+use balsa_tests::sim::world::status_check::{LastingFault, Scenario, check_status};
 use balsa_tests::sim::{Options, Report, SECOND, faults, run_hour};
 use std::thread;
 
@@ -76,4 +77,48 @@ fn the_same_seed_gives_the_same_trace() {
         first[0].trace, first[1].trace,
         "two seeds gave the same trace, so it does not distinguish runs"
     );
+}
+
+/// Checks each set of faults, with and without clients, and reports all failures.
+fn check_status_with(nodes: usize, fault_sets: &[Vec<(usize, LastingFault)>]) {
+    let scenarios =
+        fault_sets.iter().flat_map(|faults| [false, true].map(|is_idle| (faults.clone(), is_idle)));
+    let (mut claims, mut failures) = (0, Vec::new());
+    for (seed, (faults, is_idle)) in (1..).zip(scenarios) {
+        match check_status(&Scenario { seed, nodes, is_idle, faults }) {
+            Ok(tested) => claims += tested,
+            Err(failure) => failures.push(failure),
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert!(claims > 2 * fault_sets.len(), "status made only {claims} claims");
+    println!("{claims} claims held in {} scenarios", 2 * fault_sets.len());
+}
+
+#[test]
+fn status_is_true_under_one_lasting_fault() {
+    use LastingFault::*;
+    let kinds = [Down, Paused, FullDisk, SlowDisk(140), SlowDisk(3_000), HungDisk, Mute, Deaf, CutFrom(2)];
+    let mut fault_sets = vec![Vec::new()];
+    fault_sets.extend(kinds.into_iter().flat_map(|fault| [vec![(0, fault)], vec![(1, fault)]]));
+    check_status_with(3, &fault_sets);
+}
+
+#[test]
+fn status_is_true_under_two_lasting_faults() {
+    use LastingFault::*;
+    let pairs = [
+        (FullDisk, Down),
+        (HungDisk, Down),
+        (FullDisk, FullDisk),
+        (Down, Down),
+        // On either side of the limit at which an election can no longer finish.
+        (SlowDisk(140), SlowDisk(140)),
+        (SlowDisk(300), SlowDisk(300)),
+        (SlowDisk(140), Down),
+        (CutFrom(0), FullDisk),
+    ];
+    check_status_with(3, &pairs.map(|(first, second)| vec![(1, first), (2, second)]));
+    let of_five = [vec![(1, FullDisk)], vec![(1, HungDisk), (2, Down)], vec![(1, CutFrom(2)), (3, Deaf)]];
+    check_status_with(5, &of_five);
 }

@@ -115,6 +115,21 @@ impl World {
         Ok(())
     }
 
+    /// Requires that the log decides at least one write that a client starts from now on.
+    pub(super) fn must_commit(&mut self, timeout: Micros) -> Result<(), Violation> {
+        let deadline = self.now + timeout;
+        self.quiet = false;
+        self.got_on = GotOn { since: Some(self.next_operation), ..GotOn::default() };
+        self.rush(timeout);
+        while self.got_on.wrote.is_empty() {
+            if self.now > deadline {
+                return Err(Violation(format!("no write was committed within {} s", timeout / SECOND)));
+            }
+            self.step()?;
+        }
+        Ok(())
+    }
+
     /// Once nothing happens any more, all nodes must have the same state as the model.
     pub(super) fn must_agree(&mut self) -> Result<(), Violation> {
         let deadline = self.now + AGREED_WITHIN;

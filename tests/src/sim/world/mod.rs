@@ -8,6 +8,7 @@ mod members;
 mod nodes;
 mod requests;
 mod stages;
+pub mod status_check;
 mod strikes;
 mod transfers;
 mod watches;
@@ -30,6 +31,7 @@ use crate::random::Random;
 use balsa_client::session::Session;
 use balsa_engine::apply_jobs::{ApplyJob, JobError, Outcome, RENEWAL_INTERVAL_MS, SWEEP_INTERVAL_MS};
 use balsa_engine::flush_stage::FLUSH_RETRY_MS;
+use balsa_engine::health::PROBE_INTERVAL_MS;
 use balsa_engine::log_stage::Progress;
 use balsa_engine::message::{self, PeerMessage};
 use balsa_engine::request::{AdminRequest, WriteError};
@@ -229,6 +231,15 @@ fn words_of(panic: &(dyn Any + Send)) -> &str {
 
 impl World {
     fn run(&mut self, length: Micros) -> Result<(), Violation> {
+        self.begin_run()?;
+        self.run_until(length)?;
+        self.heal()?;
+        self.must_progress()?;
+        self.heal_rest()?;
+        self.must_agree()
+    }
+
+    fn begin_run(&mut self) -> Result<(), Violation> {
         for place in 0..self.nodes.len() {
             self.start_if_down(place)?;
         }
@@ -241,11 +252,7 @@ impl World {
         self.plan(REVIEW_INTERVAL, Happening::Review);
         let pause = self.climate.pause();
         self.plan(pause, Happening::Fault);
-        self.run_until(length)?;
-        self.heal()?;
-        self.must_progress()?;
-        self.heal_rest()?;
-        self.must_agree()
+        Ok(())
     }
 
     fn run_until(&mut self, end: Micros) -> Result<(), Violation> {

@@ -150,6 +150,10 @@ impl World {
         for (_, job) in due.into_iter().filter(|(is_due, _)| *is_due) {
             self.process(place).apply_queue.push(job);
         }
+        if has_passed(PROBE_INTERVAL_MS) {
+            let took_ms = self.nodes[place].disk_delay.0 / MILLI;
+            self.process(place).engine.handle(now_ms, Event::DiskProbed { took_ms });
+        }
         if let Some(space) = self.nodes[place].space() {
             self.process(place).engine.handle(now_ms, Event::Space(space));
         }

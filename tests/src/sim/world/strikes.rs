@@ -232,7 +232,7 @@ impl World {
         Ok(true)
     }
 
-    fn leader(&self) -> Option<Place> {
+    pub(super) fn leader(&self) -> Option<Place> {
         self.nodes.iter().position(|node| node.raft().is_some_and(|raft| raft.is_leader()))
     }
 

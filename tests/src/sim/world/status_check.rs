@@ -1,0 +1,266 @@
+//! Status against ground truth: every claim that status makes under lasting faults is put to the test.
+//!
+//! A [`Scenario`] injects faults and keeps them unchanged for 30 s. By then, each node's status and log must show them. Every
+//! claim, such as "any one may fail" or "this is safe", then becomes an [`Action`]. The simulation is deterministic, so each
+//! action runs on its own replay of the scenario, and the cluster must commit writes after it.
+
+use super::*;
+use balsa_engine::status::Status;
+use balsa_node::kubernetes::pre_stop;
+use balsa_node::status::{FaultLog, Line, describe, diagnostics};
+use balsa_wire::cluster::StoreState;
+use balsa_wire::verdict::{self, Tone, Verdict};
+
+/// The time that status and the log have to detect a fault.
+const DETECTION: Micros = 30 * SECOND;
+/// The time in which a cluster that works must commit a write, including an election.
+const COMMIT_TIMEOUT: Micros = 30 * SECOND;
+/// Longer than any run.
+const FOREVER: Micros = 3_600 * SECOND;
+
+/// A fault of one member that does not end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LastingFault {
+    /// The process is killed.
+    Down,
+    /// The process is suspended.
+    Paused,
+    /// The disk has no free space.
+    FullDisk,
+    /// Syncs take this many milliseconds.
+    SlowDisk(u64),
+    /// Syncs never return.
+    HungDisk,
+    /// Nothing arrives from the member.
+    Mute,
+    /// Nothing arrives at the member.
+    Deaf,
+    /// The member and the one with this rank cannot reach each other.
+    CutFrom(usize),
+}
+
+/// A cluster and its faults.
+#[derive(Clone, Debug)]
+pub struct Scenario {
+    /// Determines the settings and the timing.
+    pub seed: u64,
+    /// The number of voters.
+    pub nodes: usize,
+    /// Whether clients send nothing until an action is tested.
+    pub is_idle: bool,
+    /// Each fault with the rank of its member: 0 is the leader when the faults begin, and the followers are 1, 2, ...
+    pub faults: Vec<(usize, LastingFault)>,
+}
+
+/// An action that status has declared safe.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Action {
+    /// Stop the nodes at these places; with none, writes must work as they are.
+    Stop(Vec<Place>),
+    /// Replace a member's disk with an empty one.
+    ReplaceDisk(Place),
+    /// Request the removal of a member. The leader may reject it, unless the dry run has approved it.
+    Remove { place: Place, is_approved: bool },
+}
+
+/// Runs a scenario, and returns the number of claims that were tested.
+pub fn check_status(scenario: &Scenario) -> Result<usize, String> {
+    let failed = |what: &str, Violation(why)| format!("{scenario:?}: {what}: {why}");
+    let settled = || Settled::new(scenario).map_err(|violation| failed("before any action", violation));
+    let first = settled()?;
+    first.must_show_faults().map_err(|violation| failed("detection", violation))?;
+    let claims = first.claims();
+    for (action, claim) in &claims {
+        let what = format!("{claim}, but after {action:?}");
+        settled()?.world.must_survive(action).map_err(|violation| failed(&what, violation))?;
+    }
+    Ok(claims.len())
+}
+
+/// A world whose faults have lasted for [`DETECTION`].
+struct Settled {
+    world: World,
+    /// For each fault, the places that it affects. Status must name at least one of them.
+    faulty: Vec<Vec<Place>>,
+    /// The warnings that each place has logged.
+    warnings: Vec<Vec<String>>,
+}
+
+impl Settled {
+    fn new(scenario: &Scenario) -> Result<Settled, Violation> {
+        let mut world =
+            World::new(scenario.seed, &Options { nodes: Some(scenario.nodes), ..Options::default() });
+        world.calm = true;
+        world.quiet = scenario.is_idle;
+        world.begin_run()?;
+        world.run_until(5 * SECOND)?;
+        let leader = world.leader().ok_or_else(|| Violation("no leader was elected".to_owned()))?;
+        let place_of = |rank: usize| (leader + rank) % scenario.nodes;
+        let mut faulty = Vec::new();
+        for (rank, fault) in &scenario.faults {
+            faulty.push(world.inject(place_of(*rank), *fault, place_of)?);
+        }
+        let mut logs: Vec<FaultLog> = world.nodes.iter().map(|_| FaultLog::default()).collect();
+        let mut warnings = vec![Vec::new(); logs.len()];
+        for _ in 0..DETECTION / SECOND {
+            world.run_until(world.now + SECOND)?;
+            for (place, status) in world.statuses() {
+                for line in logs[place].update(world.now / MILLI, &status) {
+                    if let Line::Warning(text) = line {
+                        warnings[place].push(text);
+                    }
+                }
+            }
+        }
+        Ok(Settled { world, faulty, warnings })
+    }
+
+    /// Checks that each node names every fault in its status and in exactly one warning. A node without a leader can only
+    /// report that.
+    fn must_show_faults(&self) -> Result<(), Violation> {
+        for (place, status) in self.world.statuses() {
+            let (verdict, findings) =
+                verdict::assess(&answer(&status), &[], &diagnostics(&status), &verdict::Place::Machines);
+            let warnings = &self.warnings[place];
+            let count = |start: &str| warnings.iter().filter(|line| line.starts_with(start)).count();
+            let is_shown = |place: &Place| {
+                findings.iter().any(|finding| finding.slots.contains(&(*place as u32)))
+                    && count(&format!("slot {place} ")) == 1
+            };
+            let is_right = if self.faulty.is_empty() {
+                verdict.tone == Tone::Good && warnings.is_empty()
+            } else if status.leader.is_none() {
+                verdict.tone == Tone::Bad && count("no leader") == 1
+            } else {
+                verdict.tone != Tone::Good && self.faulty.iter().all(|places| places.iter().any(is_shown))
+            };
+            if !is_right {
+                return Err(Violation(format!(
+                    "with faults at {:?}, node {place} says {verdict:?}, finds {findings:?} and has logged {warnings:?}",
+                    self.faulty
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Collects the actions that any node declares safe, each with the claim.
+    fn claims(&self) -> BTreeMap<Action, String> {
+        let mut claims = BTreeMap::new();
+        let running: Vec<Place> = self.world.statuses().into_iter().map(|(place, _)| place).collect();
+        for (place, status) in self.world.statuses() {
+            let seen = answer(&status);
+            let (verdict, findings) =
+                verdict::assess(&seen, &[], &diagnostics(&status), &verdict::Place::Machines);
+            let mut claim = |action, text: &str| claims.insert(action, format!("node {place} says `{text}`"));
+            for finding in &findings {
+                if let Some(step) = finding.steps.iter().find(|step| step.text.contains("is safe")) {
+                    claim(Action::ReplaceDisk(finding.slots[0] as Place), &step.text);
+                }
+            }
+            if seen.leader.is_some() && !pre_stop::is_needed(&seen) {
+                claim(Action::Stop(vec![place]), "pre-stop need not wait");
+            }
+            if verdict.tone == Tone::Bad {
+                continue;
+            }
+            for places in subsets(&running, tolerated_failures(&verdict)) {
+                claim(Action::Stop(places), &format!("{} {}", verdict.title, verdict.text));
+            }
+            if status.leader == status.node {
+                for member in &seen.members {
+                    let dry_run = verdict::without_member(&seen, &member.id);
+                    let is_approved = dry_run.tone != Tone::Bad;
+                    claim(Action::Remove { place: member.slot as Place, is_approved }, &dry_run.text);
+                }
+            }
+        }
+        claims
+    }
+}
+
+impl World {
+    /// Returns the status of each node that can answer a request.
+    fn statuses(&self) -> Vec<(Place, Status)> {
+        let awake = self.nodes.iter().enumerate().filter(|(_, node)| node.paused_until <= self.now);
+        awake.filter_map(|(place, node)| Some((place, node.process.as_ref()?.engine.status()))).collect()
+    }
+
+    /// Starts a fault, and returns the places that it affects.
+    fn inject(
+        &mut self,
+        place: Place,
+        fault: LastingFault,
+        place_of: impl Fn(usize) -> Place,
+    ) -> Result<Vec<Place>, Violation> {
+        let others = (0..self.nodes.len()).filter(|other| *other != place);
+        self.uneasy = true;
+        match fault {
+            LastingFault::Down => self.take_down(place, false, FOREVER)?,
+            LastingFault::Paused => self.nodes[place].paused_until = self.now + FOREVER,
+            LastingFault::FullDisk => {
+                self.nodes[place].disk_is_full = true;
+                self.nodes[place].disk.set_capacity(Some(0));
+                self.nodes[place].state.set_full(true);
+            }
+            LastingFault::SlowDisk(ms) => self.nodes[place].disk_delay = (ms * MILLI, (ms + 1) * MILLI),
+            LastingFault::HungDisk => self.nodes[place].disk_delay = (FOREVER, FOREVER + SECOND),
+            LastingFault::Mute => others.for_each(|other| self.network.cut(place, other)),
+            LastingFault::Deaf => others.for_each(|other| self.network.cut(other, place)),
+            LastingFault::CutFrom(rank) => {
+                let other = place_of(rank);
+                self.network.cut(place, other);
+                self.network.cut(other, place);
+                return Ok(vec![place, other]);
+            }
+        }
+        Ok(vec![place])
+    }
+
+    /// Performs an action, and requires that the cluster commits a write afterwards.
+    fn must_survive(&mut self, action: &Action) -> Result<(), Violation> {
+        match action {
+            Action::Stop(places) => {
+                places.iter().try_for_each(|place| self.take_down(*place, false, FOREVER))?;
+            }
+            Action::ReplaceDisk(place) => self.replace(*place)?,
+            Action::Remove { place, is_approved } => {
+                // A suspended node may still consider itself the leader.
+                let leader = self.statuses().into_iter().find(|(_, status)| status.leader == status.node);
+                let (leader, _) = leader.ok_or_else(|| Violation("there is no leader".to_owned()))?;
+                let id = self.nodes[*place].id;
+                let deadline_ms = self.nodes[leader].clock_ms(self.now) + 5_000;
+                let request = AdminRequest::Remove { id };
+                self.give(leader, Event::Admin { ticket: TRANSFER_TICKET, request, deadline_ms })?;
+                self.run_until(self.now + 6 * SECOND)?;
+                if *is_approved && self.oracle.membership.1.is_member(id) {
+                    return Err(Violation("the removal was not committed".to_owned()));
+                }
+            }
+        }
+        self.must_commit(COMMIT_TIMEOUT)
+    }
+}
+
+fn answer(status: &Status) -> balsa_wire::cluster::ClusterAnswer {
+    describe(status, StoreState { applied_index: status.applied_index.0, revision: 0, digest: String::new() })
+}
+
+/// Reads from a verdict how many nodes may fail, as an operator would.
+fn tolerated_failures(verdict: &Verdict) -> usize {
+    let says = |phrases: [&str; 2]| phrases.iter().any(|phrase| verdict.text.contains(phrase));
+    if says(["Any two of them may fail", "Two more may fail"]) {
+        2
+    } else if says(["Any one of them may fail", "One more may fail"]) {
+        1
+    } else {
+        assert!(says(["no other node may fail", "None of them may fail"]), "unknown claim: {verdict:?}");
+        0
+    }
+}
+
+fn subsets(places: &[Place], size: usize) -> Vec<Vec<Place>> {
+    let masks = (0..1u32 << places.len()).filter(|mask| mask.count_ones() as usize == size);
+    let chosen = |mask: u32| (0..places.len()).filter(move |at| mask >> at & 1 == 1).map(|at| places[at]);
+    masks.map(|mask| chosen(mask).collect()).collect()
+}
