@@ -132,10 +132,12 @@ pub(super) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Resu
 
 /// Runs a step that may change keys. `size`: of the request, in bytes.
 async fn write(call: &Call, steps: Steps, size: usize) -> Result<(u64, StepResultKind), Refusal> {
-    if size > REQUEST_BYTES_MAX {
+    if size > REQUEST_BYTES_MAX
+        || largest_put(&steps, |put| put.value.len()) > call.limits().untyped_value_bytes()
+    {
         return Err(Refusal::too_large());
     }
-    let longest = longest_key(&steps);
+    let longest = largest_put(&steps, |put| put.key.len());
     let limit_bytes = call.limits().key_bytes;
     if longest > limit_bytes {
         return Err(Failure::KeyTooLong { bytes: longest, limit_bytes }.into());
@@ -171,15 +173,15 @@ fn returns_values(steps: &Steps) -> bool {
     returns
 }
 
-/// The length of the longest key that steps may set.
-fn longest_key(steps: &Steps) -> usize {
-    let mut longest = 0;
+/// Returns the largest `size` among the puts in all branches, or 0 if there are none.
+fn largest_put(steps: &Steps, size: impl Fn(&StepPut) -> usize) -> usize {
+    let mut largest = 0;
     steps.each(&mut |step| {
         if let Some(StepKind::Put(put)) = &step.kind {
-            longest = longest.max(put.key.len());
+            largest = largest.max(size(put));
         }
     });
-    longest
+    largest
 }
 
 /// The keys that a request means.

@@ -4,7 +4,8 @@
 //! rewritten.
 
 use super::activity::Activity;
-use bytes::{Bytes, BytesMut};
+use super::state::Limits;
+use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Body;
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, EXPECT, HeaderMap};
@@ -112,14 +113,14 @@ pub(super) fn size_max(body: &axum::body::Body, limit: usize) -> usize {
     said.min(limit)
 }
 
-/// Reads all of `body`, which must have at most `limit_bytes` and arrive within `timeout` of `started`. Calls `may_be_large`
-/// before it uses more memory than [`SMALL_BYTES`].
+/// Reads all of `body`, which must have at most `limit_bytes` and arrive within `timeout` of `started`. Calls `reserve` with
+/// the total capacity before it uses more memory than [`SMALL_BYTES`].
 pub(super) async fn read<E: From<BodyError>>(
     body: &mut RequestBody,
     limit_bytes: usize,
     started: std::time::Instant,
     timeout: Duration,
-    mut may_be_large: impl FnMut() -> Result<(), E>,
+    mut reserve: impl FnMut(usize) -> Result<(), E>,
 ) -> Result<Bytes, E> {
     let body = &mut body.body;
     if body.size_hint().lower() > limit_bytes as u64 {
@@ -128,9 +129,10 @@ pub(super) async fn read<E: From<BodyError>>(
     if body.is_end_stream() {
         return Ok(Bytes::new());
     }
+    let announced = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
     let reading = async {
         let mut whole = Bytes::new();
-        let mut joined = BytesMut::new();
+        let mut joined = Vec::new();
         while let Some(frame) = body.frame().await {
             let Ok(data) = frame.map_err(|_| BodyError::Incomplete)?.into_data() else {
                 continue; // trailers
@@ -139,21 +141,21 @@ pub(super) async fn read<E: From<BodyError>>(
             if bytes > limit_bytes {
                 return Err(BodyError::TooLarge { what: "body", limit_bytes }.into());
             }
+            // Without an announced length, memory is reserved in steps, because most bodies are far smaller than the limit.
+            let capacity = announced.filter(|_| bytes > SMALL_BYTES).unwrap_or(bytes.next_power_of_two());
+            let capacity = capacity.clamp(bytes, limit_bytes);
             if bytes > SMALL_BYTES {
-                may_be_large()?;
+                reserve(capacity)?;
             }
             if whole.is_empty() && joined.is_empty() {
                 whole = data; // a body in one piece is not copied
             } else {
-                if joined.is_empty() {
-                    let rest = if bytes > SMALL_BYTES { size_max(body, limit_bytes) } else { 0 };
-                    joined.reserve(rest.max(bytes));
-                    joined.extend_from_slice(&std::mem::take(&mut whole));
-                }
+                joined.reserve_exact(capacity - joined.len());
+                joined.extend_from_slice(&std::mem::take(&mut whole));
                 joined.extend_from_slice(&data);
             }
         }
-        Ok(if joined.is_empty() { whole } else { joined.freeze() })
+        Ok(if joined.is_empty() { whole } else { joined.into() })
     };
     match timeout_at(Instant::from_std(started + timeout), reading).await {
         Err(_) => Err(BodyError::Late { ms: timeout.as_millis() }.into()),
@@ -212,11 +214,11 @@ pub enum Format {
 }
 
 impl Format {
-    /// The largest body for a value of at most `value_bytes_max`.
-    pub(super) fn body_bytes_max(&self, value_bytes_max: usize) -> usize {
+    /// Returns the size of the largest body that can hold an acceptable value.
+    pub(super) fn body_bytes_max(&self, limits: &Limits) -> usize {
         match self {
-            Format::Json | Format::JsonAsForm => value_bytes_max + ENVELOPE_BYTES,
-            Format::Raw(_) => value_bytes_max,
+            Format::Json | Format::JsonAsForm => limits.escaped_value_bytes() + ENVELOPE_BYTES,
+            Format::Raw(_) => limits.value_bytes,
         }
     }
 }
@@ -255,17 +257,17 @@ pub fn format(dialect: Dialect, headers: &HeaderMap) -> Result<Format, BodyError
     Ok(Format::Raw(text.to_owned()))
 }
 
-/// Whether a raw value may have this content type.
+/// Whether a raw value may have this content type. The empty type is that of values written through the etcd API.
 pub fn is_storable_type(text: &str) -> bool {
     let essence = text.split(';').next().unwrap_or(text).trim();
-    (1..=CONTENT_TYPE_BYTES_MAX).contains(&text.len())
+    text.len() <= CONTENT_TYPE_BYTES_MAX
         && text.bytes().all(|byte| (b' '..=b'~').contains(&byte))
-        && !essence.is_empty()
+        && (text.is_empty() || !essence.is_empty())
         && !essence.eq_ignore_ascii_case("application/json")
 }
 
-/// Extracts the value, of at most `limit_bytes`, from `body`.
-pub fn value(format: Format, body: &Bytes, limit_bytes: usize) -> Result<NewValue, BodyError> {
+/// Extracts the value, which must be within `limits`, from `body`.
+pub fn value(format: Format, body: &Bytes, limits: &Limits) -> Result<NewValue, BodyError> {
     let (value, content_type) = match format {
         Format::Raw(content_type) => (body.clone(), Some(content_type)),
         Format::Json => (body.slice_ref(envelope(body)?.get().as_bytes()), None),
@@ -274,9 +276,7 @@ pub fn value(format: Format, body: &Bytes, limit_bytes: usize) -> Result<NewValu
             (body.slice_ref(value.get().as_bytes()), None)
         }
     };
-    if value.len() > limit_bytes {
-        return Err(BodyError::TooLarge { what: "value", limit_bytes });
-    }
+    limits.check_value(&value, content_type.as_deref())?;
     Ok(NewValue { value, content_type })
 }
 
@@ -371,9 +371,13 @@ mod tests {
     use super::*;
     use hyper::header::HeaderValue;
 
+    fn limits() -> Limits {
+        Limits { value_bytes: 100, ..Limits::default() }
+    }
+
     fn json(body: &str) -> Result<String, BodyError> {
         let body = Bytes::copy_from_slice(body.as_bytes());
-        value(Format::Json, &body, 100).map(|new| String::from_utf8(new.value.to_vec()).unwrap())
+        value(Format::Json, &body, &limits()).map(|new| String::from_utf8(new.value.to_vec()).unwrap())
     }
 
     #[test]
@@ -409,14 +413,14 @@ mod tests {
             (b"'{\"value\":1}'".to_vec(), "single quote"),
             (b"{value:1}".to_vec(), "double quotes"),
         ] {
-            let error = value(Format::Json, &Bytes::from(body), 100).unwrap_err().to_string();
+            let error = value(Format::Json, &Bytes::from(body), &limits()).unwrap_err().to_string();
             assert!(error.contains(says) && error.contains("{\"value\": JSON}"), "{error}");
         }
     }
 
     #[test]
     fn json_in_a_form_is_json_and_other_forms_are_refused() {
-        let value = |body: &'static str| value(Format::JsonAsForm, &Bytes::from(body), 100);
+        let value = |body: &'static str| value(Format::JsonAsForm, &Bytes::from(body), &limits());
         assert_eq!(value("{\"value\":1}"), Ok(NewValue { value: Bytes::from("1"), content_type: None }));
         for body in ["", "value=1", "{\"colour\":1}", "a: 1b:  - c"] {
             assert_eq!(value(body), Err(BodyError::Form), "{body}");
@@ -455,7 +459,7 @@ mod tests {
         };
         assert!(why.contains("`ttl`"), "{why}");
         let not_utf8 = Bytes::from_static(b"{\"value\":\"\xFF\"}");
-        assert!(matches!(value(Format::Json, &not_utf8, 100), Err(BodyError::Json { .. })));
+        assert!(matches!(value(Format::Json, &not_utf8, &limits()), Err(BodyError::Json { .. })));
         let at_limit = "1".repeat(100);
         assert_eq!(json(&format!("{{\"value\":{at_limit}}}")), Ok(at_limit.clone()));
         let error = json(&format!("{{\"value\":{at_limit}1}}"));

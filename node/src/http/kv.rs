@@ -99,7 +99,7 @@ pub(super) async fn put(WithBody(call, mut body): WithBody) -> Result<Answer, Fa
     let claim = request_id::claim(&call.parts.headers)?;
     let format = body::format(dialect, &call.parts.headers)?;
     let value_bytes_max = call.state.limits.value_bytes;
-    let body_bytes_max = format.body_bytes_max(value_bytes_max);
+    let body_bytes_max = format.body_bytes_max(&call.state.limits);
 
     let (_admitted, body) = call.admit(&mut body, body_bytes_max).await.map_err(|failure| match failure {
         // The limit of values is more useful to the client than that of bodies.
@@ -107,7 +107,7 @@ pub(super) async fn put(WithBody(call, mut body): WithBody) -> Result<Answer, Fa
         failure => failure,
     })?;
     let request = claim.map(|claim| claim.into_request_id(&call.parts, &body));
-    let new = body::value(format, &body, value_bytes_max)?;
+    let new = body::value(format, &body, &call.state.limits)?;
     let put = Put {
         key: Bytes::copy_from_slice(key.as_bytes()),
         value: new.value,

@@ -6,7 +6,7 @@
 //! - `router`: the entry point of all requests, and the table of routes; `route`: forms of a path that mean the same
 //! - `kv`, `range` (and `folders`), `txn`, `leases`, `locks`, `history`, `watch`, `sessions`, `backup`, `cluster`, `access`, `health`: the
 //!   handlers, one file for each resource
-//! - [`query`], [`conditions`], [`request_id`], [`body`], [`origin`]: parse and check requests; pure except for bodies
+//! - [`query`], [`conditions`], [`request_id`], [`body`], `value_size`, [`origin`]: parse and check requests; pure except for bodies
 //! - [`problem`]: turns errors into problem documents
 //! - `openapi`: describes all this to programs; `console`: the files of the console
 //! - `answer`, `answer_body`, `page`, `headers`, `json`, `sse`: write answers
@@ -60,6 +60,7 @@ mod sse;
 mod state;
 pub(crate) mod stream;
 mod txn;
+mod value_size;
 mod watch;
 
 pub use denied::Denied;

@@ -9,6 +9,8 @@ use super::json::Writer;
 use super::problem::{Failure, refusal};
 use super::query;
 use super::range::Span;
+use super::state::Limits;
+use super::value_size::unescaped_len;
 use balsa_log::RECORD_BYTES_MAX;
 use balsa_store::command::{
     Answer as Applied, Operation, TXN_RANGE_ITEMS_MAX, Txn, TxnCondition, TxnDone, TxnItem, TxnOp, TxnOpKind,
@@ -46,15 +48,14 @@ struct Parts {
 pub(super) async fn post(WithBody(call, mut body): WithBody) -> Result<Answer, Failure> {
     query::parse(call.parts.uri.query(), &[])?;
     call.refuse_conditions()?;
-    let values_max = call.state.limits.value_bytes;
-    let bytes_max = base64::encoded_len(values_max) + ENVELOPE_BYTES;
+    let limits = &call.state.limits;
+    let values_max = base64::encoded_len(limits.untyped_value_bytes()).max(limits.escaped_value_bytes());
+    let bytes_max = values_max + ENVELOPE_BYTES;
     let Asked { body, request, admitted: _place } = call.read_write(&mut body, bytes_max).await?;
     let parts: Parts =
         body::members(&body, "{\"if\"?: [CONDITION], \"then\"?: [OPERATION], \"else\"?: [OPERATION]}")?;
     let txn = read(&call, &parts)?;
-    if value_bytes(&txn) > values_max {
-        return Err(BodyError::TooLarge { what: "sum of all values", limit_bytes: values_max }.into());
-    }
+    check_values(&txn, limits)?;
     if txn.encoded_len() > ENCODED_BYTES_MAX {
         return Err(BodyError::TooLarge {
             what: "sum of all keys and values",
@@ -79,17 +80,26 @@ pub(super) async fn post(WithBody(call, mut body): WithBody) -> Result<Answer, F
     Ok(answer)
 }
 
-/// The size of all values that are written or compared.
-fn value_bytes(txn: &Txn) -> usize {
-    let compared = txn.conditions.iter().map(|condition| match &condition.test {
-        Some(TxnTest::Value(value)) => value.value.len(),
-        _ => 0,
-    });
-    let set = txn.then.iter().chain(&txn.otherwise).map(|op| match &op.kind {
-        Some(TxnOpKind::Put(put)) => put.value.len(),
-        _ => 0,
-    });
-    compared.chain(set).sum()
+/// Limits the total size of the values that are written or compared to the limit of a single value.
+fn check_values(txn: &Txn, limits: &Limits) -> Result<(), BodyError> {
+    let size = |value: &[u8], is_json: bool| if is_json { unescaped_len(value) } else { value.len() };
+    let mut bytes = 0;
+    let mut limit_bytes = limits.value_bytes;
+    for condition in &txn.conditions {
+        if let Some(TxnTest::Value(compared)) = &condition.test {
+            bytes += size(&compared.value, compared.json);
+        }
+    }
+    for op in txn.then.iter().chain(&txn.otherwise) {
+        if let Some(TxnOpKind::Put(put)) = &op.kind {
+            bytes += size(&put.value, put.content_type.is_none());
+            limit_bytes = limit_bytes.max(limits.value_bytes_for(put.content_type.as_deref()));
+        }
+    }
+    if bytes > limit_bytes {
+        return Err(BodyError::TooLarge { what: "sum of all values", limit_bytes });
+    }
+    Ok(())
 }
 
 /// Limits the ranges of each branch: their results are recorded, and must fit into a message between nodes, including what
@@ -244,7 +254,7 @@ fn to_put(call: &Call, put: PutOp) -> Result<TxnPut, Wrong> {
             } else {
                 return Err(wrong(
                     "/put/content_type",
-                    "it must have 1 to 255 visible ASCII characters and not be JSON; for JSON, use `value`",
+                    "it must have at most 255 visible ASCII characters and not be JSON; for JSON, use `value`",
                 ));
             }
         }
@@ -255,10 +265,8 @@ fn to_put(call: &Call, put: PutOp) -> Result<TxnPut, Wrong> {
             ));
         }
     };
-    let limit = call.state.limits.value_bytes;
-    if value.len() > limit {
-        return Err(wrong("/put/value", format!("the value is larger than the limit of {limit} bytes")));
-    }
+    let size = call.state.limits.check_value(&value, content_type.as_deref());
+    size.map_err(|error| wrong("/put/value", error.to_string()))?;
     if put.lease == Some(0) {
         return Err(wrong("/put/lease", "lease numbers begin at 1"));
     }
