@@ -3,8 +3,9 @@
 use super::error::CliError;
 use super::output::Output;
 use super::terminal::{Look, arranged, compact};
+use super::{many, value};
 use crate::Client;
-use balsa_wire::problem::Code;
+use balsa_wire::kv::{Item, PutAnswer};
 use serde_json::value::RawValue;
 use std::fs;
 use std::path::PathBuf;
@@ -13,96 +14,113 @@ use tempfile::TempDir;
 
 /// Begins a line at the top of the file that says what is wrong with the rest.
 const REASON: &str = "// balsa: ";
-const JSON: &str = "application/json";
 
 pub(super) async fn edit(client: &Client, output: &Output, key: String) -> Result<(), CliError> {
-    let before = client.get(key.as_str()).raw().await?;
-    let kind = before.as_ref().map_or(JSON, |raw| raw.content_type.as_str()).to_owned();
-    let old = match &before {
-        None => String::new(),
-        Some(raw) => String::from_utf8(raw.bytes.to_vec()).map_err(|_| {
-            let why = "the value is not text; use `balsa get --raw` and `balsa put --content-type`";
-            CliError::Usage(why.to_owned())
-        })?,
-    };
-    let is_json = kind == JSON;
-    let offered = if is_json && !old.is_empty() { arranged(&old, Look::File) + "\n" } else { old.clone() };
-    let draft = Draft::new(if is_json { "value.json" } else { "value.txt" })?;
-    draft.write(&offered)?;
-    let mut refused = None;
-    let new = loop {
-        let text = match draft.open_editor().and_then(|()| draft.read()) {
-            Ok(text) => text,
-            Err(why) if draft.has(&offered) => return Err(why),
-            Err(why) => {
-                return Err(CliError::Failed(format!(
-                    "{why}; what you wrote is in {}",
-                    draft.keep().display()
-                )));
-            }
-        };
-        // Editors end the last line, whether the value does or not.
-        let text = match text.strip_suffix('\n') {
-            Some(shorter) if !is_json && !offered.ends_with('\n') => shorter.to_owned(),
-            _ => text,
-        };
-        if text.trim().is_empty() || text == offered {
-            output.note("nothing was changed");
-            return Ok(());
+    let before = client.get(key.as_str()).await?;
+    if before.as_ref().is_some_and(|item| item.value.is_none()) {
+        let why = "the value is not text; use `balsa get --raw` and `balsa put --content-type`";
+        return Err(CliError::Usage(why.to_owned()));
+    }
+    // Stored text and JSON strings are both edited as text, and keep their type.
+    let text = before.as_ref().and_then(|item| item.json::<String>().ok());
+    let mut draft = Draft::new(if text.is_some() { "value.txt" } else { "value.json" })?;
+    let edited = match &text {
+        Some(text) => edit_text(&mut draft, output, text),
+        None => {
+            let json = before.as_ref().and_then(|item| item.value.as_deref());
+            edit_json(&mut draft, output, json.map_or("", RawValue::get))
         }
-        let why = match checked(&text, is_json, &old) {
-            Ok(new) => break new,
-            Err(why) => why,
-        };
-        if refused.as_ref() == Some(&text) {
+    };
+    let new = match edited {
+        Ok(Some(new)) => new,
+        Ok(None) => return Ok(()),
+        Err(why) if draft.is_untouched() => return Err(why),
+        Err(why) => {
             return Err(CliError::Failed(format!("{why}; what you wrote is in {}", draft.keep().display())));
         }
-        draft.write(&format!("{REASON}{why}\n{text}"))?;
-        refused = Some(text);
     };
-    let asking = match serde_json::from_str::<&RawValue>(&new) {
-        Ok(value) if is_json => client.put(key.as_str(), value),
-        _ => client.put_raw(key.as_str(), &kind, new),
-    };
-    let asking = match &before {
-        Some(raw) => asking.if_revision(raw.revision).keep_lease(),
-        None => asking.if_absent(),
-    };
-    let error = match asking.await {
-        Ok(done) => {
-            output.written(&done);
-            return Ok(());
+    let content_type = before.as_ref().and_then(|item| item.content_type.clone());
+    let new = Item { content_type, ..value::json_item(key.clone(), new) };
+    match many::replace(client, output, before.as_ref(), new).await {
+        Ok(Some(revision)) => {
+            output.written(&PutAnswer { key, revision, prev: None });
+            Ok(())
         }
-        Err(error) => error,
-    };
-    let place = draft.keep();
-    if error.cause().code() == Some(Code::PreconditionFailed) {
-        return Err(CliError::Failed(format!(
+        Ok(None) => Err(CliError::Failed(format!(
             "somebody else changed `{}` meanwhile, so nothing was saved; what you wrote is in {}",
             output.shown(&key),
-            place.display()
-        )));
+            draft.keep().display()
+        ))),
+        Err(error) => {
+            output.note(&format!("what you wrote is in {}", draft.keep().display()));
+            Err(error.into())
+        }
     }
-    output.note(&format!("what you wrote is in {}", place.display()));
-    Err(error.into())
 }
 
-/// What to store, or why that is not possible. JSON that was on one line goes on to be.
-fn checked(text: &str, is_json: bool, old: &str) -> Result<String, String> {
-    if !is_json {
-        return Ok(text.to_owned());
+/// Returns the edited text as a JSON string, or `None` if there is nothing to save.
+fn edit_text(draft: &mut Draft, output: &Output, old: &str) -> Result<Option<Box<RawValue>>, CliError> {
+    draft.offer(old)?;
+    draft.open_editor()?;
+    let text = draft.read()?;
+    // Editors end the last line, whether the value does or not.
+    let text = text.strip_suffix('\n').filter(|_| !old.ends_with('\n')).unwrap_or(&text);
+    if is_cancelled(output, old, text) { Ok(None) } else { value::string(text).map(Some) }
+}
+
+/// Returns the edited JSON, or `None` if there is nothing to save. Reopens the editor while the JSON is invalid.
+fn edit_json(draft: &mut Draft, output: &Output, old: &str) -> Result<Option<Box<RawValue>>, CliError> {
+    let offered = if old.is_empty() { String::new() } else { arranged(old, Look::File) + "\n" };
+    draft.offer(&offered)?;
+    let mut rejected = None;
+    loop {
+        draft.open_editor()?;
+        let text = without_reasons(&draft.read()?).to_owned();
+        if is_cancelled(output, &offered, &text) {
+            return Ok(None);
+        }
+        let why = match checked(&text, old) {
+            Ok(new) => return Ok(Some(new)),
+            Err(error) => format!("this is not valid JSON: {error}"),
+        };
+        if rejected.as_ref() == Some(&text) {
+            return Err(CliError::Failed(why));
+        }
+        draft.write(&format!("{REASON}{why}\n{text}"))?;
+        rejected = Some(text);
     }
-    match serde_json::from_str::<&RawValue>(text.trim()) {
-        Ok(value) if old.contains('\n') => Ok(value.get().to_owned()),
-        Ok(value) => Ok(compact(value.get())),
-        Err(error) => Err(format!("this is not valid JSON: {error}")),
-    }
+}
+
+/// Returns whether the user left the file unchanged or emptied it, and says so.
+fn is_cancelled(output: &Output, offered: &str, text: &str) -> bool {
+    let why = if text == offered {
+        "nothing was changed"
+    } else if text.trim().is_empty() {
+        "an empty file cancels the edit, so nothing was changed; use `balsa put` to store an empty value"
+    } else {
+        return false;
+    };
+    output.note(why);
+    true
+}
+
+fn without_reasons(text: &str) -> &str {
+    let reasons = text.split_inclusive('\n').take_while(|line| line.starts_with(REASON));
+    &text[reasons.map(str::len).sum()..]
+}
+
+/// Validates edited JSON. A value that was on one line stays on one line.
+fn checked(text: &str, old: &str) -> Result<Box<RawValue>, serde_json::Error> {
+    let value: Box<RawValue> = serde_json::from_str(text.trim())?;
+    if old.contains('\n') { Ok(value) } else { RawValue::from_string(compact(value.get())) }
 }
 
 /// A file that only this user can read, and that is gone in the end, unless it is kept.
 struct Draft {
     folder: TempDir,
     path: PathBuf,
+    /// The text that the file had before the editor first opened it.
+    offered: String,
 }
 
 impl Draft {
@@ -110,7 +128,12 @@ impl Draft {
         let folder = tempfile::Builder::new().prefix("balsa-edit-").tempdir();
         let folder = folder
             .map_err(|error| CliError::Failed(format!("cannot make a file for the editor: {error}")))?;
-        Ok(Draft { path: folder.path().join(name), folder })
+        Ok(Draft { path: folder.path().join(name), folder, offered: String::new() })
+    }
+
+    fn offer(&mut self, text: &str) -> Result<(), CliError> {
+        text.clone_into(&mut self.offered);
+        self.write(text)
     }
 
     fn write(&self, text: &str) -> Result<(), CliError> {
@@ -118,17 +141,13 @@ impl Draft {
             .map_err(|error| CliError::Failed(format!("cannot write {}: {error}", self.path.display())))
     }
 
-    /// The text without reasons.
     fn read(&self) -> Result<String, CliError> {
-        let text = fs::read_to_string(&self.path)
-            .map_err(|error| CliError::Failed(format!("cannot read {}: {error}", self.path.display())))?;
-        let reasons = text.split_inclusive('\n').take_while(|line| line.starts_with(REASON));
-        Ok(text[reasons.map(str::len).sum()..].to_owned())
+        fs::read_to_string(&self.path)
+            .map_err(|error| CliError::Failed(format!("cannot read {}: {error}", self.path.display())))
     }
 
-    /// Whether the file still has this text.
-    fn has(&self, text: &str) -> bool {
-        fs::read(&self.path).is_ok_and(|bytes| bytes == text.as_bytes())
+    fn is_untouched(&self) -> bool {
+        fs::read(&self.path).is_ok_and(|bytes| bytes == self.offered.as_bytes())
     }
 
     fn open_editor(&self) -> Result<(), CliError> {
@@ -156,17 +175,15 @@ mod tests {
 
     #[test]
     fn reasons_are_no_part_of_the_value() {
-        let draft = Draft::new("value.json").unwrap();
-        draft.write(&format!("{REASON}line 3\n{REASON}again\n{{\n\"a\": 1}}\n")).unwrap();
-        assert_eq!(draft.read().unwrap(), "{\n\"a\": 1}\n");
+        let text = format!("{REASON}line 3\n{REASON}again\n{{\n\"a\": 1}}\n");
+        assert_eq!(without_reasons(&text), "{\n\"a\": 1}\n");
     }
 
     #[test]
     fn json_keeps_its_shape_and_its_numbers() {
         let edited = "{\n  \"a\": 250.00\n}\n";
-        assert_eq!(checked(edited, true, "{\"a\":1}").unwrap(), "{\"a\":250.00}");
-        assert_eq!(checked(edited, true, "{\n\"a\":1}").unwrap(), edited.trim());
-        assert!(checked("{a}", true, "").unwrap_err().contains("line 1"));
-        assert_eq!(checked("{a}\n", false, "").unwrap(), "{a}\n");
+        assert_eq!(checked(edited, "{\"a\":1}").unwrap().get(), "{\"a\":250.00}");
+        assert_eq!(checked(edited, "{\n\"a\":1}").unwrap().get(), edited.trim());
+        assert!(checked("{a}", "").unwrap_err().to_string().contains("line 1"));
     }
 }

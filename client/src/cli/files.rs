@@ -1,31 +1,45 @@
-//! `balsa export` and `balsa import`: keys in files that people can read.
+//! `balsa export` and `balsa import`: keys in human-readable files.
+//!
+//! Invariants: a file is either parsed completely or rejected before anything is written, and importing an unchanged export
+//! changes no value, even if the format is lossy. Keys in a file are relative to the prefix.
+
+mod env;
+mod foreign;
+mod items;
+mod object;
 
 use super::args::{ExportArgs, FileFormat, ImportArgs};
 use super::error::CliError;
 use super::output::{Output, json};
-use super::terminal::{Look, arranged};
+use super::terminal::compact;
 use super::{input, many, past};
 use crate::Client;
 use crate::atomic_file::{AtomicFile, is_stdout};
 use balsa_wire::kv::Item;
-use serde_json::value::{RawValue, to_raw_value};
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::Path;
 
+const PLAIN_TEXT: &str = "text/plain";
+
 pub(super) async fn export(client: &Client, output: &Output, args: ExportArgs) -> Result<(), CliError> {
-    let items = past::items(client, &args.prefix, args.revision).await?;
-    if items.is_empty() {
+    let found = past::items(client, &args.prefix, args.revision).await?;
+    if found.is_empty() {
         output.note(&format!("no key starts with `{}`", output.shown(&args.prefix)));
     }
-    let text = written(&items, &args.prefix, args.format)?;
-    let typed = items.values().filter(|item| item.content_type.is_some()).count();
-    if typed > 0 && args.format != FileFormat::Items {
-        output.note(&format!("{typed} values are not JSON; only --format items keeps their types"));
+    let relative = |item: Item| Item { key: item.key[args.prefix.len()..].to_owned(), ..item };
+    let found: Vec<Item> = found.into_values().map(relative).collect();
+    let text = write(&found, args.format).map_err(CliError::Failed)?;
+    let mut lossy = found.iter().filter(|item| !is_preserved(item, args.format));
+    if let Some(first) = lossy.next() {
+        output.note(&format!(
+            "warning: this format does not preserve the type or exact bytes of {} values, such as `{}`; --format items does",
+            1 + lossy.count(),
+            output.shown(&first.key)
+        ));
     }
     let Some(file) = args.file.filter(|file| !is_stdout(file)) else {
-        output.bytes(text.as_bytes());
+        output.bytes(output.multiline(&text).as_bytes());
         return Ok(());
     };
     let failed =
@@ -33,225 +47,174 @@ pub(super) async fn export(client: &Client, output: &Output, args: ExportArgs) -
     let mut out = AtomicFile::create(&file).map_err(failed)?;
     out.write_all(text.as_bytes()).map_err(failed)?;
     out.finish().map_err(failed)?;
-    output.note(&format!("{} keys are in {}", items.len(), file.display()));
+    output.note(&format!("{} keys are in {}", found.len(), file.display()));
     Ok(())
-}
-
-fn written(items: &BTreeMap<String, Item>, prefix: &str, format: FileFormat) -> Result<String, CliError> {
-    let mut text = String::new();
-    match format {
-        FileFormat::Items => {
-            for (key, item) in items {
-                let item = Item { key: key[prefix.len()..].to_owned(), ..item.clone() };
-                text += &format!("{}\n", json(&item));
-            }
-        }
-        FileFormat::Json => {
-            let members = items
-                .iter()
-                .map(|(key, item)| format!("{}:{}", json(&&key[prefix.len()..]), plain_value(item)));
-            text = arranged(&format!("{{{}}}", members.collect::<Vec<_>>().join(",")), Look::File) + "\n";
-        }
-        FileFormat::Env => {
-            for (key, item) in items {
-                let name = &key[prefix.len()..];
-                if name.is_empty() || name.contains(['=', '\n', '\r', '#', '"', '\'', ' ']) {
-                    let why = format!(
-                        "`{}` cannot be the name of a variable; use --format json",
-                        name.escape_debug()
-                    );
-                    return Err(CliError::Failed(why));
-                }
-                let value = item.json::<String>().unwrap_or_else(|_| plain_value(item));
-                let _ = writeln!(text, "{name}={}", quoted(&value));
-            }
-        }
-    }
-    Ok(text)
-}
-
-/// A value as JSON: bytes that are no text in base64.
-fn plain_value(item: &Item) -> String {
-    let value = item.value.as_ref().map(|value| value.get().to_owned());
-    value.unwrap_or_else(|| json(&item.value_base64))
-}
-
-/// As shells and the programs that read such files understand it.
-fn quoted(value: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:@%+,".contains(c);
-    if value.chars().all(is_plain) {
-        return value.to_owned();
-    }
-    let mut text = "\"".to_owned();
-    for c in value.chars() {
-        match c {
-            '\n' => text.push_str("\\n"),
-            '"' | '\\' | '$' | '`' => text.extend(['\\', c]),
-            c => text.push(c),
-        }
-    }
-    text + "\""
 }
 
 pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -> Result<(), CliError> {
     let text = input::text(&args.file)?;
-    let read = read(&text, args.format).map_err(|why| {
-        CliError::Usage(format!(
-            "{}: {why}",
-            if is_stdout(&args.file) { Path::new("standard input") } else { &args.file }.display()
-        ))
+    let (format, entries) = read(&text, &args.file, args.format).map_err(|why| {
+        let name = if is_stdout(&args.file) { Path::new("standard input") } else { &args.file };
+        CliError::Usage(format!("{}: {why}", name.display()))
     })?;
-    let wanted: BTreeMap<String, Item> = (read.into_iter())
-        .map(|(name, item)| {
-            let key = format!("{}{name}", args.prefix);
-            (key.clone(), Item { key, lease: None, ..item })
-        })
-        .collect();
-    if wanted.is_empty() && args.prune {
+    if entries.is_empty() && args.prune {
         return Err(CliError::Usage("the file has no keys, so --prune would delete everything".to_owned()));
     }
     let mut now = past::items(client, &args.prefix, None).await?;
+    let mut wanted = BTreeMap::new();
+    for mut entry in entries {
+        let key = format!("{}{}", args.prefix, entry.key);
+        let becomes_plain = args.plain && entry.content_type.is_none() && entry.json::<String>().is_ok();
+        let unchanged = now.get(&key).filter(|old| is_export_of(&entry, old, format));
+        match unchanged {
+            Some(old) if old.content_type.is_some() || !becomes_plain => entry = old.clone(),
+            _ if becomes_plain => entry.content_type = Some(PLAIN_TEXT.to_owned()),
+            _ => {}
+        }
+        wanted.insert(key, entry);
+    }
     if !args.prune {
         now.retain(|key, _| wanted.contains_key(key));
     }
-    many::write(client, output, many::changes(&now, wanted), args.dry_run).await
+    let changes = many::changes(&now, wanted);
+    many::warn_about_siblings(output, &args.prefix, &changes);
+    many::write(client, output, changes, args.dry_run).await
 }
 
-/// The keys in a file, or what is wrong with it.
-fn read(text: &str, format: Option<FileFormat>) -> Result<Vec<(String, Item)>, String> {
-    let is_object = text.trim_start().starts_with('{');
-    let has_items = || text.lines().next().is_some_and(|line| serde_json::from_str::<Item>(line).is_ok());
-    let format = format.unwrap_or_else(|| match (is_object, is_object && has_items()) {
-        (_, true) => FileFormat::Items,
-        (true, false) => FileFormat::Json,
-        (false, _) => FileFormat::Env,
-    });
+fn write(all: &[Item], format: FileFormat) -> Result<String, String> {
     match format {
-        FileFormat::Json => {
-            let members: BTreeMap<String, Box<RawValue>> = serde_json::from_str(text.trim())
-                .map_err(|error| format!("this is not a JSON object: {error}"))?;
-            Ok(members.into_iter().map(|(name, value)| (name, item(value))).collect())
-        }
-        FileFormat::Items => {
-            let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
-            let read = lines.map(|(at, line)| {
-                let item: Item =
-                    serde_json::from_str(line).map_err(|error| format!("line {}: {error}", at + 1))?;
-                Ok((item.key.clone(), item))
-            });
-            read.collect()
-        }
-        FileFormat::Env => env(text),
+        FileFormat::Json => Ok(object::write(all)),
+        FileFormat::Env => env::write(all),
+        FileFormat::Items => Ok(items::write(all)),
     }
 }
 
-fn item(value: Box<RawValue>) -> Item {
-    Item {
-        key: String::new(),
-        value: Some(value),
-        value_base64: None,
-        content_type: None,
-        revision: 0,
-        create_revision: 0,
-        version: 0,
-        lease: None,
-        ttl_ms: None,
+/// Parses a file, detecting its format unless one is given. Exports of other stores count as [`FileFormat::Items`].
+fn read(text: &str, file: &Path, format: Option<FileFormat>) -> Result<(FileFormat, Vec<Item>), String> {
+    let format = match format {
+        Some(format) => format,
+        None if items::is_detected(text) => FileFormat::Items,
+        None => match foreign::read(text, file)? {
+            Some(entries) => return Ok((FileFormat::Items, entries)),
+            None if text.trim_start().starts_with('{') => FileFormat::Json,
+            None => FileFormat::Env,
+        },
+    };
+    let entries = match format {
+        FileFormat::Json => object::read(text),
+        FileFormat::Env => env::read(text),
+        FileFormat::Items => items::read(text),
+    };
+    Ok((format, entries?))
+}
+
+/// Returns whether importing this format into an empty store restores the item's bytes and type.
+fn is_preserved(item: &Item, format: FileFormat) -> bool {
+    let stored = value_json(item);
+    match format {
+        FileFormat::Items => true,
+        _ if item.content_type.is_some() => false,
+        FileFormat::Json => compact(&stored) == stored,
+        FileFormat::Env => {
+            let text = env::text_of(item);
+            json(&text) == stored && !text.contains('\0') // shells drop NUL
+        }
     }
 }
 
-/// Lines KEY=VALUE, as shells, systemd and `docker --env-file` read them: comments, `export`, quotes. Values are text.
-fn env(text: &str) -> Result<Vec<(String, Item)>, String> {
-    let (mut all, mut rest) = (Vec::new(), text);
-    while !rest.is_empty() {
-        let wrong = |why: &str| {
-            let at = text[..text.len() - rest.len()].matches('\n').count() + 1;
-            Err(format!("line {at} {why}"))
-        };
-        let (line, mut after) = rest.split_once('\n').unwrap_or((rest, ""));
-        let line = line.trim();
-        if line.is_empty() || line.starts_with('#') {
-            rest = after;
-            continue;
-        }
-        let Some((name, given)) = line.split_once('=') else { return wrong("is not KEY=VALUE") };
-        let name = name.strip_prefix("export ").unwrap_or(name).trim();
-        if name.is_empty() || name.contains(char::is_whitespace) {
-            return wrong("is not KEY=VALUE");
-        }
-        let value = match given.trim_start().chars().next() {
-            Some(quote @ ('"' | '\'')) => {
-                // It may have several lines.
-                let begin = rest.find(quote).map_or(rest.len(), |at| at + 1);
-                let Some((value, end)) = unquoted(&rest[begin..], quote) else {
-                    return wrong("begins a quote that is not closed");
-                };
-                after = rest[begin + end..].split_once('\n').map_or("", |(_, after)| after);
-                value
-            }
-            _ => given.split(" #").next().unwrap_or_default().trim().to_owned(),
-        };
-        all.push((name.to_owned(), item(to_raw_value(&value).map_err(|error| error.to_string())?)));
-        rest = after;
+/// Returns whether `entry` is what exporting `stored` in this format would give.
+fn is_export_of(entry: &Item, stored: &Item, format: FileFormat) -> bool {
+    match format {
+        FileFormat::Items => many::is_same(entry, stored),
+        FileFormat::Json => compact(&value_json(entry)) == compact(&value_json(stored)),
+        FileFormat::Env => env::text_of(entry) == env::text_of(stored),
     }
-    Ok(all)
 }
 
-/// The text before the closing quote, and where that ends.
-fn unquoted(text: &str, quote: char) -> Option<(String, usize)> {
-    let (mut value, mut letters) = (String::new(), text.char_indices());
-    while let Some((at, c)) = letters.next() {
-        match c {
-            c if c == quote => return Some((value, at + 1)),
-            '\\' if quote == '"' => match letters.next()?.1 {
-                'n' => value.push('\n'),
-                't' => value.push('\t'),
-                c @ ('"' | '\\' | '$' | '`') => value.push(c),
-                c => value.extend(['\\', c]),
-            },
-            c => value.push(c),
-        }
-    }
-    None
+/// Returns a value as JSON. Bytes that are not text become a base64 string.
+fn value_json(item: &Item) -> String {
+    let value = item.value.as_ref().map(|value| value.get().to_owned());
+    value.unwrap_or_else(|| json(&item.value_base64))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn values(text: &str) -> Result<Vec<(String, String)>, String> {
-        let all = read(text, None)?;
-        Ok(all.into_iter().map(|(name, item)| (name, plain_value(&item))).collect())
+    fn values(name: &str, text: &str) -> Result<String, String> {
+        let (_, all) = read(text, Path::new(name), None)?;
+        let line = |item: &Item| format!("{}={}", item.key, value_json(item));
+        Ok(all.iter().map(line).collect::<Vec<_>>().join(" "))
     }
 
     #[test]
     fn files_are_read_as_people_save_them() {
-        let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-        let env = "# settings\nexport PORT=80\r\nNAME = \"a \\\"b\\\"\\nc\"   # more\n\nEMPTY=\nLONG='x\n# y'\nLAST=a#b # c";
-        let expected = [
-            pair("PORT", "\"80\""),
-            pair("NAME", "\"a \\\"b\\\"\\nc\""),
-            pair("EMPTY", "\"\""),
-            pair("LONG", "\"x\\n# y\""),
-            pair("LAST", "\"a#b\""),
-        ];
-        assert_eq!(values(env).unwrap(), expected);
-        assert_eq!(values("{\"a\": 1.0,\n \"b/c\": {}}").unwrap(), [pair("a", "1.0"), pair("b/c", "{}")]);
-        for (text, why) in [
-            ("a\nb", "line 1 is not"),
-            ("a=1\nb='x\ny", "line 2 begins a quote"),
-            ("{\"a\":", "not a JSON object"),
+        for (text, expected) in [
+            (
+                "# settings\nexport PORT=80\r\nNAME = \"a \\\"b\\\"\\nc\"   # more\n\nEMPTY=\nLONG='x\n# y'\nLAST=a#b # c",
+                r#"PORT="80" NAME="a \"b\"\nc" EMPTY="" LONG="x\n# y" LAST="a#b""#,
+            ),
+            ("# settings\rA=1\t# one\rdb.dir=C:\\users\\me", r#"A="1" db.dir="C:\\users\\me""#),
+            ("{\"a\": 1.0,\n \"b/c\": {\n \"d\": 1\n}, \"e\": [1, 2]}", r#"a=1.0 b/c={"d":1} e=[1, 2]"#),
+            ("{\"key\":\"a\",\"value\":1}\n{\"key\":\"b\",\"value\":2}\n", "a=1 b=2"),
+            (
+                r#"[{"key":"db/host","flags":0,"value":"ZGI="},{"key":"db/","flags":0,"value":""}]"#,
+                r#"db/host="db" db/="""#,
+            ),
+            (r#"[{"Key":"a","Flags":0,"Value":null,"LockIndex":0}]"#, r#"a="""#),
+            (
+                r#"{"header":{"cluster_id":1,"revision":2},"kvs":[{"key":"YQ==","value":"/w=="}],"count":1}"#,
+                r#"a="/w==""#,
+            ),
         ] {
-            assert!(values(text).unwrap_err().contains(why), "{text}");
+            assert_eq!(values("-", text).as_deref(), Ok(expected), "{text}");
         }
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
-        let item = Item { key: "p/A".into(), ..item(to_raw_value("x \"y\" $z\n`w`\\").unwrap()) };
-        let items = BTreeMap::from([("p/A".to_owned(), item.clone())]);
-        for format in [FileFormat::Json, FileFormat::Env, FileFormat::Items] {
-            let again = read(&written(&items, "p/", format).unwrap(), Some(format)).unwrap();
-            assert_eq!(again[0].1.json::<String>().unwrap(), item.json::<String>().unwrap(), "{format:?}");
+    fn a_file_that_would_be_misread_is_rejected_with_the_reason() {
+        for (name, text, why) in [
+            ("-", "a\nb", "line 1 is not"),
+            ("-", "a=1\r\nb='x\ny", "line 2 begins a quote"),
+            ("-", "a='it'\\''s'", "text after the closing quote"),
+            ("-", "url:http://db?a=b", "line 1 is not"),
+            ("-", "url=jdbc\\:db", "Java properties"),
+            ("-", "list=a,\\\nb=c", "continues"),
+            ("app.properties", "name=\"quoted\"", "Java properties"),
+            ("app.toml", "ports = [1, 2]", "TOML"),
+            ("-", "[server]\nport=80", "INI"),
+            ("-", "---\na: b", "YAML"),
+            ("-", "<a b=\"c\"/>", "XML"),
+            ("-", "{\"a\":", "not a JSON object"),
+            ("-", r#"{"key":"a","value":1}"#, "--format items"),
+            ("-", r#"{"key":"a","revision":1,"create_revision":1,"version":1}"#, "no value"),
+            ("-", r#"{"key":"a","value":1,"content_type":"a/b","revision":1}"#, "must be a string"),
+            ("-", r#"{"key":"a","key_base64":"/w==","value":1,"revision":1}"#, "key_base64"),
+            ("-", r#"[{"key":"a","value":"YQ=="}]"#, "JSON array"),
+            ("-", r#"[{"key":"a","flags":0,"value":"?"}]"#, "base64"),
+            ("-", r#"[{"key":"a","flags":7,"value":""}]"#, "flags"),
+            (
+                "-",
+                r#"{"header":{"cluster_id":1},"kvs":[{"key":"YQ==","value":"YQ=="}],"more":true}"#,
+                "incomplete",
+            ),
+            ("-", r#"{"header":{"cluster_id":1},"kvs":[{"key":"YQ=="}]}"#, "--keys-only"),
+            ("-", r#"{"header":{"cluster_id":1}}"#, "no values"),
+            ("-", r#"{"action":"get","node":{}}"#, "etcd v2"),
+            ("-", r#"{"request_id":"","lease_duration":0,"data":{}}"#, "Vault"),
+            ("-", r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{}}"#, "Kubernetes"),
+            ("-", r#"{"Parameters":[{"Name":"a","Value":"b"}]}"#, "AWS"),
+            ("-", r#"{"items":[{"key":"a","value":1}],"more":false,"revision":1}"#, "list of items"),
+        ] {
+            let result = values(name, text);
+            assert!(result.as_ref().is_err_and(|error| error.contains(why)), "{text}: {result:?}");
         }
+    }
+
+    #[test]
+    fn an_edited_item_wins_over_its_exact_text() {
+        let line = |value| format!(r#"{{"key":"a","value":{value},"revision":1,"value_text":"[\n1]"}}"#);
+        assert_eq!(values("-", &line("[ 1]")).unwrap(), "a=[\n1]");
+        assert_eq!(values("-", &line("[ 2]")).unwrap(), "a=[ 2]");
     }
 }

@@ -22,7 +22,7 @@ async fn get_one(client: &Client, output: &Output, key: &str, args: &GetArgs) ->
         asking = asking.at_revision(revision);
     }
     let not_found = || CliError::NoKey { key: key.to_owned(), at: args.revision };
-    if !(args.raw || args.text || args.line) {
+    if !(args.raw || args.text || args.line || args.exact) {
         match (asking.await?, &args.default) {
             (Some(item), _) => {
                 output.item(&item);
@@ -45,8 +45,13 @@ async fn get_one(client: &Client, output: &Output, key: &str, args: &GetArgs) ->
     };
     let is_json = found.content_type == "application/json";
     match serde_json::from_slice::<String>(&found.bytes) {
-        Ok(string) if !args.raw && is_json => output.line(&string),
-        _ if args.line => output.line(String::from_utf8_lossy(&found.bytes).trim_end_matches(['\n', '\r'])),
+        Ok(string) if is_json && args.exact => output.bytes(string.as_bytes()),
+        Ok(string) if is_json && !args.raw => output.line(&output.multiline(&string)),
+        _ if args.line => {
+            let text = String::from_utf8_lossy(&found.bytes);
+            output.line(&output.multiline(text.trim_end_matches(['\n', '\r'])))
+        }
+        _ if args.text && output.is_seen() => output.document(&String::from_utf8_lossy(&found.bytes)),
         _ => output.bytes(&found.bytes),
     };
     Ok(())

@@ -4,6 +4,7 @@
 
 use super::error::CliError;
 use super::output::Output;
+use super::tree::DELIMITER;
 use crate::{Client, WriteError};
 use balsa_wire::base64;
 use balsa_wire::kv::Item;
@@ -16,6 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 const AT_ONCE: usize = 128;
 /// About as many bytes of values as a node takes in a transaction, unless it is told otherwise.
 const BYTES_AT_ONCE: usize = 1 << 20;
+const OCTET_STREAM: &str = "application/octet-stream";
 
 /// A change of a key.
 #[derive(Clone)]
@@ -24,8 +26,8 @@ pub(super) struct Change {
     /// The key's revision until now; 0: it does not exist.
     revision: u64,
     op: Op,
-    /// The key ends with a lease, and goes on to.
-    keeps_lease: bool,
+    /// The key's current lease, which a put keeps.
+    lease: Option<u64>,
 }
 
 impl Change {
@@ -47,7 +49,7 @@ pub(super) fn is_same(one: &Item, other: &Item) -> bool {
         == (value(other), &other.value_base64, &other.content_type)
 }
 
-/// What makes of the keys that there are `now` those that there are to be.
+/// Returns the puts and deletes that turn `now` into `wanted`.
 pub(super) fn changes(now: &BTreeMap<String, Item>, wanted: BTreeMap<String, Item>) -> Vec<Change> {
     let gone = now.keys().filter(|key| !wanted.contains_key(*key));
     let gone = gone.map(|key| (key.clone(), Op::Delete(KeyOp { key: key.clone() }))).collect::<Vec<_>>();
@@ -55,8 +57,8 @@ pub(super) fn changes(now: &BTreeMap<String, Item>, wanted: BTreeMap<String, Ite
     let set = set.map(|(key, item)| (key.clone(), Op::Put(put(key, item))));
     let change = |(key, op): (String, Op)| {
         let old = now.get(&key);
-        let keeps_lease = matches!(op, Op::Put(_)) && old.is_some_and(|item| item.lease.is_some());
-        Change { revision: old.map_or(0, |item| item.revision), key, op, keeps_lease }
+        let lease = old.and_then(|item| item.lease).filter(|_| matches!(op, Op::Put(_)));
+        Change { revision: old.map_or(0, |item| item.revision), key, op, lease }
     };
     set.chain(gone).map(change).collect()
 }
@@ -70,6 +72,38 @@ fn put(key: String, item: Item) -> PutOp {
         content_type: item.content_type,
         lease: None,
     }
+}
+
+/// Warns if the changes delete keys that only happen to share the prefix, as `apple/y` does with `app`.
+pub(super) fn warn_about_siblings(output: &Output, prefix: &str, changes: &[Change]) {
+    let deleted = changes.iter().filter(|change| change.is_delete());
+    let mut siblings = deleted.filter(|change| !change.key[prefix.len()..].starts_with(DELIMITER));
+    if prefix.ends_with(char::is_alphanumeric)
+        && let Some(first) = siblings.next()
+    {
+        let (prefix, key) = (output.shown(prefix), output.shown(&first.key));
+        output.note(&format!(
+            "warning: the prefix `{prefix}` does not end with a slash, so this deletes {} keys outside `{prefix}/`, such as `{key}`",
+            1 + siblings.count()
+        ));
+    }
+}
+
+/// Replaces the value of one key, unless the key has changed since `old` was read. Returns the new revision, or `None` on a
+/// conflict.
+pub(super) async fn replace(
+    client: &Client,
+    output: &Output,
+    old: Option<&Item>,
+    new: Item,
+) -> Result<Option<u64>, WriteError> {
+    let change = Change {
+        key: new.key.clone(),
+        revision: old.map_or(0, |item| item.revision),
+        lease: old.and_then(|item| item.lease),
+        op: Op::Put(put(new.key.clone(), new)),
+    };
+    write_part(client, output, &[change]).await
 }
 
 /// Makes the changes, or says what they are.
@@ -99,7 +133,7 @@ pub(super) async fn write(
     }
     let (mut revision, mut done) = (None, 0);
     while let Some(mut part) = left.pop_front() {
-        let why = match write_part(client, &part).await {
+        let why = match write_part(client, output, &part).await {
             Ok(Some(at)) => {
                 (revision, done) = (Some(at), done + part.len());
                 continue;
@@ -127,7 +161,7 @@ pub(super) async fn write(
 /// The changes as they fit into transactions. Those of keys that keep a lease are alone, since no transaction can do that.
 fn in_parts(changes: Vec<Change>) -> VecDeque<Vec<Change>> {
     let (alone, together): (Vec<Change>, Vec<Change>) =
-        changes.into_iter().partition(|change| change.keeps_lease);
+        changes.into_iter().partition(|change| change.lease.is_some());
     let (mut parts, mut bytes) = (VecDeque::new(), 0);
     for change in together {
         bytes += change.bytes();
@@ -143,22 +177,47 @@ fn in_parts(changes: Vec<Change>) -> VecDeque<Vec<Change>> {
     parts
 }
 
-/// Makes changes at one revision, and returns that. `None`: a key is not as it was.
-async fn write_part(client: &Client, part: &[Change]) -> Result<Option<u64>, WriteError> {
-    if let [Change { revision, op: Op::Put(put), keeps_lease: true, .. }] = part {
-        let asking = match (&put.value, &put.content_type) {
-            (Some(value), None) => client.put(put.key.as_str(), value),
-            (_, kind) => {
-                let bytes = put.value_base64.as_deref().and_then(base64::decode).unwrap_or_default();
-                client.put_raw(put.key.as_str(), kind.as_deref().unwrap_or("application/octet-stream"), bytes)
-            }
-        };
-        return match asking.if_revision(*revision).keep_lease().await {
-            Ok(done) => Ok(Some(done.revision)),
-            Err(error) if error.cause().code() == Some(Code::PreconditionFailed) => Ok(None),
-            Err(error) => Err(error),
-        };
+/// Applies changes at one revision, and returns that revision, or `None` if a key has changed meanwhile.
+async fn write_part(client: &Client, output: &Output, part: &[Change]) -> Result<Option<u64>, WriteError> {
+    let [change @ Change { op: Op::Put(put), lease: Some(lease), .. }] = part else {
+        return transact(client, part).await;
+    };
+    let mut put = put.clone();
+    if !put.content_type.as_deref().is_none_or(is_kept_by_put) {
+        let op = Op::Put(PutOp { lease: Some(*lease), ..put.clone() });
+        match transact(client, &[Change { op, ..change.clone() }]).await {
+            // A transaction cannot name the private lease of a key with a TTL, or another caller's lease.
+            Err(error)
+                if error.cause().problem().is_some_and(|problem| matches!(problem.status, 403 | 404)) => {}
+            outcome => return outcome,
+        }
+        output.note(&format!(
+            "to keep its lease, `{}` gets the content type {OCTET_STREAM}",
+            output.shown(&put.key)
+        ));
+        put.content_type = Some(OCTET_STREAM.to_owned());
     }
+    let request = match &put.value {
+        Some(value) => client.put(put.key.as_str(), value),
+        None => {
+            let bytes = put.value_base64.as_deref().and_then(base64::decode).unwrap_or_default();
+            client.put_raw(put.key.as_str(), put.content_type.as_deref().unwrap_or(OCTET_STREAM), bytes)
+        }
+    };
+    match request.if_revision(change.revision).keep_lease().await {
+        Ok(done) => Ok(Some(done.revision)),
+        Err(error) if error.cause().code() == Some(Code::PreconditionFailed) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns whether a PUT stores its body under this content type. Only transactions can store the others.
+fn is_kept_by_put(content_type: &str) -> bool {
+    let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    !matches!(essence.as_str(), "" | "application/x-www-form-urlencoded" | "multipart/form-data")
+}
+
+async fn transact(client: &Client, part: &[Change]) -> Result<Option<u64>, WriteError> {
     let condition = |change: &Change| Condition {
         key: Some(change.key.clone()),
         revision: Some(change.revision),
@@ -215,6 +274,6 @@ mod tests {
         let sizes: Vec<usize> = parts.iter().map(Vec::len).collect();
         assert_eq!(sizes, [3, 3 + 125, 128, 47, 1]);
         assert!(parts.iter().all(|part| part.iter().map(Change::bytes).sum::<usize>() <= BYTES_AT_ONCE));
-        assert!(parts.back().unwrap()[0].keeps_lease);
+        assert!(parts.back().unwrap()[0].lease == Some(7));
     }
 }

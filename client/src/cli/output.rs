@@ -57,6 +57,20 @@ impl Output {
         if self.is_seen { terminal::visible(text) } else { text.into() }
     }
 
+    /// Like [`Output::text`], for text that may span lines.
+    pub(super) fn multiline<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        if io::stdout().is_terminal() { terminal::visible_lines(text) } else { text.into() }
+    }
+
+    /// Prints stored text: unchanged into a pipe, and on a terminal with control characters escaped and a final line break.
+    pub(super) fn document(&self, text: &str) -> bool {
+        if io::stdout().is_terminal() && !text.ends_with('\n') {
+            self.line(&self.multiline(text))
+        } else {
+            self.bytes(self.multiline(text).as_bytes())
+        }
+    }
+
     /// A value on one line.
     pub(super) fn value(&self, item: &Item) -> String {
         self.text(&value_line(item)).into_owned()
@@ -106,7 +120,9 @@ impl Output {
 
     /// A line on standard error, without any secret that it quotes.
     pub(super) fn aside(&self, text: &str) {
-        let _ = writeln!(io::stderr(), "{}", balsa_wire::secrets::masked(text)); // if nobody reads it, nothing is lost
+        let masked = balsa_wire::secrets::masked(text);
+        // Errors quote keys and values.
+        let _ = writeln!(io::stderr(), "{}", terminal::visible_lines(&masked)); // if nobody reads it, nothing is lost
     }
 
     /// A remark that no program has to read.
@@ -131,32 +147,31 @@ impl Output {
         self.print_receipt(answer, || format!("oldest readable revision {}", answer.oldest_revision));
     }
 
-    /// A value that was stored as text is printed as that text.
+    /// Prints a value. Stored text is printed as text, and on a terminal so is a JSON string.
     pub(super) fn item(&self, item: &Item) {
-        let text = item.content_type.as_ref().and_then(|_| item.json::<String>().ok());
-        match text.filter(|_| self.format == Format::Text) {
-            // A file gets back what it was; on a terminal, the prompt follows on a line of its own.
-            Some(text) if text.ends_with('\n') || !io::stdout().is_terminal() => self.bytes(text.as_bytes()),
-            Some(text) => self.line(&text),
-            None => self.print(item, || self.json(&value_text(item)).into_owned()),
+        let is_text = self.format == Format::Text && (item.content_type.is_some() || self.is_seen);
+        match item.json::<String>() {
+            Ok(text) if is_text => self.document(&text),
+            _ => self.print(item, || self.json(&value_text(item)).into_owned()),
         };
     }
 
     pub(super) fn written(&self, answer: &PutAnswer) {
         self.print_receipt(answer, || {
-            let before =
-                answer.prev.as_ref().map_or_else(String::new, |item| format!("\n{}", value_text(item)));
-            format!("revision {}{before}", answer.revision)
+            format!("revision {}{}", answer.revision, self.previous(answer.prev.as_ref()))
         });
     }
 
     pub(super) fn deleted(&self, answer: &DeleteAnswer) {
         self.print_receipt(answer, || {
-            let before =
-                answer.prev.as_ref().map_or_else(String::new, |item| format!("\n{}", value_text(item)));
             let what = if answer.deleted { "deleted" } else { "was absent" };
-            format!("{what}, revision {}{before}", answer.revision)
+            format!("{what}, revision {}{}", answer.revision, self.previous(answer.prev.as_ref()))
         });
+    }
+
+    /// Formats the previous value, if any, to follow a receipt on a new line.
+    fn previous(&self, item: Option<&Item>) -> String {
+        item.map_or_else(String::new, |item| format!("\n{}", self.multiline(&value_text(item))))
     }
 
     /// As [`Output::bytes`]. `end`: what comes after each.
@@ -190,12 +205,14 @@ impl Output {
                         format!("get {}\t{}\n", self.text(&item.key), self.value(item))
                     }
                     OpResult::Get(None) => "get: was absent\n".to_owned(),
-                    OpResult::Put(put) => format!("put {}\n", put.key),
-                    OpResult::Delete(gone) if gone.deleted => format!("deleted {}\n", gone.key),
-                    OpResult::Delete(gone) => format!("delete {}: was absent\n", gone.key),
+                    OpResult::Put(put) => format!("put {}\n", self.text(&put.key)),
+                    OpResult::Delete(gone) if gone.deleted => format!("deleted {}\n", self.text(&gone.key)),
+                    OpResult::Delete(gone) => format!("delete {}: was absent\n", self.text(&gone.key)),
                     OpResult::Range(found) => {
-                        let lines =
-                            found.items.iter().map(|item| format!("{}\t{}\n", item.key, value_line(item)));
+                        let lines = found
+                            .items
+                            .iter()
+                            .map(|item| format!("{}\t{}\n", self.text(&item.key), self.value(item)));
                         lines.collect::<String>()
                     }
                 };
@@ -217,7 +234,8 @@ impl Output {
     pub(super) fn lease_state(&self, state: &LeaseState) {
         self.print(state, || {
             let more = if state.more { "\n..." } else { "" };
-            format!("{}\n{}{more}", time_left(state), state.keys.join("\n"))
+            let keys: Vec<_> = state.keys.iter().map(|key| self.text(key)).collect();
+            format!("{}\n{}{more}", time_left(state), keys.join("\n"))
         });
     }
 
@@ -228,7 +246,7 @@ impl Output {
 
     pub(super) fn leads(&self, name: &str, token: u64, aside: bool) {
         let answer = serde_json::json!({ "name": name, "token": token });
-        let text = || format!("leads {name}, token {token}");
+        let text = || format!("leads {}, token {token}", self.text(name));
         if aside {
             self.aside(&self.form(&answer, text));
         } else {
@@ -311,7 +329,11 @@ impl Output {
     pub(super) fn error(&self, text: &str, problem: Option<&Problem>) {
         match (self.format, problem) {
             (Format::Text, _) => self.aside(&format!("balsa: {text}")),
-            (Format::Json, Some(problem)) => self.aside(&json(problem)),
+            (Format::Json, Some(problem)) => {
+                // `Code` has no variants for access errors or for the codes of newer nodes.
+                let code = format!(r#""code":{}"#, json(&problem.code_text()));
+                self.aside(&json(problem).replacen(r#""code":"other""#, &code, 1));
+            }
             (Format::Json, None) => self.aside(&json(&serde_json::json!({ "detail": text }))),
         }
     }
@@ -319,7 +341,8 @@ impl Output {
     pub(super) fn form(&self, answer: &impl Serialize, text: impl FnOnce() -> String) -> String {
         match self.format {
             Format::Text => text(),
-            Format::Json => json(answer),
+            // JSON allows DEL, C1 controls and bidirectional marks unescaped. Escaping them does not change its meaning.
+            Format::Json => self.multiline(&json(answer)).into_owned(),
         }
     }
 
@@ -356,7 +379,7 @@ pub(super) fn json(answer: &impl Serialize) -> String {
     on_one_line(text)
 }
 
-fn on_one_line(json: String) -> String {
+pub(super) fn on_one_line(json: String) -> String {
     if json.contains(['\n', '\r']) { json.replace(['\n', '\r'], " ") } else { json }
 }
 

@@ -13,9 +13,12 @@ use balsa_wire::recent::SamplesAnswer;
 use similar::{ChangeTag, TextDiff};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
+use std::time::Duration;
 
 /// Lines around a change.
 const CONTEXT: usize = 3;
+/// After this long, a diff is completed coarsely: the shortest one takes quadratic time.
+const DIFF_TIMEOUT: Duration = Duration::from_secs(2);
 /// Exit code of `balsa diff` if there are differences.
 const DIFFERENT: u8 = 1;
 
@@ -71,7 +74,7 @@ pub(super) async fn history(client: &Client, output: &Output, args: HistoryArgs)
     let samples = client.read::<SamplesAnswer>("/v1/samples".to_owned()).await.ok();
     for event in all.iter().rev().take(args.limit.unwrap_or(usize::MAX)) {
         let text = match output.format() {
-            Format::Json => super::output::json(&line(event)),
+            Format::Json => output.form(&line(event), String::new),
             Format::Text => {
                 let what = match event {
                     WatchEvent::Put { item, prev: None } => format!("created\t{}", output.value(item)),
@@ -81,8 +84,7 @@ pub(super) async fn history(client: &Client, output: &Output, args: HistoryArgs)
                 let when = ago(samples.as_ref(), event.revision());
                 let mut text = format!("{}\t{when}\t{what}", event.revision());
                 if args.diff {
-                    let (old, new) = before_and_after(event);
-                    text += &difference(output, &old, &new);
+                    text += &difference(output, before_and_after(event));
                 }
                 text
             }
@@ -97,11 +99,25 @@ pub(super) async fn history(client: &Client, output: &Output, args: HistoryArgs)
     Ok(())
 }
 
-fn before_and_after(event: &WatchEvent) -> (String, String) {
+fn before_and_after(event: &WatchEvent) -> [Option<&Item>; 2] {
     match event {
-        WatchEvent::Put { item, prev } => (prev.as_ref().map(lines).unwrap_or_default(), lines(item)),
-        WatchEvent::Delete { prev, .. } => (prev.as_ref().map(lines).unwrap_or_default(), String::new()),
-        WatchEvent::Progress { .. } => (String::new(), String::new()),
+        WatchEvent::Put { item, prev } => [prev.as_ref(), Some(item)],
+        WatchEvent::Delete { prev, .. } => [prev.as_ref(), None],
+        WatchEvent::Progress { .. } => [None, None],
+    }
+}
+
+/// Returns the two texts to compare. Strings are compared as text, unless that would hide the difference. In a pipe,
+/// one-line strings keep their quotes, which scripts may expect.
+fn comparable(output: &Output, sides: [Option<&Item>; 2]) -> [String; 2] {
+    let strings = sides.map(|side| side.map_or_else(|| Ok(String::new()), Item::json::<String>));
+    match strings {
+        [Ok(old), Ok(new)]
+            if old != new && (output.is_seen() || old.contains('\n') || new.contains('\n')) =>
+        {
+            [old, new]
+        }
+        _ => sides.map(|side| side.map(lines).unwrap_or_default()),
     }
 }
 
@@ -114,9 +130,11 @@ fn lines(item: &Item) -> String {
     }
 }
 
-/// The changed lines between two texts, each on a line of its own after a line break.
-fn difference(output: &Output, old: &str, new: &str) -> String {
-    let (mut text, all) = (String::new(), TextDiff::from_lines(old, new));
+/// Returns the lines that differ between an old and a new value, each after a line break.
+fn difference(output: &Output, sides: [Option<&Item>; 2]) -> String {
+    let [old, new] = comparable(output, sides);
+    let all = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old.as_str(), new.as_str());
+    let mut text = String::new();
     for op in all.grouped_ops(CONTEXT).iter().flatten() {
         for change in all.iter_changes(op) {
             let (sign, paint) = match change.tag() {
@@ -124,7 +142,7 @@ fn difference(output: &Output, old: &str, new: &str) -> String {
                 ChangeTag::Delete => ('-', "\x1b[31m"),
                 ChangeTag::Equal => (' ', ""),
             };
-            let value = output.text(change.value().trim_end_matches('\n'));
+            let value = output.multiline(change.value().trim_end_matches('\n'));
             let _ = match output.has_colours() && !paint.is_empty() {
                 true => write!(text, "\n{paint}{sign} {value}\x1b[0m"),
                 false => write!(text, "\n{sign} {value}"),
@@ -205,11 +223,14 @@ pub(super) async fn diff(client: &Client, output: &Output, args: DiffArgs) -> Re
         if let [Some(Item { content_type: one, .. }), Some(Item { content_type: two, .. })] = sides
             && one != two
         {
-            let kind = |kind: &Option<String>| kind.clone().unwrap_or_else(|| "JSON".to_owned());
+            let kind = |kind: &Option<String>| match kind.as_deref() {
+                None => "JSON".to_owned(),
+                Some("") => "untyped".to_owned(),
+                Some(kind) => kind.to_owned(),
+            };
             text += &format!(" ({} before, {} now)", kind(one), kind(two));
         }
-        let [before, after] = sides.map(|side| side.map(lines).unwrap_or_default());
-        if !output.line(&(text + &difference(output, &before, &after))) {
+        if !output.line(&(text + &difference(output, sides))) {
             break;
         }
     }
@@ -226,11 +247,15 @@ pub(super) async fn undo(client: &Client, output: &Output, args: UndoArgs) -> Re
             let now = client.get(key.as_str()).await?;
             let mut last = None;
             changes(client, key, now.map_or(1, |item| item.revision), |event| last = Some(event)).await?;
-            match last {
-                Some(WatchEvent::Put { item, prev }) => (Some(item), prev),
-                Some(WatchEvent::Delete { prev, .. }) => (None, prev),
+            let (revision, existed, exists) = match last {
+                Some(WatchEvent::Put { item, prev }) => (item.revision, prev.is_some(), true),
+                Some(WatchEvent::Delete { revision, prev, .. }) => (revision, prev.is_some(), false),
                 _ => return Err(CliError::Failed(format!("no change of `{}` is known", output.shown(key)))),
-            }
+            };
+            // Server-sent events normalize line breaks in JSON, so the exact values have to be read.
+            let read = |revision| client.get(key.as_str()).at_revision(revision);
+            let then = if existed { read(revision - 1).await? } else { None };
+            (if exists { read(revision).await? } else { None }, then)
         }
         (None, prefix, to) => {
             let prefix = prefix.as_deref().unwrap_or_default();
@@ -242,7 +267,9 @@ pub(super) async fn undo(client: &Client, output: &Output, args: UndoArgs) -> Re
                 let gone = all - then.len();
                 output.note(&format!("{gone} keys ended with their time to live, and are not brought back"));
             }
-            return many::write(client, output, many::changes(&now, then), args.dry_run).await;
+            let changes = many::changes(&now, then);
+            many::warn_about_siblings(output, prefix, &changes);
+            return many::write(client, output, changes, args.dry_run).await;
         }
     };
     if now.is_none() && then.as_ref().is_some_and(|item| item.lease.is_some()) {

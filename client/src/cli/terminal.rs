@@ -9,8 +9,24 @@ const TEXT: &str = "\x1b[32m";
 const NUMBER: &str = "\x1b[33m";
 const WORD: &str = "\x1b[35m";
 
-/// Text in which control characters, and marks that turn text around, are written as in JSON.
+/// Indentation may add this many bytes for each byte of JSON, plus [`INDENT_BYTES_FREE`].
+const INDENT_BYTES_PER_BYTE: usize = 16;
+const INDENT_BYTES_FREE: usize = 1 << 20;
+/// The depth down to which JSON is indented when indenting all of it would exceed that budget.
+const SHALLOW_DEPTH: usize = 8;
+
+/// Escapes control characters and bidirectional marks as JSON does, so that the text stays on one line.
 pub(super) fn visible(text: &str) -> Cow<'_, str> {
+    escaped(text, |_| false)
+}
+
+/// Escapes like [`visible`], but keeps tabs and line breaks.
+pub(super) fn visible_lines(text: &str) -> Cow<'_, str> {
+    escaped(text, |rest| rest.starts_with(['\n', '\t']) || rest.starts_with("\r\n"))
+}
+
+/// Escapes each hidden character, unless `keep` accepts the text that starts with it.
+fn escaped(text: &str, keep: impl Fn(&str) -> bool) -> Cow<'_, str> {
     let is_hidden = |c: char| {
         c.is_control()
             || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{200e}' | '\u{200f}')
@@ -19,13 +35,13 @@ pub(super) fn visible(text: &str) -> Cow<'_, str> {
         return text.into();
     }
     let mut shown = String::with_capacity(text.len() + 16);
-    for c in text.chars() {
+    for (at, c) in text.char_indices() {
         match c {
+            c if !is_hidden(c) || keep(&text[at..]) => shown.push(c),
             '\n' => shown.push_str("\\n"),
             '\t' => shown.push_str("\\t"),
             '\r' => shown.push_str("\\r"),
-            c if is_hidden(c) => drop(write!(shown, "\\u{:04x}", u32::from(c))),
-            c => shown.push(c),
+            c => drop(write!(shown, "\\u{:04x}", u32::from(c))),
         }
     }
     shown.into()
@@ -41,9 +57,10 @@ enum Token<'a> {
 }
 
 /// The parts of valid JSON, without the space between them.
-fn tokens(json: &str) -> Vec<Token<'_>> {
-    let (mut found, mut rest) = (Vec::new(), json.trim_start());
-    while let Some(first) = rest.chars().next() {
+fn tokens(json: &str) -> impl Iterator<Item = Token<'_>> {
+    let mut rest = json.trim_start();
+    std::iter::from_fn(move || {
+        let first = rest.chars().next()?;
         let end = match first {
             '"' => {
                 let mut is_escaped = false;
@@ -58,14 +75,13 @@ fn tokens(json: &str) -> Vec<Token<'_>> {
             _ => rest.find(|c: char| c.is_whitespace() || "{}[],:\"".contains(c)).unwrap_or(rest.len()),
         };
         let (part, after) = rest.split_at(end.max(first.len_utf8()));
-        found.push(match first {
+        rest = after.trim_start();
+        Some(match first {
             '"' => Token::Text(part),
             '{' | '}' | '[' | ']' | ',' | ':' => Token::Sign(first),
             _ => Token::Word(part),
-        });
-        rest = after.trim_start();
-    }
-    found
+        })
+    })
 }
 
 /// Where arranged JSON goes.
@@ -79,36 +95,51 @@ pub(super) enum Look {
     Coloured,
 }
 
-/// Valid JSON over several lines. Numbers and strings stay as they are written.
-pub(super) fn arranged(json: &str, look: Look) -> String {
-    let (tokens, mut depth, mut out) = (tokens(json), 0usize, String::with_capacity(2 * json.len()));
-    let line = |out: &mut String, depth: usize| {
-        out.push('\n');
-        out.push_str(&"  ".repeat(depth));
-    };
-    for (at, token) in tokens.iter().enumerate() {
-        let before = at.checked_sub(1).map(|before| tokens[before]);
-        let opens = matches!(before, Some(Token::Sign('{' | '[')));
+/// Returns the depth down to which `json` can be indented. Full indentation is quadratic in the depth.
+fn indented_depth_max(json: &str) -> usize {
+    let (mut depth, mut indent_bytes) = (0usize, 0usize);
+    for token in tokens(json) {
         match token {
-            Token::Sign('}' | ']') => {
-                depth = depth.saturating_sub(1);
-                if !opens {
-                    line(&mut out, depth);
-                }
-            }
-            _ if opens || before == Some(Token::Sign(',')) => line(&mut out, depth),
-            _ => {}
+            Token::Sign('{' | '[') => depth += 1,
+            Token::Sign('}' | ']') => depth = depth.saturating_sub(1),
+            Token::Sign(',') => {}
+            _ => continue,
         }
+        indent_bytes = indent_bytes.saturating_add(2 * depth);
+    }
+    let budget = INDENT_BYTES_PER_BYTE * json.len() + INDENT_BYTES_FREE;
+    if indent_bytes <= budget { usize::MAX } else { SHALLOW_DEPTH }
+}
+
+/// Pretty-prints valid JSON. Numbers and strings stay as they are written.
+pub(super) fn arranged(json: &str, look: Look) -> String {
+    let depth_max = indented_depth_max(json);
+    let mut out = String::with_capacity(2 * json.len());
+    let mut tokens = tokens(json).peekable();
+    let (mut depth, mut before) = (0usize, None);
+    while let Some(token) = tokens.next() {
+        let opens = matches!(before, Some(Token::Sign('{' | '[')));
+        let closes = matches!(token, Token::Sign('}' | ']'));
+        let starts_line = opens != closes || before == Some(Token::Sign(','));
+        let is_indented = depth <= depth_max;
+        if closes {
+            depth = depth.saturating_sub(1);
+        }
+        if starts_line && is_indented {
+            out.push('\n');
+            out.extend(std::iter::repeat_n("  ", depth));
+        }
+        before = Some(token);
         let (paint, part) = match token {
             Token::Sign(':') => ("", Cow::Borrowed(": ")),
             Token::Sign(sign) => ("", Cow::Owned(sign.to_string())),
-            Token::Text(text) if look == Look::File => ("", Cow::Borrowed(*text)),
-            Token::Text(text) if tokens.get(at + 1) == Some(&Token::Sign(':')) => (NAME, visible(text)),
+            Token::Text(text) if look == Look::File => ("", Cow::Borrowed(text)),
+            Token::Text(text) if tokens.peek() == Some(&Token::Sign(':')) => (NAME, visible(text)),
             Token::Text(text) => (TEXT, visible(text)),
             Token::Word(word) if word.starts_with(|c: char| c.is_ascii_digit() || c == '-') => {
-                (NUMBER, Cow::Borrowed(*word))
+                (NUMBER, Cow::Borrowed(word))
             }
-            Token::Word(word) => (WORD, Cow::Borrowed(*word)),
+            Token::Word(word) => (WORD, Cow::Borrowed(word)),
         };
         match look == Look::Coloured && !paint.is_empty() {
             true => drop(write!(out, "{paint}{part}{PLAIN}")),
@@ -157,8 +188,21 @@ mod tests {
     }
 
     #[test]
+    fn indentation_is_linear_in_the_size_at_any_depth() {
+        for (depth, elements) in [(30_000, 1), (500, 30_000), (20, 200_000)] {
+            let json = format!("{}{}{}", "[".repeat(depth), vec!["1"; elements].join(","), "]".repeat(depth));
+            let lines = arranged(&json, Look::File);
+            assert!(lines.len() < 2 * json.len(), "{} bytes at depth {depth}", lines.len());
+            assert_eq!(compact(&lines), json);
+        }
+        let small = format!("{}1{}", "[".repeat(100), "]".repeat(100));
+        assert_eq!(arranged(&small, Look::File).lines().count(), 201);
+    }
+
+    #[test]
     fn control_characters_are_shown_and_not_obeyed() {
         assert_eq!(visible("a\n\x1b[31m\u{202e}b"), "a\\n\\u001b[31m\\u202eb");
+        assert_eq!(visible_lines("a\r\n\tb\rc\u{9b}"), "a\r\n\tb\\rc\\u009b");
         assert!(matches!(visible("plain é"), Cow::Borrowed(_)));
     }
 }

@@ -2,6 +2,7 @@
 //! a look at whether a file exists.
 
 use super::error::CliError;
+use balsa_wire::kv::Item;
 use balsa_wire::text::{BYTE_ORDER_MARK, decoded};
 use serde_json::value::{RawValue, to_raw_value};
 use std::path::Path;
@@ -42,7 +43,23 @@ fn utf8(bytes: Vec<u8>) -> Result<String, CliError> {
     decoded(bytes).ok_or_else(|| CliError::Usage(why.to_owned()))
 }
 
-fn string(text: &str) -> Result<Box<RawValue>, CliError> {
+/// Returns an item that holds a JSON value and has not been stored yet.
+pub(super) fn json_item(key: String, value: Box<RawValue>) -> Item {
+    Item {
+        key,
+        value: Some(value),
+        value_base64: None,
+        content_type: None,
+        revision: 0,
+        create_revision: 0,
+        version: 0,
+        lease: None,
+        ttl_ms: None,
+    }
+}
+
+/// Encodes text as a JSON string.
+pub(super) fn string(text: &str) -> Result<Box<RawValue>, CliError> {
     to_raw_value(text).map_err(|error| CliError::Usage(error.to_string()))
 }
 

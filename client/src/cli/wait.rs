@@ -44,6 +44,12 @@ pub(super) async fn wait(
     }
 }
 
+/// Returns whether the key has this value. Stored text also matches JSON that is spelled the same, such as `5` or `true`.
+fn has_value(item: &Item, wanted: &RawValue) -> bool {
+    item.value.as_ref().is_some_and(|value| value.get() == wanted.get())
+        || (item.content_type.is_some() && item.json::<String>().is_ok_and(|text| text == wanted.get()))
+}
+
 /// The key as it was when it came to pass.
 async fn until(
     client: &Client,
@@ -55,7 +61,7 @@ async fn until(
     let fits = |item: Option<&Item>| match (item, wanted) {
         (None, _) => absent,
         (Some(_), None) => !absent,
-        (Some(item), Some(wanted)) => item.value.as_ref().is_some_and(|value| value.get() == wanted.get()),
+        (Some(item), Some(wanted)) => has_value(item, wanted),
     };
     loop {
         let page = match client.range().start(key).end(format!("{key}\0")).page().await {

@@ -1,8 +1,8 @@
 //! `balsa watch`: one line per change.
 
-use super::args::{Events, Format, WatchArgs};
+use super::args::{Events, WatchArgs};
 use super::error::{CliError, is_refusal};
-use super::output::{Output, json};
+use super::output::Output;
 use super::tree::DELIMITER;
 use crate::{Client, WatchError, WatchEvent};
 use balsa_wire::kv::Item;
@@ -57,11 +57,7 @@ pub(super) async fn run(client: &Client, output: &Output, args: WatchArgs) -> Re
         };
         has_begun = true;
         left -= u64::from(!matches!(event, WatchEvent::Progress { .. }));
-        let text = match output.format() {
-            Format::Text => text(output, &event),
-            Format::Json => json(&line(&event)),
-        };
-        if !output.line(&text) {
+        if !output.line(&output.form(&line(&event), || text(output, &event))) {
             break; // nobody reads any more
         }
     }

@@ -20,6 +20,9 @@ pub struct GetArgs {
     /// The same with exactly one line break at the end, whatever the value is: for `while read`
     #[arg(short = 'r', long, conflicts_with_all = ["raw", "text"])]
     pub line: bool,
+    /// Print a string's exact bytes, without quotes or an added line break; print any other value like --raw
+    #[arg(long, conflicts_with_all = ["raw", "text", "line"])]
+    pub exact: bool,
     /// Print this if the key certainly does not exist; exit code 0
     #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
     pub default: Option<String>,

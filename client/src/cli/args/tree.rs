@@ -62,14 +62,14 @@ pub struct UndoArgs {
     pub dry_run: bool,
 }
 
-/// How files have keys.
+/// File formats of `export` and `import`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum FileFormat {
     /// A JSON object: the keys without the prefix, and their values
     Json,
     /// Lines KEY=VALUE
     Env,
-    /// One JSON object a line with everything about a key, which stands without the prefix
+    /// One JSON object per key and line; the only format that preserves every value and content type
     Items,
 }
 
@@ -95,9 +95,12 @@ pub struct ImportArgs {
     pub prefix: String,
     /// The file; `-` for standard input
     pub file: PathBuf,
-    /// The file's format; default: as it looks
+    /// File format [default: auto-detect]
     #[arg(long, value_enum)]
     pub format: Option<FileFormat>,
+    /// Store strings as text/plain instead of JSON, so that etcd clients read them without quotes
+    #[arg(long)]
+    pub plain: bool,
     /// Delete keys with the prefix that the file does not have
     #[arg(long)]
     pub prune: bool,

@@ -1,0 +1,136 @@
+//! The `env` file format: `KEY=VALUE` lines. Every value becomes a string.
+//!
+//! The output is safe to source in a POSIX shell. The input may have comments, `export` and quotes; variables are not
+//! expanded. Syntax that shells, dotenv libraries and Docker read in different ways is rejected.
+
+use super::value_json;
+use crate::cli::value::{json_item, string};
+use balsa_wire::kv::Item;
+
+const LINE_ENDS: [char; 2] = ['\n', '\r'];
+
+pub(super) fn write(items: &[Item]) -> Result<String, String> {
+    let line = |item: &Item| {
+        if !is_shell_variable(&item.key) {
+            return Err(format!(
+                "`{}` cannot be the name of a variable; use --format json",
+                item.key.escape_debug()
+            ));
+        }
+        Ok(format!("{}={}\n", item.key, quoted(&text_of(item))))
+    };
+    items.iter().map(line).collect()
+}
+
+/// Returns the text that stands for a value: the contents of a string, or any other value as JSON.
+pub(super) fn text_of(item: &Item) -> String {
+    item.json::<String>().unwrap_or_else(|_| value_json(item))
+}
+
+pub(super) fn read(text: &str) -> Result<Vec<Item>, String> {
+    let mut items = Vec::new();
+    let mut rest = text.trim_start();
+    while !rest.is_empty() {
+        if rest.starts_with('#') {
+            rest = split_line(rest).1.trim_start();
+            continue;
+        }
+        let (item, after) = assignment(rest).map_err(|why| {
+            let before = &text[..text.len() - rest.len()];
+            format!("line {} {why}", before.replace("\r\n", "\n").matches(LINE_ENDS).count() + 1)
+        })?;
+        items.push(item);
+        rest = after.trim_start();
+    }
+    Ok(items)
+}
+
+fn is_shell_variable(name: &str) -> bool {
+    name.starts_with(|c: char| !c.is_ascii_digit())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+}
+
+/// Quotes a value for a shell. Line breaks stay literal, because a shell does not interpret `\n`.
+fn quoted(value: &str) -> String {
+    if value.chars().all(|c| c.is_ascii_alphanumeric() || "_-./:@%+,".contains(c)) {
+        return value.to_owned();
+    }
+    let mut text = "\"".to_owned();
+    for c in value.chars() {
+        if matches!(c, '"' | '\\' | '$' | '`') {
+            text.push('\\');
+        }
+        text.push(c);
+    }
+    text + "\""
+}
+
+fn split_line(text: &str) -> (&str, &str) {
+    text.split_once(LINE_ENDS).unwrap_or((text, ""))
+}
+
+/// Parses the assignment at the start of `text`, and returns it with the remaining text.
+fn assignment(text: &str) -> Result<(Item, &str), &'static str> {
+    const MALFORMED: &str = "is not KEY=VALUE";
+    let (name, rest) = text.split_once('=').filter(|(name, _)| !name.contains(LINE_ENDS)).ok_or(MALFORMED)?;
+    let name = name.strip_prefix("export ").unwrap_or(name).trim();
+    if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || "_-./".contains(c)) {
+        return Err(MALFORMED);
+    }
+    let start = rest.trim_start_matches([' ', '\t']);
+    let (value, rest) = match start.chars().next() {
+        Some(quote @ ('"' | '\'')) => {
+            let (value, rest) = unquoted(&start[1..], quote).ok_or("begins a quote that is not closed")?;
+            let (trailer, rest) = split_line(rest);
+            if !without_comment(trailer).is_empty() {
+                return Err("has text after the closing quote; put the whole value in one pair of quotes");
+            }
+            (value, rest)
+        }
+        _ => {
+            let (line, rest) = split_line(rest);
+            (bare(without_comment(line))?.to_owned(), rest)
+        }
+    };
+    Ok((json_item(name.to_owned(), string(&value).map_err(|_| MALFORMED)?), rest))
+}
+
+fn without_comment(line: &str) -> &str {
+    let comment = line.match_indices('#').find(|(at, _)| line[..*at].ends_with([' ', '\t']));
+    comment.map_or(line, |(at, _)| &line[..at]).trim()
+}
+
+/// Checks an unquoted value. Backslashes are literal, as in Windows paths, unless they were clearly meant as escapes.
+fn bare(value: &str) -> Result<&str, &'static str> {
+    let is_escape = |after: &str| match after.as_bytes() {
+        [b'u', digits @ ..] => digits.get(..4).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)),
+        _ => after.starts_with([':', '=', ' ', '#', '!', '"', '\'']),
+    };
+    if value.ends_with('\\') {
+        Err("ends with a backslash, which continues the line in some formats; put the value in single quotes")
+    } else if value.split('\\').skip(1).any(is_escape) {
+        Err(
+            "has an escape of a shell or of Java properties; remove the backslash, or put the value in single quotes",
+        )
+    } else {
+        Ok(value)
+    }
+}
+
+/// Returns the text before the closing quote, and the text after it.
+fn unquoted(text: &str, quote: char) -> Option<(String, &str)> {
+    let mut value = String::new();
+    let mut chars = text.chars();
+    loop {
+        match chars.next()? {
+            c if c == quote => return Some((value, chars.as_str())),
+            '\\' if quote == '"' => match chars.next()? {
+                'n' => value.push('\n'),
+                't' => value.push('\t'),
+                c @ ('"' | '\\' | '$' | '`') => value.push(c),
+                c => value.extend(['\\', c]),
+            },
+            c => value.push(c),
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Files of other programs. Exports of Consul and etcd are loaded. Other well-known formats are rejected by name, because
+//! reading them as a JSON object or as `KEY=VALUE` lines would succeed with the wrong keys or values.
+
+use super::PLAIN_TEXT;
+use crate::cli::value::{json_item, string};
+use balsa_wire::base64;
+use balsa_wire::kv::Item;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+type Fields<'a> = BTreeMap<String, &'a RawValue>;
+
+/// An entry of `consul kv export`, or of a response of Consul's HTTP API.
+#[derive(Deserialize)]
+struct ConsulEntry {
+    #[serde(alias = "Key")]
+    key: String,
+    #[serde(alias = "Flags")]
+    flags: u64,
+    #[serde(alias = "Value")]
+    value: Option<String>,
+}
+
+/// The output of `etcdctl get -w json`.
+#[derive(Deserialize)]
+struct EtcdRange {
+    #[serde(default)]
+    kvs: Vec<EtcdEntry>,
+    #[serde(default)]
+    more: bool,
+}
+
+#[derive(Deserialize)]
+struct EtcdEntry {
+    key: String,
+    /// Absent if the value is empty.
+    value: Option<String>,
+}
+
+/// Loads another store's export. Returns `None` if the file is in no known foreign format.
+pub(super) fn read(text: &str, file: &Path) -> Result<Option<Vec<Item>>, String> {
+    if let Ok(fields) = serde_json::from_str::<Fields<'_>>(text) {
+        if fields.get("header").is_some_and(|header| has_fields(header, &["cluster_id"])) {
+            return etcd(text)
+                .map(Some)
+                .map_err(|why| format!("this looks like the output of etcdctl, but {why}"));
+        }
+        return match json_format(&fields) {
+            Some(what) => Err(format!(
+                "this looks like {what}; to store each top-level field as a key, use --format json"
+            )),
+            None => Ok(None),
+        };
+    }
+    if serde_json::from_str::<Vec<&RawValue>>(text).is_ok() {
+        return consul(text).map(Some);
+    }
+    match text_format(text, file) {
+        Some(what) => Err(format!(
+            "this looks like {what}, which cannot be imported; convert it to a JSON object, or use --format env for KEY=VALUE lines"
+        )),
+        None => Ok(None),
+    }
+}
+
+fn consul(text: &str) -> Result<Vec<Item>, String> {
+    let entries: Vec<ConsulEntry> = serde_json::from_str(text)
+        .map_err(|error| format!("this JSON array is not the output of `consul kv export`: {error}"))?;
+    let load = |ConsulEntry { key, flags, value }| {
+        if flags != 0 {
+            return Err(format!(
+                "the Consul key `{key}` has flags, which Balsa cannot store; set them to 0 in the file"
+            ));
+        }
+        let mut item = bytes_item(key, value).map_err(|why| format!("in this Consul export, {why}"))?;
+        let content_type = if item.value.is_some() { PLAIN_TEXT } else { "application/octet-stream" };
+        item.content_type = Some(content_type.to_owned());
+        Ok(item)
+    };
+    entries.into_iter().map(load).collect()
+}
+
+fn etcd(text: &str) -> Result<Vec<Item>, String> {
+    let range: EtcdRange = serde_json::from_str(text).map_err(|error| format!("it is malformed: {error}"))?;
+    if range.more {
+        return Err("it is incomplete; export it without --limit".to_owned());
+    }
+    if range.kvs.iter().all(|entry| entry.value.is_none()) {
+        return Err("it has no values; check the prefix, and export it without --keys-only".to_owned());
+    }
+    let load = |EtcdEntry { key, value }| {
+        let name = base64::decode(&key).and_then(|bytes| String::from_utf8(bytes).ok());
+        bytes_item(name.ok_or_else(|| format!("the key `{key}` is not UTF-8 in base64"))?, value)
+    };
+    range.kvs.into_iter().map(load).collect()
+}
+
+/// Returns an item with the empty content type, in the form in which a node would report it.
+fn bytes_item(key: String, encoded: Option<String>) -> Result<Item, String> {
+    let bytes = base64::decode(encoded.as_deref().unwrap_or_default());
+    let bytes = bytes.ok_or_else(|| format!("the value of `{key}` is not valid base64"))?;
+    let value = std::str::from_utf8(&bytes).ok().and_then(|text| string(text).ok());
+    let value_base64 = value.is_none().then(|| base64::encode(&bytes));
+    Ok(Item { value, value_base64, content_type: Some(String::new()), ..json_item(key, Box::default()) })
+}
+
+fn has_fields(object: &RawValue, names: &[&str]) -> bool {
+    let fields = serde_json::from_str::<Fields<'_>>(object.get());
+    fields.is_ok_and(|fields| names.iter().all(|name| fields.contains_key(*name)))
+}
+
+/// Names a JSON object that wraps its keys and values in an envelope.
+fn json_format(fields: &Fields<'_>) -> Option<&'static str> {
+    let has = |names: &[&str]| names.iter().all(|name| fields.contains_key(*name));
+    let lists = |field: &str, names: &[&str]| {
+        let list = fields.get(field).and_then(|list| serde_json::from_str::<Vec<&RawValue>>(list.get()).ok());
+        list.is_some_and(|list| list.first().is_some_and(|first| has_fields(first, names)))
+    };
+    let formats = [
+        (has(&["action", "node"]), "a response of the etcd v2 API"),
+        (
+            has(&["request_id", "lease_duration", "data"]),
+            "a response of Vault, whose values are under `data`",
+        ),
+        (has(&["apiVersion", "kind", "metadata"]), "a Kubernetes object"),
+        (lists("Parameters", &["Name", "Value"]), "a list from AWS Parameter Store"),
+        (has(&["ARN", "SecretString"]), "a secret from AWS Secrets Manager"),
+        (lists("items", &["key"]), "a list of items from Azure App Configuration or from Balsa's HTTP API"),
+        (
+            has(&["key"]) && fields.len() <= 3 && (has(&["value"]) || has(&["value_base64"])),
+            "a single item, which --format items imports",
+        ),
+    ];
+    formats.into_iter().find_map(|(matches, what)| matches.then_some(what))
+}
+
+/// Names a text format by the file's extension or first line.
+fn text_format(text: &str, file: &Path) -> Option<&'static str> {
+    let extension = file.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let first = lines.clone().next().unwrap_or_default();
+    match extension.as_str() {
+        "yaml" | "yml" => Some("YAML"),
+        "toml" => Some("TOML"),
+        "hcl" | "tfvars" => Some("HCL"),
+        "csv" | "tsv" => Some("a table"),
+        // Without these characters, properties and env files mean the same.
+        "properties" if lines.any(|line| line.contains(['\\', '"', '\'', '#'])) => {
+            Some("Java properties with escapes, quotes or `#` in a value")
+        }
+        _ if first.starts_with('<') => Some("XML"),
+        _ if first.starts_with('[') && first.ends_with(']') => Some("INI or TOML"),
+        _ if first == "---" => Some("YAML"),
+        _ => None,
+    }
+}

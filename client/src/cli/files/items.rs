@@ -1,0 +1,81 @@
+//! The `items` file format: one [`Item`] per line (JSON Lines). It is lossless.
+//!
+//! A line cannot hold the line breaks of a JSON value, so such a value is repeated as a string in `value_text`.
+
+use crate::cli::output::{json, on_one_line};
+use crate::cli::value::json_item;
+use balsa_wire::base64;
+use balsa_wire::kv::Item;
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+
+/// Fields that describe the exporting store, and are ignored on import.
+const METADATA: [&str; 5] = ["revision", "create_revision", "version", "lease", "ttl_ms"];
+
+type Fields = BTreeMap<String, Box<RawValue>>;
+
+#[derive(Serialize)]
+struct Line<'a> {
+    #[serde(flatten)]
+    item: &'a Item,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_text: Option<&'a str>,
+}
+
+pub(super) fn write(items: &[Item]) -> String {
+    let line = |item: &Item| {
+        let value_text = item.value.as_deref().map(RawValue::get).filter(|text| text.contains(['\n', '\r']));
+        json(&Line { item, value_text }) + "\n"
+    };
+    items.iter().map(line).collect()
+}
+
+/// Returns whether the first line is an object with a `key`, and has a revision or is followed by further lines.
+pub(super) fn is_detected(text: &str) -> bool {
+    let mut lines = text.lines().filter(|line| !line.trim().is_empty());
+    let first = lines.next().and_then(|line| serde_json::from_str::<BTreeMap<String, IgnoredAny>>(line).ok());
+    first.is_some_and(|first| {
+        first.contains_key("key") && (first.contains_key("revision") || lines.next().is_some())
+    })
+}
+
+pub(super) fn read(text: &str) -> Result<Vec<Item>, String> {
+    let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
+    lines.map(|(at, line)| item(line).map_err(|why| format!("line {}: {why}", at + 1))).collect()
+}
+
+fn item(line: &str) -> Result<Item, String> {
+    let mut fields: Fields = serde_json::from_str(line).map_err(|error| error.to_string())?;
+    let key: String = take(&mut fields, "key")?.ok_or("`key` is missing")?;
+    let content_type: Option<String> = take(&mut fields, "content_type")?;
+    let value_base64: Option<String> = take(&mut fields, "value_base64")?;
+    let value_text: Option<String> = take(&mut fields, "value_text")?;
+    let mut value = fields.remove("value");
+    if let Some(name) = fields.keys().find(|name| !METADATA.contains(&name.as_str())) {
+        return Err(format!("the field `{name}` cannot be imported"));
+    }
+    // If the two disagree, somebody has edited `value`.
+    if let Some(exact) = value_text
+        && value.as_ref().is_some_and(|value| value.get() == on_one_line(exact.clone()))
+    {
+        value = Some(RawValue::from_string(exact).map_err(|error| format!("`value_text`: {error}"))?);
+    }
+    let item = Item { value, value_base64, content_type, ..json_item(key, Box::default()) };
+    let why = match (&item.value, &item.value_base64) {
+        (None, None) => "the key has no value",
+        (Some(_), Some(_)) => "`value` and `value_base64` cannot be combined",
+        (None, Some(text)) if base64::decode(text).is_none() => "`value_base64` is not valid base64",
+        (Some(_), None) if item.content_type.is_some() && item.json::<String>().is_err() => {
+            "with a `content_type`, `value` must be a string"
+        }
+        _ => return Ok(item),
+    };
+    Err(why.to_owned())
+}
+
+fn take<T: DeserializeOwned>(fields: &mut Fields, name: &str) -> Result<Option<T>, String> {
+    let parsed = fields.remove(name).map(|field| serde_json::from_str(field.get()));
+    parsed.transpose().map_err(|error| format!("`{name}`: {error}"))
+}

@@ -1,0 +1,29 @@
+//! The `json` file format: one pretty-printed object that maps keys to values. Content types and whitespace are lost.
+
+use super::value_json;
+use crate::cli::output::json;
+use crate::cli::terminal::{Look, arranged, compact};
+use crate::cli::value::json_item;
+use balsa_wire::kv::Item;
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+
+pub(super) fn write(items: &[Item]) -> String {
+    let fields: Vec<String> =
+        items.iter().map(|item| format!("{}:{}", json(&item.key), value_json(item))).collect();
+    arranged(&format!("{{{}}}", fields.join(",")), Look::File) + "\n"
+}
+
+/// Parses an object. A value that spans lines is compacted, because its indentation belongs to the file.
+pub(super) fn read(text: &str) -> Result<Vec<Item>, String> {
+    let invalid = |error| format!("this is not a JSON object: {error}");
+    let fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(text.trim()).map_err(invalid)?;
+    let mut items = Vec::new();
+    for (key, mut value) in fields {
+        if value.get().contains('\n') {
+            value = RawValue::from_string(compact(value.get())).map_err(invalid)?;
+        }
+        items.push(json_item(key, value));
+    }
+    Ok(items)
+}
