@@ -65,6 +65,17 @@ test('text of users stays text', async () => {
   }
 });
 
+test('a lock whose name has dot segments is released', async () => {
+  const lock = cluster.url(0, `v1/locks/${encodeURIComponent('a/../b')}`);
+  assert.equal((await fetch(lock, { method: 'POST', body: '{"ttl":"1h"}' })).status, 200);
+  const page = await open(cluster.url(0) + '#/locks');
+  await page.click('tr:has-text("a/../b") button');
+  await page.click('dialog button:has-text("Release the lock")');
+  await page.waitForSelector('.toast:has-text("Released.")');
+  assert.equal((await (await fetch(lock)).json()).holder, null);
+  await close(page);
+});
+
 test('one host, and all below its path', async () => {
   const server = await proxy('/team-a/balsa/', cluster.url(0, ''));
   const root = `http://127.0.0.1:${server.address().port}/team-a/balsa/`, page = await open('about:blank'), asked = [];
@@ -100,17 +111,17 @@ test('two pages edit the same key', async () => {
 test('nothing that was written is lost', async () => {
   await cluster.put('draft', 'old');
   const page = await open(`${cluster.url(0)}#/keys/draft`), now = async () => (await (await fetch(cluster.url(0, 'v1/kv/draft'))).json()).value;
-  await page.fill('textarea', '"mine"');
+  await page.fill('textarea', 'mine');
   await page.click('text=History');
   await page.click('[role=tab]:has-text("Value")');
-  assert.equal(await page.inputValue('textarea'), '"mine"', 'other tabs keep it');
+  assert.equal(await page.inputValue('textarea'), 'mine', 'other tabs keep it');
   await cluster.put('draft', 'theirs');
   await page.waitForSelector('text=Somebody else changed this key meanwhile');
   await page.press('textarea', 'Control+s');
   await page.waitForTimeout(300); // for a save that must not come
   assert.equal(await now(), 'theirs');
   await page.click('text=Take theirs');
-  await until('their value', async () => await page.inputValue('textarea') === '"theirs"');
+  await until('their value', async () => await page.inputValue('textarea') === 'theirs');
 
   const bytes = new Uint8Array([0, 255, 1, 10]);
   await fetch(cluster.url(0, 'v1/kv/bytes'), { method: 'PUT', headers: { 'Content-Type': 'image/png' }, body: bytes });
@@ -128,7 +139,7 @@ test('the past can be seen and brought back', async () => {
   const first = await revision();
   await cluster.put('past', 'second');
   const page = await open(`${cluster.url(0)}#/keys/past?at=${first}`);
-  await until('the old value', async () => await page.inputValue('textarea') === '"first"');
+  await until('the old value', async () => await page.inputValue('textarea') === 'first');
   await page.click('text=Bring this back');
   await until('it is back', async () => (await (await fetch(cluster.url(0, 'v1/kv/past'))).json()).value === 'first');
   await close(page);
@@ -161,6 +172,67 @@ test('a folder is deleted by its name, and brought back', async () => {
   await page.click('text=Bring them back');
   await until('they are back', async () => await keys() === 2);
   assert.match(await (await fetch(cluster.url(0, 'v1/kv/old/a'))).text(), /"new"/, 'what somebody wrote meanwhile stays');
+  await close(page);
+});
+
+test('strings are edited and compared as text', async () => {
+  await cluster.put('config.yaml', 'a: 1\r\nb: 2\r\n');
+  const page = await open(cluster.url(0) + '#/keys/config.yaml'), raw = async () => (await fetch(cluster.url(0, 'v1/kv/config.yaml?raw'))).text();
+  assert.equal(await page.inputValue('textarea'), 'a: 1\nb: 2\n');
+  await page.fill('textarea', 'a: 1\nb: 3\n');
+  await page.press('textarea', 'Control+s');
+  await until('the string is saved', async () => await raw() === JSON.stringify('a: 1\r\nb: 3\r\n'));
+  await page.click('text=History');
+  await until('the changed line is shown', async () => /a: 1\s*- b: 2\s*\+ b: 3/.test(await page.textContent('.diff')));
+  await page.click('[role=tab]:has-text("Value")');
+  await page.click('text=Show as JSON');
+  await page.fill('textarea', '[1]');
+  await page.press('textarea', 'Control+s');
+  await until('the array is saved', async () => await raw() === '[1]');
+  await close(page);
+});
+
+test('values of the etcd API keep their bytes and type', async () => {
+  const put = { key: 'etcd/a', value_base64: btoa('blue'), content_type: '' }; // as the etcd API stores it
+  assert.ok((await fetch(cluster.url(0, 'v1/txn'), { method: 'POST', body: `{"then":[${JSON.stringify({ put })}]}` })).ok);
+  const stored = async () => (await fetch(cluster.url(0, 'v1/kv/etcd/a'))).json();
+  const holds = value => until(value, async () => { const item = await stored(); return item.value === value && item.content_type === ''; });
+  const page = await open(cluster.url(0) + '#/keys/etcd/a');
+  assert.equal(await page.inputValue('textarea'), 'blue');
+  await page.fill('textarea', 'green');
+  await page.press('textarea', 'Control+s');
+  await holds('green');
+  await page.click('.toast button:has-text("Undo")');
+  await holds('blue');
+  await page.click('text=Delete etcd/…');
+  await page.fill('dialog input', 'etcd/');
+  await page.click('dialog button:has-text("Delete all of it")');
+  await page.click('text=Bring them back');
+  await holds('blue');
+  await close(page);
+});
+
+test('deeply nested JSON is shown in linear space', async () => {
+  const deep = '['.repeat(30_000) + ']'.repeat(30_000);
+  await fetch(cluster.url(0, 'v1/kv/deep'), { method: 'PUT', headers: { 'Content-Type': 'application/json' }, body: `{"value":${deep}}` });
+  const page = await open(cluster.url(0) + '#/keys/deep'), shown = await page.inputValue('textarea');
+  assert.ok(shown.length < 2 * deep.length && shown.replace(/\s/g, '') === deep, `${shown.length} characters`);
+  await close(page);
+});
+
+test('the token is masked, and signing out forgets it', async () => {
+  const page = await open('about:blank');
+  await page.route('**/v1/**', route => {
+    const { authorization, ...headers } = route.request().headers();
+    return authorization === 'Bearer secret' ? route.continue({ headers }) : route.fulfill({ status: 401, json: { detail: 'A token is required.' } });
+  });
+  await page.goto(cluster.url(0) + '#/keys/shop%2Fconfig');
+  await page.fill('dialog input[type=password]', 'secret');
+  await page.keyboard.press('Enter');
+  await page.waitForSelector('textarea');
+  await page.click('text=Sign out');
+  await page.waitForSelector('dialog input[type=password]');
+  assert.deepEqual(await page.evaluate(() => [sessionStorage.length, document.querySelectorAll('textarea').length]), [0, 0]);
   await close(page);
 });
 

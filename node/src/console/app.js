@@ -1,7 +1,7 @@
 /** The frame around the views: where we are, what the page asked last, and what to do when it loses its node. */
 import { html, render, useEffect, useState } from './preact.js';
 import { Cluster } from './cluster.js';
-import { Dialog, askPerson, clock, copy, go, page, place, quoted, setPage, setToken, usePage } from './kit.js';
+import { Dialog, askPerson, clock, copy, go, hasToken, page, place, quoted, setPage, setToken, signOut, usePage } from './kit.js';
 
 const NAMES = /** @type {Record<string, string>} */ ({ cluster: 'Cluster', keys: 'Keys', locks: 'Locks' });
 /** Browsers may remember that a file could not be read, so it gets another name. @param {string} file @param {number} tries @returns {Promise<any>} */
@@ -60,7 +60,7 @@ function App() {
     load();
     return () => clearTimeout(timer);
   }, [at.view]);
-  const askToken = () => askPerson({ title: 'Who are you?', text: `${needsToken} It stays in this tab only.`, field: { label: 'Token' }, action: 'Go on', onYes: typed => { setToken(typed); setTurn(turn + 1); } });
+  const askToken = () => askPerson({ title: 'Who are you?', text: `${needsToken} It stays in this tab only.`, field: { label: 'Token', isSecret: true }, action: 'Go on', onYes: typed => { setToken(typed); setTurn(turn + 1); } });
   useEffect(() => { if (needsToken && !page.dialog) askToken(); }, [needsToken]);
   const View = views[at.view] ?? null;
   return html`
@@ -70,6 +70,7 @@ function App() {
       <nav class="nav" aria-label="Views">${Object.entries(NAMES).map(([view, text]) => html`<a href=${`#/${view}`} aria-current=${view === at.view ? 'page' : undefined}>${text}</a>`)}</nav>
       <div class="find"><input class="field" type="search" value=${at.search} placeholder="Find keys that start with…" aria-label="Find keys that start with"
         onInput=${(/** @type {any} */ event) => go({ view: 'keys', key: '', search: event.target.value }, at.view === 'keys' && at.search !== '')} /><kbd aria-hidden="true">/</kbd></div>
+      ${hasToken() && html`<button class="button quiet" onClick=${signOut}>Sign out</button>`}
       <button class="button quiet" aria-label="Light or dark" title="Light or dark" onClick=${toggleScheme}>◐</button>
     </div></header>
     ${lostAt ? html`<div class="lost" role="alert">No answer from this node since ${clock(lostAt)}. Trying again. If you use a port-forward, start it again.</div>` : null}

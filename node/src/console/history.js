@@ -1,20 +1,23 @@
 /** What a key was, and what each change did to it. */
 import { html, useEffect, useRef, useState } from './preact.js';
 import { Wrong, ask, clock, copy, count, setPage, toast, watch } from './kit.js';
-import { arranged, difference, fault, parts } from './json.js';
-import { item, putBack } from './store.js';
+import { arranged, difference, fault, parts, unquoted } from './json.js';
+import { item, putBack, read } from './store.js';
 
 /** @typedef {import('./store.js').Item} Item */
+/** @typedef {import('./store.js').Content} Content */
 /** @typedef {{ revision: number, item: Item | null, before: Item | null }} Change */
 /** `until`: all up to this revision are there; `oldest`: where the history begins, if that is not the key's beginning. @typedef {{ changes: Change[], until: number, oldest: number }} Past */
 
 /** How many changes are listed at once. */
 const LISTED = 200;
 
-/** @param {{ old: string | null, now: string | null, type: string | null }} props */
-export function Difference({ old, now, type }) {
-  const shown = (/** @type {string | null} */ text) => (text === null || type || fault(text) ? text : arranged(text));
-  return html`<div class="diff" tabindex="0" role="region" aria-label="Difference">${difference(shown(old), shown(now)).map(([kind, text]) => html`<div class=${kind}>${text}</div>`)}</div>`;
+/** Shows what differs between two values. Strings are compared as text, unless that would hide the difference. @param {{ old: Content | null, now: Content | null }} props */
+export function Difference({ old, now }) {
+  const sides = [old, now], strings = sides.map(side => (side?.text == null ? null : side.type === null ? unquoted(side.text) : side.text));
+  const areStrings = strings[0] !== strings[1] && sides.every((side, at) => !side || strings[at] !== null);
+  const [before, after] = areStrings ? strings : sides.map(side => (side?.text == null ? null : side.type === null && !fault(side.text) ? arranged(side.text) : side.text));
+  return html`<div class="diff" tabindex="0" role="region" aria-label="Difference">${difference(before, after).map(([kind, text]) => html`<div class=${kind}>${text}</div>`)}</div>`;
 }
 
 /** The changes of a key from a revision on, the newest first. @param {string} key @param {number} from @returns {Promise<Past>} */
@@ -64,13 +67,14 @@ export function History({ name, now, at, onSaved }) {
   if (!change) return html`<p class="soft">Nothing is known about the past of this key.</p>`;
   const then = change.item, isNow = at === '' && then?.revision === now?.revision;
   const back = async () => {
-    const answer = then && await putBack(name, then).catch(error => ({ status: 0, problem: { detail: error.message } }));
+    // Server-sent events normalize line breaks in JSON, so the exact value has to be read.
+    const answer = await read(name, String(change.revision)).then(exact => exact.item && putBack(name, exact.item)).catch(error => ({ status: 0, problem: { detail: error.message } }));
     toast(answer?.status === 200 ? `Revision ${count(change.revision)} is back.` : answer?.problem?.detail ?? 'This did not work.');
     onSaved();
   };
   const begins = past.changes.at(-1)?.item?.version === 1;
   return html`<div class="history"><ol aria-label="Revisions">${past.changes.slice(0, listed).map(one => html`<li key=${one.revision}><button aria-pressed=${String(one === change)} onClick=${() => setChosen(one.revision)}><span class="nums">${one.item ? (one.item.version === 1 ? 'Created' : 'Changed') : 'Deleted'} at ${count(one.revision)}</span><span class="soft small">${when(one.revision)}</span></button></li>`)}
       ${past.changes.length > listed ? html`<li><button onClick=${() => setListed(listed + LISTED)}>Show more</button></li>` : past.oldest > 0 && !begins && html`<li class="soft small">History begins at revision ${count(past.oldest)}.</li>`}</ol>
-    <div><${Difference} old=${change.before?.text ?? null} now=${then?.text ?? null} type=${then?.type ?? null} />
+    <div><${Difference} old=${change.before} now=${then} />
       <div class="row under">${then && !isNow && html`<button class="button main" onClick=${back}>Bring this back</button>`}${then?.text != null && html`<button class="button" onClick=${() => copy(then.text ?? '')}>Copy the value</button>`}</div></div></div>`;
 }

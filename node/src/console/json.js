@@ -58,17 +58,38 @@ export function fault(text) {
   }
 }
 
-/** Valid JSON over several lines. @param {string} text */
+/** Indentation may add this much for each character of JSON, plus `INDENT_FREE`. Beyond that, only `SHALLOW_DEPTH` levels are indented. */
+const INDENT_PER_CHARACTER = 16, INDENT_FREE = 1 << 20, SHALLOW_DEPTH = 8;
+
+/** Returns the depth down to which JSON can be indented. Full indentation is quadratic in the depth. @param {Token[]} all @param {number} length */
+function indentedDepthMax(all, length) {
+  let depth = 0, indentation = 0;
+  for (const { text, kind } of all) {
+    if (kind !== 'sign' || text === ':') continue;
+    if (text !== ',') depth += '{['.includes(text) ? 1 : -1;
+    indentation += 2 * depth;
+  }
+  return indentation <= INDENT_PER_CHARACTER * length + INDENT_FREE ? Infinity : SHALLOW_DEPTH;
+}
+
+/** Pretty-prints valid JSON. @param {string} text */
 export function arranged(text) {
   let depth = 0, out = '';
-  const all = solid(text);
+  const all = solid(text), depthMax = indentedDepthMax(all, text.length);
   all.forEach(({ text: part }, index) => {
-    const before = all[index - 1]?.text, line = () => '\n' + '  '.repeat(depth);
-    if ('}]'.includes(part)) { depth--; if (!'{['.includes(before)) out += line(); } else if (before === ',' || (before && '{['.includes(before))) out += line();
+    const before = all[index - 1]?.text, opens = before === '{' || before === '[', closes = part === '}' || part === ']';
+    const startsLine = (opens !== closes || before === ',') && depth <= depthMax;
+    if (closes) depth--;
+    if (startsLine) out += '\n' + '  '.repeat(depth);
     out += part === ':' ? ': ' : part;
     if ('{['.includes(part)) depth++;
   });
   return out;
+}
+
+/** Returns the contents of a JSON string, or null for any other text. @param {string} text @returns {string | null} */
+export function unquoted(text) {
+  try { return text.startsWith('"') ? JSON.parse(text) : null; } catch { return null; }
 }
 
 /** Valid JSON on one line, without space between its parts. @param {string} text */

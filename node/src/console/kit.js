@@ -69,6 +69,14 @@ export function setToken(typed) {
   setPage({ needsToken: '' });
 }
 
+export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
+
+/** Forgets the token, and reloads the page to drop everything that was read with it. */
+export function signOut() {
+  setToken('');
+  location.reload();
+}
+
 /**
  * Sends a request. URLs are relative, so that the console works behind any path.
  * @param {string} target
@@ -174,7 +182,7 @@ export const Command = ({ run }) => html`<div class="cmd"><code tabindex="0">${p
 /** What went wrong, at the place where it happened. @param {{ why: string }} props */
 export const Wrong = ({ why }) => why ? html`<p class="wrong-box" role="alert">${visible(why)}</p>` : null;
 
-/** Asks something. `onYes` is called with what was typed. @param {{ title: string, text?: any, action?: string, expect?: string, field?: { label: string, value?: string }, onYes?: (typed: string) => void }} question */
+/** Asks something. `onYes` is called with what was typed. @param {{ title: string, text?: any, action?: string, expect?: string, field?: { label: string, value?: string, isSecret?: boolean }, onYes?: (typed: string) => void }} question */
 export const askPerson = question => setPage({ dialog: question });
 
 export function Dialog() {
@@ -192,7 +200,7 @@ export function Dialog() {
     <h2 id="asked">${title}</h2>
     <form onSubmit=${submit}>
       ${typeof text === 'string' ? html`<p class="said">${visible(text)}</p>` : text}
-      ${field && html`<label class="asked-for">${field.label}<input class="field mono" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value)} autofocus /></label>`}
+      ${field && html`<label class="asked-for">${field.label}<input class="field mono" type=${field.isSecret ? 'password' : 'text'} autocomplete="off" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value)} autofocus /></label>`}
       <div class="row">
         ${action && html`<button class=${'button ' + (expect === undefined ? 'main' : 'danger')} disabled=${expect !== undefined && typed !== expect}>${action}</button>`}
         <button type="button" class="button" onClick=${close}>${action ? 'Cancel' : 'Close'}</button>

@@ -3,8 +3,8 @@ import { ask, isChangedByBrowsers, path, write } from './kit.js';
 import { parts } from './json.js';
 
 /** @typedef {import('./kit.js').Answer} Answer */
-/** A key as it was at a moment. `text`: JSON, or text of this type; `base64`: bytes that are no text.
- * @typedef {{ revision: number, version: number, text: string | null, base64: string | null, type: string | null, bytes: number, lease?: number, ttl_ms?: number }} Item */
+/** A key as it was at a moment. `type`: null for JSON, empty for a value written through the etcd API; `text`: JSON, or text of this type; `base64`: bytes that are no text.
+ * @typedef {{ revision: number, version: number, text: string | null, base64: string | null, type: string | null, bytes: number, lease?: string, ttl_ms?: number }} Item */
 /** What a key is to hold. @typedef {{ text: string | null, base64?: string | null, type: string | null }} Content */
 
 /** How long a node may look for a majority before it is asked for what it has itself. */
@@ -18,9 +18,9 @@ export function item(json) {
   const members = Object.fromEntries(parts(json));
   const type = members.content_type ? JSON.parse(members.content_type) : null;
   const base64 = members.value_base64 ? JSON.parse(members.value_base64) : null;
-  const text = members.value === undefined ? null : type ? JSON.parse(members.value) : members.value;
+  const text = members.value === undefined ? null : type === null ? members.value : JSON.parse(members.value);
   const bytes = text === null ? atob(base64 ?? '').length : new TextEncoder().encode(text).length;
-  return { revision: Number(members.revision), version: Number(members.version), text, base64, type, bytes, lease: members.lease ? Number(members.lease) : undefined };
+  return { revision: Number(members.revision), version: Number(members.version), text, base64, type, bytes, lease: members.lease }; // a lease ID may need 64 bits
 }
 
 /**
@@ -60,15 +60,36 @@ export async function read(key, at, known) {
 /** The bytes of a value, as a browser sends or saves them. @param {Content} content */
 export const blob = ({ text, base64 }) => new Blob([base64 ? Uint8Array.from(atob(base64), sign => sign.charCodeAt(0)) : text ?? '']);
 
+/** Content types that a PUT would reject or interpret. Only a transaction can store them. */
+const NOT_BY_PUT = /^\s*(application\/x-www-form-urlencoded|multipart\/form-data)?\s*(;|$)/i;
+
+/** Returns a transaction's put operation. @param {string} key @param {Content} content @param {string} [lease] */
+function putOperation(key, { text, base64, type }, lease) {
+  const encoded = () => base64 ?? btoa(Array.from(new TextEncoder().encode(text ?? ''), byte => String.fromCharCode(byte)).join(''));
+  const value = type === null ? `"value":${text}` : `"value_base64":"${encoded()}","content_type":${JSON.stringify(type)}`;
+  return `{"put":{"key":${JSON.stringify(key)},${value}${lease ? `,"lease":${lease}` : ''}}}`;
+}
+
+/** Like `set`, through a transaction. @param {string} key @param {Content} content @param {number} revision @returns {Promise<Answer>} */
+async function setByTransaction(key, content, revision) {
+  const lease = revision ? (await read(key, '')).item?.lease : undefined;
+  const body = `{"if":[{"key":${JSON.stringify(key)},"revision":${revision}}],"then":[${putOperation(key, content, lease)}]}`;
+  const answer = await write('v1/txn', { method: 'POST', headers: { 'Content-Type': 'application/json' }, body });
+  // A transaction cannot name the private lease of a key with a TTL, or another caller's lease. Keeping the lease matters more than the type.
+  if (lease && [403, 404].includes(answer.status)) return set(key, { ...content, type: 'application/octet-stream' }, revision);
+  return answer.status === 200 && !JSON.parse(answer.text).succeeded ? { ...answer, status: 412 } : answer;
+}
+
 /**
  * Sets a key, or deletes it, if it has this revision; 0: if it does not exist.
- * @param {string} key @param {Content | null} content @param {number} revision
+ * @param {string} key @param {Content | null} content @param {number} revision @returns {Promise<Answer>}
  */
 export async function set(key, content, revision) {
   if (isChangedByBrowsers(key)) throw new Error('Browsers change names with . or .. as a part. Use balsa put or balsa delete for this key.');
   /** @type {Record<string, string>} */
   const headers = revision ? { 'If-Match': `"${revision}"` } : { 'If-None-Match': '*' };
   if (!content) return write(`v1/kv/${path(key)}`, { method: 'DELETE', headers });
+  if (content.type !== null && NOT_BY_PUT.test(content.type)) return setByTransaction(key, content, revision);
   headers['Content-Type'] = content.type ?? 'application/json';
   const body = content.type ? blob(content) : `{"value":${content.text}}`;
   return write(`v1/kv/${path(key)}${revision ? '?lease=keep' : ''}`, { method: 'PUT', headers, body });
@@ -95,9 +116,10 @@ export async function bringBack(prefix, revision) {
     const answer = await ask(`v1/kv?${new URLSearchParams({ prefix, revision: String(revision), limit: '128', ...(cursor && { cursor }) })}`);
     if (answer.status !== 200) throw failed(answer);
     const members = Object.fromEntries(parts(answer.text));
-    const keys = parts(members.items).map(([, one]) => Object.fromEntries(parts(one))).filter(one => !one.lease).map(({ key, value, value_base64, content_type }) => {
-      const bytes = () => btoa(Array.from(new TextEncoder().encode(JSON.parse(value)), byte => String.fromCharCode(byte)).join(''));
-      return { key, put: `{"put":{"key":${key},${content_type ? `"value_base64":${value_base64 ?? JSON.stringify(bytes())},"content_type":${content_type}` : `"value":${value}`}}}` };
+    const keys = parts(members.items).flatMap(([, one]) => {
+      const { key, key_base64, lease } = Object.fromEntries(parts(one));
+      if (key_base64) throw new Error(`The key ${key} is not UTF-8, so the console cannot bring it back. Use etcdctl for it.`);
+      return lease ? [] : [{ key, put: putOperation(JSON.parse(key), item(one)) }];
     });
     if (keys.length) number += await create(keys);
     cursor = members.more === 'true' ? JSON.parse(members.cursor) : '';

@@ -1,7 +1,7 @@
 /** A key: its value, its history, and how to use it. */
 import { html, useEffect, useMemo, useRef, useState } from './preact.js';
 import { Command, Wrong, askPerson, count, path, quoted, size, span, toast, useTicking, visible } from './kit.js';
-import { arranged, compact, fault, tokens } from './json.js';
+import { arranged, compact, fault, tokens, unquoted } from './json.js';
 import { Difference, History } from './history.js';
 import { blob, putBack, read, set } from './store.js';
 
@@ -11,7 +11,7 @@ import { blob, putBack, read, set } from './store.js';
 /** Texts with more coloured parts have no colours; longer ones are not arranged; and still longer ones can only be saved to a file. */
 const COLOURED_MAX = 1_200, ARRANGED_MAX = 256 << 10, SHOWN_MAX = 1 << 20;
 
-/** What is written and not saved yet, while other keys and views are looked at. @type {Map<string, { text: string, base: Item | null }>} */
+/** What is written and not saved yet, while other keys and views are looked at. @type {Map<string, { text: string, base: Item | null, asJson: boolean }>} */
 const drafts = new Map();
 addEventListener('beforeunload', event => { if (drafts.size) event.preventDefault(); });
 
@@ -34,17 +34,27 @@ function Editor({ text, isJson, isFixed, wrongAt, onText }) {
 
 /** What was stored on one line is arranged to be read, and goes on to be stored so. @param {Item | null} item */
 const isArranged = item => Boolean(item?.text) && item?.type === null && !item.text?.includes('\n') && item.bytes <= ARRANGED_MAX;
-/** The text as the editor has it: browsers know no other line breaks. @param {Item | null} item */
-const offered = item => (isArranged(item) ? arranged(item?.text ?? '') : item?.text ?? '').replaceAll('\r\n', '\n');
+/** Returns the text of a raw value or the contents of a JSON string, and null for any other JSON. @param {Content | null} content */
+const textOf = content => (content?.text == null ? null : content.type === null ? unquoted(content.text) : content.text);
+/** Returns whether a value is a JSON string that can be edited as text. A text area would lose lone or mixed carriage returns. @param {Item | null} item */
+function isEditableString(item) {
+  const text = item?.type === null ? textOf(item) : null;
+  return text !== null && !(text.includes('\r') && /[\r\n]/.test(text.replaceAll('\r\n', '')));
+}
+/** Returns the text for the editor, with the only kind of line break that browsers know. @param {Item | null} item @param {boolean} asJson shows a string in its JSON form */
+const editorText = (item, asJson) => ((!asJson && isEditableString(item) ? textOf(item) : isArranged(item) ? arranged(item?.text ?? '') : item?.text) ?? '').replaceAll('\r\n', '\n');
 
 /** @param {{ name: string, now: Item | null, at: string, onSaved: () => void }} props */
 function Value({ name, now, at, onSaved }) {
-  const isOld = at !== '', type = now?.type ?? null, isJson = type === null, saved = offered(now), draft = isOld ? undefined : drafts.get(name);
+  const isOld = at !== '', draft = isOld ? undefined : drafts.get(name);
+  const [asJson, setAsJson] = useState(draft?.asJson ?? false), offered = (/** @type {Item | null} */ item) => editorText(item, asJson), saved = offered(now);
   const [text, setText] = useState(draft?.text ?? saved), [base, setBase] = useState(draft ? draft.base : now), [why, setWhy] = useState(''), [isBusy, setBusy] = useState(false);
+  // The text is in the form of the value that it started from, whatever the key holds now.
+  const type = base?.type ?? null, isString = !asJson && isEditableString(base), isJson = type === null && !isString;
   const isChanged = text !== offered(base);
   // A change by others is taken over, unless something else is being written here.
   useEffect(() => { if (!isChanged || text === saved) { setBase(now); setText(saved); } }, [now?.revision]);
-  useEffect(() => { if (isChanged) drafts.set(name, { text, base }); else if (!isOld) drafts.delete(name); }, [text, base]);
+  useEffect(() => { if (isChanged) drafts.set(name, { text, base, asJson }); else if (!isOld) drafts.delete(name); }, [text, base]);
   const conflict = isChanged && (now?.revision ?? 0) !== (base?.revision ?? 0);
   const problem = useMemo(() => (!isJson ? undefined : text ? fault(text) : { at: 0, why: 'a value is missing' }), [text, isJson]);
 
@@ -61,7 +71,8 @@ function Value({ name, now, at, onSaved }) {
       const { revision: reached } = JSON.parse(answer.text);
       const next = content && { version: 0, bytes: 0, base64: null, ...now, ...content, revision: reached };
       setBase(next);
-      setText(/** @param {string} present */ present => (present === sent ? offered(next) : present)); // more may have been written meanwhile
+      setAsJson(isJson);
+      setText(/** @param {string} present */ present => (present === sent ? editorText(next, isJson) : present)); // more may have been written meanwhile
       const undo = async () => {
         const undone = await set(name, before, content ? reached : 0).catch(error => ({ status: 0, problem: { detail: error.message } }));
         const stays = !content && before?.lease ? ' It no longer ends by itself.' : '';
@@ -74,7 +85,12 @@ function Value({ name, now, at, onSaved }) {
       setWhy(/** @type {Error} */ (error).message);
     } finally { setBusy(false); }
   };
-  const written = () => (isJson && (!now || isArranged(now)) ? compact(text) : !isJson && base?.text?.includes('\r\n') ? text.replaceAll('\n', '\r\n') : text);
+  const written = () => {
+    if (isJson) return !problem && (!now || isArranged(now)) ? compact(text) : text;
+    const lines = textOf(base)?.includes('\r\n') ? text.replaceAll('\n', '\r\n') : text;
+    return isString ? JSON.stringify(lines) : lines;
+  };
+  const switchForm = () => { setAsJson(!asJson); setText(editorText(base, !asJson)); };
   const save = (/** @type {Item | null} */ over) => store({ text: written(), type }, over?.revision ?? 0, 'Saved');
   const remove = () => now && store(null, now.revision, 'Deleted');
   const back = async () => {
@@ -89,7 +105,7 @@ function Value({ name, now, at, onSaved }) {
   };
   const bringBack = isOld && now && html`<button class="button main" onClick=${back}>Bring this back</button>`;
   if (now && (now.text === null || now.bytes > SHOWN_MAX)) {
-    return html`<div class="box"><p>${size(now.bytes)}${type ? ` of type ${type}` : ''}.</p><div class="row under">${bringBack}<button class="button" onClick=${download}>Save to a file</button>${!isOld && html`<button class="button danger push" onClick=${remove}>Delete</button>`}</div><${Wrong} why=${why} /></div>`;
+    return html`<div class="box"><p>${size(now.bytes)}${now.type ? ` of type ${now.type}` : ''}.</p><div class="row under">${bringBack}<button class="button" onClick=${download}>Save to a file</button>${!isOld && html`<button class="button danger push" onClick=${remove}>Delete</button>`}</div><${Wrong} why=${why} /></div>`;
   }
   const isReady = !isOld && !isBusy && !problem && isChanged && !conflict;
   const typed = (/** @type {KeyboardEvent} */ event) => {
@@ -97,13 +113,14 @@ function Value({ name, now, at, onSaved }) {
   };
   const isMissing = !now && !text, line = problem && text.slice(0, problem.at).split('\n').length;
   const standing = isOld ? (now ? `As it was at revision ${count(Number(at))}.` : `There was no such key at revision ${count(Number(at))}.`) : isMissing ? 'There is no such key yet.'
-    : problem ? `Line ${line}: ${problem.why}.` : isChanged ? 'Not saved yet.' : isJson ? 'JSON, as saved.' : `${type}, as saved.`;
+    : problem ? `Line ${line}: ${problem.why}.` : isChanged ? 'Not saved yet.' : isJson ? 'JSON, as saved.' : `${type || 'Text'}, as saved.`;
   return html`<div onKeyDown=${typed}>
     ${conflict && html`<section class="todo" aria-label="Changed meanwhile"><h2>Somebody else changed this key meanwhile</h2><p>This is what they have (−), and what you wrote (+).</p>
-      <${Difference} old=${now?.text ?? null} now=${text} type=${type} /><div class="row under"><button class="button" onClick=${() => { setBase(now); setText(saved); }}>Take theirs</button><button class="button" disabled=${isBusy || Boolean(problem)} onClick=${() => save(now)}>Save mine</button></div></section>`}
+      <${Difference} old=${now} now=${{ text: written(), type }} /><div class="row under"><button class="button" onClick=${() => { setBase(now); setText(saved); }}>Take theirs</button><button class="button" disabled=${isBusy || Boolean(problem)} onClick=${() => save(now)}>Save mine</button></div></section>`}
     <${Editor} text=${text} isJson=${isJson} isFixed=${isOld} wrongAt=${problem?.at} onText=${setText} />
     <div class="row under">${bringBack}${!isOld && html`<button class="button main" disabled=${!isReady} onClick=${() => save(base)}>Save</button>
       ${isJson && html`<button class="button" disabled=${Boolean(problem)} onClick=${() => setText(arranged(text))}>Arrange</button>`}`}
+      ${isEditableString(base) && html`<button class="button" disabled=${isChanged} onClick=${switchForm}>${asJson ? 'Show as text' : 'Show as JSON'}</button>`}
       <span id="standing" role="status" class=${problem && !isMissing && !isOld ? 'bad-text' : 'soft'}>${standing}</span>
       ${!isOld && now && html`<button class="button danger push" disabled=${isBusy} onClick=${remove}>Delete</button>`}</div>
     <${Wrong} why=${why} /></div>`;
