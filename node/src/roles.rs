@@ -1,8 +1,10 @@
 //! Roles as people write them, in the API and in the settings.
 
+use balsa_store::Access;
 use balsa_store::access::{ADMIN, ANONYMOUS, KUBERNETES};
 use balsa_store::command::{Can, Role, Rule};
 use balsa_wire::access as wire;
+use std::collections::BTreeSet;
 
 /// The longest name of a caller or role, in bytes.
 const NAME_BYTES_MAX: usize = 128;
@@ -32,6 +34,68 @@ pub(crate) fn write(name: &str, role: &Role) -> wire::RoleState {
         role: name.to_owned(),
         allow: role.allow.iter().map(write_rule).collect(),
         members: role.members.clone(),
+    }
+}
+
+/// Describes a change of a role for the audit log. `None` means that the role does not exist.
+pub(crate) fn describe_change(name: &str, before: Option<&Role>, after: Option<&Role>) -> String {
+    let verb = match (before, after) {
+        (_, None) => "deleted",
+        (None, Some(_)) => "created",
+        (Some(_), Some(_)) => "updated",
+    };
+    let mut parts = vec![format!("{verb} role {name}")];
+    let rules = |role: Option<&Role>| -> BTreeSet<String> {
+        let text = |rule: &Rule| {
+            format!("{}={}", rule.prefix, rule.can().map(verb_of).collect::<Vec<_>>().join(","))
+        };
+        // The rules of `admin` never change.
+        role.filter(|_| name != ADMIN).iter().flat_map(|role| &role.allow).map(text).collect()
+    };
+    let members = |role: Option<&Role>| role.iter().flat_map(|role| role.members.clone()).collect();
+    for (what, before, after) in
+        [("rules", rules(before), rules(after)), ("members", members(before), members(after))]
+    {
+        for (how, changed) in [("added", &after - &before), ("removed", &before - &after)] {
+            if !changed.is_empty() {
+                parts.push(format!(
+                    "{what} {how} ({}): {}",
+                    changed.len(),
+                    Vec::from_iter(changed).join(" ")
+                ));
+            }
+        }
+    }
+    parts.join("; ")
+}
+
+/// Returns the name of a permission.
+fn verb_of(can: Can) -> &'static str {
+    match can {
+        Can::Read => "read",
+        Can::Write => "write",
+        Can::Lock => "lock",
+        Can::Admin => "admin",
+        Can::Anything => "any",
+    }
+}
+
+/// Logs a warning if a role change has enabled authentication while there are tokens or role members: until then, anybody could
+/// create them.
+pub(crate) fn warn_if_authentication_enabled(before: &Access, name: &str, after: Option<&Role>) {
+    let is_admin = |role: &Role| role.allow.iter().any(|rule| rule.can().any(|can| can == Can::Admin));
+    if name != ANONYMOUS || !before.anonymous().is_admin() || after.is_some_and(is_admin) {
+        return;
+    }
+    let tokens = before.tokens().len();
+    let roles = before.roles().values().filter(|role| !role.members.is_empty()).count();
+    if tokens + roles > 0 {
+        tracing::warn!(
+            tokens,
+            roles,
+            "authentication is now enabled, but tokens and roles that anybody could create before stay valid; review them with \
+             `balsa token list` and `balsa role list`"
+        );
     }
 }
 

@@ -10,7 +10,8 @@ use super::refusal::Refusal;
 use balsa_engine::request::AdminRequest;
 use balsa_engine::status::Role;
 use balsa_raft::NodeId;
-use balsa_store::access::ANONYMOUS;
+use balsa_store::access::{ALL, ANONYMOUS};
+use balsa_store::command::Can;
 use balsa_wire::address::host_and_port;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use std::sync::Arc;
@@ -97,9 +98,7 @@ pub(super) async fn defragment(_: Arc<Call>, _: Empty) -> Result<Empty, Refusal>
 
 /// The digest of the present state. Members that have applied the same have the same.
 pub(super) async fn hash(call: Arc<Call>, request: HashKVRequest) -> Result<HashKVResponse, Refusal> {
-    call.begin().await?;
-    call.confirm_read().await?;
-    let view = call.view();
+    let view = call.newest(|caller| caller.check(Can::Read, ALL)).await?;
     let newest = view.revision();
     view.check_revision(u64::try_from(request.revision).unwrap_or_default())?;
     Ok(HashKVResponse {
@@ -135,15 +134,19 @@ pub(super) async fn auth_status(call: Arc<Call>, _: Empty) -> Result<AuthStatusR
     Ok(AuthStatusResponse { header: call.header(call.view().revision()), enabled, authRevision: 1 })
 }
 
-/// A token is a user's password, and its own proof from then on.
+/// A token is a user's password, and its own proof from then on. A valid token is accepted even before authentication is enabled:
+/// a client that hears "not enabled" opens its streams anonymously, and loses them when it is.
 pub(super) async fn authenticate(
     call: Arc<Call>,
     request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Refusal> {
-    if !call.is_closed() {
-        return Err(Refusal::new(Code::FailedPrecondition, "authentication is not enabled"));
-    }
-    let failed = || Refusal::invalid("authentication failed, invalid user ID or password");
+    let failed = || {
+        if call.is_closed() {
+            Refusal::invalid("authentication failed, invalid user ID or password")
+        } else {
+            Refusal::new(Code::FailedPrecondition, "authentication is not enabled")
+        }
+    };
     let shown = HeaderValue::from_str(&format!("Bearer {}", request.password)).map_err(|_| failed())?;
     let proven = call.again_as(HeaderMap::from_iter([(AUTHORIZATION, shown)])).await;
     let proven = proven.map_err(|refusal| match refusal.is_passing() {

@@ -4,7 +4,6 @@ use super::call::{Call, Etcd, Whence, forget_token, needs_leader};
 use super::protocol::{Message, Messages, Protocol, SMALL_BYTES_MAX};
 use super::refusal::Refusal;
 use super::{health, kv, leases, members, watch};
-use crate::http::problem::Failure;
 use crate::metrics::EtcdCall::{self, Delete, Lease, Other, Put, Range, Txn, Watch};
 use axum::Json;
 use axum::response::{IntoResponse, Response};
@@ -222,7 +221,8 @@ impl Route {
         let answering = async {
             let call = Arc::new(Call::new(&self.etcd, &mut headers, whence).await?);
             if self.needs_right {
-                call.caller.check(Can::Anything, Over::Any).map_err(Failure::from)?;
+                call.count_if_anonymous();
+                call.authorize(Can::Anything, Over::Any).await?;
             }
             let answered = (self.handler)(self.protocol, Arc::clone(&call), body).await;
             call.audit(self.path, status(&answered));

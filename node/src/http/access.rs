@@ -9,8 +9,9 @@ use super::problem::{Failure, refusal};
 use super::query::{self, Consistency, Param};
 use super::request_id;
 use crate::roles;
+use balsa_store::View;
 use balsa_store::access::{ADMINISTRATORS, ALL, ANONYMOUS};
-use balsa_store::command::{AddToken, Answer as Applied, Can, Operation, PutRole, RevokeTokens};
+use balsa_store::command::{AddToken, Answer as Applied, Can, Operation, PutRole, RevokeTokens, Role};
 use balsa_tls::token::{self, NewToken};
 use balsa_wire::{access as wire, secrets};
 use bytes::Bytes;
@@ -65,8 +66,10 @@ pub(super) async fn put_role(WithBody(call, mut body): WithBody) -> Result<Answe
     let asked: wire::PutRole = body::members(&body, expected)?;
     let role = roles::read(&name, asked).map_err(Failure::Member)?;
     let put = PutRole { name: name.clone(), role: Some(role.clone()) };
+    let before = state_before_change(&call).await?;
     let (applied, replayed) = call.write(request, Operation::PutRole(put)).await?;
     let Applied::AccessChanged(_) = applied else { return Err(refusal(applied, replayed)) };
+    log_role_change(&call, &before, &name, Some(&role));
     let mut answer = to_json(&roles::write(&name, &role))?;
     answer.replayed = replayed;
     Ok(answer)
@@ -82,11 +85,26 @@ pub(super) async fn delete_role(WithBody(call, mut body): WithBody) -> Result<An
         return Err(Failure::Parameters("no role can have this name; GET /v1/roles lists them"));
     }
     let operation = Operation::PutRole(PutRole { name: name.clone(), role: None });
+    let before = state_before_change(&call).await?;
     let (applied, replayed) = call.write_without_body(&mut body, operation).await?;
     let Applied::AccessChanged(changed) = applied else { return Err(refusal(applied, replayed)) };
+    if changed.existed > 0 {
+        log_role_change(&call, &before, &name, None);
+    }
     let mut answer = to_json(&wire::RoleDeleted { role: name, deleted: changed.existed > 0 })?;
     answer.replayed = replayed;
     Ok(answer)
+}
+
+/// Returns the committed state, against which the audit log describes a change.
+async fn state_before_change(call: &Call) -> Result<View, Failure> {
+    call.confirm_read().await?;
+    call.view_for(Can::Admin, ALL)
+}
+
+fn log_role_change(call: &Call, before: &View, name: &str, after: Option<&Role>) {
+    call.audit_change(roles::describe_change(name, before.access().roles().get(name), after));
+    roles::warn_if_authentication_enabled(before.access(), name, after);
 }
 
 /// `GET /v1/tokens`.
@@ -124,6 +142,8 @@ pub(super) async fn new_token(WithBody(call, mut body): WithBody) -> Result<Answ
     let add = AddToken { id: id.clone(), name: name.clone(), digest, ttl_ms: ttl_ms.unwrap_or_default() };
     let (applied, replayed) = call.write(None, Operation::AddToken(add)).await?;
     let Applied::AccessChanged(_) = applied else { return Err(refusal(applied, replayed)) };
+    let ttl = asked.ttl.as_deref().unwrap_or("none");
+    call.audit_change(format!("created token {id} for {name}; ttl: {ttl}"));
     let mut answer = to_json(&wire::TokenMade { token: text, id, name, ttl_ms })?;
     answer.more.push((CACHE_CONTROL, HeaderValue::from_static("no-store")));
     Ok(answer)
@@ -148,8 +168,12 @@ pub(super) async fn revoke_tokens(call: WithBody) -> Result<Answer, Failure> {
 
 async fn revoke(WithBody(call, mut body): WithBody, revoke: RevokeTokens) -> Result<Answer, Failure> {
     call.refuse_conditions()?;
+    let before = state_before_change(&call).await?;
+    let matching = before.access().tokens().iter().filter(|(id, token)| revoke.matches(id, &token.name));
+    let matching: Vec<String> = matching.map(|(id, token)| format!("{id} of {}", token.name)).collect();
     let (applied, replayed) = call.write_without_body(&mut body, Operation::RevokeTokens(revoke)).await?;
     let Applied::AccessChanged(changed) = applied else { return Err(refusal(applied, replayed)) };
+    call.audit_change(format!("revoked tokens ({}): {}", changed.existed, matching.join(", ")));
     let mut answer = to_json(&wire::TokensRevoked { revoked: changed.existed })?;
     answer.replayed = replayed;
     Ok(answer)

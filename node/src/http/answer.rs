@@ -155,6 +155,8 @@ impl Answer {
         if self.user_content {
             headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
             headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+            // Over plain HTTP, browsers do not tell which site loads a script or an image, so they have to enforce this.
+            headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
         }
         headers.extend(self.more);
         response

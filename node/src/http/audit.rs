@@ -16,6 +16,10 @@ use std::time::Instant;
 
 /// The most lines in a second, for refusals, and for the rest.
 const LINES_PER_SECOND: u64 = 100;
+/// The maximum length of each field whose content an unauthenticated client can choose.
+const FIELD_BYTES_MAX: usize = 400;
+/// The maximum length of the description of a change.
+const CHANGE_BYTES_MAX: usize = 2_000;
 
 /// A request that is worth a line.
 pub(crate) struct Entry<'a> {
@@ -26,6 +30,8 @@ pub(crate) struct Entry<'a> {
     pub(crate) status: u16,
     /// The reason for a refusal.
     pub(crate) why: Option<&'a str>,
+    /// How a role or token was changed.
+    pub(crate) change: Option<&'a str>,
 }
 
 /// How many lines were written lately.
@@ -46,10 +52,13 @@ impl Audit {
         if !self.has_room(entry, self.since.elapsed().as_secs()) {
             return metrics.audit_dropped.inc();
         }
-        let Entry { caller, way, method, path, status, why } = entry;
+        let Entry { caller, way, method, path, status, why, change } = entry;
         let from = way.from.map(tracing::field::display);
-        let (path, why) = (masked(path), why.map(masked));
-        tracing::info!(target: "audit", caller, from, %method, path, status, why, "audit");
+        let short = |text: &str| field(text, FIELD_BYTES_MAX);
+        let (caller, method, path, why) =
+            (short(caller), short(method.as_str()), short(path), why.map(short));
+        let change = change.map(|change| field(change, CHANGE_BYTES_MAX));
+        tracing::info!(target: "audit", caller, from, %method, path, status, why, change, "audit");
     }
 
     fn has_room(&self, entry: &Entry<'_>, second: u64) -> bool {
@@ -58,6 +67,15 @@ impl Audit {
         let next = |seen: u64| if seen >> 32 == second { seen + 1 } else { second << 32 | 1 };
         let seen = lines.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |seen| Some(next(seen)));
         next(seen.unwrap_or_default()) & u64::from(u32::MAX) <= LINES_PER_SECOND
+    }
+}
+
+/// Masks secrets, then truncates. In the other order, the start of a token would no longer be recognised.
+fn field(text: &str, bytes_max: usize) -> String {
+    let text = masked(text);
+    match text.split_at(text.floor_char_boundary(bytes_max)) {
+        (whole, "") => whole.to_owned(),
+        (start, rest) => format!("{start}... ({} more bytes)", rest.len()),
     }
 }
 
@@ -98,8 +116,15 @@ mod tests {
     fn only_so_many_lines_are_written_in_a_second_and_refusals_leave_room_for_changes() {
         let audit = Audit::new();
         let written = |status, second| {
-            let entry =
-                Entry { caller: "", way: Way::default(), method: &Method::PUT, path: "", status, why: None };
+            let entry = Entry {
+                caller: "",
+                way: Way::default(),
+                method: &Method::PUT,
+                path: "",
+                status,
+                why: None,
+                change: None,
+            };
             (0..1_000).filter(|_| audit.has_room(&entry, second)).count() as u64
         };
         assert_eq!(

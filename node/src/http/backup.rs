@@ -42,7 +42,7 @@ pub(super) async fn get(call: Call) -> Result<Answer, Failure> {
     query::parse(call.parts.uri.query(), &[])?;
     conditions::of_read_without_etag(&call.parts.headers)?;
     request_id::refuse(&call.parts.headers)?;
-    call.caller.check(Can::Read, ALL)?;
+    call.authorize(Can::Read, ALL).await?;
     let Ok(place) = Arc::clone(&call.state.backups.places).try_acquire_owned() else {
         return Err(Failure::TooManyBackups);
     };

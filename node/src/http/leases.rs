@@ -12,6 +12,7 @@ use balsa_store::command::{Answer as Applied, Can, GrantLease, KeepLease, Operat
 use balsa_store::{LeaseInfo, View};
 use balsa_wire::duration;
 use balsa_wire::leases::{GrantLease as Grant, LeaseAnswer, LeaseState, LeasesAnswer, RevokeAnswer};
+use bytes::Bytes;
 
 /// The shortest and the longest time to live, in milliseconds.
 pub(super) const TTL_MS: std::ops::RangeInclusive<u64> = 100..=365 * 86_400_000;
@@ -106,11 +107,13 @@ pub(super) async fn get(call: Call) -> Result<Answer, Failure> {
     let found = found.ok_or_else(no_lease)?;
     // This may be slow after very many keys were cleared, because each is passed over.
     let mut keys = history::read(&call, move || Ok(view.keys_of_lease(lease, LIST_MAX + 1))).await?;
-    if is_own.is_none() && !keys.iter().all(|key| rights.check(Can::Read, Over::One(key)).is_ok()) {
+    let may_read = |key: &Bytes| rights.check(Can::Read, Over::One(key)).is_ok();
+    if is_own.is_none() && !keys.iter().all(may_read) {
         return Err(no_lease()); // nobody's yet, and it has keys of others
     }
     let more = keys.len() > LIST_MAX;
     keys.truncate(LIST_MAX);
+    keys.retain(may_read);
     let keys = keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect();
     let mut answer = to_json(&LeaseState { keys, more, ..state(&call, &found) })?;
     answer.age_ms = age_ms;

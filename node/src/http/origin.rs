@@ -10,6 +10,7 @@ use hyper::header::{HOST, HeaderMap, HeaderName, ORIGIN};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+const SEC_FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
 
 /// Why a request was refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -27,6 +28,11 @@ pub enum OriginError {
         "the request comes from a web page of another site; pages of other websites may not use this API"
     )]
     CrossSite,
+    /// A page on another port or subdomain loads the response as a script, image or frame.
+    #[error(
+        "the request comes from a web page on another port or subdomain; such pages may not use this API"
+    )]
+    SameSite,
     /// The host name may belong to the page.
     #[error(
         "web pages may use this API only through an IP address or localhost, not as `{host}`, since any page can make its own host \
@@ -38,8 +44,7 @@ pub enum OriginError {
     },
 }
 
-/// Refuses a foreign `Origin`, `Sec-Fetch-Site: cross-site`, and pages that reach this server by a host name, unless it is one of
-/// `hosts`.
+/// Rejects requests from pages of other origins, and from pages that reach this server by a host name that is not in `hosts`.
 pub fn check(headers: &HeaderMap, hosts: &[String]) -> Result<(), OriginError> {
     // Programs send few headers. To look at each is quicker than to look two up.
     if !headers.keys().any(|name| name == ORIGIN || name == SEC_FETCH_SITE) {
@@ -57,6 +62,10 @@ pub fn check(headers: &HeaderMap, hosts: &[String]) -> Result<(), OriginError> {
             let origin = String::from_utf8_lossy(origin.as_bytes()).into_owned();
             return Err(OriginError::Foreign { origin });
         }
+    }
+    // Scripts and images are loaded without `Origin`. Following a link reveals nothing to the page that has the link.
+    if site_is(b"same-site") && headers.get(SEC_FETCH_DEST).is_none_or(|dest| dest != "document") {
+        return Err(OriginError::SameSite);
     }
     let is_of_a_page = headers.contains_key(ORIGIN) || site_is(b"same-origin") || site_is(b"same-site");
     let is_known = |host: &String| host.eq_ignore_ascii_case(name_in(own));
@@ -120,6 +129,7 @@ mod tests {
             &[("host", "10.0.0.7"), ("origin", "http://10.0.0.7:80")],
             &[("host", "[::1]:3000"), ("origin", "http://[::1]:3000")],
             &[("host", "localhost"), ("sec-fetch-site", "same-origin")],
+            &[("host", "localhost"), ("sec-fetch-site", "same-site"), ("sec-fetch-dest", "document")],
             &[("host", "balsa.example"), ("sec-fetch-site", "none")],
             &[("host", "balsa.example")],
             &[],
@@ -142,6 +152,8 @@ mod tests {
             &[("host", "localhost"), ("origin", "http://localhost"), ("origin", "http://evil")],
             &[("host", "h"), ("sec-fetch-site", "Cross-Site")],
             &[("host", "localhost"), ("origin", "http://localhost"), ("sec-fetch-site", "cross-site")],
+            &[("host", "localhost:3000"), ("sec-fetch-site", "same-site"), ("sec-fetch-dest", "script")],
+            &[("host", "localhost:3000"), ("sec-fetch-site", "same-site"), ("sec-fetch-dest", "image")],
             // The page's own host name points here.
             &[("host", "evil.example:3000"), ("origin", "http://evil.example:3000")],
             &[("host", "evil.example:3000"), ("sec-fetch-site", "same-origin")],

@@ -241,7 +241,7 @@ pub(super) async fn delete(WithBody(call, mut body): WithBody) -> Result<Answer,
 /// deleted. Otherwise applying the deletion would repeat the search, and all writes would wait for it.
 async fn without_dead(call: &Call, span: Span) -> Result<Span, Failure> {
     let over = Over::Range(&span.start, span.end.as_deref());
-    call.caller.check(Can::Write, over)?;
+    call.authorize(Can::Write, over).await?;
     call.confirm_read().await?;
     let view = call.view_for(Can::Write, over)?;
     let find = move || {

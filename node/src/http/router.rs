@@ -66,13 +66,16 @@ impl Api {
             activity: Arc::clone(activity),
             returned: Cell::default(),
             noted: Cell::default(),
+            change: Cell::default(),
             headers: Cell::default(),
         };
         let routed = CONTEXT.scope(context, async {
             let Ok(_) = self.router.call(request).await;
-            CONTEXT.with(|context| (context.returned.take(), context.noted.take(), context.headers.take()))
+            CONTEXT.with(|context| {
+                (context.returned.take(), context.noted.take(), context.change.take(), context.headers.take())
+            })
         });
-        let (returned, noted, room) = routed.await;
+        let (returned, noted, change, room) = routed.await;
         let returned = returned.unwrap_or(Err(Failure::Misfit));
         let (noted, why) = match returned.as_ref().err().and_then(audit::refused) {
             Some((whom, why)) => (Some(whom), Some(why)),
@@ -99,8 +102,9 @@ impl Api {
         };
         let status = answer.status.as_u16();
         if let Some(caller) = &noted {
-            let why = why.as_deref();
-            let entry = Entry { caller, way: activity.way, method: &method, path: uri.path(), status, why };
+            let (why, change) = (why.as_deref(), change.as_deref());
+            let entry =
+                Entry { caller, way: activity.way, method: &method, path: uri.path(), status, why, change };
             state.audit.note(&state.metrics, &entry);
         }
         state.metrics.observe_http(activity.route(), method_label(&method), status, started.elapsed());

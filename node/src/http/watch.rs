@@ -50,7 +50,7 @@ async fn open(call: &Call) -> Result<Answer, Failure> {
     conditions::of_read_without_etag(&call.parts.headers)?;
     let filter = filter(call, &query)?;
     let span = span(&filter.keys);
-    call.caller.check(Can::Read, over(&span))?;
+    call.authorize(Can::Read, over(&span)).await?;
     let last_id = last_event_id(&call.parts.headers)?;
     let hub = call.state.hub.clone();
     let registration = hub.register(filter)?;

@@ -1,6 +1,7 @@
 //! The leader keeps the roles of the settings as they are declared there, once all members have the cluster key.
 
 use crate::config::Roles;
+use crate::roles;
 use crate::shell::Handle;
 use arc_swap::ArcSwap;
 use balsa_engine::status::{Phase, Role};
@@ -31,7 +32,10 @@ pub(super) async fn keep(declared: Roles, tls: PeerTls, handle: Handle, reader: 
                 Caller { name: "root".to_owned(), judged_at: view.position().access, ..Caller::default() };
             let command = Command { caller: Some(caller), ..Command::of(put) };
             match handle.write(&command, Instant::now() + INTERVAL).await {
-                Ok(_) => tracing::info!(role = name, "the role is as declared in the settings"),
+                Ok(_) => {
+                    tracing::info!(role = name, "the role is as declared in the settings");
+                    roles::warn_if_authentication_enabled(view.access(), name, Some(role));
+                }
                 Err(error) if !std::mem::replace(&mut is_told, true) => {
                     tracing::warn!(role = name, %error, "cannot set a role as declared in the settings, will try again");
                 }

@@ -9,6 +9,7 @@ use balsa_engine::request::{AdminError, AdminReply, AdminRequest, ReadError, Una
 use balsa_engine::status::Status;
 use balsa_store::SnapshotSource;
 use balsa_store::command::{self, Command, Reply};
+use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
@@ -38,9 +39,22 @@ impl Handle {
 
     /// Proposes `command` and waits until it was applied.
     pub async fn write(&self, command: &Command, deadline: Instant) -> Result<Reply, WriteError> {
+        self.propose(command::encode(command), command.request.is_some(), deadline).await
+    }
+
+    /// Raises the cluster's feature level. Fails unless all members support the level and are reachable.
+    pub async fn raise_level(&self, level: u32, deadline: Instant) -> Result<(), WriteError> {
+        self.propose(command::encode_level_request(level), true, deadline).await.map(drop)
+    }
+
+    async fn propose(
+        &self,
+        command: Bytes,
+        repeatable: bool,
+        deadline: Instant,
+    ) -> Result<Reply, WriteError> {
         let (ticket, answer) = WriteTicket::new(Followed::begin(&self.follows));
-        let (repeatable, deadline_ms) = (command.request.is_some(), self.engine_ms(deadline));
-        let command = command::encode(command);
+        let deadline_ms = self.engine_ms(deadline);
         self.send(Arrival::Event(Event::Write { ticket, command, repeatable, deadline_ms }))?;
         let Ok((answer, followed)) = answer.await else {
             return Err(WriteError::Unknown { why: "the node stopped while the write was under way" });

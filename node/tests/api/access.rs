@@ -1,8 +1,9 @@
 //! Who may do what: roles, tokens, and what callers learn who may not.
 
 use crate::client::Answered;
-use crate::server::{Server, Setup, start, start_with};
-use balsa_store::command::{Operation, SetFeatureLevel};
+use crate::server::{Mood, Server, Setup, start, start_with};
+use balsa_store::StoreConfig;
+use balsa_store::command::{AccessChanged, Answer, Operation, Reply, SetFeatureLevel};
 use balsa_tls::{ClientTls, ClusterKeys, PeerTls, jwt, new_key};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -17,8 +18,12 @@ pub(crate) struct Closed {
 
 /// A node that has been a member for a while.
 pub(crate) async fn with_key(keys: &ClusterKeys) -> Server {
+    with_key_and_store(keys, StoreConfig::default()).await
+}
+
+async fn with_key_and_store(keys: &ClusterKeys, store: StoreConfig) -> Server {
     let tls = ClientTls::new(keys, PeerTls::new(keys, true).unwrap()).unwrap();
-    let server = start_with(Setup { tls: Some(tls), ..Setup::default() }).await;
+    let server = start_with(Setup { tls: Some(tls), store, ..Setup::default() }).await;
     for _ in 0..3 {
         server.apply(Operation::SetFeatureLevel(SetFeatureLevel { level: 3 })).await;
     }
@@ -28,9 +33,13 @@ pub(crate) async fn with_key(keys: &ClusterKeys) -> Server {
 impl Closed {
     /// A cluster in which only roles count.
     pub(crate) async fn start() -> Closed {
+        Closed::with_store(StoreConfig::default()).await
+    }
+
+    async fn with_store(store: StoreConfig) -> Closed {
         let keys = ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap();
         let admin = format!("authorization: Bearer {}", jwt::admin_token(&keys, "alice").unwrap());
-        let closed = Closed { server: with_key(&keys).await, admin };
+        let closed = Closed { server: with_key_and_store(&keys, store).await, admin };
         assert_eq!(closed.as_admin("DELETE", "/v1/roles/anonymous", "").await.status, 200);
         closed
     }
@@ -351,4 +360,120 @@ async fn roles_that_always_exist_only_lose_what_was_given_to_them() {
     // And open again.
     closed.as_admin("PUT", "/v1/roles/anonymous", r#"{"allow":[{"prefix":"","can":["admin"]}]}"#).await;
     assert_eq!(closed.server.put("/a", "1").await.status, 200);
+}
+
+#[tokio::test]
+async fn a_node_that_lags_catches_up_before_it_denies_a_permission() {
+    for (method, target, body) in [
+        ("GET", "/v1/kv?prefix=a/", ""),
+        ("GET", "/v1/kv?prefix=a/&consistency=stale", ""),
+        ("PUT", "/v1/kv/a/1", r#"{"value":1}"#),
+        ("DELETE", "/v1/kv?prefix=a/", ""),
+        ("POST", "/v1/leases", r#"{"ttl":"1m"}"#),
+        ("GET", "/v1/cluster", ""),
+    ] {
+        let closed = Closed::start().await;
+        let web = closed.token("web").await;
+        let answer = Some(Answer::AccessChanged(AccessChanged { existed: 0 }));
+        closed.server.set_mood(Mood::Lags(Reply { answer, replayed: false }));
+        let role = json!({ "allow": shop(), "members": ["web"] }).to_string();
+        assert_eq!(closed.as_admin("PUT", "/v1/roles/shop", &role).await.status, 200);
+        let mut request = std::pin::pin!(closed.ask(&web, method, target, body));
+        let early = tokio::time::timeout(Duration::from_millis(200), &mut request).await;
+        closed.server.set_mood(Mood::Works);
+        assert!(early.is_err(), "{method} {target} was answered by the old roles: {early:?}");
+        assert_eq!(request.await.0, 200, "{method} {target}");
+    }
+}
+
+#[tokio::test]
+async fn a_caller_gets_half_of_the_free_sessions_and_loses_them_with_its_last_token() {
+    let closed = Closed::with_store(StoreConfig { session_limit: 16, ..StoreConfig::default() }).await;
+    let open_all = async |caller: &str| {
+        let mut opened = 0;
+        while closed.ask(caller, "POST", "/v1/sessions", "").await.0 == 200 {
+            opened += 1;
+        }
+        opened
+    };
+    let (greedy, other) = (closed.caller("greedy", shop()).await, closed.caller("other", shop()).await);
+    assert_eq!((open_all(&greedy).await, open_all(&other).await), (8, 4));
+    closed.token("greedy").await;
+    closed.as_admin("DELETE", &greedy.replace("authorization: Bearer ", "/v1/tokens/"), "").await;
+    assert_eq!(closed.server.store.view().stats().sessions, 12, "sessions survive a token rotation");
+    closed.as_admin("DELETE", "/v1/tokens?name=greedy", "").await;
+    assert_eq!(closed.server.store.view().stats().sessions, 4);
+}
+
+#[tokio::test]
+async fn a_lock_is_not_released_by_a_caller_that_may_not_delete_its_key() {
+    let closed = Closed::start().await;
+    let web = closed.caller("web", shop()).await;
+    let locker = closed.caller("locker", json!([{ "prefix": "a/", "can": ["lock"] }])).await;
+    let acquire = async |name: &str, body: &'static str| {
+        let held: Value =
+            closed.server.send("POST", &format!("/v1/locks/{name}"), &[&web], body).await.json();
+        format!("/v1/locks/{name}?token={}", held["token"])
+    };
+    let (with_key, without) = (acquire("a/1", r#"{"key":"a/hidden"}"#).await, acquire("a/2", "").await);
+    for level in [3, 4] {
+        assert_eq!(closed.server.store.view().position().level(), level);
+        let denied = closed.server.send("DELETE", &with_key, &[&locker], "").await;
+        assert_eq!(denied.status, 403);
+        assert!(
+            denied.text().contains("may not delete all keys") && !denied.text().contains("hidden"),
+            "{denied:?}"
+        );
+        // Only the store can rule out that a key is attached before the release is applied, so this raises the level.
+        assert_eq!(closed.ask(&locker, "DELETE", &without, "").await.0, 200);
+    }
+    assert_eq!(closed.ask(&web, "GET", "/v1/kv/a/hidden", "").await.0, 200);
+}
+
+#[tokio::test]
+async fn the_digest_is_only_for_callers_that_may_read_all_keys() {
+    let closed = Closed::start().await;
+    let web = closed.caller("web", shop()).await;
+    let backup = closed.caller("backup", json!([{ "prefix": "", "can": ["read"] }])).await;
+    for (caller, digits, hash_status) in [(&web, 0, 403), (&backup, 32, 200)] {
+        let cluster: Value = closed.server.send("GET", "/v1/cluster", &[caller], "").await.json();
+        assert_eq!(cluster["store"]["digest"].as_str().unwrap().len(), digits);
+        let hash =
+            crate::client::send(closed.server.etcd, "POST", "/v3/maintenance/hash", &[caller], "{}").await;
+        assert_eq!(hash.status, hash_status);
+    }
+}
+
+#[tokio::test]
+async fn an_etcd_client_authenticates_before_authentication_is_enabled() {
+    let closed = Closed::start().await;
+    let web = closed.caller("web", shop()).await;
+    let token = web.rsplit(' ').next().unwrap();
+    closed.as_admin("PUT", "/v1/roles/anonymous", r#"{"allow":[{"prefix":"","can":["admin"]}]}"#).await;
+    let authenticate = async |password: &str| {
+        let body = json!({ "name": "web", "password": password }).to_string();
+        crate::client::send(closed.server.etcd, "POST", "/v3/auth/authenticate", &[], body)
+            .await
+            .json::<Value>()
+    };
+    assert_eq!(authenticate(token).await["token"], token);
+    assert_eq!(authenticate("other").await["message"], "etcdserver: authentication is not enabled");
+    assert_eq!(closed.server.metrics.anonymous_requests.get(), 0);
+    closed.server.get("/a").await;
+    crate::client::send(closed.server.etcd, "POST", "/v3/kv/range", &[], r#"{"key":"YQ=="}"#).await;
+    assert_eq!(closed.server.metrics.anonymous_requests.get(), 2);
+}
+
+#[tokio::test]
+async fn a_page_on_another_port_cannot_load_a_stored_script() {
+    let server = start().await;
+    let put = server.send("PUT", "/v1/kv/app.js", &["content-type: text/javascript"], "secret()").await;
+    assert_eq!(put.status, 200, "{put:?}");
+    let script = ["sec-fetch-site: same-site", "sec-fetch-dest: script"];
+    assert_eq!(server.send("GET", "/v1/kv/app.js?raw", &script, "").await.status, 403);
+    let unmarked = server.get("/v1/kv/app.js?raw").await;
+    assert_eq!(
+        (unmarked.text(), unmarked.header("cross-origin-resource-policy")),
+        ("secret()", Some("same-origin"))
+    );
 }
