@@ -7,6 +7,9 @@ use crate::Client;
 use balsa_wire::access::{PutRole, Right, RoleState, Rule};
 use balsa_wire::duration::format_ms;
 
+/// The role that every caller has.
+const ANONYMOUS: &str = "anonymous";
+
 pub(super) async fn whoami(client: &Client, output: &Output) -> Result<(), CliError> {
     let whoami = client.whoami().await?;
     output.answer(&whoami, || {
@@ -24,23 +27,93 @@ pub(super) async fn role(client: &Client, output: &Output, command: RoleCommand)
             output.answer(&roles, || roles.roles.iter().map(role_line).collect::<Vec<_>>().join("\n"));
         }
         RoleCommand::Put { name, allow, member } => {
+            let roles = client.roles().await?.roles;
+            let known = roles.iter().find(|role| role.role == name);
             let mut wanted = PutRole { allow, members: member };
-            if wanted.allow.is_empty() || wanted.members.is_empty() {
-                let known = client.roles().await?.roles.into_iter().find(|role| role.role == name);
-                if let Some(RoleState { allow, members, .. }) = known {
-                    wanted.allow = if wanted.allow.is_empty() { allow } else { wanted.allow };
-                    wanted.members = if wanted.members.is_empty() { members } else { wanted.members };
+            if let Some(known) = known {
+                if wanted.allow.is_empty() {
+                    wanted.allow.clone_from(&known.allow);
+                }
+                if wanted.members.is_empty() {
+                    wanted.members.clone_from(&known.members);
                 }
             }
-            let role = client.put_role(&name, &wanted).await?;
-            output.answer(&role, || role_line(&role));
+            let enables = name == ANONYMOUS && !allows_everything(&wanted.allow);
+            let warning = if enables { earlier_credentials(client, &roles).await? } else { None };
+            put_role(client, output, &name, &wanted).await?;
+            let before = known.iter().flat_map(|known| &known.members);
+            let removed: Vec<&str> =
+                before.filter(|it| !wanted.members.contains(it)).map(String::as_str).collect();
+            if !removed.is_empty() {
+                output.note(&format!(
+                    "--member replaces all members, so {} lost the role `{name}`; `balsa role add-member` keeps the others",
+                    removed.join(", ")
+                ));
+            }
+            warning.iter().for_each(|warning| output.note(warning));
+        }
+        RoleCommand::AddMember { name, members } => {
+            let mut role = existing_role(client, &name).await?;
+            for member in members {
+                if !role.members.contains(&member) {
+                    role.members.push(member);
+                }
+            }
+            put_role(client, output, &name, &role).await?;
+        }
+        RoleCommand::RemoveMember { name, members } => {
+            let mut role = existing_role(client, &name).await?;
+            if let Some(absent) = members.iter().find(|member| !role.members.contains(member)) {
+                return Err(CliError::Failed(format!(
+                    "`{absent}` is not a member of the role `{name}`; `balsa role list` shows its members"
+                )));
+            }
+            role.members.retain(|member| !members.contains(member));
+            put_role(client, output, &name, &role).await?;
         }
         RoleCommand::Delete { name } => {
+            let mut warning = None;
+            if name == ANONYMOUS {
+                warning = earlier_credentials(client, &client.roles().await?.roles).await?;
+            }
             let answer = client.delete_role(&name).await?;
             output.answer(&answer, || if answer.deleted { "deleted" } else { "was absent" }.to_owned());
+            warning.iter().for_each(|warning| output.note(warning));
         }
     }
     Ok(())
+}
+
+async fn existing_role(client: &Client, name: &str) -> Result<PutRole, CliError> {
+    let known = client.roles().await?.roles.into_iter().find(|role| role.role == name);
+    let absent = || CliError::Failed(format!("there is no role `{name}`; `balsa role put` creates it"));
+    known.map(|RoleState { allow, members, .. }| PutRole { allow, members }).ok_or_else(absent)
+}
+
+async fn put_role(client: &Client, output: &Output, name: &str, role: &PutRole) -> Result<(), CliError> {
+    let role = client.put_role(name, role).await?;
+    output.answer(&role, || role_line(&role));
+    Ok(())
+}
+
+fn allows_everything(rules: &[Rule]) -> bool {
+    rules.iter().any(|rule| rule.can.contains(&Right::Admin))
+}
+
+/// Returns the warning to show once authentication is enabled; `None` if it already is, or if there are no tokens and no role
+/// members. Call this before the change, which may take away the caller's permission to list tokens.
+async fn earlier_credentials(client: &Client, roles: &[RoleState]) -> Result<Option<String>, CliError> {
+    if !roles.iter().any(|role| role.role == ANONYMOUS && allows_everything(&role.allow)) {
+        return Ok(None);
+    }
+    let tokens = client.tokens().await?.tokens.len();
+    let roles = roles.iter().filter(|role| !role.members.is_empty()).count();
+    Ok((tokens + roles > 0).then(|| {
+        format!(
+            "authentication is now enabled, but tokens ({tokens}) and roles ({roles}) that anybody could create before stay \
+             valid; review them with `balsa token list` and `balsa role list`"
+        )
+    }))
 }
 
 pub(super) async fn token(client: &Client, output: &Output, command: TokenCommand) -> Result<(), CliError> {

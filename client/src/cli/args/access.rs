@@ -15,7 +15,6 @@ pub enum RoleCommand {
 Examples:
   balsa role put shop --allow shop/=read,write,lock --member web
   balsa role put viewer --allow =read --member alice          all keys
-  balsa role put admin --member alice                         everything; --allow is not needed
   balsa role put anonymous --allow public/=read               what everybody may do, also without a token
 
 Rights add up. Members are names of tokens, or kubernetes:NAMESPACE/ACCOUNT, where * stands for any.")]
@@ -25,9 +24,29 @@ Rights add up. Members are names of tokens, or kubernetes:NAMESPACE/ACCOUNT, whe
         /// What its members may do with the keys of a prefix; may be repeated
         #[arg(long, value_name = "PREFIX=RIGHT,...", value_parser = rule)]
         allow: Vec<Rule>,
-        /// A member; may be repeated
+        /// A member; may be repeated. Replaces all current members; `role add-member` keeps them
         #[arg(long, value_name = "NAME")]
         member: Vec<String>,
+    },
+    /// Add members to a role, and keep its other members
+    #[command(after_help = "\
+Examples:
+  balsa role add-member shop worker
+  balsa role add-member admin alice          alice may do everything")]
+    AddMember {
+        /// The role's name
+        name: String,
+        /// The members to add
+        #[arg(required = true)]
+        members: Vec<String>,
+    },
+    /// Remove members from a role, and keep its other members
+    RemoveMember {
+        /// The role's name
+        name: String,
+        /// The members to remove
+        #[arg(required = true)]
+        members: Vec<String>,
     },
     /// Delete a role; of `anonymous`, the rights go: after this, everybody needs a token
     Delete {
