@@ -4,7 +4,7 @@
 
 use crate::observed::{Observed, Pod, STOPS_NOT};
 use balsa_wire::cluster::{ClusterAnswer, Health, MembershipKind, Phase};
-use balsa_wire::verdict::{AT_RISK, Tone, Verdict, judge};
+use balsa_wire::verdict::{AT_RISK, Tone, Verdict};
 use serde::Serialize;
 use std::fmt;
 
@@ -94,7 +94,7 @@ pub fn diagnose(observed: &Observed) -> Report {
         leader: leader.map(|told| told.slot),
         term: told.map(|told| told.term),
         revision: told.map(|told| told.store.revision),
-        verdict: leader.map(|told| judge(told, &[], &observed.place()).0),
+        verdict: leader.map(|told| observed.assess(told).0),
         rows: rows(observed),
         findings,
     }
@@ -297,7 +297,7 @@ fn with_leader(
     replicas: u32,
     say: &mut impl FnMut(Severity, String, &str),
 ) {
-    for finding in judge(leader, &[], &observed.place()).1 {
+    for finding in observed.assess(leader).1 {
         let is_critical = finding.tone == Tone::Bad || finding.code == AT_RISK;
         let steps: Vec<String> =
             finding.steps.iter().map(|step| format!("{} `{}`", step.text, step.run)).collect();
@@ -406,6 +406,18 @@ mod tests {
         crashed.pods[2].trouble = Some("CrashLoopBackOff (Error, exit code 2): invalid value '16M'".into());
         let text = diagnose(&crashed).to_string();
         assert!(text.find("invalid value '16M'").unwrap() < text.find("delete pvc").unwrap(), "{text}");
+    }
+
+    #[test]
+    fn a_member_with_a_full_disk_puts_the_quorum_at_risk() {
+        use balsa_wire::verdict::{Fault, MemberFault};
+        let mut observed = installation(3, "0 1 2?!", Some(0));
+        let id = observed.members()[2].id.clone();
+        observed.pods[0].diagnostics.faults.push(MemberFault { id, fault: Fault::DiskFull });
+        let report = diagnose(&observed);
+        let text = report.to_string();
+        assert!(text.contains("Slot 2 has a full disk") && text.contains("edit pvc data-balsa-2"), "{text}");
+        assert_eq!(report.severity(), Severity::Critical);
     }
 
     #[test]
