@@ -133,7 +133,9 @@ async fn lose(client: Client, node: String, subcommand: &str, loss: Loss) -> Out
         Loss::Unlock | Loss::UnlockUnseen | Loss::UnlockOfStubbornCommand => {
             assert!(client.release_lock(&name, holder.token).await.context("unlock")?.released);
         }
-        Loss::Revocation => drop(client.revoke_lease(holder.lease).await.context("revoke")?),
+        Loss::Revocation => {
+            client.revoke_lease(holder.lease).await.context("revoke")?;
+        }
         Loss::Expiry | Loss::Partition => {
             let _next = client.lock(name.clone()).wait(PATIENCE).await.context("take over")?;
             assert!(!is_running(), "{name}: the command runs next to the new holder");
