@@ -63,6 +63,16 @@ fn no_key(key: &str, at: Option<u64>) -> String {
 }
 
 impl CliError {
+    /// Returns whether the last attempt of a read or write got no answer.
+    pub(super) fn is_unanswered_attempt(&self) -> bool {
+        match self {
+            CliError::Unanswered(error) => error.is_unanswered_attempt(),
+            CliError::Read(error) => matches!(error.cause, Cause::NoAnswer { .. }),
+            CliError::Write(error) => matches!(error.cause(), Cause::NoAnswer { .. }),
+            _ => false,
+        }
+    }
+
     pub(super) fn exit_code(&self) -> u8 {
         match self {
             CliError::Usage(_) => EXIT_USAGE,

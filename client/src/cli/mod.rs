@@ -76,6 +76,13 @@ pub async fn run(args: Args) -> ExitCode {
         Err(error) => {
             if !matches!(error, CliError::OutputClosed) {
                 output.error(&error.to_string(), error.problem().as_deref());
+                if !is_status
+                    && output.format() == args::Format::Text
+                    && error.is_unanswered_attempt()
+                    && let Some(outage) = status::outage(&endpoints).await
+                {
+                    output.note(&output.shown(&outage));
+                }
                 let code = error.problem().map(|problem| problem.code_text().to_owned());
                 if code.as_deref() == Some("credentials_required") {
                     output.note("here, BALSA_TOKEN has the token, or BALSA_TOKEN_FILE names a file with it");

@@ -9,6 +9,7 @@ use crate::client::Told;
 use crate::error::Cause;
 use crate::transport::{Answer, Retry, parse, plain};
 use balsa_wire::access::Security;
+use balsa_wire::address;
 use balsa_wire::cluster::{Member, Phase, Role};
 use balsa_wire::verdict::{Finding, Outlook, Place, Tone, Verdict, judge};
 use hyper::Method;
@@ -19,6 +20,8 @@ use tokio::task::JoinSet;
 
 /// How long a node has to answer.
 const PATIENCE: Duration = Duration::from_secs(2);
+/// How long a node has to answer after another command has failed.
+const OUTAGE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause between two pictures of `--watch`.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Empties a terminal.
@@ -70,6 +73,17 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
             )),
         };
     }
+}
+
+/// Returns a node's explanation if it knows that the cluster cannot serve requests.
+///
+/// A request with a short timeout ends before the node rejects it, so its error alone would blame a node that is healthy.
+pub(super) async fn outage(endpoints: &str) -> Option<String> {
+    let client =
+        Client::builder().endpoints(address::endpoints(endpoints)).timeout(OUTAGE_TIMEOUT).build().ok()?;
+    let told = best(ask_all(&client, Format::Json).await.answers)?;
+    let (Verdict { tone, title, text }, _) = verdict(&told);
+    (tone == Tone::Bad).then(|| format!("slot {} is running, and reports: {title} {text}", told.seen.slot))
 }
 
 /// What was heard in one round.
