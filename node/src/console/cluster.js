@@ -5,7 +5,7 @@ import { Command, ask, clock, count, page, size, span, useTicking, visible } fro
 /** @typedef {{ id: string, slot: number, leader: boolean, client_address: string, lag: number | null, health: string, disk_low: boolean }} Member */
 /** @typedef {{ id: string, heard_ms_ago: number | null, behind_ms: number | null, free_bytes: number | null }} Standing */
 /** @typedef {{ code: string, tone: string, sentence: string, steps: { text: string, run: string }[] }} Finding */
-/** @typedef {{ name?: string, phase: string, slot: number, leader: string | null, store: { revision: number }, keys: number, members: Member[], standing: Standing[], verdict: { tone: string, title: string, text: string }, findings: Finding[] }} Seen */
+/** @typedef {{ name?: string, phase: string, slot: number, leader: string | null, store: { revision: number }, keys: number, members: Member[], standing: Standing[], diagnostics: { faults: { id: string, fault: string }[] }, verdict: { tone: string, title: string, text: string }, findings: Finding[] }} Seen */
 /** @typedef {{ now_ms: number, at_ms: number[], events: { at_ms: number, text: string }[] } & Record<string, any[]>} Samples */
 
 const TONES = /** @type {Record<string, string>} */ ({ good: '', warning: 'warn', bad: 'bad' });
@@ -21,15 +21,16 @@ function Raft({ seen, isOld }) {
   const nodes = seen.members.map(member => {
     const standing = seen.standing.find(one => one.id === member.id);
     const heard = standing?.heard_ms_ago ?? null;
-    const isSilent = member.health === 'unreachable' || (!seen.leader && (heard ?? 0) > 3_000);
-    return { ...member, isSilent, heard, behind: (standing?.behind_ms ?? (isSilent ? heard : null)) ?? 0, free: standing?.free_bytes ?? null };
+    const fault = seen.diagnostics?.faults.find(one => one.id === member.id)?.fault;
+    const isSilent = (member.health === 'unreachable' && !fault) || (!seen.leader && (heard ?? 0) > 3_000);
+    return { ...member, isSilent, fault, heard, behind: (standing?.behind_ms ?? (isSilent ? heard : null)) ?? 0, free: standing?.free_bytes ?? null };
   });
   const reached = nodes.map(node => node.behind / 1000).sort((a, b) => a - b)[Math.floor(nodes.length / 2)];
   const rope = along(reached);
   return html`<table class=${'raft' + (isOld ? ' stale' : '')}>
     <thead><tr><th><span class="vh">Node</span></th><th>Each log reaches as far as its node has every write. The rope ties what a majority has: it is safe.</th><th class="num">Behind</th><th class="num hide-s">Free disk</th></tr></thead>
     <tbody>${nodes.map((node, index) => html`<tr class=${[index === 0 && 'first', index === nodes.length - 1 && 'last', node.behind / 1000 > reached && 'off'].filter(Boolean).join(' ')}>
-      <th scope="row"><b>Slot ${node.slot}</b> ${node.leader ? html`<span class="tag">leads</span>` : node.isSilent ? html`<span class="tag bad">silent</span>` : null}<div class="soft small">${node.client_address}</div></th>
+      <th scope="row"><b>Slot ${node.slot}</b> ${node.leader ? html`<span class="tag">leads</span>` : node.isSilent ? html`<span class="tag bad">silent</span>` : null} ${node.fault && html`<span class=${node.health === 'healthy' ? 'tag warn' : 'tag bad'}>${node.fault.replace('_', ' ')}</span>`}<div class="soft small">${node.client_address}</div></th>
       <td><div class="lane" aria-hidden="true"><div class=${'log' + (node.isSilent ? ' silent' : '')} style=${{ width: Math.max(along(node.behind / 1000), 6) + '%' }}></div><div class="rope" style=${{ left: `calc(${rope}% - 30px)` }}></div></div></td>
       <td class="num">${node.behind < 1_500 ? 'nothing' : span(node.behind)}${node.lag && node.behind >= 1_500 ? html`<div class="soft small">${count(node.lag)} writes</div>` : null}</td>
       <td class="num wide">${node.free === null ? 'unknown' : node.disk_low ? html`<span class="tag warn">${size(node.free)}</span>` : size(node.free)}${node.isSilent && node.free !== null ? ' then' : ''}</td></tr>`)}
