@@ -418,7 +418,8 @@ async fn the_value_limit_applies_to_every_way_in_and_ignores_escapes() -> Outcom
 
 #[tokio::test]
 async fn undo_restores_the_largest_values_that_the_defaults_allow() -> Outcome<()> {
-    let store = Store::start(&[]).await?;
+    // A debug build on a busy machine takes seconds to decode megabytes of JSON.
+    let store = Store::start(&["--request-timeout-ms", "20000"]).await?;
     store.etcd_put("v/etcd", &vec![0xff; (1536 << 10) - 100]).await?.well("a put")?;
     let body = format!(r#"{{"value":"{}"}}"#, "\\u0436".repeat((1 << 19) - 1));
     store.http("PUT", "/v1/kv/v/escaped", &body).await?.well("a put")?;
