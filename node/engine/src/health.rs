@@ -176,10 +176,13 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// As leader: returns whether a member is alive and also receives this node's messages.
+    /// As leader: returns whether a member is alive, connected, and receives this node's messages.
     pub(super) fn is_responsive(&self, id: NodeId) -> bool {
         let answered_ms = self.health.leading.as_ref().and_then(|view| view.answered_ms.get(&id));
-        self.is_alive(id) && answered_ms.is_none_or(|at_ms| at_ms + self.config.alive_ms >= self.now_ms)
+        let is_connected = id == self.config.id || self.connected.contains(&id);
+        is_connected
+            && self.is_alive(id)
+            && answered_ms.is_none_or(|at_ms| at_ms + self.config.alive_ms >= self.now_ms)
     }
 
     /// Returns the worst known impairment of a member. Only the leader knows of faults other than those of disks.

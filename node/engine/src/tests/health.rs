@@ -30,6 +30,13 @@ fn a_member_that_only_answers_heartbeats_does_not_count_towards_a_quorum() {
 }
 
 #[test]
+fn a_member_stops_counting_as_soon_as_its_connection_breaks() {
+    let mut node = Node::leading(3);
+    node.give(Event::Disconnected(OTHER));
+    assert_eq!(state(&node, OTHER), (Some(false), None));
+}
+
+#[test]
 fn one_slow_sync_is_no_fault_but_a_series_is() {
     let mut node = Node::leading(3);
     for (took_ms, expected) in [
