@@ -3,9 +3,10 @@
 use super::caller::Caller;
 use super::denied::Denied;
 use super::in_flight::Admitted;
+use super::limits::Limits;
 use super::origin;
 use super::problem::Failure;
-use super::state::{ApiState, Limits, Shared};
+use super::state::{ApiState, Shared};
 use super::stream::Way;
 use crate::metrics::Metrics;
 use crate::watch::Hub;

@@ -4,7 +4,7 @@
 //! rewritten.
 
 use super::activity::Activity;
-use super::state::Limits;
+use super::limits::Limits;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Body;

@@ -40,6 +40,7 @@ pub(crate) mod in_flight;
 mod json;
 mod kv;
 mod leases;
+mod limits;
 mod local_access;
 mod locks;
 mod openapi;
@@ -64,10 +65,11 @@ mod value_size;
 mod watch;
 
 pub use denied::Denied;
+pub use limits::Limits;
 pub use local_access::LocalAccess;
 pub use serve::{ConnectionLimits, Spawn, serve, within_open_files};
 pub use service_accounts::ServiceAccounts;
-pub use state::{Age, ApiState, Console, Limits, Parts, Probe};
+pub use state::{Age, ApiState, Console, Parts, Probe};
 
 use activity::Activity;
 use bytes::Bytes;

@@ -6,10 +6,10 @@ use super::answer::Answer;
 use super::body::{self, BodyError};
 use super::call::{Asked, Call, WithBody};
 use super::json::Writer;
+use super::limits::Limits;
 use super::problem::{Failure, refusal};
 use super::query;
 use super::range::Span;
-use super::state::Limits;
 use super::value_size::unescaped_len;
 use balsa_log::RECORD_BYTES_MAX;
 use balsa_store::command::{

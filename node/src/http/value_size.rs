@@ -3,7 +3,7 @@
 //! Invariant: whatever one of them accepts, a transaction accepts too, so `undo` and `import` can write any value back.
 
 use super::body::BodyError;
-use super::state::Limits;
+use super::limits::Limits;
 
 /// The largest value as stored, including its escapes. With its key and command, it fits into one log record.
 const STORED_BYTES_MAX: usize = 3 << 20;
