@@ -80,7 +80,7 @@ fn verb_of(can: Can) -> &'static str {
     }
 }
 
-/// Logs a warning if a role change has enabled authentication while there are tokens or role members: until then, anybody could
+/// Logs a warning if a role change has enabled authentication while there are tokens or role members: until then, any client could
 /// create them.
 pub(crate) fn warn_if_authentication_enabled(before: &Access, name: &str, after: Option<&Role>) {
     let is_admin = |role: &Role| role.allow.iter().any(|rule| rule.can().any(|can| can == Can::Admin));

@@ -75,7 +75,7 @@ pub(crate) fn membership(voter: bool) -> MembershipKind {
     if voter { MembershipKind::Voter } else { MembershipKind::Learner }
 }
 
-/// Lists the faults of members that still answer.
+/// Lists the faults of members that still respond.
 pub fn diagnostics(status: &Status) -> Diagnostics {
     let fault = |member: &MemberStatus| {
         Some(MemberFault { id: member.id.to_string(), fault: fault_of(member.impairment?) })

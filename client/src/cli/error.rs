@@ -63,7 +63,7 @@ fn no_key(key: &str, at: Option<u64>) -> String {
 }
 
 impl CliError {
-    /// Returns whether the last attempt of a read or write got no answer.
+    /// Returns whether the last attempt of a read or write got no response.
     pub(super) fn is_unanswered_attempt(&self) -> bool {
         match self {
             CliError::Unanswered(error) => error.is_unanswered_attempt(),

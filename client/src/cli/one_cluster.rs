@@ -1,4 +1,4 @@
-//! Detects endpoints that belong to different clusters. Otherwise each run of the tool would use whichever answers first.
+//! Detects endpoints that belong to different clusters. Otherwise each run of the tool would use whichever responds first.
 
 use super::error::CliError;
 use crate::Client;

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 /// How long a node has to answer.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long a node has to answer after another command has failed.
+/// How long a node has to respond after another command has failed.
 const OUTAGE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause between two pictures of `--watch`.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! A probe that follows one leader's process through a fault, to tell a handover from a crash.
 //!
 //! A node counts leader changes from the start of its process. After an election, the count has therefore grown if the same
-//! process answers, and has started over if the node was restarted.
+//! process responds, and has started over if the node was restarted.
 
 use super::{Failure, LOOK_INTERVAL};
 use crate::Client;
@@ -10,7 +10,7 @@ use balsa_wire::cluster::{ClusterAnswer, Member};
 use reqwest::Method;
 use std::time::Duration;
 
-/// How long the node may take to answer.
+/// How long the node may take to respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Polls one node, the leader at the time of [`LeaderProbe::connect`].
@@ -56,7 +56,7 @@ impl LeaderProbe {
     }
 }
 
-/// Reads the state of the node at `address`. [`Client::status`] would go on to the leader.
+/// Reads the state of the node at `address`. [`Client::status`] would redirect to the leader.
 async fn status(client: &Client, address: &str) -> Result<ClusterAnswer, Failure> {
     let request = plain(Method::GET, "/v1/cluster".to_owned(), Retry::Harmless);
     let answer = client.transport().ask_once(address, &request, REQUEST_TIMEOUT).await;

@@ -1,4 +1,4 @@
-//! A lock: fair, with a fencing token, and lost as soon as its lease expires or somebody else releases it.
+//! A lock: fair, with a fencing token, and lost as soon as its lease expires or another caller releases it.
 
 use super::keep_alive::{KeepAlive, RENEWALS_PER_TTL};
 use super::kept_lease::KeptLease;
@@ -287,7 +287,7 @@ impl Lock {
     }
 
     /// Resolves when the lock can no longer be relied on: when its lease may have expired, or within a time to live (normally
-    /// a second) after somebody else has released it.
+    /// a second) after another caller has released it.
     pub fn lost(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
         self.ends_within(Duration::ZERO)
     }

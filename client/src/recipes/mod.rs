@@ -2,7 +2,7 @@
 //!
 //! Each is a guard that keeps its lease alive in the background and says at once when it can no longer rely on it. It
 //! counts the lease's time from when the last keep-alive was *sent*, by its own clock, so it never trusts the lease for
-//! longer than the cluster does. A lock can also be released by somebody else, so its guard reads it every second, and counts
+//! longer than the cluster does. A lock can also be released by another caller, so its guard reads it every second, and counts
 //! it as lost if it has another holder, or could not be read for a time to live.
 //!
 //! Still, writes under a lock should carry its fencing token ([`Lock::token`]): a process

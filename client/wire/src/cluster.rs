@@ -156,9 +156,9 @@ pub enum MembershipKind {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
-    /// It answers the leader and acknowledges writes. Without a leader: it is the answering node, and its disk works.
+    /// It responds to the leader and acknowledges writes. Without a leader: it is the responding node, and its disk works.
     Healthy,
-    /// It does not answer the leader, or cannot be part of a quorum, for example because its disk is full.
+    /// It does not respond to the leader, or cannot be part of a quorum, for example because its disk is full.
     Unreachable,
     /// The answering node does not know, because it knows no leader.
     Unknown,

@@ -111,7 +111,7 @@ pub struct Standing {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Diagnostics {
-    /// The faults of members that still answer.
+    /// The faults of members that still respond.
     #[serde(default)]
     pub faults: Vec<MemberFault>,
     /// The size of the answering node's store on disk, in bytes.
@@ -119,7 +119,7 @@ pub struct Diagnostics {
     pub store_bytes: Option<u64>,
 }
 
-/// A member that answers, and its fault.
+/// A member that responds, and its fault.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MemberFault {
@@ -129,7 +129,7 @@ pub struct MemberFault {
     pub fault: Fault,
 }
 
-/// A fault of a member that still answers.
+/// A fault of a member that still responds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -435,7 +435,7 @@ fn with_leader(
     (verdict(seen, &tally, silent.len(), &findings), findings)
 }
 
-/// Returns a finding for each member that answers but has a fault. `tone` and `code` apply to voters that the fault takes out
+/// Returns a finding for each member that responds but has a fault. `tone` and `code` apply to voters that the fault takes out
 /// of the quorum.
 fn fault_findings(
     seen: &ClusterAnswer,

@@ -1,8 +1,8 @@
-//! Member health: detects members that answer, but cannot take part in a quorum.
+//! Member health: detects members that respond, but cannot take part in a quorum.
 //!
 //! Answering heartbeats needs no disk, so liveness alone overstates fault tolerance. Two sources complete it:
 //! - Each node reports the state of its own disk, and the members to which it has no connection ([`SelfReport`]).
-//! - The leader checks that each member answers Raft messages and acknowledges entries. This covers causes that a member
+//! - The leader checks that each member responds to Raft messages and acknowledges entries. This covers causes that a member
 //!   cannot see, and builds that send no report.
 //!
 //! The result is an [`Impairment`]. Status and the safety checks of membership changes use it; Raft itself does not.
@@ -23,7 +23,7 @@ const SAMPLE_INTERVAL_MS: u64 = 3_000;
 /// How long a member may lack an entry or a connection before it counts as impaired, in ms.
 const GRACE_MS: u64 = 5_000;
 
-/// A fault of a member that still answers.
+/// A fault of a member that still responds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Impairment {
     /// Its disk has no space for log entries.
@@ -78,7 +78,7 @@ struct SyncTimes {
 /// The leader's observations since it was elected.
 #[derive(Debug, Default)]
 struct LeaderView {
-    /// When each member last answered a Raft message, or was first observed.
+    /// When each member last responded to a Raft message, or was first observed.
     answered_ms: BTreeMap<NodeId, u64>,
     /// Since when each voter has been partitioned from another.
     partitioned_since_ms: BTreeMap<NodeId, u64>,

@@ -113,9 +113,9 @@ pub struct MemberStanding {
     pub id: NodeId,
     /// The last entry that it is known to hold durably.
     pub matched: Index,
-    /// It has answered recently, and has no disabling impairment.
+    /// It has responded recently, and has no disabling impairment.
     pub alive: bool,
-    /// Its fault, if it answers. Older builds neither send nor read this.
+    /// Its fault, if it responds. Older builds neither send nor read this.
     pub impairment: Option<Impairment>,
 }
 

@@ -1,8 +1,9 @@
 //! Which changes of membership leave a cluster that can go on: rules over sets, nothing else.
 //!
 //! A change needs the quorum that it leads to, because its own entry commits there (Raft thesis 4.1, 4.3), and so does
-//! everything after it. So a change is made only if a majority of the resulting voters is *fit*: they answer, hold
-//! nearly all of the log, and can acknowledge more ([`health`](super::health)). A voter that answers but lags would hold up every write until it has caught up.
+//! everything after it. So a change is made only if a majority of the resulting voters is *fit*: they respond, hold
+//! nearly all of the log, and can acknowledge more ([`health`](super::health)). A voter that responds but lags
+//! would hold up every write until it has caught up.
 //!
 //! This module does not know who is fit, nor whether a change is allowed at the moment (one at a time, none before an entry
 //! of the leader's own term): the latter is up to the core.

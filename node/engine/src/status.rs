@@ -66,7 +66,7 @@ pub struct MemberStatus {
     pub promote: bool,
     /// The last index that it is known to hold durably, as the leader knows or recently said.
     pub match_index: Option<Index>,
-    /// Whether it answers the leader and has no disabling impairment, as the leader knows or recently said.
+    /// Whether it responds to the leader and has no disabling impairment, as the leader knows or recently said.
     pub active: Option<bool>,
     /// Its fault, if it has one and is not known to be silent.
     pub impairment: Option<Impairment>,

@@ -1,6 +1,6 @@
 //! Permissions of a data directory that an older release created.
 //!
-//! New files are private because of the process's umask. Older releases left theirs readable by everybody.
+//! New files are private because of the process's umask. Older releases left theirs world-readable.
 
 use std::fs::{self, Permissions};
 use std::io;

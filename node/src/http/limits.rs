@@ -13,11 +13,11 @@ pub struct Limits {
     pub writes_in_flight: usize,
     /// The most bytes in the bodies of writes in flight on this node; further writes get a 503.
     pub write_bytes_in_flight: usize,
-    /// The time limit from the end of a request's head to its answer.
+    /// The time limit from the end of a request's head to its response.
     pub request_timeout: Duration,
     /// The total rate of all backups, in bytes per second.
     pub backup_bytes_per_second: u64,
-    /// The most bytes of large answers in memory that clients have not read yet; further reads get a 503.
+    /// The most bytes of large responses in memory that clients have not read yet; further reads get a 503.
     pub answer_bytes: usize,
     /// How many revisions of history automatic compaction keeps.
     pub history_revisions: u64,

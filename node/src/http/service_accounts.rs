@@ -31,7 +31,7 @@ struct Known {
 pub(super) enum Unproven {
     /// It is not valid.
     Invalid(NotProven),
-    /// Nobody can tell before the keys are fetched again. Says why they are not known.
+    /// The token cannot be verified until the signing keys are fetched again. Contains the reason why they are unknown.
     Unchecked(String),
 }
 

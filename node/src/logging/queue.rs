@@ -1,6 +1,6 @@
 //! A bounded queue of log lines, written to standard error by a thread of its own.
 //!
-//! A pipe, socket or terminal blocks its writer for as long as nobody reads it. Only this thread may block; when the queue is
+//! A pipe, socket or terminal blocks its writer for as long as it is not read. Only this thread may block; when the queue is
 //! full, lines are dropped and counted.
 
 use std::collections::VecDeque;

@@ -110,7 +110,7 @@ impl Multiplex {
         }
     }
 
-    /// Asks for the progress of each watch whose client would resume from before `revision`.
+    /// Requests a progress notification for each watch whose client would resume from before `revision`.
     pub fn ask_behind(&mut self, revision: u64) {
         for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.told < revision) {
             watch.owes_progress = true;

@@ -198,7 +198,7 @@ impl Run {
         Ok(())
     }
 
-    /// Requests a lock, and returns when the request is answered or queued.
+    /// Requests a lock, and returns when the request has completed or is queued.
     async fn acquire(
         &mut self,
         caller: Caller,

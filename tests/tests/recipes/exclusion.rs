@@ -28,7 +28,7 @@ enum Loss {
     /// The command ignores SIGTERM.
     UnlockOfStubbornCommand,
     Revocation,
-    /// The holder's keep-alives get no answer.
+    /// The holder's keep-alives get no response.
     Expiry,
     Partition,
 }

@@ -1,4 +1,4 @@
-//! Detection of members that answer, but cannot be part of a quorum.
+//! Detection of members that respond, but cannot be part of a quorum.
 
 use super::membership::Node;
 use super::*;

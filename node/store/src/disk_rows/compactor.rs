@@ -229,7 +229,7 @@ impl Worker {
         }
     }
 
-    /// An exact measurement gives way to the next flush, which may need compaction.
+    /// Measures new tables. The next flush cancels an exact measurement, because it may need compaction.
     fn measure_garbage(&mut self, precision: Precision) -> Result<(), RowStoreError> {
         let shared = &self.shared;
         let is_cancelled =

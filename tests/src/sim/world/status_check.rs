@@ -180,7 +180,7 @@ impl Settled {
 }
 
 impl World {
-    /// Returns the status of each node that can answer a request.
+    /// Returns the status of each node that can serve a request.
     fn statuses(&self) -> Vec<(Place, Status)> {
         let awake = self.nodes.iter().enumerate().filter(|(_, node)| node.paused_until <= self.now);
         awake.filter_map(|(place, node)| Some((place, node.process.as_ref()?.engine.status()))).collect()
