@@ -1,0 +1,193 @@
+//! Tests of the verdict and its findings.
+
+use super::*;
+use crate::cluster::{Role, StoreState};
+
+/// A cluster as a node sees it; for each member `+` healthy, `?` silent, `!` low on disk, `<` lagging.
+fn seen(members: &str, leader: bool) -> ClusterAnswer {
+    let member = |(slot, mark): (usize, char)| Member {
+        id: slot.to_string(),
+        slot: slot as u32,
+        membership: MembershipKind::Voter,
+        leader: leader && slot == 0,
+        peer_address: format!("10.0.0.{slot}:3300"),
+        client_address: format!("10.0.0.{slot}:3000"),
+        match_index: None,
+        lag: Some(if mark == '<' { LAG_MAX } else { 0 }),
+        health: if mark == '?' { Health::Unreachable } else { Health::Healthy },
+        version: None,
+        feature_level: None,
+        disk_low: mark == '!',
+    };
+    ClusterAnswer {
+        cluster: Some("c".into()),
+        node: Some("0".into()),
+        slot: 0,
+        version: String::new(),
+        phase: Phase::Running,
+        waiting_for: None,
+        role: Role::Follower,
+        term: 1,
+        leader: leader.then(|| "0".into()),
+        leader_address: None,
+        leader_changes: 0,
+        first_index: 1,
+        last_index: 1,
+        commit_index: 1,
+        caught_up: true,
+        feature_level: 1,
+        storage_full: None,
+        store: StoreState { applied_index: 1, revision: 7, digest: String::new() },
+        members: members.chars().enumerate().map(member).collect(),
+    }
+}
+
+fn standing(members: &str) -> Vec<Standing> {
+    let one = |(slot, mark): (usize, char)| Standing {
+        id: slot.to_string(),
+        slot: slot as u32,
+        heard_ms_ago: Some(if mark == '?' { 360_000 } else { 20 }),
+        behind_ms: None,
+        free_bytes: None,
+    };
+    members.chars().enumerate().map(one).collect()
+}
+
+#[test]
+fn verdicts() {
+    for (members, leader, tone, title, text) in [
+        (
+            "+",
+            true,
+            Tone::Good,
+            "All is well.",
+            "One node holds every write. If its disk is lost, so is the data.",
+        ),
+        ("++", true, Tone::Good, "All is well.", "Two nodes hold every write. None of them may fail."),
+        ("+++", true, Tone::Good, "All is well.", "Three nodes hold every write. Any one of them may fail."),
+        ("+++++", true, Tone::Good, "All is well.", "Five nodes hold every write. Any two of them may fail."),
+        (
+            "++?",
+            true,
+            Tone::Warning,
+            "One node is silent. Writes go on.",
+            "Until slot 2 is back, no other node may fail.",
+        ),
+        ("++++?", true, Tone::Warning, "One node is silent. Writes go on.", "One more may fail."),
+        (
+            "+++??",
+            true,
+            Tone::Warning,
+            "Two nodes are silent. Writes go on.",
+            "Until one of them is back, no other node may fail.",
+        ),
+        (
+            "++!",
+            true,
+            Tone::Warning,
+            "The disk of slot 2 is nearly full. Writes go on.",
+            "Three nodes hold every write. Any one of them may fail.",
+        ),
+        (
+            "++<",
+            true,
+            Tone::Warning,
+            "Slot 2 is 10000 writes behind. Writes go on.",
+            "Three nodes hold every write. Any one of them may fail.",
+        ),
+        (
+            "+++",
+            false,
+            Tone::Bad,
+            "This node hears no leader.",
+            "An election takes about a second. Others may know a leader already.",
+        ),
+        (
+            "!",
+            false,
+            Tone::Bad,
+            "This node hears no leader.",
+            "Slot 0: the disk is nearly full. A node without room cannot lead.",
+        ),
+        (
+            "+??",
+            false,
+            Tone::Bad,
+            "Writes have stopped, as far as this node sees.",
+            "Only one of three nodes answers this one, and two are needed. If others have a leader, one of them says so: \
+                 10.0.0.1:3000, 10.0.0.2:3000.",
+        ),
+    ] {
+        let (verdict, findings) = judge(&seen(members, leader), &standing(members), &Place::Machines);
+        assert_eq!((verdict.tone, &*verdict.title, &*verdict.text), (tone, title, text), "{members}");
+        let is_well = members.chars().all(|mark| mark == '+');
+        assert_eq!(findings.is_empty(), is_well, "{members}: {findings:?}");
+    }
+}
+
+/// Assesses a cluster with a small store, in which slot 1 has this fault.
+fn with_fault(members: &str, fault: Fault) -> (Verdict, Vec<Finding>) {
+    let diagnostics =
+        Diagnostics { faults: vec![MemberFault { id: "1".into(), fault }], store_bytes: Some(4_096) };
+    assess(&seen(members, true), &standing(members), &diagnostics, &Place::Machines)
+}
+
+#[test]
+fn a_full_disk_under_a_small_store_needs_a_larger_volume() {
+    let (verdict, findings) = with_fault("+?+", Fault::DiskFull);
+    assert_eq!(verdict.text, "Until slot 1 is healthy, no other node may fail.");
+    let [Finding { code, steps, .. }] = &findings[..] else { panic!("{findings:?}") };
+    assert_eq!(code, AT_RISK);
+    assert!(steps.len() == 1 && steps[0].text.contains("enlarge the volume"), "{steps:?}");
+}
+
+#[test]
+fn replacing_a_disk_is_not_offered_without_a_healthy_majority() {
+    for (fault, tone) in [(Fault::DiskFull, Tone::Bad), (Fault::Partitioned, Tone::Warning)] {
+        let (verdict, findings) = with_fault("+??", fault);
+        assert_eq!(verdict.tone, tone);
+        assert!(!format!("{findings:?}").contains("is safe"), "{findings:?}");
+    }
+}
+
+#[test]
+fn the_replacement_command_has_the_addresses_of_the_member() {
+    let mut cluster = seen("++?", true);
+    cluster.members[2].peer_address = "kv-2:3300".into();
+    let (_, findings) = judge(&cluster, &[], &Place::Machines);
+    assert_eq!(
+        findings[0].steps.last().unwrap().run,
+        "balsa-node serve --slot 2 --data EMPTY-FOLDER --listen 10.0.0.2:3000 --peer-listen 0.0.0.0:3300 \
+             --peer-advertise kv-2:3300 --join http://10.0.0.0:3000"
+    );
+}
+
+#[test]
+fn a_lost_quorum_mentions_recover() {
+    let (_, findings) = judge(&seen("+??", false), &standing("+??"), &Place::Machines);
+    assert_eq!(findings[0].steps.last().unwrap().run, "balsa-node recover --data DIR");
+}
+
+#[test]
+fn a_member_of_unknown_health_is_not_counted() {
+    let mut cluster = seen("+++", true);
+    cluster.members[2].health = Health::Unknown;
+    assert_eq!(judge(&cluster, &[], &Place::Machines).0.tone, Tone::Warning);
+}
+
+#[test]
+fn findings_have_the_names_of_alerts_and_commands_that_fit_the_place() {
+    let place = Place::Kubernetes { namespace: "prod".into(), stateful_set: "shop".into() };
+    let (_, findings) = judge(&seen("++?", true), &standing("++?"), &place);
+    let [silent] = &findings[..] else { panic!("{findings:?}") };
+    assert_eq!(
+        (&*silent.code, &silent.slots[..], silent.for_ms),
+        ("BalsaQuorumAtRisk", &[2][..], Some(360_000))
+    );
+    assert!(silent.sentence.starts_with("Slot 2 is silent, for 6 min."), "{}", silent.sentence);
+    assert_eq!(silent.steps[0].run, "kubectl -n prod get pod shop-2 -o wide");
+    let mut full = seen("+!!", true);
+    full.storage_full = Some("the disks of 1, 2 are nearly full".into());
+    let (verdict, findings) = judge(&full, &[], &Place::Machines);
+    assert_eq!((verdict.tone, findings.len(), &findings[0].slots[..]), (Tone::Bad, 1, &[1, 2][..]));
+}
