@@ -1,8 +1,8 @@
-//! `render`: the chart's objects, without helm.
+//! The `render` command, which prints the chart's objects without Helm.
 //!
-//! The chart is the only source. `deploy/rendered/` has what helm makes of it for each initial size, with placeholders for
-//! everything that differs between installations. `deploy/render-chart --check` fails if a file no longer matches the chart.
-//! This module only replaces the placeholders.
+//! The chart is the only source. `deploy/rendered.yaml` holds Helm's output for three nodes, with placeholders for the values
+//! that differ between installations; `deploy/render-chart --check` fails if it no longer matches the chart. This module
+//! replaces the placeholders and sets the cluster's size.
 
 use crate::{Failure, Outcome};
 use serde::Deserialize;
@@ -31,20 +31,17 @@ pub const PLACEHOLDERS: [(&str, &str); 5] = [
     ("storage", "987654321Mi"),
 ];
 
-const RENDERED: [(u32, &str); 3] = [
-    (1, include_str!("../rendered/1.yaml")),
-    (3, include_str!("../rendered/3.yaml")),
-    (5, include_str!("../rendered/5.yaml")),
-];
+const RENDERED: &str = include_str!("../rendered.yaml");
 
 /// The objects as YAML.
 pub fn render(args: &Args, name: &str, namespace: Option<&str>) -> Outcome<String> {
-    let Some((_, text)) = RENDERED.iter().find(|(size, _)| *size == args.size) else {
+    if ![1, 3, 5].contains(&args.size) {
         return Err(Failure(format!(
             "--size {}: must be 1, 3 or 5; you can scale to another number later",
             args.size
         )));
-    };
+    }
+
     let (repository, tag) = args
         .image
         .rsplit_once(':')
@@ -70,8 +67,12 @@ pub fn render(args: &Args, name: &str, namespace: Option<&str>) -> Outcome<Strin
     let words = [name, namespace.unwrap_or("default"), repository, tag, &args.storage];
     let filled = PLACEHOLDERS.iter().zip(words);
     let text =
-        filled.fold((*text).to_owned(), |text, ((_, placeholder), word)| text.replace(placeholder, word));
-    let objects = read(&text)?.into_iter().map(as_our_own);
+        filled.fold(RENDERED.to_owned(), |text, ((_, placeholder), word)| text.replace(placeholder, word));
+    let mut objects = read(&text)?;
+    for stateful_set in objects.iter_mut().filter(|object| object["kind"] == "StatefulSet") {
+        set_size(stateful_set, args.size, name, namespace.unwrap_or("default"));
+    }
+    let objects = objects.into_iter().map(as_our_own);
     let documents: Result<Vec<String>, _> = objects.map(|object| serde_yaml::to_string(&object)).collect();
     Ok(documents.map_err(|error| Failure(error.to_string()))?.join("---\n"))
 }
@@ -82,6 +83,22 @@ pub fn read(text: &str) -> Outcome<Vec<Value>> {
     let objects: Result<Vec<Value>, _> = documents.collect();
     let objects = objects.map_err(|error| Failure(format!("cannot parse the rendered chart: {error}")))?;
     Ok(objects.into_iter().filter(|object| !object.is_null()).collect())
+}
+
+/// Sets the number of replicas and the list of initial members.
+fn set_size(stateful_set: &mut Value, size: u32, name: &str, namespace: &str) {
+    stateful_set["spec"]["replicas"] = size.into();
+    for annotation in ["balsa.kv/initial-size", "balsa.kv/replica-count"] {
+        stateful_set["metadata"]["annotations"][annotation] = size.to_string().into();
+    }
+    let peers: Vec<String> =
+        (0..size).map(|slot| format!("{slot}={name}-{slot}.{name}-headless.{namespace}.svc:3300")).collect();
+    let variables = stateful_set["spec"]["template"]["spec"]["containers"][0]["env"].as_array_mut();
+    for variable in
+        variables.into_iter().flatten().filter(|variable| variable["name"] == "BALSA_INITIAL_PEERS")
+    {
+        variable["value"] = peers.join(",").into();
+    }
 }
 
 /// Replaces the labels that mark helm's own objects, and removes the template hash, which was computed from the placeholders.
@@ -127,13 +144,21 @@ mod tests {
     /// Readiness needs a quorum, and for that the members must find each other first.
     #[test]
     fn members_find_each_other_before_they_are_ready() {
-        for (size, text) in RENDERED {
-            let objects = read(text).unwrap();
-            let is_headless = |object: &&Value| object["spec"]["clusterIP"] == "None";
-            let service = objects.iter().find(is_headless).expect("a service that gives each Pod a name");
-            assert_eq!(service["spec"]["publishNotReadyAddresses"], true, "of {size}");
-            assert_eq!(find(&objects, "StatefulSet")["spec"]["serviceName"], service["metadata"]["name"]);
-        }
+        let objects = read(RENDERED).unwrap();
+        let is_headless = |object: &&Value| object["spec"]["clusterIP"] == "None";
+        let service = objects.iter().find(is_headless).expect("a service that gives each Pod a name");
+        assert_eq!(service["spec"]["publishNotReadyAddresses"], true);
+        assert_eq!(find(&objects, "StatefulSet")["spec"]["serviceName"], service["metadata"]["name"]);
+    }
+
+    #[test]
+    fn setting_the_size_agrees_with_helm() {
+        let from_helm = find(&read(RENDERED).unwrap(), "StatefulSet").clone();
+        let mut resized = from_helm.clone();
+        set_size(&mut resized, 1, PLACEHOLDERS[0].1, PLACEHOLDERS[1].1);
+        assert!(!resized.to_string().contains("name-1."), "{resized}");
+        set_size(&mut resized, 3, PLACEHOLDERS[0].1, PLACEHOLDERS[1].1);
+        assert_eq!(resized, from_helm);
     }
 
     #[test]
