@@ -274,7 +274,7 @@ async fn check(namespace: &Namespace) -> Outcome<String> {
         lab.call("helm", &["lint", "--strict", chart, "--values", values], "", LIMIT).await?;
         // A fixed namespace, so that the recorded output does not depend on this run.
         let rendered = render(lab, "golden", values).await?;
-        if !is_recorded(&set.with_extension("golden.yaml"), &rendered)? {
+        if !is_recorded(&set.with_extension("golden.yaml"), &without_embedded_files(rendered)?)? {
             changed.push(set.display().to_string());
         }
         let rendered = render(lab, namespace.name(), values).await?;
@@ -335,6 +335,16 @@ async fn render(lab: &Lab, namespace: &str, values: &str) -> Outcome<String> {
     let chart = chart();
     let arguments = ["template", NAME, text(&chart)?, "--namespace", namespace, "--values", values];
     lab.call("helm", &arguments, "", LIMIT).await
+}
+
+/// Replaces each verbatim copy of a file of the chart with the file's name, so that golden files do not repeat it.
+fn without_embedded_files(mut rendered: String) -> Outcome<String> {
+    for (file, indent) in [("files/alerts.yaml", "  "), ("files/dashboard.json", "    ")] {
+        let content = std::fs::read_to_string(chart().join(file)).context(format!("read {file}"))?;
+        let embedded = content.trim_end().replace('\n', &format!("\n{indent}"));
+        rendered = rendered.replace(&embedded, &format!("<{file}>"));
+    }
+    Ok(rendered)
 }
 
 /// Compares with the recorded output, or records it.
