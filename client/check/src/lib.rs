@@ -22,6 +22,7 @@ pub mod history;
 
 pub mod json_lines;
 
+#[cfg(feature = "testing")]
 pub mod foreign;
 
 pub mod model;
@@ -38,10 +39,12 @@ pub mod verdict;
 
 pub mod watch;
 
+#[cfg(feature = "testing")]
 pub mod locks;
 
 pub mod picture;
 
+#[cfg(feature = "testing")]
 pub mod generate;
 
 pub use history::{Condition, History, Kind, Operation, Outcome, Step, Txn};
