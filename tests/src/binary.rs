@@ -62,11 +62,11 @@ const DEPLOY: Wanted = Wanted {
     debug: true,
 };
 
-const LIMP_DISK: Wanted = Wanted {
-    name: "libbalsa_limp_disk.so",
-    package: "balsa-limp-disk",
+const DISK_FAULTS: Wanted = Wanted {
+    name: "libbalsa_disk_faults.so",
+    package: "balsa-disk-faults",
     variable: "",
-    sources: &["tests/limp-disk"],
+    sources: &["tests/disk-faults"],
     debug: false,
 };
 
@@ -94,14 +94,15 @@ fn find(wanted: &Wanted) -> Outcome<PathBuf> {
     built(wanted)
 }
 
-/// The library that makes a process's disk limp; built at most once per process.
-pub fn limp_disk() -> Outcome<PathBuf> {
+/// The library that injects disk faults into a process; built at most once per process.
+pub fn disk_faults() -> Outcome<PathBuf> {
     static FOUND: OnceLock<Outcome<PathBuf>> = OnceLock::new();
     let library = || {
         ensure(cfg!(all(target_os = "linux", target_env = "gnu")), || {
-            "limping disks need Linux with glibc, because a library replaces some of its functions".into()
+            "disk fault injection needs Linux with glibc, because a library replaces some of its functions"
+                .into()
         })?;
-        built(&LIMP_DISK)
+        built(&DISK_FAULTS)
     };
     FOUND.get_or_init(library).clone()
 }

@@ -5,9 +5,9 @@
 //! its processes and removes their directories. If a test panics, it first prints the last log lines of all nodes.
 
 use crate::binary;
+use crate::disk_faults::{self, FaultyDisk};
 use crate::failure::{Context, Failure, Outcome, ensure};
 use crate::http::{Answer, Ask, NoAnswer, administer, send};
-use crate::limp_disk::{self, LimpDisk};
 use crate::nemesis::network::Network;
 use crate::nemesis::small_disk::SmallDisk;
 use crate::ports;
@@ -51,9 +51,9 @@ pub const OWN_ADDRESS: &str = "OWN-ADDRESS";
 pub enum Disks {
     /// This machine's disk, unchanged.
     Sound,
-    /// The same, but each node's disk can be made to limp ([`Cluster::disk`]).
-    Limping,
-    /// Each node has its own small file system, which can be filled ([`Cluster::small_disk`]) and made to limp.
+    /// The same, but each node's disk can be made to stall or fail ([`Cluster::disk`]).
+    Faulty,
+    /// Each node has its own small file system, which can be filled ([`Cluster::small_disk`]) and made to stall or fail.
     Small,
 }
 
@@ -189,13 +189,13 @@ impl Cluster {
         }
         let mut environment = match self.disks {
             Disks::Sound => Vec::new(),
-            Disks::Limping | Disks::Small => limp_disk::environment(&data)?,
+            Disks::Faulty | Disks::Small => disk_faults::environment(&data)?,
         };
         // There is no existing cluster at its addresses, so it need not wait before founding one.
         environment.push(("BALSA_FOUNDING_WAIT_MS".into(), "0".into()));
         let small_disk = match self.disks {
             Disks::Small => Some(SmallDisk::mount(&data)?),
-            Disks::Sound | Disks::Limping => None,
+            Disks::Sound | Disks::Faulty => None,
         };
         let runner = self.network.as_ref().map(|network| network.runner(number)).unwrap_or_default();
         let (binary, log) = (self.binary.clone(), log_beside(&data));
@@ -322,10 +322,10 @@ impl Cluster {
         &mut self.nodes[node].process
     }
 
-    /// A node's disk, in a cluster on [`Disks::Limping`] or [`Disks::Small`].
-    pub fn disk(&self, node: usize) -> LimpDisk {
+    /// A node's disk, in a cluster on [`Disks::Faulty`] or [`Disks::Small`].
+    pub fn disk(&self, node: usize) -> FaultyDisk {
         assert_ne!(self.disks, Disks::Sound, "this kind of disk cannot be controlled");
-        LimpDisk::of(&self.nodes[node].process.recipe().data)
+        FaultyDisk::of(&self.nodes[node].process.recipe().data)
     }
 
     /// A node's own file system, in a cluster on [`Disks::Small`].

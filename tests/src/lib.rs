@@ -13,15 +13,15 @@ pub mod failure;
 pub mod backup;
 pub mod binary;
 pub mod cluster;
+pub mod disk_faults;
 pub mod http;
-pub mod limp_disk;
 pub mod members;
 pub mod ports;
 pub mod process;
 pub mod proxy;
 
+pub mod leader_stop;
 pub mod nemesis;
-pub mod strike;
 
 pub mod fuzz;
 pub mod k8s;

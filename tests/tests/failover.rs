@@ -5,12 +5,12 @@ use balsa_client::Client;
 use balsa_client::failover::{self, LeaderProbe, Striker};
 use balsa_tests::cluster::{Cluster, PATIENCE, eventually};
 use balsa_tests::failure::{Context, Outcome};
-use balsa_tests::strike::{How, Strikes, plan};
+use balsa_tests::leader_stop::{How, LeaderStopper, plan};
 
 async fn strike(how: How) -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
     let plan = plan(&cluster);
-    let report = failover::run(&plan, &mut Strikes::new(&mut cluster, how)).await;
+    let report = failover::run(&plan, &mut LeaderStopper::new(&mut cluster, how)).await;
     let report = report.context("finish the failover test")?;
     println!("{report}");
     assert_eq!(report.violations(), Vec::<&str>::new());
@@ -49,7 +49,7 @@ async fn the_probe_tells_a_handover_from_a_crash() -> Outcome<()> {
     assert!(!probe.has_restarted().await);
 
     let (leader, probe) = probe_leader().await?;
-    let mut striker = Strikes::new(&mut cluster, How::Kill);
+    let mut striker = LeaderStopper::new(&mut cluster, How::Kill);
     striker.strike(&leader).await.context("kill the leader")?;
     assert!(!probe.saw_handover().await);
     assert!(!probe.has_restarted().await);

@@ -2,9 +2,9 @@
 
 use balsa_tests::binary;
 use balsa_tests::cluster::{Cluster, Disks};
+use balsa_tests::disk_faults::{FaultyDisk, environment};
 use balsa_tests::failure::{Context, Outcome};
 use balsa_tests::http::Ask;
-use balsa_tests::limp_disk::{LimpDisk, environment};
 use balsa_tests::nemesis::link::{Cut, Link, Route, Weather, forward};
 use balsa_tests::nemesis::power::lose;
 use balsa_tests::random::Random;
@@ -112,7 +112,7 @@ fn what_was_synced_survives_the_loss_of_power_and_the_rest_does_so_by_chance() -
     let folder = tempfile::tempdir_in(binary::scratch()?).context("create a directory")?;
     let data = folder.path().join("data");
     std::fs::create_dir(&data).context("create a directory")?;
-    let disk = LimpDisk::of(&data);
+    let disk = FaultyDisk::of(&data);
     disk.keep_before()?;
     std::fs::create_dir(data.join("log")).context("create a directory")?;
     let (mut gone, mut there, mut torn) = (0, 0, 0);
@@ -147,7 +147,7 @@ fn what_was_synced_survives_the_loss_of_power_and_the_rest_does_so_by_chance() -
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_all_nodes_losing_power() -> Outcome<()> {
-    let mut cluster = Cluster::start_on(Disks::Limping, 3, &[]).await?;
+    let mut cluster = Cluster::start_on(Disks::Faulty, 3, &[]).await?;
     for node in 0..3 {
         cluster.disk(node).keep_before()?;
     }

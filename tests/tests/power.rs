@@ -12,8 +12,8 @@ use balsa_store::command::{self, Clear, Command, Delete, Operation, Put};
 use balsa_store::{DiskRows, MemoryRows, Store, StoreConfig};
 use balsa_tests::binary;
 use balsa_tests::cluster::{Cluster, Disks};
+use balsa_tests::disk_faults::{FaultyDisk, environment};
 use balsa_tests::failure::{Context, Failure, Outcome, ensure};
-use balsa_tests::limp_disk::{LimpDisk, environment};
 use balsa_tests::nemesis::power::lose;
 use balsa_tests::random::Random;
 use bytes::Bytes;
@@ -25,7 +25,7 @@ use std::sync::Arc;
 /// Names the directory of the store to the process that works on it.
 const WORKS_IN: &str = "BALSA_TEST_STORE_IN";
 const TEST: &str = "what_was_durable_survives_the_loss_of_power_at_any_call";
-/// The end of the message with which limp-disk ends a process.
+/// The end of the message with which disk-faults ends a process.
 const AS_TOLD: &str = "as ordered";
 /// Entries between two flushes.
 const PART: u64 = 60;
@@ -159,7 +159,7 @@ fn what_was_durable_survives_the_loss_of_power_at_any_call() -> Outcome<()> {
     }
     let (mut unsynced, mut names) = (0, 0);
     let cases = at_each_call(|call, data| {
-        let disk = LimpDisk::of(data);
+        let disk = FaultyDisk::of(data);
         disk.keep_before_until(call)?;
         let Worked { is_done, durable, words } = work_apart(data)?;
         if is_done {
@@ -183,7 +183,7 @@ fn what_was_durable_survives_the_loss_of_power_at_any_call() -> Outcome<()> {
 #[test]
 fn what_was_durable_survives_a_disk_that_fails_at_any_call() -> Outcome<()> {
     let cases = at_each_call(|call, data| {
-        LimpDisk::of(data).fail_at(call)?;
+        FaultyDisk::of(data).fail_at(call)?;
         let Worked { is_done, durable, words } = work_apart(data)?;
         if !words.contains(AS_TOLD) {
             ensure(is_done, || format!("the store failed by itself: {words}"))?;
@@ -199,7 +199,7 @@ fn what_was_durable_survives_a_disk_that_fails_at_any_call() -> Outcome<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_loses_power_at_any_call_of_its_first_start_starts_again() -> Outcome<()> {
     let small = ["--value-bytes-max", "65536", "--log-segment-bytes", "8394240"];
-    let mut cluster = Cluster::start_on(Disks::Limping, 1, &small).await?;
+    let mut cluster = Cluster::start_on(Disks::Faulty, 1, &small).await?;
     let disk = cluster.disk(0);
     let (mut cases, mut call) = (0_u64, 3);
     loop {

@@ -75,7 +75,7 @@ const KNOWN: [&str; 62] = [
 /// Other variables, without the prefix: those that the tool sets for the commands that it runs, then those of the project's
 /// tests. `X_` stands for all that begin so.
 const OTHERS: &str = "LEADER_ LOCK_TOKEN \
-    BLESS CLI DEPLOY ETCD IMAGE IMAGE_ KEEP_NAMESPACE LIMP_DISK MEMBERS MODEL_CASES MUTANT NODE PLANTED_ PROMETHEUS \
+    BLESS CLI DEPLOY ETCD IMAGE IMAGE_ KEEP_NAMESPACE MEMBERS MODEL_CASES MUTANT NODE PROMETHEUS \
     PROMTOOL RAFT_ RENEW_OPENAPI SCHEMATHESIS STORE_ TESTDATA TEST_ TORTURE_";
 
 /// Names that other servers have for a setting.

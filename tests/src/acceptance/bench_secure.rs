@@ -10,8 +10,8 @@ use crate::cluster::Cluster;
 use crate::failure::{Context, Failure, Outcome, ensure};
 use crate::http::Ask;
 use crate::keys::KeyFiles;
+use crate::leader_stop::{How, LeaderStopper, plan};
 use crate::process;
-use crate::strike::{How, Strikes, plan};
 use balsa_client::bench::median;
 use balsa_client::failover::{self, Plan};
 use rustix::process::Signal;
@@ -154,8 +154,9 @@ async fn rates(load: Child) -> Outcome<[f64; 2]> {
 /// The median time without writes after the leader was killed.
 async fn gap(mut cluster: Cluster, strikes: u32) -> Outcome<Duration> {
     let plan = Plan { strikes, ..plan(&cluster) };
-    let report =
-        failover::run(&plan, &mut Strikes::new(&mut cluster, How::Kill)).await.context("kill leaders")?;
+    let report = failover::run(&plan, &mut LeaderStopper::new(&mut cluster, How::Kill))
+        .await
+        .context("kill leaders")?;
     super::failover::ensure_unharmed(&report)?;
     Ok(report.gap_median())
 }

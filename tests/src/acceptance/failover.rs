@@ -7,7 +7,7 @@ use super::disk;
 use super::verdict::{Verdict, miss};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Outcome, ensure};
-use crate::strike::{How, Strikes, plan};
+use crate::leader_stop::{How, LeaderStopper, plan};
 use balsa_client::failover::{self, Plan, Report};
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ async fn strike_and_judge(cluster: &mut Cluster, plan: &Plan, how: How) -> Outco
         "{NODES} nodes, {} writes/s and {} reads/s by {} clients, {} strikes",
         plan.writes_per_second, plan.reads_per_second, plan.clients, plan.strikes
     );
-    let report = failover::run(plan, &mut Strikes::new(cluster, how)).await;
+    let report = failover::run(plan, &mut LeaderStopper::new(cluster, how)).await;
     let report = report.context("finish the failover test")?;
     println!("{report}");
     let each: Vec<String> = report.gaps.iter().map(|gap| gap.as_millis().to_string()).collect();

@@ -3,8 +3,8 @@
 //! A test prints its measurements as it runs, and ends with one line: its name, the verdict, and the results. The first
 //! error ends it, and prints the last log lines of all nodes.
 //!
-//! Modules in reading order: [`verdict`], [`disk`], [`seed_curl`], [`docs`], [`inputs`], [`released`], [`openapi`], [`bad_input`], [`crash_loop`],
-//! [`failover`], [`membership`], [`nemesis`], [`bench_ratio`], [`bench_pairs`], [`bench_secure`], [`etcd_same`], [`etcd_bench`], [`security`], [`limping`], [`soak`], [`ttl_churn`], [`leases`],
+//! Modules in reading order: [`verdict`], [`disk`], [`seed_curl`], [`docs`], [`user_input`], [`released`], [`openapi`], [`bad_input`], [`crash_loop`],
+//! [`failover`], [`membership`], [`nemesis`], [`bench_ratio`], [`bench_pairs`], [`bench_secure`], [`etcd_same`], [`etcd_bench`], [`security`], [`slow_follower`], [`soak`], [`ttl_churn`], [`leases`],
 //! [`locks`], [`watch`], [`backup`], [`overload`], [`disk_growth`]; the checker's [`histories`]; on a Kubernetes cluster: [`k8s_chart`],
 //! [`k8s_account`], [`k8s_install`], [`k8s_metrics`], [`k8s_deploy`], [`k8s_upgrade`], [`k8s_failover`], [`k8s_scale`], [`k8s_security`],
 //! [`k8s_heal`], [`k8s_quorum_loss`]. The simulator's acceptance test is a program of its own, `simulate`.
@@ -12,11 +12,11 @@
 pub mod verdict;
 
 pub mod docs;
-pub mod inputs;
 pub mod openapi;
 pub mod released;
 pub mod seed_curl;
 pub mod shell_on_cluster;
+pub mod user_input;
 
 pub mod histories;
 
@@ -40,7 +40,6 @@ pub mod etcd_bench;
 pub mod etcd_same;
 pub mod fdatasync;
 pub mod leases;
-pub mod limping;
 pub mod load;
 pub mod locks;
 pub mod many_keys;
@@ -49,6 +48,7 @@ pub mod nemesis;
 pub mod overload;
 pub mod paced;
 pub mod security;
+pub mod slow_follower;
 pub mod soak;
 pub mod ttl_churn;
 pub mod watch;

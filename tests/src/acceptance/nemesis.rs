@@ -11,10 +11,10 @@ use crate::binary;
 use crate::cluster::{Cluster, Disks};
 use crate::failure::{Context, Failure, Outcome, ensure};
 use crate::nemesis::clients::{Clients, Rate};
-use crate::nemesis::judge::judge;
+use crate::nemesis::injector::{Injected, Injector, SnapshotRestarts};
 use crate::nemesis::network::Network;
 use crate::nemesis::plan::{Era, Kind, Plan};
-use crate::nemesis::strikes::{SnapshotRestarts, Strikes, Struck};
+use crate::nemesis::verify::verify;
 use crate::process::log_beside;
 use balsa_tls::new_key;
 use std::collections::BTreeMap;
@@ -146,34 +146,34 @@ async fn live_through(
     }
     let clients = Clients::start(cluster.network()?, options.rate, &mut era.clients)?;
     let outcome = async {
-        let mut strikes = Strikes::new(&mut cluster, &clients);
+        let mut injector = Injector::new(&mut cluster, &clients);
         for round in &era.rounds {
             if began.elapsed() >= options.duration || clients.failed() {
                 break;
             }
-            let struck = strikes.strike(round).await?;
-            println!("  {:>5} s  {}", began.elapsed().as_secs(), describe(&struck));
-            let row = table.entry(struck.kind).or_default();
+            let injected = injector.inject(round).await?;
+            println!("  {:>5} s  {}", began.elapsed().as_secs(), describe(&injected));
+            let row = table.entry(injected.kind).or_default();
             row.times += 1;
-            row.operations += struck.operations;
-            row.gap = row.gap.max(struck.gap);
-            row.recovery = row.recovery.max(struck.recovery);
-            row.snapshot_restarts.during += struck.snapshot_restarts.during;
-            row.snapshot_restarts.after += struck.snapshot_restarts.after;
+            row.operations += injected.operations;
+            row.gap = row.gap.max(injected.gap);
+            row.recovery = row.recovery.max(injected.recovery);
+            row.snapshot_restarts.during += injected.snapshot_restarts.during;
+            row.snapshot_restarts.after += injected.snapshot_restarts.after;
         }
-        let judged = judge(&cluster, clients, folder, name, options.keep).await?;
+        let verified = verify(&cluster, clients, folder, name, options.keep).await?;
         println!(
             "  {:>5} s  checked: {} operations, {} with unknown outcome, linearizable; {} holders of the lock; {} changes \
              heard by watchers; all nodes at index {} with digest {}",
             began.elapsed().as_secs(),
-            thousands(judged.operations as u64),
-            judged.unknown,
-            thousands(judged.holders as u64),
-            thousands(judged.heard as u64),
-            judged.index,
-            judged.digest
+            thousands(verified.operations as u64),
+            verified.unknown,
+            thousands(verified.holders as u64),
+            thousands(verified.heard as u64),
+            verified.index,
+            verified.digest
         );
-        Ok::<_, Failure>(judged.operations as u64)
+        Ok::<_, Failure>(verified.operations as u64)
     };
     outcome.await.map_err(|Failure(why)| {
         let kept = keep_logs(&mut cluster, folder, name);
@@ -192,14 +192,14 @@ fn keep_logs(cluster: &mut Cluster, folder: &Path, name: &str) -> Outcome<()> {
     Ok(())
 }
 
-fn describe(struck: &Struck) -> String {
+fn describe(injected: &Injected) -> String {
     format!(
         "{:<17} {}; {} operations, {} ms without a write, serving again after {} ms",
-        struck.kind.name(),
-        struck.what,
-        thousands(struck.operations),
-        struck.gap.as_millis(),
-        struck.recovery.as_millis()
+        injected.kind.name(),
+        injected.what,
+        thousands(injected.operations),
+        injected.gap.as_millis(),
+        injected.recovery.as_millis()
     )
 }
 

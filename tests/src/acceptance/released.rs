@@ -13,7 +13,7 @@ mod upgrade;
 
 use crate::binary;
 use crate::failure::{Context, Outcome, ensure};
-use crate::strike::How;
+use crate::leader_stop::How;
 use clap::ValueEnum;
 use corrections::Corrections;
 use serde_json::Value;

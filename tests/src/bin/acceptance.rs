@@ -4,14 +4,15 @@
 use balsa_tests::acceptance::verdict::{Verdict, conclude};
 use balsa_tests::acceptance::{
     backup, bad_input, bench_pairs, bench_ratio, bench_secure, crash_loop, disk_growth, docs, etcd_bench,
-    etcd_same, failover, histories, inputs, k8s_account, k8s_chart, k8s_deploy, k8s_failover, k8s_heal,
-    k8s_install, k8s_metrics, k8s_quorum_loss, k8s_scale, k8s_security, k8s_upgrade, leases, limping, locks,
-    many_keys, membership, nemesis, openapi, overload, released, security, seed_curl, soak, ttl_churn, watch,
+    etcd_same, failover, histories, k8s_account, k8s_chart, k8s_deploy, k8s_failover, k8s_heal, k8s_install,
+    k8s_metrics, k8s_quorum_loss, k8s_scale, k8s_security, k8s_upgrade, leases, locks, many_keys, membership,
+    nemesis, openapi, overload, released, security, seed_curl, slow_follower, soak, ttl_churn, user_input,
+    watch,
 };
 use balsa_tests::failure::{Context, Failure, Outcome};
+use balsa_tests::leader_stop::How;
 use balsa_tests::nemesis::clients::Rate;
 use balsa_tests::nemesis::plan::Kind;
-use balsa_tests::strike::How;
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -42,7 +43,7 @@ enum Bar {
         quick: bool,
     },
     /// What people really type, save and send: each form gives the expected result, or a message that names the cause.
-    Inputs {
+    UserInput {
         /// Has no effect: this test always ends within about a minute.
         #[arg(long)]
         quick: bool,
@@ -51,7 +52,7 @@ enum Bar {
         only: String,
     },
     /// The command line as people use it, in a terminal and in a pipe, where it prints what the released build prints.
-    Faces {
+    CliOutput {
         /// Has no effect: this test always ends within about a minute.
         #[arg(long)]
         quick: bool,
@@ -210,7 +211,7 @@ enum Bar {
         before: Option<PathBuf>,
     },
     /// Throughput with one follower dead, and with one whose disk stalls repeatedly.
-    Limping {
+    SlowFollower {
         /// End within a minute: fewer and shorter rounds.
         #[arg(long)]
         quick: bool,
@@ -399,8 +400,12 @@ fn main() -> ExitCode {
     match Args::parse().bar {
         Bar::SeedCurl { quick: _ } => conclude("seed-curl", run(seed_curl::run())),
         Bar::Docs { quick: _ } => conclude("docs", run(docs::run())),
-        Bar::Inputs { quick: _, only } => conclude("inputs", run(inputs::run("inputs", &only))),
-        Bar::Faces { quick: _, only } => conclude("faces", run(inputs::run("faces", &only))),
+        Bar::UserInput { quick: _, only } => {
+            conclude("user-input", run(user_input::run("user-input", &only)))
+        }
+        Bar::CliOutput { quick: _, only } => {
+            conclude("cli-output", run(user_input::run("cli-output", &only)))
+        }
         Bar::Released { record: Some(release), .. } => conclude("released", run(released::record(&release))),
         Bar::Released { quick, only, record: None } => {
             conclude("released", run(released::run(&released::Options { quick, only })))
@@ -465,10 +470,13 @@ fn main() -> ExitCode {
             quick,
             rounds: rounds.unwrap_or(if quick { 1 } else { 5 }),
         }),
-        Bar::Limping { quick, rounds, clients } => {
+        Bar::SlowFollower { quick, rounds, clients } => {
             let rounds = rounds.unwrap_or(if quick { 2 } else { 5 });
             let span = Duration::from_secs(if quick { 3 } else { 8 });
-            conclude("limping", run(limping::run(&limping::Options { rounds, span, clients })))
+            conclude(
+                "slow-follower",
+                run(slow_follower::run(&slow_follower::Options { rounds, span, clients })),
+            )
         }
         Bar::Leases { quick, leases } => {
             let leases = leases.unwrap_or(if quick { 40_000 } else { 1_000_000 });

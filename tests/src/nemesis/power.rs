@@ -1,7 +1,7 @@
 //! Simulates a power loss for a process that was killed: undoes changes to its files that were not synced.
 //!
-//! The library that makes a disk limp has recorded the files' old content before each write, and each sync
-//! (`tests/limp-disk`). Once the process is dead, all changes that no sync has made durable are undone, the last one first.
+//! The library that injects disk faults has recorded the files' old content before each write, and each sync
+//! (`tests/disk-faults`). Once the process is dead, all changes that no sync has made durable are undone, the last one first.
 //! Then a random part of them is redone, sector by sector, like on a disk that had written some of its cache in an order of
 //! its own. Changes of names are undone in the same way, if they were recorded (`names`).
 //!

@@ -8,7 +8,7 @@ use crate::binary;
 use crate::cluster::{Cluster, Disks, OWN_ADDRESS, PATIENCE, eventually};
 use crate::failure::{Context, Failure, Outcome, ensure};
 use crate::http::{Ask, send};
-use crate::strike::How;
+use crate::leader_stop::How;
 use balsa_client::failover::{self, Plan};
 use balsa_tls::{ClusterKeys, ca_certificates, new_key};
 use rustix::process::Signal;

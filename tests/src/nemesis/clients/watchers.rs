@@ -1,5 +1,5 @@
 //! Watchers: each must receive all changes of the clients' keys, from any node, over any number of connections, each by
-//! Balsa's API or by etcd's. They record the events, and `judge` checks them.
+//! Balsa's API or by etcd's. They record the events, and `verify` checks them.
 
 use super::{Shared, etcd_client};
 use crate::failure::{Context, Failure, Outcome};

@@ -4,12 +4,12 @@ mod connections;
 mod disks;
 mod drawing;
 mod ending;
+mod injection;
 mod members;
 mod nodes;
 mod requests;
 mod stages;
 pub mod status_check;
-mod strikes;
 mod transfers;
 mod watches;
 

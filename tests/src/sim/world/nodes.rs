@@ -287,7 +287,7 @@ impl World {
                 });
                 let life = self.nodes[place].life;
                 self.ends_after(0, move |world| match world.nodes[place].life == life {
-                    true => world.doom_strikes(place, doom),
+                    true => world.trigger_doom(place, doom),
                     false => Ok(()),
                 })?;
             }

@@ -35,7 +35,7 @@ impl World {
         let Some(_) = self.postponed(place, Happening::LogDone { place, life }) else { return Ok(()) };
         let doomed = self.nodes[place].doomed.take_if(|doom| doom.at == Moment::Write);
         if let Some(doom) = doomed {
-            return self.doom_strikes(place, doom);
+            return self.trigger_doom(place, doom);
         }
         let process = self.process(place);
         let mut jobs = std::mem::take(&mut process.log_running);
@@ -254,7 +254,7 @@ impl World {
         let installed = self.run_job(place, job);
         if let Some(doom) = doomed {
             self.report.saw("down in an installation");
-            self.doom_strikes(place, doom)?;
+            self.trigger_doom(place, doom)?;
             return Ok(None);
         }
         match installed {

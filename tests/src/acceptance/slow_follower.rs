@@ -1,0 +1,147 @@
+//! `slow-follower`: one follower is dead, or has a disk that stalls repeatedly. Neither may slow down the others much.
+//!
+//! Clients in a closed loop use all running nodes, including the slow one. Each round has three spans, so that other
+//! changes on the machine affect all alike: all nodes healthy, a follower dead, the same follower slow. The medians over
+//! all rounds are compared. There must be no election, because a slow disk is no reason for one (contract, issue 4).
+
+use super::closed_loop::{Load, Span};
+use super::disk;
+use super::verdict::{Verdict, mib, miss, thousands};
+use crate::cluster::{Cluster, Disks, PATIENCE, eventually};
+use crate::failure::{Outcome, ensure};
+use std::time::Duration;
+
+/// Options of the test.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The number of rounds.
+    pub rounds: u32,
+    /// How long each span is measured.
+    pub span: Duration,
+    /// The number of clients.
+    pub clients: usize,
+}
+
+const NODES: usize = 3;
+/// How much longer a sync takes on the slow disk.
+const STALL: Duration = Duration::from_millis(150);
+/// In every second round, only one in this many syncs stalls: an occasional stall is a different problem from a slow disk.
+const SOMETIMES: u32 = 4;
+/// The least share of a healthy cluster's throughput, with one follower dead or slow.
+const SHARE_LEAST: f64 = 0.8;
+/// The time before a span is measured.
+const WARM_UP: Duration = Duration::from_secs(1);
+
+/// The results of a round.
+#[derive(Debug, Clone, Copy)]
+struct Round {
+    sound: Span,
+    dead: Span,
+    slow: Span,
+}
+
+/// Runs the test, and returns its measurements.
+pub async fn run(options: &Options) -> Outcome<Verdict> {
+    disk::require_real()?;
+    let mut cluster = Cluster::start_on(Disks::Faulty, NODES, &[]).await?;
+    let outcome = measure_and_judge(&mut cluster, options).await;
+    cluster.explain(outcome)
+}
+
+async fn measure_and_judge(cluster: &mut Cluster, options: &Options) -> Outcome<Verdict> {
+    let all: Vec<usize> = (0..NODES).collect();
+    let leader = cluster.wait_for_leader(&all).await?;
+    let victim = (leader + 1) % NODES;
+    let living: Vec<usize> = all.iter().copied().filter(|node| *node != victim).collect();
+    let term = term(cluster, leader).await?;
+    println!(
+        "{NODES} nodes, {} clients in a closed loop, {} rounds of spans of {:?}; the leader is node {leader}, the \
+         victim node {victim}",
+        options.clients, options.rounds, options.span
+    );
+    let mut rounds = Vec::new();
+    for number in 0..options.rounds {
+        let sound = span(cluster, &all, options, number).await?;
+        cluster.kill(victim)?;
+        let dead = span(cluster, &living, options, number).await?;
+        cluster.restart(victim)?;
+        cluster.wait_until_ready(victim).await?;
+        catch_up(cluster).await?;
+        match number.is_multiple_of(2) {
+            true => cluster.disk(victim).stall(STALL)?,
+            false => cluster.disk(victim).stall_sometimes(STALL, SOMETIMES)?,
+        }
+        let slow = span(cluster, &all, options, number).await?;
+        let lag = lag(cluster, leader, victim).await?;
+        cluster.disk(victim).heal()?;
+        catch_up(cluster).await?;
+        println!(
+            "  {number}: healthy {:.0}/s (slowest {} ms), one dead {:.0}/s ({} ms), one slow {:.0}/s ({} ms), {} \
+             entries behind; leader {}, victim {}",
+            sound.per_second,
+            sound.slowest.as_millis(),
+            dead.per_second,
+            dead.slowest.as_millis(),
+            slow.per_second,
+            slow.slowest.as_millis(),
+            thousands(lag),
+            mib(cluster.process(leader).resident_bytes()?),
+            mib(cluster.process(victim).resident_bytes()?),
+        );
+        rounds.push(Round { sound, dead, slow });
+        for node in &all {
+            let now = self::term(cluster, *node).await?;
+            ensure(now == term, || {
+                format!("node {node} moved from term {term} to {now}: an election without a reason")
+            })?;
+        }
+    }
+    Ok(judge(&rounds))
+}
+
+fn judge(rounds: &[Round]) -> Verdict {
+    let sound = median(rounds, |round| round.sound.per_second);
+    let dead = median(rounds, |round| round.dead.per_second) / sound;
+    let slow = median(rounds, |round| round.slow.per_second) / sound;
+    let figures = format!(
+        "{sound:.0} writes/s when healthy, {dead:.2} of it with one dead, {slow:.2} with one slow, 0 elections"
+    );
+    let misses = [(dead, "one follower dead"), (slow, "one follower slow")].map(|(share, what)| {
+        miss(share >= SHARE_LEAST, || {
+            format!("with {what}, the throughput is less than {SHARE_LEAST} of a healthy cluster's")
+        })
+    });
+    Verdict::of(figures, misses)
+}
+
+async fn span(cluster: &Cluster, at: &[usize], options: &Options, seed: u32) -> Outcome<Span> {
+    let addresses: Vec<String> = at.iter().map(|node| cluster.address(*node).to_string()).collect();
+    let mut load = Load::start(&addresses, options.clients, seed.into());
+    let measured = load.measure(WARM_UP, options.span).await?;
+    load.finish().await?;
+    Ok(measured)
+}
+
+async fn term(cluster: &Cluster, node: usize) -> Outcome<u64> {
+    eventually("a node to report its term", PATIENCE, async || {
+        Ok(cluster.look(node).await?.map(|seen| seen.term))
+    })
+    .await
+}
+
+async fn catch_up(cluster: &Cluster) -> Outcome<()> {
+    cluster.wait_until_digests_agree().await.map(|_| ())
+}
+
+/// How many entries the slow node's store is behind.
+async fn lag(cluster: &Cluster, leader: usize, victim: usize) -> Outcome<u64> {
+    let applied = async |node| Ok(cluster.look(node).await?.map_or(0, |seen| seen.store.applied_index));
+    let (behind, ahead) = (applied(victim).await?, applied(leader).await?);
+    Ok(ahead.saturating_sub(behind))
+}
+
+fn median(rounds: &[Round], figure: impl Fn(&Round) -> f64) -> f64 {
+    let mut figures: Vec<f64> = rounds.iter().map(figure).collect();
+    figures.sort_by(f64::total_cmp);
+    figures[figures.len() / 2]
+}

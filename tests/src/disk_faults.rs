@@ -1,0 +1,99 @@
+//! Disks that limp: controls a node's disk while the node is running, without its knowledge.
+//!
+//! The node is the same binary that ships. A library loaded into it (`tests/disk-faults`) replaces the C library's functions
+//! that sync and write. If it cannot be built or loaded, the test fails, because without it the test would prove nothing.
+
+use crate::binary;
+use crate::failure::{Context, Outcome};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// A node's disk.
+#[derive(Debug, Clone)]
+pub struct FaultyDisk {
+    file: PathBuf,
+}
+
+/// Linux error numbers, the same on all architectures.
+const EIO: u32 = 5;
+const ENOSPC: u32 = 28;
+
+impl FaultyDisk {
+    /// The disk with the data directory `data`, of a process that was started with [`environment`].
+    pub fn of(data: &Path) -> FaultyDisk {
+        FaultyDisk { file: data.with_extension("disk") }
+    }
+
+    /// From now on, every sync takes `stall` longer.
+    pub fn stall(&self, stall: Duration) -> Outcome<()> {
+        self.tell(&format!("sync_stall_ms {}\n", stall.as_millis()))
+    }
+
+    /// From now on, one in `every` syncs takes `stall` longer.
+    pub fn stall_sometimes(&self, stall: Duration, every: u32) -> Outcome<()> {
+        self.tell(&format!("sync_stall_ms {}\nsync_stall_every {every}\n", stall.as_millis()))
+    }
+
+    /// From now on, every sync fails with an I/O error.
+    pub fn fail_syncs(&self) -> Outcome<()> {
+        self.tell(&format!("sync_fails {EIO}\n"))
+    }
+
+    /// From now on, every write fails because no space is left.
+    pub fn fill(&self) -> Outcome<()> {
+        self.tell(&format!("write_fails {ENOSPC}\n"))
+    }
+
+    /// From now on, every write fails with an I/O error.
+    pub fn fail_writes(&self) -> Outcome<()> {
+        self.tell(&format!("write_fails {EIO}\n"))
+    }
+
+    /// From now on, the old content of files is recorded before each write until it is synced, so that a power loss can be
+    /// simulated ([`FaultyDisk::records`]).
+    pub fn keep_before(&self) -> Outcome<()> {
+        self.tell("keeps_before 1\n")
+    }
+
+    /// Like [`FaultyDisk::keep_before`], for a process that is started from now on with an empty data directory. It ends at its
+    /// `call`th write, truncation or sync. Names are recorded, too.
+    pub fn keep_before_until(&self, call: u64) -> Outcome<()> {
+        let names = self.records().with_extension("names");
+        let _ = std::fs::remove_dir_all(&names); // there may be none
+        std::fs::create_dir(&names).context(format!("create {}", names.display()))?;
+        self.tell(&format!("keeps_before 1\nkeeps_names 1\nends_at_call {call}\n"))
+    }
+
+    /// A process started from now on fails at its `call`th write, truncation or sync, and only there.
+    pub fn fail_at(&self, call: u64) -> Outcome<()> {
+        self.tell(&format!("fails_at_call {call}\n"))
+    }
+
+    /// The file with these records; see [`crate::nemesis::power`].
+    pub fn records(&self) -> PathBuf {
+        self.file.with_extension("before")
+    }
+
+    /// From now on, the wall clock of the process is off by `ms` milliseconds.
+    pub fn shift_wall_clock(&self, ms: i64) -> Outcome<()> {
+        self.tell(&format!("wall_clock_ms {ms}\n"))
+    }
+
+    /// From now on, the disk works normally. A stall that has already begun still takes its full time.
+    pub fn heal(&self) -> Outcome<()> {
+        self.tell("")
+    }
+
+    fn tell(&self, order: &str) -> Outcome<()> {
+        // The file is replaced atomically, because the process may read it at any time.
+        let draft = self.file.with_extension("disk-draft");
+        std::fs::write(&draft, order).context(format!("write {}", draft.display()))?;
+        std::fs::rename(&draft, &self.file).context(format!("put {} in place", self.file.display()))
+    }
+}
+
+/// The environment of a process on `data` whose disk can be controlled.
+pub fn environment(data: &Path) -> Outcome<Vec<(String, PathBuf)>> {
+    let library = binary::disk_faults()?;
+    Ok(vec![("LD_PRELOAD".into(), library), ("BALSA_TEST_DISK_FAULTS".into(), FaultyDisk::of(data).file)])
+}

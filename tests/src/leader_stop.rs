@@ -1,0 +1,71 @@
+//! Stops the leader of a cluster that this process started, and restarts it.
+
+use crate::cluster::{Cluster, PATIENCE};
+use crate::failure::{Failure, Outcome, ensure};
+use balsa_client::failover::{Plan, Striker};
+use balsa_wire::cluster::Member;
+use rustix::process::Signal;
+
+/// How a node is stopped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum How {
+    /// kill -9.
+    Kill,
+    /// SIGTERM: it hands over leadership, answers pending requests, and ends.
+    Terminate,
+}
+
+/// A [`Striker`] for a [`Cluster`].
+#[derive(Debug)]
+pub struct LeaderStopper<'a> {
+    cluster: &'a mut Cluster,
+    how: How,
+}
+
+impl<'a> LeaderStopper<'a> {
+    /// Creates a stopper for the nodes of `cluster`.
+    pub fn new(cluster: &'a mut Cluster, how: How) -> LeaderStopper<'a> {
+        LeaderStopper { cluster, how }
+    }
+
+    fn find(&self, leader: &Member) -> Outcome<usize> {
+        let found =
+            (0..self.cluster.size()).find(|node| self.cluster.address(*node) == leader.client_address);
+        found.ok_or_else(|| {
+            Failure(format!("the leader's address {} belongs to no node", leader.client_address))
+        })
+    }
+
+    async fn hit(&mut self, leader: &Member) -> Outcome<()> {
+        let node = self.find(leader)?;
+        match self.how {
+            How::Kill => self.cluster.kill(node),
+            How::Terminate => self.cluster.process(node).signal(Signal::TERM),
+        }
+    }
+
+    async fn bring_back(&mut self, leader: &Member) -> Outcome<()> {
+        let node = self.find(leader)?;
+        if self.how == How::Terminate {
+            let status = self.cluster.process(node).wait_for_end(PATIENCE).await?;
+            ensure(status.success(), || format!("node {node} ended with {status} on SIGTERM"))?;
+        }
+        self.cluster.restart(node)?;
+        self.cluster.wait_until_ready(node).await
+    }
+}
+
+impl Striker for LeaderStopper<'_> {
+    async fn strike(&mut self, leader: &Member) -> Result<(), String> {
+        self.hit(leader).await.map_err(|Failure(why)| why)
+    }
+
+    async fn heal(&mut self, leader: &Member) -> Result<(), String> {
+        self.bring_back(leader).await.map_err(|Failure(why)| why)
+    }
+}
+
+/// A plan of the failover test for all nodes of a cluster.
+pub fn plan(cluster: &Cluster) -> Plan {
+    Plan::new((0..cluster.size()).map(|node| cluster.address(node).to_string()))
+}

@@ -1,0 +1,149 @@
+//! Checks an era: the recorded operations must be linearizable, watchers must have received the actual changes, each of the
+//! lock's tokens must have had one holder, and all nodes must have the same state.
+//!
+//! The watchers' events are part of the history, too, because they tell which value a key had at a revision. This helps to
+//! find which write of unknown outcome created a revision, and is checked against the replay of all others.
+
+use super::clients::watchers::{Heard, PREFIX};
+use super::clients::{Clients, Recorded, keys, read_at};
+use crate::cluster::Cluster;
+use crate::failure::{Context, Failure, Outcome, ensure};
+use balsa_check::history::Text;
+use balsa_check::json_lines::write_all;
+use balsa_check::watch::{Changes, Watcher, Wrong};
+use balsa_check::{History, Kind, Operation, Outcome as Known, Verdict, check, locks, picture, replay};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+/// In the history, the final reads have client numbers from here on, and all events of watchers have this one.
+const READERS: u64 = 1_000;
+const WATCHER: u64 = 2_000;
+
+/// The results of a successful check.
+#[derive(Clone, Debug)]
+pub struct Verified {
+    /// The number of operations checked.
+    pub operations: usize,
+    /// The number of writes among them whose outcome is unknown.
+    pub unknown: usize,
+    /// How many times the lock was acquired.
+    pub holders: usize,
+    /// The number of changes that watchers received.
+    pub heard: usize,
+    /// The index at which all nodes are.
+    pub index: u64,
+    /// Their digest at this index.
+    pub digest: String,
+}
+
+/// Stops the load, reads all keys at all nodes, and checks everything. If the history is wrong, or if `keep` is set, it is
+/// saved in `folder` for `balsa check`.
+pub async fn verify(
+    cluster: &Cluster,
+    clients: Clients,
+    folder: &Path,
+    name: &str,
+    keep: bool,
+) -> Outcome<Verified> {
+    let began = clients.began();
+    let Recorded { mut operations, held, fenced, watchers } = clients.finish().await?;
+    for node in cluster.running() {
+        for key in keys() {
+            operations.push(read_at(cluster.address(node), READERS + node as u64, &key, began).await?);
+        }
+    }
+    let (index, digest) = cluster.wait_until_digests_agree().await?;
+    let unknown = operations.iter().filter(|one| one.is_write() && one.counts() && !one.is_decided()).count();
+    let revision = cluster.look(cluster.running()[0]).await?.map_or(0, |seen| seen.store.revision);
+    let last = operations.iter().flat_map(|one| [one.revision, one.key_revision]).flatten().max();
+    ensure(last <= Some(revision), || {
+        format!("a client was told revision {last:?}, but the nodes are at {revision}")
+    })?;
+    let watched = watchers.finish(revision).await?;
+    let verified = operations.iter().filter(|one| one.counts()).count();
+    operations.extend(as_reads(&watched));
+    let history = History { from_revision: 0, operations };
+    if keep {
+        write(&history, folder, name)?;
+    }
+    let changes = verify_history(&history, folder, name)?;
+    locks::check(&held, &fenced).map_err(|wrong| Failure(format!("the lock: {wrong}")))?;
+    let mut heard = 0;
+    for (number, watcher) in watched.iter().enumerate() {
+        verify_watcher(&changes, watcher).map_err(|wrong| Failure(format!("watcher {number}: {wrong}")))?;
+        heard += watcher.iter().filter(|heard| matches!(heard, Heard::Change { .. })).count();
+    }
+    Ok(Verified { operations: verified, unknown, holders: held.len(), heard, index, digest })
+}
+
+/// The main check: replays all operations in the order of their revisions, which must agree with real time. It fails if an
+/// acknowledged write was lost, applied twice, or seen by one read but not by a later one.
+fn verify_history(history: &History, folder: &Path, name: &str) -> Outcome<Changes<Text, Text>> {
+    let verdict = match check(history) {
+        Verdict::Linearizable { .. } if replay::is_possible(history) => match replay::changes(history) {
+            Ok(changes) => return Ok(changes),
+            Err(verdict) => verdict,
+        },
+        verdict => verdict,
+    };
+    let (why, drawn) = match verdict {
+        Verdict::Linearizable { .. } => ("not every answer contained its revision".to_string(), None),
+        Verdict::Undecided(why) => {
+            (format!("it could not be determined whether the history is linearizable: {why}"), None)
+        }
+        Verdict::Violation(violation) => {
+            let drawn = picture::html(history, &violation);
+            (format!("not linearizable: {}", violation.why), Some(drawn))
+        }
+    };
+    let path = write(history, folder, name)?;
+    if let Some(drawn) = drawn {
+        let path = folder.join(format!("{name}.html"));
+        std::fs::write(&path, drawn).context(format!("write {}", path.display()))?;
+    }
+    Err(Failure(format!("{why}; the history is in {}", path.display())))
+}
+
+/// The watchers' events as reads at exactly these revisions; each change once, at the time it was first received.
+fn as_reads(watched: &[Vec<Heard>]) -> impl Iterator<Item = Operation> {
+    let mut first: BTreeMap<(u64, &Text, &Option<Text>), u64> = BTreeMap::new();
+    for heard in watched.iter().flatten() {
+        if let Heard::Change { revision, key, value, at_ns } = heard {
+            let first_ns = first.entry((*revision, key, value)).or_insert(*at_ns);
+            *first_ns = (*first_ns).min(*at_ns);
+        }
+    }
+    first.into_iter().map(|((revision, key, value), at_ns)| Operation {
+        client: WATCHER,
+        kind: Kind::Get { key: key.clone(), value: value.clone() },
+        condition: None,
+        call_ns: 0, // the change may be much older than the event
+        return_ns: Some(at_ns),
+        outcome: Known::Ok,
+        revision: Some(revision),
+        key_revision: Some(value.as_ref().map_or(0, |_| revision)),
+    })
+}
+
+fn verify_watcher(changes: &Changes<Text, Text>, heard: &[Heard]) -> Result<(), Wrong> {
+    let wants = |key: &Text, _: bool| key.starts_with(PREFIX);
+    let mut watcher = Watcher::new(0);
+    for one in heard {
+        match one {
+            Heard::Compacted(oldest) => watcher = Watcher::new(*oldest),
+            Heard::Change { revision, key, value, .. } => {
+                watcher.event(changes, wants, *revision, key, value.as_ref())?;
+            }
+            Heard::End(revision) => watcher.end(changes, wants, *revision)?,
+            Heard::Progress(revision) => watcher.progress(changes, wants, *revision)?,
+            Heard::Broke => watcher.broke(),
+        }
+    }
+    Ok(())
+}
+
+fn write(history: &History, folder: &Path, name: &str) -> Outcome<PathBuf> {
+    let path = folder.join(format!("{name}.jsonl"));
+    std::fs::write(&path, write_all(history)).context(format!("write {}", path.display()))?;
+    Ok(path)
+}

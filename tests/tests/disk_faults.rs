@@ -1,0 +1,252 @@
+//! Real processes on faulty disks: one node's slow disk must not cause an election, unless it is the leader's.
+
+use balsa_tests::cluster::{Cluster, Disks, PATIENCE, eventually};
+use balsa_tests::failure::Outcome;
+use balsa_tests::http::Ask;
+use balsa_wire::cluster::Role;
+use balsa_wire::kv::Item;
+use rustix::process::Signal;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+const NODES: usize = 3;
+/// An election timeout above the stalls that a busy machine causes by itself, and below those that these tests inject.
+const TIMEOUTS: [&str; 4] = ["--election-timeout-ms", "2000", "--request-timeout-ms", "20000"];
+
+/// Puts `/{prefix}-{number}` to each node in turn. All writes must be acknowledged.
+async fn write(cluster: &Cluster, at: &[usize], prefix: &str, count: usize) -> Outcome<()> {
+    for number in 0..count {
+        let (key, body) = (format!("/{prefix}-{number}"), format!("{{\"value\":{number}}}"));
+        cluster.ask_well(at[number % at.len()], Ask::put(&key, &body)).await?;
+    }
+    Ok(())
+}
+
+async fn verify(cluster: &Cluster, at: &[usize], prefix: &str, count: usize) -> Outcome<()> {
+    for number in 0..count {
+        let key = format!("/{prefix}-{number}");
+        let item: Item = cluster.ask_well(at[number % at.len()], Ask::get(&key)).await?.json()?;
+        assert_eq!((item.json::<usize>().ok(), item.version), (Some(number), 1), "{key}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_whose_syncs_stall_causes_no_election_and_costs_no_write() -> Outcome<()> {
+    let cluster = Cluster::start_on(Disks::Faulty, NODES, &TIMEOUTS).await?;
+    let all = [0, 1, 2];
+    let leader = cluster.wait_for_leader(&all).await?;
+    let term = cluster.look(leader).await?.map(|seen| seen.term);
+    let slow = (leader + 1) % NODES;
+    // Longer than any election timeout: a node that waits for its disk must not conclude that its leader is silent.
+    let stall = Duration::from_millis(4_500);
+    cluster.disk(slow).stall(stall)?;
+    let started = Instant::now();
+    write(&cluster, &all, "slow", 60).await?;
+    let took = started.elapsed();
+    assert!(took < 10 * stall, "60 writes took {took:?}: they waited for the slow disk");
+    // Its disk really stalls: it does not apply what the disk has not confirmed.
+    let behind = cluster.look(slow).await?.map_or(0, |seen| seen.store.applied_index);
+    let ahead = cluster.look(leader).await?.map_or(0, |seen| seen.store.applied_index);
+    assert!(behind < ahead, "the slow node is at {behind}, the leader at {ahead}: its disk is not slow");
+    cluster.disk(slow).heal()?;
+    cluster.wait_until_digests_agree().await?;
+    verify(&cluster, &all, "slow", 60).await?;
+    for node in all {
+        assert_eq!(
+            cluster.look(node).await?.map(|seen| seen.term),
+            term,
+            "node {node} is in a different term"
+        );
+    }
+    Ok(())
+}
+
+/// The leader waits for its disk outside its engine's turns.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_answers_reads_while_its_disk_holds_up_a_lone_write() -> Outcome<()> {
+    // Engine and clients share a thread, and the stall is too short to cost the leader its leadership.
+    let arguments =
+        ["--door-threads", "0", "--election-timeout-ms", "10000", "--request-timeout-ms", "20000"];
+    let cluster = Cluster::start_on(Disks::Faulty, NODES, &arguments).await?;
+    let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
+    write(&cluster, &[leader], "quick", 10).await?;
+    cluster.disk(leader).stall(Duration::from_secs(4))?;
+    let read = async {
+        // The other nodes receive the write at once: it is in progress.
+        eventually("another node to have the write", PATIENCE, async || {
+            let late = cluster.ask((leader + 1) % NODES, Ask::get("/late?consistency=stale")).await;
+            Ok(late.is_ok_and(|answer| answer.is_success()).then_some(()))
+        })
+        .await?;
+        cluster.ask_well(leader, Ask::get("/quick-0?consistency=stale")).await
+    };
+    tokio::select! {
+        biased;
+        written = cluster.ask_well(leader, Ask::put("/late", "{\"value\":1}")) => {
+            panic!("the write was answered before the read: {written:?}")
+        }
+        read = read => read.map(|_| ()),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_syncs_stall_is_replaced_and_nothing_is_lost() -> Outcome<()> {
+    let cluster = Cluster::start_on(Disks::Faulty, NODES, &["--request-timeout-ms", "20000"]).await?;
+    let all = [0, 1, 2];
+    let leader = cluster.wait_for_leader(&all).await?;
+    write(&cluster, &all, "before", 20).await?;
+    cluster.disk(leader).stall(Duration::from_secs(4))?;
+    let rest: Vec<usize> = all.into_iter().filter(|node| *node != leader).collect();
+    // The followers receive this write at once, so it commits without the leader's disk. But its answer has to wait for
+    // that.
+    let late = async { cluster.ask(rest[0], Ask::put("/while", "{\"value\":1}")).await };
+    let replaced = eventually("another leader than the one whose disk stalls", PATIENCE, async || {
+        for node in &rest {
+            if cluster.look(*node).await?.is_some_and(|seen| seen.role == Role::Leader) {
+                return Ok(Some(()));
+            }
+        }
+        Ok(None)
+    });
+    let (late, replaced) = tokio::join!(late, replaced);
+    replaced?;
+    assert!(
+        late.as_ref().is_ok_and(|answer| answer.is_success()),
+        "the outcome of a committed write is wrong: {late:?}"
+    );
+    write(&cluster, &rest, "after", 20).await?;
+    cluster.disk(leader).heal()?;
+    cluster.wait_until_digests_agree().await?;
+    verify(&cluster, &all, "before", 20).await?;
+    cluster.ask_well(rest[0], Ask::get("/while")).await?;
+    verify(&cluster, &all, "after", 20).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_single_voter_keeps_leading_through_a_short_stall() -> Outcome<()> {
+    // The stall is longer than the election timeout, and much shorter than the longest one.
+    let cluster = Cluster::start_on(Disks::Faulty, 1, &["--election-stretch-max", "20"]).await?;
+    cluster.disk(0).stall(Duration::from_secs(1))?;
+    write(&cluster, &[0], "stalled", 1).await?;
+    cluster.disk(0).heal()?;
+    write(&cluster, &[0], "healed", 1).await?;
+    assert_eq!(cluster.metric(0, "balsa_leader_changes_total").await?, 1, "there was an election");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_sync_fails_stops_and_tries_it_never_again() -> Outcome<()> {
+    let mut cluster = Cluster::start_on(Disks::Faulty, NODES, &[]).await?;
+    let all = [0, 1, 2];
+    let leader = cluster.wait_for_leader(&all).await?;
+    let sick = (leader + 1) % NODES;
+    let rest: Vec<usize> = all.into_iter().filter(|node| *node != sick).collect();
+    cluster.disk(sick).fail_syncs()?;
+    write(&cluster, &rest, "without", 20).await?;
+    let status = cluster.process(sick).wait_for_end(PATIENCE).await?;
+    assert!(!status.success(), "it ended without an error: {status}");
+    cluster.disk(sick).heal()?;
+    cluster.restart(sick)?;
+    cluster.wait_until_ready(sick).await?;
+    cluster.wait_until_digests_agree().await?;
+    verify(&cluster, &all, "without", 20).await
+}
+
+/// If a machine hangs, its kernel no longer answers, but no connection breaks. Only the silence shows it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_falls_silent_is_replaced_and_answers_nothing_stale_when_it_wakes() -> Outcome<()> {
+    let mut cluster = Cluster::start(NODES, &["--request-timeout-ms", "20000"]).await?;
+    let all = [0, 1, 2];
+    let leader = cluster.wait_for_leader(&all).await?;
+    cluster.ask_well(leader, Ask::put("/seen", "{\"value\":1}")).await?;
+    let rest: Vec<usize> = all.into_iter().filter(|node| *node != leader).collect();
+    cluster.process(leader).signal(Signal::STOP)?;
+    // The write was sent to the silent leader. With an idempotency key, it can be sent again to the next leader, and
+    // succeeds.
+    let headers = [("content-type", "application/json"), ("idempotency-key", "after")];
+    let put = Ask { headers: &headers, ..Ask::put("/after", "{\"value\":1}") };
+    cluster.ask_well(rest[0], put).await?;
+    cluster.ask_well(rest[0], Ask::put("/seen", "{\"value\":2}")).await?;
+    cluster.process(leader).signal(Signal::CONT)?;
+    let item: Item = cluster.ask_well(leader, Ask::get("/seen")).await?.json()?;
+    assert_eq!(item.json::<u64>().ok(), Some(2), "it still considered itself the leader");
+    cluster.wait_until_digests_agree().await.map(|_| ())
+}
+
+/// Large values and busy processors are no reason for an election either (hazard 45).
+#[tokio::test(flavor = "multi_thread")]
+async fn large_values_on_a_slow_disk_and_busy_processors_elect_nobody() -> Outcome<()> {
+    let cluster = Cluster::start_on(Disks::Faulty, NODES, &TIMEOUTS).await?;
+    let all = [0, 1, 2];
+    let leader = cluster.wait_for_leader(&all).await?;
+    let term = cluster.look(leader).await?.map(|seen| seen.term);
+    for node in all {
+        cluster.disk(node).stall(Duration::from_millis(400))?;
+    }
+    let busy = Arc::new(AtomicBool::new(true));
+    let hogs: Vec<_> = (0..std::thread::available_parallelism().map_or(1, usize::from))
+        .map(|_| {
+            let busy = busy.clone();
+            std::thread::spawn(move || while busy.load(Ordering::Relaxed) {})
+        })
+        .collect();
+    let value = format!("{{\"value\":\"{}\"}}", "x".repeat((1 << 20) - 16));
+    let written = async {
+        for number in 0..8 {
+            let paths = all.map(|node| format!("/large-{number}-{node}"));
+            let puts = all.map(|node| cluster.ask_well(node, Ask::put(&paths[node], &value)));
+            let [a, b, c] = puts;
+            let (a, b, c) = tokio::join!(a, b, c);
+            a.and(b).and(c)?;
+        }
+        Ok(())
+    };
+    let written = written.await;
+    busy.store(false, Ordering::Relaxed);
+    hogs.into_iter().for_each(|hog| hog.join().expect("a loop that ends"));
+    written?;
+    for node in all {
+        cluster.disk(node).heal()?;
+    }
+    cluster.wait_until_digests_agree().await?;
+    for node in all {
+        assert_eq!(
+            cluster.look(node).await?.map(|seen| seen.term),
+            term,
+            "node {node} is in a different term"
+        );
+    }
+    Ok(())
+}
+
+/// No client writes, so only the disk probe can notice.
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_and_hung_disks_show_in_status_readiness_and_the_log() -> Outcome<()> {
+    let mut cluster = Cluster::start_on(Disks::Faulty, NODES, &TIMEOUTS).await?;
+    cluster.wait_until_all_are_ready().await?;
+    let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
+    let (slow, hung) = ((leader + 1) % NODES, (leader + 2) % NODES);
+    cluster.disk(slow).stall(Duration::from_millis(300))?;
+    cluster.disk(hung).stall(Duration::from_secs(600))?;
+    let faults = [format!("slot {slow} at "), format!("slot {hung} at ")];
+    eventually("one warning for each disk", Duration::from_secs(30), async || {
+        let log = cluster.process(leader).said();
+        let warnings =
+            |fault: &String| log.lines().filter(|it| it.contains("WARN") && it.contains(fault)).count();
+        Ok(faults.iter().all(|fault| warnings(fault) == 1).then_some(()))
+    })
+    .await?;
+    let status = cluster.ask_well(leader, Ask::get("/v1/cluster")).await?.text();
+    for expected in [
+        format!("Slot {slow} has a slow disk"),
+        format!("Slot {hung} has a stalled disk"),
+        format!("Until slot {hung} is healthy, no other node may fail."),
+    ] {
+        assert!(status.contains(&expected), "no `{expected}` in {status}");
+    }
+    cluster.ask_well(slow, Ask::get("/readyz")).await?;
+    assert_eq!(cluster.ask(hung, Ask::get("/readyz")).await.ok().map(|answer| answer.status), Some(503));
+    Ok(())
+}
