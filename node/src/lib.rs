@@ -21,8 +21,6 @@ pub mod metrics;
 
 pub mod data_dir;
 
-pub mod status;
-
 pub mod recent;
 
 pub mod shell;

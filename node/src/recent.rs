@@ -3,10 +3,10 @@
 //! One task writes it ([`follow`]), and publishes it as a whole, so that requests never wait. Its size is fixed: about 100 KB.
 
 use crate::metrics::{Counts, LATENCY_SECONDS, Metrics};
-use crate::status::{FaultLog, Line};
 use arc_swap::ArcSwap;
 use balsa_engine::status::{MemberStatus, Phase, Status};
 use balsa_raft::NodeId;
+use balsa_status::{FaultLog, Line};
 use balsa_wire::recent::{Happening, SamplesAnswer};
 use balsa_wire::verdict::Standing;
 use std::collections::{BTreeMap, VecDeque};

@@ -22,8 +22,9 @@ use super::{Api, FORGET_TIME};
 use crate::config::Config;
 use crate::data_dir::cluster_key;
 use crate::http_call;
+use balsa_status::is_needed;
 use balsa_tls::PeerTls;
-use balsa_wire::cluster::{ClusterAnswer, Health, MembershipKind, Phase, Role};
+use balsa_wire::cluster::{ClusterAnswer, Phase, Role};
 use hyper::{Method, StatusCode};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -99,17 +100,6 @@ fn step(wanted: &Result<bool, Unsaid>, node: Option<Phase>, is_needed: bool, tim
         (Ok(false), Some(Phase::Running)) => Step::Wait,
         (Ok(false), Some(_)) => Step::Release(Released::NoMember),
     }
-}
-
-/// Whether the cluster has a quorum that it would lose without this node. Always `false` for clusters of one or two, which
-/// cannot avoid that.
-pub fn is_needed(told: &ClusterAnswer) -> bool {
-    let voters = || told.members.iter().filter(|member| member.membership == MembershipKind::Voter);
-    let others = voters().filter(|member| told.node.as_ref() != Some(&member.id));
-    let quorum = voters().count() / 2 + 1;
-    told.leader.is_some()
-        && voters().count() > 2
-        && others.filter(|member| member.health == Health::Healthy).count() < quorum
 }
 
 /// Waits until the Pod of the node with these settings may stop. After a scale-in, this means until the member has been

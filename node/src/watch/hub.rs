@@ -4,16 +4,16 @@
 //! quorum has confirmed it, the store has everything that was committed before. If the read is not confirmed, this node has
 //! lost contact with the cluster. Then all watches end, and their clients continue at other nodes.
 
-use super::cursor::{Cursor, Next};
-use super::feed::{Fed, Feed};
-use super::filter::{Filter, Interest, Interests};
-use super::ring::Ring;
 use crate::metrics::Metrics;
 use crate::shell::Handle;
 use crate::shell::Signal;
 use arc_swap::ArcSwap;
 use balsa_engine::request::{ReadError, Unavailable};
 use balsa_store::{PastError, Reader, View};
+use balsa_watch::cursor::{Cursor, Next};
+use balsa_watch::feed::{Fed, Feed};
+use balsa_watch::filter::{Filter, Interest, Interests};
+use balsa_watch::ring::Ring;
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -383,11 +383,11 @@ impl Shared {
 
 #[cfg(test)]
 mod tests {
-    use super::super::filter::Keys;
-    use super::super::ring::BATCHES_MAX;
     use super::*;
     use balsa_store::command::{self, Command, Compact, Operation, Put};
     use balsa_store::{MemoryRows, Store, StoreConfig};
+    use balsa_watch::filter::Keys;
+    use balsa_watch::ring::BATCHES_MAX;
     use bytes::Bytes;
     use std::task::{Context, Poll, Waker};
 

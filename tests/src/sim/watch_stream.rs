@@ -8,9 +8,9 @@ use super::report::Report;
 use super::watchers::{Hub, draw_filter, judge, wants};
 use crate::random::Random;
 use balsa_check::watch::{Changes, Watcher, Wrong};
-use balsa_node::watch::{Cursor, Filter, Multiplex, Revision, Step};
 use balsa_store::command::Value;
 use balsa_store::{PastError, View};
+use balsa_watch::{Cursor, Filter, Multiplex, Revision, Step};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 

@@ -3,9 +3,9 @@
 use super::network::Place;
 use crate::random::Random;
 use balsa_check::watch::{self, Changes, Wrong};
-use balsa_node::watch::{Cursor, Fed, Feed, Filter, Interests, Keys, Next, Revision, Ring, What};
 use balsa_store::command::Value;
 use balsa_store::{PastError, View};
+use balsa_watch::{Cursor, Fed, Feed, Filter, Interests, Keys, Next, Revision, Ring, What};
 use bytes::Bytes;
 
 /// A node's side, in place of the production hub.

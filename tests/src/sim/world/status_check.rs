@@ -6,8 +6,7 @@
 
 use super::*;
 use balsa_engine::status::Status;
-use balsa_node::kubernetes::pre_stop;
-use balsa_node::status::{FaultLog, Line, describe, diagnostics};
+use balsa_status::{FaultLog, Line, describe, diagnostics, is_needed};
 use balsa_wire::cluster::StoreState;
 use balsa_wire::verdict::{self, Tone, Verdict};
 
@@ -158,7 +157,7 @@ impl Settled {
                     claim(Action::ReplaceDisk(finding.slots[0] as Place), &step.text);
                 }
             }
-            if seen.leader.is_some() && !pre_stop::is_needed(&seen) {
+            if seen.leader.is_some() && !is_needed(&seen) {
                 claim(Action::Stop(vec![place]), "pre-stop need not wait");
             }
             if verdict.tone == Tone::Bad {

@@ -1,8 +1,8 @@
 //! The writer of the ring: follows the store's published states and prepares their changes.
 
-use super::event::{Event, What};
-use super::filter::{Interests, Wanted};
-use super::ring::{BATCHES_MAX, Batch, Item, Ring};
+use crate::event::{Event, What};
+use crate::filter::{Interests, Wanted};
+use crate::ring::{BATCHES_MAX, Batch, Item, Ring};
 use balsa_store::{Change, Changed, PastError, View};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl Feed {
 
     /// Whether half of the ring has been replaced since this last returned `true`. Watchers that have slept meanwhile must
     /// then move on, or the ring leaves them behind.
-    pub(super) fn is_half_on(&mut self) -> bool {
+    pub fn is_half_on(&mut self) -> bool {
         let (batches, bytes) = self.since_half;
         let is_half_on = batches >= BATCHES_MAX / 2 || bytes >= RING_BYTES_MAX / 2;
         if is_half_on {

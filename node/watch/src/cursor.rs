@@ -2,9 +2,9 @@
 //!
 //! Pure: when the cursor needs history, its owner calls [`Cursor::read_history`], on a thread that may read the disk.
 
-use super::event::{Event, What};
-use super::filter::Filter;
-use super::ring::{Item, Ring};
+use crate::event::{Event, What};
+use crate::filter::Filter;
+use crate::ring::{Item, Ring};
 use balsa_store::{Before, Change, Changed, PastError, Scan, Values, View};
 use bytes::Bytes;
 use std::collections::VecDeque;

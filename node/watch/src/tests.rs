@@ -1,7 +1,7 @@
 //! Compares watchers with the model: however changes reach them, each gets what it wants exactly once, complete and in
 //! order.
 
-use super::{Cursor, Fed, Feed, Filter, Interests, Keys, Next, Ring, What};
+use crate::{Cursor, Fed, Feed, Filter, Interests, Keys, Next, Ring, What};
 use balsa_store::command::{self, Clear, Command, Compact, Delete, DeleteRange, Operation, Put, Value};
 use balsa_store::model::Model;
 use balsa_store::{MemoryRows, PastError, Store, StoreConfig};

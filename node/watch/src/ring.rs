@@ -3,12 +3,12 @@
 //! Each batch has a number. A batch without changes may later be extended to further revisions. A reader that comes too late
 //! finds another batch in its place, or none, and turns to history. Readers never wait, and never hold up the writer.
 
-use super::event::Event;
+use crate::event::Event;
 use arc_swap::ArcSwapOption;
 use std::sync::Arc;
 
 /// The most batches in the ring.
-pub(super) const BATCHES_MAX: usize = 256;
+pub const BATCHES_MAX: usize = 256;
 
 /// Changes that were prepared together.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub struct Batch {
     pub after: u64,
     /// up to and including this one.
     pub through: u64,
-    /// Identifies which changes were wanted; see [`Interest::generation`](super::filter::Interest::generation).
+    /// Identifies which changes were wanted; see [`Interest::generation`](crate::filter::Interest::generation).
     pub generation: u64,
     /// The changes, in order.
     pub items: Vec<Item>,
@@ -46,7 +46,7 @@ impl Item {
     }
 
     /// The approximate memory that it needs.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         match self {
             Item::Event(event) => event.bytes(),
             Item::Clear(_) | Item::Large(_) => 0,
@@ -89,11 +89,11 @@ impl Ring {
         None
     }
 
-    pub(super) fn put(&self, batch: Batch) {
+    pub(crate) fn put(&self, batch: Batch) {
         self.slot(batch.seq).store(Some(Arc::new(batch)));
     }
 
-    pub(super) fn drop_one(&self, seq: u64) {
+    pub(crate) fn drop_one(&self, seq: u64) {
         self.slot(seq).store(None);
     }
 

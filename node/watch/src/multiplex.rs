@@ -8,9 +8,9 @@
 //! told <= revision <= cursor      above the cursor, the client would miss events; below what it was told, it would get them twice
 //! ```
 
-use super::cursor::{Cursor, Next};
-use super::event::Event;
-use super::ring::Ring;
+use crate::cursor::{Cursor, Next};
+use crate::event::Event;
+use crate::ring::Ring;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -1,4 +1,6 @@
 //! Cluster status for operators: converts the engine's [`Status`] to the API's types, and logs faults that last.
+//!
+//! This crate is pure, so the simulator can check each claim that a node makes against the true state of the cluster.
 
 use balsa_engine::health::Impairment;
 use balsa_engine::status::{MemberStatus, Phase, Role, Status};
@@ -71,7 +73,8 @@ fn describe_member(status: &Status, member: &MemberStatus) -> Member {
     }
 }
 
-pub(crate) fn membership(voter: bool) -> MembershipKind {
+/// Returns the API's name for a voter or a learner.
+pub fn membership(voter: bool) -> MembershipKind {
     if voter { MembershipKind::Voter } else { MembershipKind::Learner }
 }
 
@@ -91,6 +94,17 @@ fn fault_of(impairment: Impairment) -> Fault {
         Impairment::Partitioned => Fault::Partitioned,
         Impairment::DiskSlow => Fault::DiskSlow,
     }
+}
+
+/// Returns whether the cluster would lose its quorum without the node that gave this answer. Always `false` for clusters of
+/// one or two voters, which cannot avoid that.
+pub fn is_needed(cluster: &ClusterAnswer) -> bool {
+    let voters = || cluster.members.iter().filter(|member| member.membership == MembershipKind::Voter);
+    let others = voters().filter(|member| cluster.node.as_ref() != Some(&member.id));
+    let quorum = voters().count() / 2 + 1;
+    cluster.leader.is_some()
+        && voters().count() > 2
+        && others.filter(|member| member.health == Health::Healthy).count() < quorum
 }
 
 /// Produces one warning for each fault that lasts, and one notice when it is over.

@@ -1,6 +1,6 @@
 //! What watchers want: which keys, and which kinds of changes.
 
-use super::ring::{Batch, Item};
+use crate::ring::{Batch, Item};
 use balsa_store::access::end_of_prefix;
 use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap};
@@ -246,8 +246,8 @@ impl Crowd {
 
 #[cfg(test)]
 mod tests {
-    use super::super::event::{Event, What};
     use super::*;
+    use crate::event::{Event, What};
 
     fn filter(keys: Keys, prev: bool) -> Filter {
         Filter { keys, puts: true, deletes: true, prev }
