@@ -2,23 +2,29 @@
 
 use crate::PACKAGES;
 use serde::Deserialize;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// An executable with tests.
+/// The tests of one top-level module of a test binary. Groups are timed separately, so that the fastest can run first.
 #[derive(Clone, Debug)]
-pub(crate) struct TestBinary {
+pub(crate) struct TestGroup {
     pub(crate) package: &'static str,
+    /// The name of the binary's target.
+    target: String,
+    /// The name of the module, or of the target for tests in its root.
     pub(crate) name: String,
+    /// The full names of the tests.
+    pub(crate) tests: Vec<String>,
     pub(crate) executable: PathBuf,
     /// The directory in which it must run: the package's.
     pub(crate) folder: PathBuf,
 }
 
-impl TestBinary {
+impl TestGroup {
     /// Whether both contain the same tests, perhaps from different trees.
-    pub(crate) fn is_as(&self, other: &TestBinary) -> bool {
-        (self.package, &self.name) == (other.package, &other.name)
+    pub(crate) fn is_as(&self, other: &TestGroup) -> bool {
+        (self.package, &self.target, &self.name) == (other.package, &other.target, &other.name)
     }
 }
 
@@ -72,17 +78,13 @@ struct Target {
 }
 
 /// Builds the tests of these packages in `tree`, or returns the compiler errors.
-pub(crate) fn build(tree: &Path, packages: &[&str]) -> Result<Vec<TestBinary>, Vec<CompileError>> {
+pub(crate) fn build(tree: &Path, packages: &[&str]) -> Result<Vec<TestGroup>, Vec<CompileError>> {
     // This finds errors in a package's library before another package's tests are built.
     build_targets("--lib", tree, packages)?;
     build_targets("--tests", tree, packages)
 }
 
-fn build_targets(
-    targets: &str,
-    tree: &Path,
-    packages: &[&str],
-) -> Result<Vec<TestBinary>, Vec<CompileError>> {
+fn build_targets(targets: &str, tree: &Path, packages: &[&str]) -> Result<Vec<TestGroup>, Vec<CompileError>> {
     let mut command = Command::new("cargo");
     command.current_dir(tree).args(["build", targets, "--locked", "--keep-going", "--message-format=json"]);
     command.args(packages.iter().flat_map(|package| ["--package", package]));
@@ -94,8 +96,7 @@ fn build_targets(
                 let Some(folder) = manifest_path.parent() else { continue };
                 let package = PACKAGES.iter().find(|package| folder.ends_with(package.folder));
                 if let Some(package) = package {
-                    let (package, folder) = (package.name, folder.to_owned());
-                    tests.push(TestBinary { package, name: target.name, executable, folder });
+                    tests.extend(groups(package.name, &target.name, &executable, folder));
                 }
             }
             Ok(Line::CompilerMessage { message }) if message.level.starts_with("error") => {
@@ -114,6 +115,29 @@ fn build_targets(
         errors.push(CompileError { places: Vec::new(), rendered });
     }
     Err(errors)
+}
+
+/// Lists the tests of a binary, grouped by top-level module.
+fn groups(package: &'static str, target: &str, executable: &Path, folder: &Path) -> Vec<TestGroup> {
+    let mut command = Command::new(executable);
+    command.args(["--list", "--format=terse"]);
+    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    assert!(output.status.success(), "{command:?}: {}", output.status);
+    let listing = String::from_utf8_lossy(&output.stdout);
+    let mut modules: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for test in listing.lines().filter_map(|line| line.strip_suffix(": test")) {
+        let module = test.split_once("::").map_or(target, |(module, _)| module);
+        modules.entry(module).or_default().push(test.to_owned());
+    }
+    let group = |(name, tests): (&str, Vec<String>)| TestGroup {
+        package,
+        target: target.to_owned(),
+        name: name.to_owned(),
+        tests,
+        executable: executable.to_owned(),
+        folder: folder.to_owned(),
+    };
+    modules.into_iter().map(group).collect()
 }
 
 impl Span {

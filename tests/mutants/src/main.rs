@@ -10,7 +10,7 @@ mod report;
 mod trial;
 mod weave;
 
-use build::TestBinary;
+use build::TestGroup;
 use clap::Parser;
 use mutant::Mutant;
 use report::{Outcome, Report};
@@ -30,7 +30,7 @@ struct Package {
     folder: &'static str,
     /// The files that are changed: names, or patterns with `*`.
     files: &'static [&'static str],
-    /// Tests that would take too long on each mutant, or whose result depends on the disk.
+    /// Test modules that would take too long on each mutant, or whose result depends on the disk.
     left_out: &'static [&'static str],
 }
 
@@ -176,14 +176,11 @@ impl Workshop<'_> {
             let test = tests.iter().find(|test| test.is_as(&trial.test))?;
             Some(trial.clone().of(test.clone()))
         });
-        Ok(judge(&trials.collect::<Vec<_>>(), None))
+        Ok(first_failure(&trials.collect::<Vec<_>>(), None))
     }
 
     /// Builds all of these mutants at once, except those that do not compile. Returns the tests, and the mutants in them.
-    fn build_all(
-        &self,
-        mut mutants: Vec<(u32, &Mutant)>,
-    ) -> Result<(Vec<TestBinary>, BTreeSet<u32>), String> {
+    fn build_all(&self, mut mutants: Vec<(u32, &Mutant)>) -> Result<(Vec<TestGroup>, BTreeSet<u32>), String> {
         let packages: Vec<&str> = PACKAGES.iter().map(|package| package.name).collect();
         loop {
             let woven = self.weave(&mutants)?;
@@ -256,17 +253,17 @@ impl Workshop<'_> {
     }
 }
 
-/// Whether these tests are run on each mutant.
-fn judges(test: &TestBinary) -> bool {
+/// Returns whether this group of tests is run on each mutant.
+fn is_selected(test: &TestGroup) -> bool {
     let package = PACKAGES.iter().find(|package| package.name == test.package);
     package.is_some_and(|package| !package.left_out.contains(&test.name.as_str()))
 }
 
 /// The trials of each package, the fastest first. All tests must pass without a mutant; otherwise, they would seem to catch
 /// every mutant.
-fn measure(tests: Vec<TestBinary>) -> Result<Vec<Trial>, String> {
+fn measure(tests: Vec<TestGroup>) -> Result<Vec<Trial>, String> {
     let mut trials = Vec::new();
-    for test in tests.into_iter().filter(judges) {
+    for test in tests.into_iter().filter(is_selected) {
         let name = format!("{} of {}", test.name, test.package);
         let trial = Trial::new(test).measured().ok_or(format!("without a mutant, the tests {name} fail"))?;
         println!("{name}: {:.2} s", trial.healthy.as_secs_f64());
@@ -277,7 +274,7 @@ fn measure(tests: Vec<TestBinary>) -> Result<Vec<Trial>, String> {
 }
 
 /// The first result other than a pass.
-fn judge<'a>(trials: impl IntoIterator<Item = &'a Trial>, mutant: Option<u32>) -> Outcome {
+fn first_failure<'a>(trials: impl IntoIterator<Item = &'a Trial>, mutant: Option<u32>) -> Outcome {
     let outcomes = trials.into_iter().map(|trial| trial.run(mutant).0);
     outcomes.into_iter().find(|outcome| *outcome != Outcome::Missed).unwrap_or(Outcome::Missed)
 }
@@ -295,7 +292,7 @@ fn try_all(
         while until.is_none_or(|until| Instant::now() < until) {
             let Some((number, mutant)) = left.lock().unwrap().next() else { break };
             let own = trials.iter().filter(|trial| trial.test.package == mutant.package);
-            let outcome = judge(own, Some(number));
+            let outcome = first_failure(own, Some(number));
             let (report, saved) = &mut *report.lock().unwrap();
             if outcome == Outcome::Missed {
                 println!("missed: {}", mutant.key);

@@ -1,6 +1,6 @@
 //! Runs tests on a mutant, until one fails or takes much longer than it should.
 
-use crate::build::TestBinary;
+use crate::build::TestGroup;
 use crate::report::Outcome;
 use crate::weave::CHOICE;
 use std::os::unix::process::ExitStatusExt;
@@ -18,7 +18,7 @@ const TURN: Duration = Duration::from_millis(2);
 /// Tests, and how much processor time they may use.
 #[derive(Clone, Debug)]
 pub(crate) struct Trial {
-    pub(crate) test: TestBinary,
+    pub(crate) test: TestGroup,
     cpu_seconds_max: u64,
     /// How long they took without a mutant.
     pub(crate) healthy: Duration,
@@ -26,12 +26,12 @@ pub(crate) struct Trial {
 
 impl Trial {
     /// For tests that have not been measured yet.
-    pub(crate) fn new(test: TestBinary) -> Trial {
+    pub(crate) fn new(test: TestGroup) -> Trial {
         Trial { test, cpu_seconds_max: 120, healthy: Duration::ZERO }
     }
 
     /// The same limits for other tests.
-    pub(crate) fn of(self, test: TestBinary) -> Trial {
+    pub(crate) fn of(self, test: TestGroup) -> Trial {
         Trial { test, ..self }
     }
 
@@ -48,6 +48,7 @@ impl Trial {
         let mut command = Command::new("sh");
         command.args(["-c", limited, &self.cpu_seconds_max.to_string(), &MEMORY_KIB_MAX.to_string()]);
         command.arg(&self.test.executable).arg("--test-threads=1").current_dir(&self.test.folder);
+        command.arg("--exact").args(&self.test.tests);
         // Stop at the first failure. This option needs a nightly toolchain, or the variable below.
         command
             .args(["-Zunstable-options", "--fail-fast"])

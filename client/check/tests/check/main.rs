@@ -1,0 +1,5 @@
+//! Integration tests of the linearizability checker.
+
+mod by_hand;
+mod laws;
+mod testdata;

@@ -1,0 +1,358 @@
+//! Failing calls: the log stops, or reports that it did nothing, and a restart finds everything that was acknowledged
+//! (hazards 38, 43).
+
+use crate::support::{
+    IDENTITY, Model, SEGMENT_BYTES, Step, config, folder, open, path, prepare, run, script, tell,
+};
+use balsa_log::files::sim::{Fault, OpKind, SplitMix};
+use balsa_log::{Log, LogConfig, LogError, LogStart, LogWrite, SimDisk};
+use std::io::ErrorKind;
+
+/// Restarts after a fault and checks the contents.
+fn restart(disk: &SimDisk, mut model: Model, created: bool, seed: Option<u64>, context: &str) {
+    disk.clear_faults();
+    match seed {
+        None => disk.crash(),
+        Some(seed) => {
+            let mut random = SplitMix::new(seed);
+            disk.power_loss(&mut || random.next_u64());
+        }
+    }
+    if !created && !Log::exists(&folder(disk)).unwrap() {
+        model.create(disk).unwrap_or_else(|error| panic!("{context}: create again: {error}"));
+        return;
+    }
+    let (mut log, recovered) = open(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
+    model.recovered(&recovered, context);
+    model.step(&mut log, Step::Append(2, 50)).unwrap();
+    model.step(&mut log, Step::Mark).unwrap();
+    // The data of a failed sync could still be read, and has been acknowledged since, so it must not have been only in
+    // the page cache (found by the simulator, seed 19 of its time).
+    drop(log);
+    disk.power_loss(&mut || 0);
+    let (_, recovered) = open(disk).unwrap_or_else(|error| panic!("{context}: once more: {error}"));
+    model.recovered(&recovered, context);
+}
+
+#[test]
+fn each_call_fails_once() {
+    let total = {
+        let disk = SimDisk::new();
+        run(&disk, &script()).2.unwrap();
+        disk.counters().total
+    };
+    for nth in 1..=total {
+        for seed in [None, Some(nth), Some(nth + 1000)] {
+            let disk = SimDisk::new();
+            disk.fail_at(nth);
+            let (mut model, log, result) = run(&disk, &script());
+            let context = format!("call {nth}, seed {seed:?}");
+            let error = result.expect_err(&context);
+            assert!(matches!(error, LogError::Io { .. }), "{context}: {error}");
+            let created = log.is_some();
+            if let Some(mut log) = log {
+                // Either it accepts nothing more, or it continues as if nothing had happened.
+                let next = model.step(&mut log, Step::Append(1, 20));
+                let synced = model.step(&mut log, Step::Sync);
+                match next {
+                    Ok(()) => synced.unwrap(),
+                    Err(LogError::Poisoned(_)) => {
+                        assert!(matches!(synced, Err(LogError::Poisoned(_))), "{context}: {synced:?}");
+                        assert!(matches!(log.mark(), Err(LogError::Poisoned(_))), "{context}");
+                        assert!(matches!(log.next_segment(), Err(LogError::Poisoned(_))), "{context}");
+                    }
+                    Err(error) => panic!("{context}: {error}"),
+                }
+            }
+            restart(&disk, model, created, seed, &context);
+        }
+    }
+    tell("each call fails once", total * 3);
+}
+
+#[test]
+fn torn_writes() {
+    for bytes in [0, 1, 511, 512, 513, 4096, 4097, 6000] {
+        for nth in 1..30 {
+            let disk = SimDisk::new();
+            let mut writes = 0;
+            disk.set_hook(move |op| {
+                writes += u64::from(op.kind == OpKind::Write);
+                if op.kind == OpKind::Write && writes == nth { Fault::Tear(bytes) } else { Fault::None }
+            });
+            let (model, log, result) = run(&disk, &script());
+            result.expect_err("a torn write");
+            restart(
+                &disk,
+                model.clone(),
+                log.is_some(),
+                (nth % 2 == 0).then_some(nth),
+                &format!("write {nth}"),
+            );
+        }
+    }
+    tell("torn writes", 8 * 29);
+}
+
+#[test]
+fn a_failed_fsync_is_never_tried_again() {
+    let disk = SimDisk::new();
+    let (mut model, log, _) = run(&disk, &[]);
+    let mut log = log.unwrap();
+    model.step(&mut log, Step::Append(1, 100)).unwrap();
+    disk.set_hook(|op| match op.kind {
+        OpKind::Sync => Fault::Fail(ErrorKind::Other),
+        _ => Fault::None,
+    });
+    assert!(log.failure().is_none());
+    assert!(matches!(log.sync(), Err(LogError::Io { doing: "sync", .. })));
+    assert!(log.failure().is_some_and(|why| why.contains("sync")));
+    disk.clear_faults();
+    let syncs = disk.counters().syncs;
+    assert!(matches!(log.sync(), Err(LogError::Poisoned(_))));
+    assert!(matches!(log.append(&LogWrite::default()), Err(LogError::Poisoned(_))));
+    assert!(matches!(log.mark(), Err(LogError::Poisoned(_))));
+    let beyond = LogStart { index: log.last_index(), ..LogStart::default() };
+    assert!(matches!(log.release(&beyond), Err(LogError::Poisoned(_))));
+    assert_eq!(disk.counters().syncs, syncs);
+}
+
+/// Appends entries until the disk is full, and checks that the refusal changes nothing.
+fn fill(disk: &SimDisk, model: &mut Model, log: &mut Log) {
+    loop {
+        let before = model.clone();
+        match model.step(log, Step::Append(3, 2_400)) {
+            Ok(()) => model.step(log, Step::Sync).unwrap(),
+            Err(LogError::Full { .. }) => {
+                *model = before;
+                break;
+            }
+            Err(error) => panic!("{error}"),
+        }
+        assert!(disk.used_bytes() <= 5 * SEGMENT_BYTES, "{} bytes", disk.used_bytes());
+    }
+    assert_eq!(log.last_index(), model.now().last());
+    assert!(log.failure().is_none());
+    // A segment that could not be created takes no space.
+    assert!(disk.paths().iter().all(|path| path.extension().is_some_and(|e| e != "new")));
+}
+
+#[test]
+fn a_full_disk_refuses_entries_and_nothing_else() {
+    let disk = SimDisk::new();
+    let (mut model, log, result) = run(&disk, &[Step::Append(4, 200), Step::Sync]);
+    result.unwrap();
+    let mut log = log.unwrap();
+    disk.set_capacity(Some(5 * SEGMENT_BYTES));
+    fill(&disk, &mut model, &mut log);
+    for round in 0..6 {
+        // Votes and markers still work, using the reserve if necessary.
+        for _ in 0..3 {
+            model.step(&mut log, Step::Vote).unwrap();
+            model.step(&mut log, Step::Mark).unwrap();
+        }
+        assert!(matches!(model.clone().step(&mut log, Step::Append(40, 4_000)), Err(LogError::Full { .. })));
+        if round % 2 == 1 {
+            // The node can start on the full disk.
+            drop(log);
+            let mut random = SplitMix::new(round);
+            disk.power_loss(&mut || random.next_u64());
+            let (reopened, recovered) = open(&disk).unwrap();
+            model.recovered(&recovered, "on a full disk");
+            log = reopened;
+        }
+        // It frees space by itself and continues.
+        model.step(&mut log, Step::Release(3)).unwrap();
+        model.step(&mut log, Step::Append(4, 4_000)).unwrap();
+        model.step(&mut log, Step::Sync).unwrap();
+        fill(&disk, &mut model, &mut log);
+    }
+    disk.crash();
+    let (_, recovered) = open(&disk).unwrap();
+    model.recovered(&recovered, "after the disk was full");
+}
+
+/// On a full disk, the reserve could not be created again.
+#[test]
+fn the_reserve_is_durable_once_the_log_is_open() {
+    let disk = SimDisk::new();
+    let (_, log, _) = run(&disk, &[]);
+    drop(log);
+    disk.crash();
+    let (spare, folder) = (path("0000000000000000.spare"), folder(&disk));
+    folder.disk.remove(&spare).unwrap();
+    folder.disk.sync_dir(&folder.path).unwrap();
+    let (log, _) = open(&disk).unwrap();
+    drop(log);
+    disk.power_loss(&mut || 0);
+    assert_eq!(disk.contents(&spare).map(|bytes| bytes.len()), Some(SEGMENT_BYTES as usize));
+}
+
+/// A start keeps the reserve, which it could not create again, and the configured number of spares.
+#[test]
+fn a_start_on_a_full_disk_keeps_the_reserve() {
+    let disk = SimDisk::new();
+    let (mut model, log, result) = run(&disk, &[Step::Append(30, 4_000), Step::Sync, Step::Release(1)]);
+    result.unwrap();
+    drop(log);
+    disk.crash();
+    let spares = || disk.paths().iter().filter(|path| path.extension().is_some_and(|e| e == "spare")).count();
+    assert_eq!(spares(), 2);
+    disk.set_capacity(Some(disk.used_bytes()));
+    for (recycle_segments, kept) in [(1, 2), (0, 1), (0, 1)] {
+        let config = LogConfig { recycle_segments, ..config() };
+        let (log, recovered) = Log::open(folder(&disk), config, IDENTITY).unwrap();
+        model.recovered(&recovered, "on a full disk");
+        assert_eq!(spares(), kept);
+        drop(log);
+        disk.crash();
+        disk.set_capacity(Some(disk.used_bytes()));
+    }
+}
+
+/// Votes may use up the reserve. Entries are accepted again only once there is a new one.
+#[test]
+fn the_reserve_is_made_again_before_entries_are_taken() {
+    let disk = SimDisk::new();
+    let (mut model, log, _) = run(&disk, &[]);
+    let mut log = log.unwrap();
+    let has_spare = || disk.paths().iter().any(|path| path.extension().is_some_and(|e| e == "spare"));
+    while has_spare() {
+        model.step(&mut log, Step::Vote).unwrap();
+        model.step(&mut log, Step::Sync).unwrap();
+    }
+    model.step(&mut log, Step::Append(1, 10)).unwrap();
+    assert!(has_spare());
+}
+
+/// After opening, the contents are known to be durable, even if there is no room for another reserve.
+#[test]
+fn a_start_marks_the_log_as_long_as_a_marker_fits() {
+    let disk = SimDisk::new();
+    let (mut model, log, _) = run(&disk, &[]);
+    let mut log = log.unwrap();
+    disk.set_capacity(Some(disk.used_bytes()));
+    while disk.paths().iter().any(|path| path.extension().is_some_and(|e| e == "spare")) {
+        model.step(&mut log, Step::Vote).unwrap();
+        model.step(&mut log, Step::Sync).unwrap();
+    }
+    drop(log);
+    disk.crash();
+    let (mut log, _) = open(&disk).unwrap();
+    let before = disk.counters();
+    log.mark().unwrap();
+    assert_eq!(disk.counters(), before, "it is marked");
+}
+
+/// Starting needs no space, even if there is no room left for a marker.
+#[test]
+fn a_log_that_is_full_to_the_last_byte_opens() {
+    let disk = SimDisk::new();
+    let (mut model, log, _) = run(&disk, &[]);
+    let mut log = log.unwrap();
+    disk.set_capacity(Some(disk.used_bytes()));
+    let failed = loop {
+        let before = model.clone();
+        if let Err(error) = model.step(&mut log, Step::Vote).and_then(|()| model.step(&mut log, Step::Sync)) {
+            model = before;
+            break error;
+        }
+    };
+    assert!(matches!(failed, LogError::Io { doing: "allocate", .. }), "{failed}");
+    drop(log);
+    disk.crash();
+    let (log, recovered) = open(&disk).unwrap();
+    model.recovered(&recovered, "full to the last byte");
+    assert_eq!(log.ready_bytes(), 0);
+}
+
+/// If a crash prevented a release from removing segments, the next start removes them.
+#[test]
+fn a_start_retires_what_is_not_needed() {
+    let disk = SimDisk::new();
+    let (mut model, log, _) = run(&disk, &[Step::Append(10, 4_000), Step::Sync]);
+    let mut log = log.unwrap();
+    disk.set_hook(|op| match op.kind {
+        OpKind::Rename => Fault::Fail(ErrorKind::Other),
+        _ => Fault::None,
+    });
+    assert!(matches!(model.step(&mut log, Step::Release(1)), Err(LogError::Io { doing: "rename", .. })));
+    assert!(log.size_bytes() > SEGMENT_BYTES, "{} bytes", log.size_bytes());
+    drop(log);
+    disk.clear_faults();
+    disk.crash();
+    let (log, recovered) = open(&disk).unwrap();
+    model.recovered(&recovered, "after the crash");
+    assert!(log.size_bytes() <= SEGMENT_BYTES, "{} bytes", log.size_bytes());
+}
+
+#[test]
+fn a_full_disk_while_founding_leaves_nothing() {
+    for capacity in [0, 100, SEGMENT_BYTES, 2 * SEGMENT_BYTES - 1] {
+        let disk = SimDisk::new();
+        disk.set_capacity(Some(capacity));
+        let (mut model, log, result) = run(&disk, &[]);
+        assert!(log.is_none() && matches!(result, Err(LogError::Full { .. })), "{capacity}: {result:?}");
+        assert!(!Log::exists(&folder(&disk)).unwrap());
+        disk.set_capacity(None);
+        let mut log = model.create(&disk).unwrap();
+        model.step(&mut log, Step::Mark).unwrap();
+    }
+}
+
+/// Some file systems notice only when a name is created that they are full.
+#[test]
+fn a_full_folder_refuses_entries() {
+    let disk = SimDisk::new();
+    let (mut model, log, _) = run(&disk, &[]);
+    let mut log = log.unwrap();
+    disk.set_hook(|op| match op.kind {
+        OpKind::Create => Fault::Fail(ErrorKind::StorageFull),
+        _ => Fault::None,
+    });
+    assert!(matches!(prepare(&mut log), Err(LogError::Full { .. })));
+    assert!(matches!(model.clone().step(&mut log, Step::Append(20, 5_000)), Err(LogError::Full { .. })));
+    model.step(&mut log, Step::Vote).unwrap();
+    model.step(&mut log, Step::Sync).unwrap();
+    restart(&disk, model, true, Some(1), "a full folder");
+}
+
+#[test]
+fn what_is_too_large_is_refused_and_changes_nothing() {
+    let disk = SimDisk::new();
+    let (mut model, log, _) = run(&disk, &[]);
+    let mut log = log.unwrap();
+    let refused = model.clone().step(&mut log, Step::Append(3, 5_001));
+    assert!(matches!(refused, Err(LogError::TooLarge { bytes: 5_001, max: 5_000 })), "{refused:?}");
+    let start =
+        LogStart { index: log.last_index(), membership: vec![0; 5_001].into(), ..LogStart::default() };
+    assert!(matches!(log.release(&start), Err(LogError::TooLarge { .. })));
+    let reset = log.append(&LogWrite { reset: Some(&start), ..LogWrite::default() });
+    assert!(matches!(reset, Err(LogError::TooLarge { .. })));
+    assert!(log.failure().is_none());
+    model.step(&mut log, Step::Append(3, 5_000)).unwrap();
+    model.step(&mut log, Step::Sync).unwrap();
+    restart(&disk, model, true, Some(1), "too large");
+}
+
+/// A log can be opened with other settings, unless a segment could not hold its membership and the largest entry.
+#[test]
+fn a_segment_too_small_for_the_membership_is_refused() {
+    let disk = SimDisk::new();
+    let (_, log, _) = run(&disk, &[]);
+    let mut log = log.unwrap();
+    let start = LogStart { index: log.last_index(), membership: vec![7; 600].into(), ..LogStart::default() };
+    log.release(&start).unwrap();
+    drop(log);
+    disk.crash();
+    let refusal = |segment_bytes, max_record_bytes| {
+        let config = LogConfig { segment_bytes, max_record_bytes, ..config() };
+        let opened = Log::open(folder(&disk), config, IDENTITY).map(|_| disk.crash());
+        opened.map_or_else(|error| error.to_string(), |()| String::new())
+    };
+    for (segment_bytes, max_record_bytes) in [(6144, 600), (6656, 764)] {
+        let refused = refusal(segment_bytes, max_record_bytes);
+        assert!(refused.contains("too small for the membership of 600 bytes"), "{refused}");
+    }
+    assert_eq!(refusal(6656, 763), "", "to the last byte");
+}

@@ -1,0 +1,470 @@
+//! Damage to a log at rest: each byte flipped, each sector zeroed, files cut, swapped, copied and removed. The log opens
+//! with everything that was acknowledged, or refuses and says why (hazards 28, 39, 40, 48).
+
+use crate::support::{
+    IDENTITY, Model, SEGMENT_BYTES, Step, View, config, folder, open, path, run, script, tell, thoroughness,
+};
+use balsa_log::files::BLOCK_BYTES;
+use balsa_log::files::sim::{Fault, OpKind, SplitMix};
+use balsa_log::{Log, LogConfig, LogIdentity, LogStart, OpenError, SimDisk};
+use std::path::{Path, PathBuf};
+
+/// A log after the script, stopped cleanly: a marker is the last thing in it.
+fn stopped() -> (SimDisk, Model) {
+    use Step::*;
+    let more = [
+        Append(12, 2_700),
+        Sync,
+        Append(9, 4_000),
+        Sync,
+        Vote,
+        Sync,
+        Append(3, 90),
+        Sync,
+        Append(1, 0),
+        Mark,
+    ];
+    let disk = SimDisk::new();
+    let (model, log, result) = run(&disk, &[script(), more.to_vec()].concat());
+    result.unwrap();
+    drop(log);
+    disk.crash();
+    (disk, model)
+}
+
+/// Where the content of a file ends, in bytes.
+fn content_end(disk: &SimDisk, file: &Path) -> u64 {
+    let bytes = disk.contents(file).unwrap();
+    (bytes.len() - bytes.iter().rev().take_while(|&&byte| byte == 0).count()) as u64
+}
+
+fn live(disk: &SimDisk) -> Vec<PathBuf> {
+    disk.paths().into_iter().filter(|path| path.extension().is_some_and(|e| e == "log")).collect()
+}
+
+/// Whether the log opens with everything (`true`) or refuses with a helpful reason (`false`). Anything else fails.
+fn whole_or_refused(disk: &SimDisk, model: &Model, context: &str) -> bool {
+    let changes = |disk: &SimDisk| (disk.counters().writes, disk.paths());
+    let before = changes(disk);
+    match open(disk) {
+        Ok((_, recovered)) => {
+            assert_eq!(View::of(&recovered), *model.now(), "{context}");
+            true
+        }
+        Err(error @ OpenError::Damaged { .. }) => {
+            let text = error.to_string();
+            assert!(text.contains("/node/log/0") && text.contains("at byte"), "{context}: {text}");
+            assert!(before == changes(disk), "{context}: a refusal changed the log");
+            false
+        }
+        Err(error) => panic!("{context}: {error}"),
+    }
+}
+
+#[test]
+fn every_byte_flipped() {
+    let (base, model) = stopped();
+    let files = live(&base);
+    assert!(files.len() >= 3, "{files:?}");
+    let bits = thoroughness("BALSA_TORTURE_BITS", 1).clamp(1, 8);
+    let (mut cases, mut refused) = (0, 0);
+    for file in &files {
+        let end = content_end(&base, file) + 512;
+        let bytes = base.contents(file).unwrap();
+        let beyond = (end..bytes.len() as u64).step_by(61);
+        // Among equal bytes, every eighth is flipped if one bit of each is.
+        let stands_out = |at: &u64| {
+            let around = bytes.get(at.saturating_sub(1) as usize..*at as usize + 2).unwrap_or_default();
+            (at * bits).is_multiple_of(8) || around.iter().any(|byte| *byte != around[0])
+        };
+        for offset in (0..end).filter(stands_out).chain(beyond) {
+            for bit in 0..bits {
+                let disk = base.fork();
+                disk.flip_bit(file, offset, ((offset + bit) % 8) as u8);
+                let context = format!("flip at byte {offset} of {}", file.display());
+                refused += u64::from(!whole_or_refused(&disk, &model, &context));
+                cases += 1;
+            }
+        }
+    }
+    tell("bits flipped", cases);
+    // Every byte counts, in all headers and in all batches except the last marker.
+    assert!(refused > 5000, "{refused} flips were refused");
+}
+
+#[test]
+fn every_sector_zeroed_or_garbage() {
+    let (base, model) = stopped();
+    let (mut cases, mut refused) = (0, 0);
+    for file in live(&base) {
+        let bytes = base.contents(&file).unwrap();
+        for sector in 0..bytes.len() / 512 {
+            for fill in [0, 0xff, 0x42] {
+                let mut bytes = bytes.clone();
+                bytes[sector * 512..][..512].fill(fill);
+                let disk = base.fork();
+                disk.edit(&file, &bytes);
+                let context = format!("sector {sector} of {} filled with {fill}", file.display());
+                refused += u64::from(!whole_or_refused(&disk, &model, &context));
+                cases += 1;
+            }
+        }
+    }
+    tell("sectors overwritten", cases);
+    assert!(refused > 50, "{refused} were refused");
+}
+
+#[test]
+fn every_file_cut_at_every_length() {
+    let (base, model) = stopped();
+    let mut cases = 0;
+    for file in live(&base) {
+        let bytes = base.contents(&file).unwrap();
+        cases += bytes.len() as u64;
+        for len in 0..bytes.len() {
+            let disk = base.fork();
+            disk.edit(&file, &bytes[..len]);
+            let context = format!("{} cut to {len}", file.display());
+            assert!(!whole_or_refused(&disk, &model, &context), "{context} was taken for whole");
+        }
+    }
+    tell("files cut", cases);
+}
+
+#[test]
+fn segments_taken_away_swapped_or_copied() {
+    let (base, model) = stopped();
+    let files = live(&base);
+    let last_with_batches = files.len() - 1;
+    for (at, file) in files.iter().enumerate().take(last_with_batches) {
+        let disk = base.fork();
+        disk.shared().remove(file).unwrap();
+        let context = format!("{} taken away", file.display());
+        assert!(!whole_or_refused(&disk, &model, &context), "{context}");
+        for other in &files[at + 1..] {
+            let (one, two) = (base.contents(file).unwrap(), base.contents(other).unwrap());
+            let disk = base.fork();
+            disk.edit(file, &two);
+            assert!(
+                !whole_or_refused(&disk, &model, "a copy"),
+                "{} over {}",
+                other.display(),
+                file.display()
+            );
+            disk.edit(other, &one);
+            assert!(
+                !whole_or_refused(&disk, &model, "swapped"),
+                "{} and {}",
+                other.display(),
+                file.display()
+            );
+        }
+    }
+    let disk = base.fork();
+    disk.edit(&path("00000000000000ff.log"), &base.contents(&files[0]).unwrap());
+    assert!(!whole_or_refused(&disk, &model, "a copy under a far name"));
+}
+
+#[test]
+fn a_segment_under_another_name() {
+    let disk = SimDisk::new();
+    let (model, _, _) = run(&disk, &[Step::Append(1, 50), Step::Mark]);
+    disk.crash();
+    disk.shared().rename(&path("0000000000000001.log"), &path("0000000000000002.log")).unwrap();
+    assert!(!whole_or_refused(&disk, &model, "renamed"));
+}
+
+#[test]
+fn the_last_segment_with_batches_taken_away_before_a_prepared_one() {
+    let disk = SimDisk::new();
+    let (model, _, _) = run(&disk, &[Step::Append(12, 4_000), Step::Mark, Step::Prepare]);
+    disk.crash();
+    let files = live(&disk);
+    assert!(files.len() >= 3, "{files:?}");
+    disk.shared().remove(&files[files.len() - 2]).unwrap();
+    assert!(!whole_or_refused(&disk, &model, "a gap before a prepared segment"));
+}
+
+/// An opening vouches for everything that it returns.
+#[test]
+fn damage_after_an_unclean_start() {
+    let disk = SimDisk::new();
+    let (mut model, _, _) = run(&disk, &[Step::Append(2, 100), Step::Sync]);
+    disk.crash();
+    let file = live(&disk)[0].clone();
+    let end = content_end(&disk, &file);
+    let (_, recovered) = open(&disk).unwrap();
+    model.recovered(&recovered, "an unclean start");
+    disk.crash();
+    disk.flip_bit(&file, end - 1, 0);
+    assert!(!whole_or_refused(&disk, &model, "damage below the marker of a start"));
+}
+
+/// If the first batch itself is damaged, the log cannot open, even if the rest could be a torn tail.
+#[test]
+fn damage_to_the_only_batch() {
+    let disk = SimDisk::new();
+    let (model, _, _) = run(&disk, &[]);
+    disk.crash();
+    let file = live(&disk)[0].clone();
+    let mut bytes = disk.contents(&file).unwrap();
+    bytes[4096 + 512..].fill(0);
+    bytes[4096 + 70] ^= 1;
+    disk.edit(&file, &bytes);
+    assert!(!whole_or_refused(&disk, &model, "the only batch"));
+}
+
+/// The header of a torn batch still says how far the log was durable.
+#[test]
+fn damage_below_a_torn_batch() {
+    let disk = SimDisk::new();
+    let (mut model, log, _) = run(&disk, &[Step::Append(1, 100), Step::Sync]);
+    let file = live(&disk)[0].clone();
+    let acknowledged_end = content_end(&disk, &file);
+    let mut log = log.unwrap();
+    model.step(&mut log, Step::Append(2, 400)).unwrap();
+    disk.set_hook(|op| match op.kind {
+        OpKind::Write => Fault::Tear(512),
+        _ => Fault::None,
+    });
+    log.sync().unwrap_err();
+    disk.clear_faults();
+    disk.crash();
+    disk.flip_bit(&file, acknowledged_end - 1, 0);
+    assert!(!whole_or_refused(&disk, &model, "damage below a torn batch"));
+}
+
+/// Four batches, alternately of one and two blocks, were in flight when the power failed. Each block was lost, kept, or torn
+/// behind its first sector. An opening marks the end that it found, and another batch follows. Where that ends, one of the
+/// old batches begins, and it has the next number. It must not come back (hazard 24).
+#[test]
+fn a_batch_behind_a_torn_one_does_not_come_back() {
+    let base = SimDisk::new();
+    let (mut model, log, _) = run(&base, &[]);
+    let mut log = log.unwrap();
+    for bytes in [3_900, 4_700, 3_900, 4_700] {
+        model.step(&mut log, Step::Append(1, bytes)).unwrap();
+    }
+    base.halt_at(2); // the last batch is written, and nothing synced
+    log.sync().unwrap_err();
+    drop(log);
+    let mut cut = 0;
+    const TORN: [u64; 9] = [1 << 62, 1, 2, 2, 2, 2, 2, 2, 2];
+    for fate in 0..3usize.pow(6) {
+        let (disk, mut model) = (base.fork(), model.clone());
+        let fates = (0..6).map(|block| fate / 3usize.pow(block) % 3);
+        let mut draws = fates.flat_map(|fate| [&[0][..], &[1], &TORN][fate]);
+        disk.power_loss(&mut || draws.next().copied().unwrap_or_default());
+        assert_eq!(draws.next(), None);
+        let (mut log, recovered) = open(&disk).unwrap();
+        model.recovered(&recovered, &format!("fate {fate}"));
+        cut += u64::from(recovered.torn_tail_bytes > 0);
+        for step in [Step::Append(1, 4_700), Step::Sync] {
+            model.step(&mut log, step).unwrap();
+        }
+        drop(log);
+        disk.crash();
+        let (_, recovered) = open(&disk).unwrap_or_else(|error| panic!("fate {fate}: {error}"));
+        assert_eq!(View::of(&recovered), *model.now(), "fate {fate}");
+    }
+    assert!(cut > 10, "{cut} torn tails");
+}
+
+/// A batch that is valid and in its place, but not the next one, belongs to a past that was cut off. It must not be read,
+/// even though its entry would fit (hazard 24).
+#[test]
+fn a_batch_of_another_number_does_not_follow() {
+    let base = SimDisk::new();
+    let (begun, log, _) = run(&base, &[Step::Append(1, 100), Step::Mark]);
+    drop(log);
+    base.crash();
+    let go_on = |batches: &[(usize, usize)]| {
+        let (disk, mut model) = (base.fork(), begun.clone());
+        let mut log = open(&disk).unwrap().0;
+        for &(count, bytes) in batches {
+            model.step(&mut log, Step::Append(count, bytes)).unwrap();
+            model.step(&mut log, Step::Sync).unwrap();
+        }
+        (disk, model)
+    };
+    // The third batch of one log is where the other has its second one. Both reach the same entry.
+    let (past, _) = go_on(&[(1, 100), (1, 100), (1, 100)]);
+    let (now, model) = go_on(&[(2, 2_100), (1, 50)]);
+    let file = live(&now)[0].clone();
+    let block = (content_end(&now, &file) - 1) as usize / BLOCK_BYTES * BLOCK_BYTES;
+    let (past, mut bytes) = (past.contents(&file).unwrap(), now.contents(&file).unwrap());
+    assert_eq!(past[block..][..4], bytes[block..][..4], "a batch begins there in both");
+    bytes[block..][..BLOCK_BYTES].copy_from_slice(&past[block..][..BLOCK_BYTES]);
+    now.crash();
+    now.edit(&file, &bytes);
+    let (_, recovered) = open(&now).unwrap();
+    let mut cut = model.now().clone();
+    cut.entries.pop();
+    assert_eq!((View::of(&recovered), recovered.torn_tail_bytes), (cut, BLOCK_BYTES as u64));
+}
+
+#[test]
+fn an_older_version_of_a_segment() {
+    let (old, _) = {
+        let disk = SimDisk::new();
+        let (model, _, _) = run(&disk, &script()[..script().len() - 6]);
+        (disk, model)
+    };
+    let (base, model) = stopped();
+    for file in live(&base) {
+        let (Some(before), now) = (old.contents(&file), base.contents(&file).unwrap()) else { continue };
+        if before == now {
+            continue;
+        }
+        let disk = base.fork();
+        disk.edit(&file, &before);
+        if file != *live(&base).last().unwrap() {
+            assert!(!whole_or_refused(&disk, &model, "an older version"), "{}", file.display());
+        }
+    }
+}
+
+#[test]
+fn another_owner_or_version() {
+    let (base, _) = stopped();
+    for identity in [LogIdentity { cluster: 1, ..IDENTITY }, LogIdentity { node: 1, ..IDENTITY }] {
+        let result = Log::open(folder(&base), config(), identity);
+        assert!(matches!(result, Err(OpenError::Identity { .. })));
+    }
+    assert!(matches!(open(&SimDisk::new()), Err(OpenError::Missing(_))));
+    // A segment of another version, with a valid header.
+    let file = live(&base).pop().unwrap();
+    let mut bytes = base.contents(&file).unwrap();
+    bytes[8] += 1;
+    let crc = crc32c::crc32c(&bytes[..56]);
+    bytes[56..60].copy_from_slice(&crc.to_le_bytes());
+    base.edit(&file, &bytes);
+    assert!(matches!(open(&base), Err(OpenError::Version { found: 2, supported: 1, .. })));
+}
+
+#[test]
+fn files_of_others_are_left_alone() {
+    let (base, model) = stopped();
+    for name in ["LOCK", "notes.log", "0000000000000001.log.bak", "0000000000000001.LOG"] {
+        base.edit(&path(name), b"not ours");
+    }
+    base.edit(&path("00000000000000aa.new"), b"unfinished");
+    base.edit(&path("00000000000000ab.spare"), b"of another length");
+    assert!(whole_or_refused(&base, &model, "files of others"));
+    let names = folder(&base).disk.list(&folder(&base).path).unwrap();
+    for name in ["LOCK", "notes.log", "0000000000000001.log.bak", "0000000000000001.LOG"] {
+        assert!(names.contains(&name.to_string()), "{name} of {names:?}");
+    }
+    assert!(!names.iter().any(|name| name.contains("aa.new") || name.contains("ab.spare")), "{names:?}");
+}
+
+/// Damage may lose entries and votes above the last synced end, but nothing before, and the loss is reported.
+#[test]
+fn a_tail_without_a_marker() {
+    let disk = SimDisk::new();
+    let (mut model, log, _) = run(&disk, &[Step::Append(2, 100), Step::Sync]);
+    let mut log = log.unwrap();
+    model.step(&mut log, Step::Append(1, 900 - 300)).unwrap();
+    let before = model.clone();
+    model.step(&mut log, Step::Vote).unwrap();
+    log.sync().unwrap();
+    drop(log);
+    disk.crash();
+    let file = live(&disk)[0].clone();
+    disk.flip_bit(&file, content_end(&disk, &file) - 1, 0);
+    let (_, recovered) = open(&disk).unwrap();
+    assert!(recovered.torn_tail_bytes >= 512, "{}", recovered.torn_tail_bytes);
+    assert_eq!(View::of(&recovered), before.states[before.acknowledged]);
+}
+
+/// Only damage in the last batch can pass for a torn tail, and only until the next batch or a marker vouches for it.
+#[test]
+fn the_window_that_nothing_vouches_for() {
+    let disk = SimDisk::new();
+    let (mut model, log, _) =
+        run(&disk, &[Step::Append(2, 300), Step::Sync, Step::Append(1, 100), Step::Sync]);
+    let file = live(&disk)[0].clone();
+    let begin = content_end(&disk, &file).next_multiple_of(512);
+    let mut log = log.unwrap();
+    for step in [Step::Append(2, 250), Step::Sync] {
+        model.step(&mut log, step).unwrap();
+    }
+    drop(log);
+    disk.crash();
+    let end = content_end(&disk, &file);
+    let (mut refused, mut window, mut told) = (0, 0, 0);
+    for offset in 4096..end {
+        let damaged = disk.fork();
+        damaged.flip_bit(&file, offset, (offset % 8) as u8);
+        match open(&damaged) {
+            Err(OpenError::Damaged { .. }) => refused += 1,
+            Err(error) => panic!("byte {offset}: {error}"),
+            Ok((_, recovered)) if View::of(&recovered) == *model.now() => {} // padding
+            Ok((_, recovered)) => {
+                assert!(offset >= begin, "byte {offset} lies below the last batch, at {begin}");
+                // If the header itself is damaged, nothing can be reported; if the payload is lost, that is.
+                told += u64::from(recovered.torn_tail_bytes > 0);
+                window += 1;
+            }
+        }
+    }
+    println!("unmarked window: {} bytes, the last batch ({window} of them count)", end - begin);
+    tell("bytes flipped around the unmarked window", end - 4096);
+    assert!(refused > 1000 && window > 500, "{refused} refused, {window} in the window");
+    assert!(window - told <= 64, "{} losses of {window} were not told", window - told);
+}
+
+/// The old contents of a recycled file never come back, whatever part of the new contents is lost.
+#[test]
+fn recycled_segments_do_not_bring_back_the_past() {
+    let disk = SimDisk::new();
+    let (mut model, log, _) = run(&disk, &script());
+    let mut log = log.unwrap();
+    let mut random = SplitMix::new(9);
+    for round in 0..200 {
+        for step in [Step::Append(2, 200), Step::Release(2), Step::Prepare, Step::Append(1, 100)] {
+            model.step(&mut log, step).unwrap();
+        }
+        if random.below(2) == 0 {
+            drop(log);
+            disk.power_loss(&mut || random.next_u64());
+            let (reopened, recovered) = open(&disk).unwrap();
+            model.recovered(&recovered, &format!("round {round}"));
+            log = reopened;
+        }
+    }
+}
+
+#[test]
+fn settings_may_change_between_openings() {
+    let (disk, mut model) = stopped();
+    for segment_bytes in [16384, 65536, SEGMENT_BYTES] {
+        let config = LogConfig { segment_bytes, recycle_segments: 2, salt: segment_bytes, ..config() };
+        let (mut log, recovered) = Log::open(folder(&disk), config, IDENTITY).unwrap();
+        model.recovered(&recovered, "with other settings");
+        for step in
+            [Step::Append(30, 4_000), Step::Sync, Step::Release(3), Step::Append(9, 4_000), Step::Mark]
+        {
+            model.step(&mut log, step).unwrap();
+        }
+        disk.crash();
+    }
+    assert!(whole_or_refused(&disk, &model, "with the first settings again"));
+    let config = LogConfig { segment_bytes: 4096, ..config() };
+    let error = Log::open(folder(&disk), config, IDENTITY).err().unwrap().to_string();
+    assert!(error.contains("segment_bytes 4096") && error.contains("at least"), "{error}");
+    let config = LogConfig { max_record_bytes: 9_000, ..crate::support::config() };
+    Log::open(folder(&disk), config.clone(), IDENTITY).unwrap();
+    let log = Log::open(
+        folder(&disk),
+        LogConfig { segment_bytes: 65536, max_record_bytes: 30_000, ..config.clone() },
+        IDENTITY,
+    );
+    let (mut log, recovered) = log.unwrap();
+    model.recovered(&recovered, "with larger settings");
+    let (index, term) = (log.last_index(), log.hard_state().term);
+    log.release(&LogStart { index, term, membership: vec![7; 28_000].into() }).unwrap();
+    drop(log);
+    let error = Log::open(folder(&disk), config, IDENTITY).err().unwrap().to_string();
+    assert!(error.contains("membership of 28000 bytes"), "{error}");
+}

@@ -1,0 +1,16 @@
+//! Integration tests of the consensus core. Most of them run whole clusters in one thread, with [`harness`].
+
+mod every_order;
+mod following;
+mod harness;
+mod hasten;
+mod interaction;
+mod laws;
+mod limits;
+mod links;
+mod random_cluster;
+mod scripts;
+mod slow;
+mod snapshots;
+mod step_down;
+mod tables;

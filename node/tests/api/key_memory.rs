@@ -1,0 +1,13 @@
+//! Idempotency keys: the node's default retention must cover the time that the client relies on.
+
+use balsa_client::retry::KEY_MEMORY;
+use balsa_node::config::{Config, Settings};
+use std::time::Duration;
+
+/// Otherwise, a retry that arrives late is applied a second time.
+#[test]
+fn a_node_remembers_an_idempotency_key_for_longer_than_the_client_relies_on_it() {
+    let remembered = Config::from_settings(Settings::default()).store().reply_ttl_ms;
+    let latest_arrival = KEY_MEMORY + Duration::from_secs(30);
+    assert!(latest_arrival <= Duration::from_millis(remembered), "{latest_arrival:?}, {remembered} ms");
+}

@@ -1,0 +1,23 @@
+//! System tests: real node processes, used through their APIs, the client crate and the command line tool.
+
+mod access;
+mod backup;
+mod bench;
+mod certificates;
+mod cli;
+mod cluster;
+mod cluster_key;
+mod disk_faults;
+mod etcd;
+mod failover;
+mod kubernetes;
+mod membership;
+mod nemesis;
+mod power;
+mod recipes;
+mod recover;
+mod requirements;
+mod simulation;
+mod snapshots;
+mod storage;
+mod watch;

@@ -1,0 +1,199 @@
+//! The client's features that combine several requests: locks and sessions (held, released and lost), transactions, and
+//! ranges.
+
+mod exclusion;
+
+use balsa_client::Client;
+use balsa_client::wire::problem::Code;
+use balsa_client::wire::txn::OpResult;
+use balsa_tests::cluster::{Cluster, PATIENCE, eventually};
+use balsa_tests::failure::{Context, Outcome};
+use balsa_tests::http::{Ask, Connection};
+use balsa_wire::leases::LockState;
+use rustix::process::Signal;
+use std::time::{Duration, Instant};
+
+/// Longer than any test, so that nothing ends because of its time to live.
+const TTL: Duration = Duration::from_secs(600);
+
+async fn cluster() -> Outcome<(Cluster, Client)> {
+    let cluster = Cluster::start(1, &[]).await?;
+    let client = Client::connect(&format!("http://{}", cluster.address(0))).context("make a client")?;
+    Ok((cluster, client))
+}
+
+async fn waiting_for(client: &Client, name: &str) -> Outcome<(bool, u64)> {
+    let state = client.lock_state(name).await.context("read the lock's state")?;
+    Ok((state.holder.is_some(), state.waiting))
+}
+
+async fn is_free(client: &Client, name: &str) -> Outcome<()> {
+    eventually("the lock to be free", PATIENCE, async || {
+        Ok((waiting_for(client, name).await? == (false, 0)).then_some(()))
+    })
+    .await
+}
+
+#[tokio::test]
+async fn who_gives_up_waiting_leaves_no_place_and_no_lock() -> Outcome<()> {
+    let (_cluster, client) = cluster().await?;
+    let session = client.session(TTL).await.context("open a session")?;
+    for of_session in [false, true] {
+        let held = client.lock("l").ttl(TTL).await.context("lock")?;
+        let mut asking = client.lock("l").ttl(TTL).wait(PATIENCE);
+        if of_session {
+            asking = asking.session(&session);
+        }
+        let queued = eventually("a place in the queue", PATIENCE, async || {
+            Ok((waiting_for(&client, "l").await? == (true, 1)).then_some(()))
+        });
+        tokio::select! {
+            got = asking => panic!("{got:?}"),
+            queued = queued => queued?,
+        }
+        held.release().await.context("release")?;
+        is_free(&client, "l").await?;
+    }
+    // A client that simply disappears leaves nothing behind, either.
+    drop(client.lock("l").session(&session).await.context("lock")?);
+    is_free(&client, "l").await
+}
+
+#[tokio::test]
+async fn a_lock_is_lost_with_its_session_and_with_its_time() -> Outcome<()> {
+    let (_cluster, client) = cluster().await?;
+    let session = client.session(TTL).await.context("open a session")?;
+    let lock = client.lock("l").session(&session).await.context("lock")?;
+    assert!(!lock.is_lost() && !session.is_lost());
+    session.close().await.context("close")?;
+    assert!(lock.is_lost());
+    lock.lost().await;
+    is_free(&client, "l").await?;
+
+    let session = client.session(TTL).await.context("open a session")?;
+    let lock = client.lock("l").session(&session).await.context("lock")?;
+    drop(session);
+    assert!(lock.is_lost());
+    drop(lock);
+    is_free(&client, "l").await?;
+
+    // The only thread is busy for longer than the lock lasts, so nothing here could keep it alive, or notice its end.
+    let short = Duration::from_millis(300);
+    let (begun, lock) = (Instant::now(), client.lock("l").ttl(short).await.context("lock")?);
+    while begun.elapsed() < 3 * short {
+        std::hint::spin_loop();
+    }
+    assert!(lock.is_lost());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_lock_is_refused_while_it_is_held() -> Outcome<()> {
+    let (_cluster, client) = cluster().await?;
+    let held = client.lock("l").ttl(TTL).await.context("lock")?;
+    let refused = client.lock("l").await.map(|lock| lock.token());
+    assert_eq!(refused.unwrap_err().cause().code(), Some(Code::LockBusy));
+    let next = client.lock("l").wait(PATIENCE).into_future();
+    let (released, next) = tokio::join!(held.release(), next);
+    released.context("release")?;
+    assert!(!next.context("wait for the lock")?.is_lost());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_transaction_does_what_its_conditions_say() -> Outcome<()> {
+    let (_cluster, client) = cluster().await?;
+    for is_first in [true, false] {
+        let txn = client.txn().if_absent("a").put("a", &1).otherwise().get("a");
+        let done = txn.await.context("transact")?;
+        let has_put = matches!(done.results[..], [OpResult::Put(_)]);
+        assert_eq!((done.succeeded, has_put), (is_first, is_first));
+    }
+    let txn = client.txn().if_exists("a").if_version("a", 1).if_value("a", &1).delete("a");
+    assert!(txn.await.context("transact")?.succeeded);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_range_is_all_of_its_pages() -> Outcome<()> {
+    let (_cluster, client) = cluster().await?;
+    for n in 0..5 {
+        client.put(format!("k/{n}"), &n).await.context("put")?;
+    }
+    let range = || client.range().prefix("k/").limit(2);
+    assert_eq!(range().await.context("read")?.len(), 5);
+    assert_eq!(range().count().await.context("count")?, 5);
+    Ok(())
+}
+
+/// Otherwise, the client might get the lock and never know.
+#[tokio::test]
+async fn who_waits_for_a_lock_hears_that_the_node_is_cut_off() -> Outcome<()> {
+    let mut cluster = Cluster::start(3, &["--request-timeout-ms", "2000"]).await?;
+    let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
+    let ask = |body| Ask { method: "POST", path: "/v1/locks/l", headers: &[], body };
+    cluster.ask_well(leader, ask("{\"ttl\":\"10m\"}")).await?;
+    let address = cluster.address(leader).to_owned();
+    let waiting =
+        tokio::spawn(async move { Connection::new(address).send(ask("{\"wait\":\"10m\"}"), PATIENCE).await });
+    eventually("a place in the queue", PATIENCE, async || {
+        let state: LockState = cluster.ask_well(leader, Ask::get("/v1/locks/l")).await?.json()?;
+        Ok((state.waiting == 1).then_some(()))
+    })
+    .await?;
+    for node in (0..3).filter(|node| *node != leader) {
+        cluster.kill(node)?;
+    }
+    let told = waiting.await.context("wait for the lock")?;
+    assert_eq!(told.map(|answer| answer.status).ok(), Some(504));
+    Ok(())
+}
+
+/// The node was paused while its waiting client got the lock. The node has not seen this yet, but must not consider the wait
+/// over.
+#[tokio::test]
+async fn a_node_that_wakes_late_takes_no_lock_from_its_holder() -> Outcome<()> {
+    let mut cluster = Cluster::start(3, &[]).await?;
+    let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
+    let sleeper = (leader + 1) % 3;
+    let client = Client::connect(&format!("http://{}", cluster.address(leader))).context("make a client")?;
+    let held = client.lock("l").ttl(TTL).await.context("lock")?;
+    let address = cluster.address(sleeper).to_owned();
+    let wait = Duration::from_secs(3);
+    let waiting = tokio::spawn(async move {
+        let body = "{\"ttl\":\"10m\",\"wait\":\"3s\"}";
+        let ask = Ask { method: "POST", path: "/v1/locks/l", headers: &[], body };
+        Connection::new(address).send(ask, PATIENCE).await
+    });
+    eventually("a place in the queue", PATIENCE, async || {
+        Ok((waiting_for(&client, "l").await? == (true, 1)).then_some(()))
+    })
+    .await?;
+    let queued = Instant::now();
+    cluster.process(sleeper).signal(Signal::STOP)?;
+    held.release().await.context("release")?;
+    tokio::time::sleep_until((queued + wait).into()).await;
+    cluster.process(sleeper).signal(Signal::CONT)?;
+    let told = waiting.await.context("wait for the lock")?;
+    assert_eq!(told.map(|answer| answer.status).ok(), Some(200));
+    assert_eq!(waiting_for(&client, "l").await?, (true, 0), "the holder lost the lock");
+    Ok(())
+}
+
+/// Otherwise, each waiting client would delay the stop, and be disconnected in the end.
+#[tokio::test]
+async fn a_node_that_stops_waits_for_nobody_who_waits_for_a_lock() -> Outcome<()> {
+    let (mut cluster, client) = cluster().await?;
+    let _held = client.lock("l").ttl(TTL).await.context("lock")?;
+    let ask = Ask { method: "POST", path: "/v1/locks/l", headers: &[], body: "{\"wait\":\"10m\"}" };
+    let address = cluster.address(0).to_owned();
+    let waiting = tokio::spawn(async move { Connection::new(address).send(ask, PATIENCE).await });
+    eventually("a place in the queue", PATIENCE, async || {
+        Ok((waiting_for(&client, "l").await? == (true, 1)).then_some(()))
+    })
+    .await?;
+    cluster.process(0).signal(Signal::TERM)?;
+    let told = waiting.await.context("wait for the lock")?;
+    assert_eq!(told.map(|answer| answer.status).ok(), Some(504));
+    Ok(())
+}
