@@ -14,6 +14,7 @@ use super::request_id::RequestIdError;
 use crate::metrics::Rejected;
 use crate::watch::RegisterError;
 use balsa_engine::request::{AdminError, ReadError, Unavailable, WriteError};
+use balsa_status::error::{classify_write, read_code, unavailable_code};
 use balsa_store::command::{self, Answer as Applied};
 use balsa_wire::access::AccessProblem;
 use balsa_wire::cluster::Check;
@@ -312,22 +313,16 @@ impl Failure {
             Failure::RequestMismatch => not_applied(Code::RequestMismatch),
             Failure::ReplyTableFull => not_applied(Code::ReplyTableFull),
             Failure::InFlight(_) => not_applied(Code::Overloaded),
-            Failure::Write(error) => match error {
-                WriteError::Unavailable(why) => not_applied(unavailable(why)),
-                WriteError::FeatureLevel { .. } => not_applied(Code::FeatureLevel),
-                WriteError::StorageFull { .. } => not_applied(Code::StorageFull),
-                WriteError::Overwritten => not_applied(Code::Overwritten),
-                WriteError::Unknown { .. } => unknown(Code::OutcomeUnknown),
-            },
-            Failure::Read(error) => match error {
-                ReadError::Unavailable(why) => not_applied(unavailable(why)),
-                ReadError::NotConfirmed => not_applied(Code::NotConfirmed),
-            },
+            Failure::Write(error) => {
+                let (code, outcome) = classify_write(error);
+                Verdict { code, outcome }
+            }
+            Failure::Read(error) => not_applied(read_code(error)),
             Failure::Admin(error) => match error {
                 AdminError::Refused(_) => not_applied(Code::ChangeRefused),
                 AdminError::NoSuchMember(_) => not_applied(Code::NoSuchMember),
                 AdminError::Busy => not_applied(Code::MembershipBusy),
-                AdminError::Unavailable(why) => not_applied(unavailable(why)),
+                AdminError::Unavailable(why) => not_applied(unavailable_code(why)),
                 AdminError::Unknown { .. } => unknown(Code::OutcomeUnknown),
             },
             Failure::Head => not_applied(Code::RequestTimeout),
@@ -429,15 +424,6 @@ fn refuse_caller(denied: &Denied, write: bool) -> Answer {
         answer.more.push((WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"Balsa\"")));
     }
     answer
-}
-
-fn unavailable(why: &Unavailable) -> Code {
-    match why {
-        Unavailable::NoLeader => Code::NoLeader,
-        Unavailable::Overloaded { .. } => Code::Overloaded,
-        Unavailable::Stopping => Code::Stopping,
-        Unavailable::Removed { .. } => Code::Removed,
-    }
 }
 
 fn describe_current(current_revision: u64) -> String {

@@ -2,6 +2,8 @@
 //!
 //! This crate is pure, so the simulator can check each claim that a node makes against the true state of the cluster.
 
+pub mod error;
+
 use balsa_engine::health::Impairment;
 use balsa_engine::status::{MemberStatus, Phase, Role, Status};
 use balsa_wire::cluster::{self as wire, ClusterAnswer, Health, Member, MembershipKind, StoreState};

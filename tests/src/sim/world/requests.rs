@@ -5,10 +5,9 @@ use super::*;
 use balsa_client::Cause;
 use balsa_client::retry::{Attempt, EndpointFault, Step};
 use balsa_client::session::Session;
-use balsa_client::wire::problem::{Code, Outcome};
+use balsa_client::wire::problem::{Code, Outcome, Problem};
 use balsa_engine::request::ReadError;
-use balsa_node::http::Denied;
-use balsa_node::http::problem::Failure;
+use balsa_status::error::{classify_write, read_code};
 use balsa_store::View;
 use balsa_store::command::{Command, Forbidden};
 use std::time::{Duration, Instant};
@@ -26,8 +25,8 @@ const HOUR: Micros = 3_600 * SECOND;
 
 /// How an attempt ended without an answer from the log.
 enum Ending {
-    /// A node returned an error.
-    Failed(Failure),
+    /// A node returned an error with this code. The outcome applies only to writes.
+    Failed(Code, Outcome),
     /// There was no connection.
     NotSent,
     /// It was sent, but there was no answer.
@@ -142,12 +141,12 @@ impl World {
                 let (repeatable, name) = (command.request.is_some(), self.name_of(ticket));
                 let command = match judged(*command, name, &self.process(place).reader.view()) {
                     Ok(command) => command::encode(&command),
-                    Err(missing) => {
+                    Err(_) => {
                         let Some(client) = self.tickets.remove(&ticket) else { return Ok(()) };
                         self.report.saw("write forbidden on arrival");
                         self.report.operations += 1;
-                        let failure = Failure::Denied(Denied::revoked("", missing));
-                        return self.attempt_ended(client, Ending::Failed(failure));
+                        // The client crate reads all access errors as `Code::Other`.
+                        return self.attempt_ended(client, Ending::Failed(Code::Other, Outcome::NotApplied));
                     }
                 };
                 self.give(place, Event::Write { ticket, command, repeatable, deadline_ms })
@@ -216,7 +215,8 @@ impl World {
                 if attempts == 1 {
                     self.oracle.write_failed(operation, &error)?;
                 }
-                return self.attempt_ended(client, Ending::Failed(Failure::Write(error)));
+                let (code, outcome) = classify_write(&error);
+                return self.attempt_ended(client, Ending::Failed(code, outcome));
             }
         };
         self.oracle.write_answered(operation, &reply)?;
@@ -231,11 +231,11 @@ impl World {
         match &reply.answer {
             Some(Answer::SessionExpired(_)) => {
                 self.report.saw("session expired");
-                return self.attempt_ended(client, Ending::Failed(Failure::SessionExpired));
+                return self.attempt_ended(client, Ending::Failed(Code::SessionExpired, Outcome::Unknown));
             }
             Some(Answer::ReplyTableFull(_)) => {
                 self.report.saw("reply table full");
-                return self.attempt_ended(client, Ending::Failed(Failure::ReplyTableFull));
+                return self.attempt_ended(client, Ending::Failed(Code::ReplyTableFull, Outcome::NotApplied));
             }
             Some(Answer::SessionOpened(opened)) => {
                 if let Some(group) = opens {
@@ -275,7 +275,7 @@ impl World {
         let operation = under_way.operation;
         if let Err(error) = confirmed {
             self.report.saw("read not confirmed");
-            return self.attempt_ended(client, Ending::Failed(Failure::Read(error)));
+            return self.attempt_ended(client, Ending::Failed(read_code(&error), Outcome::NotApplied));
         }
         let view = self.process(place).reader.view();
         self.oracle.read_served(operation, &view)?;
@@ -317,7 +317,10 @@ impl World {
         let (operation, place) = (under_way.operation, under_way.place);
         let writes = matches!(under_way.ask, Ask::Write(_));
         let attempt = match ending {
-            Ending::Failed(failure) => Attempt::Problem(Box::new(failure.problem(writes))),
+            Ending::Failed(code, outcome) => {
+                let problem = Problem::new(code, code.title().to_owned());
+                Attempt::Problem(Box::new(Problem { outcome: writes.then_some(outcome), ..problem }))
+            }
             Ending::NotSent => Attempt::NotSent(Cause::Deadline),
             Ending::Broken => Attempt::Broken(Cause::Deadline),
         };

@@ -1,0 +1,36 @@
+//! The API's error code for each way in which the engine fails a read or a write.
+//!
+//! Clients decide whether to retry from these codes and outcomes. The simulator passes them to the real retry logic, and checks
+//! that a write reported as not applied never takes effect.
+
+use balsa_engine::request::{ReadError, Unavailable, WriteError};
+use balsa_wire::problem::{Code, Outcome};
+
+/// Returns the error code of a failed write, and whether the write may have been applied.
+pub fn classify_write(error: &WriteError) -> (Code, Outcome) {
+    match error {
+        WriteError::Unavailable(reason) => (unavailable_code(reason), Outcome::NotApplied),
+        WriteError::FeatureLevel { .. } => (Code::FeatureLevel, Outcome::NotApplied),
+        WriteError::StorageFull { .. } => (Code::StorageFull, Outcome::NotApplied),
+        WriteError::Overwritten => (Code::Overwritten, Outcome::NotApplied),
+        WriteError::Unknown { .. } => (Code::OutcomeUnknown, Outcome::Unknown),
+    }
+}
+
+/// Returns the error code of a failed read.
+pub fn read_code(error: &ReadError) -> Code {
+    match error {
+        ReadError::Unavailable(reason) => unavailable_code(reason),
+        ReadError::NotConfirmed => Code::NotConfirmed,
+    }
+}
+
+/// Returns the error code of a request that no leader accepted.
+pub fn unavailable_code(reason: &Unavailable) -> Code {
+    match reason {
+        Unavailable::NoLeader => Code::NoLeader,
+        Unavailable::Overloaded { .. } => Code::Overloaded,
+        Unavailable::Stopping => Code::Stopping,
+        Unavailable::Removed { .. } => Code::Removed,
+    }
+}
