@@ -1,12 +1,9 @@
 //! Whole-system tests of Balsa.
 //!
-//! [`sim`] runs whole clusters of the production node on a simulated clock, network and disk, in one thread and from one
-//! seed. [`fuzz`] feeds malformed input to all parsers. The rest runs real processes on this machine: [`cluster`] starts,
-//! kills and repairs them, and [`acceptance`] has the acceptance tests that a release must pass.
+//! This crate runs real processes on the local machine: [`cluster`] starts, kills and repairs them, and [`acceptance`] has the
+//! acceptance tests that a release must pass. It does not link the node, so a change there does not recompile these tests.
 
-pub mod random;
-
-pub mod sim;
+pub use balsa_random as random;
 
 pub mod failure;
 
@@ -23,7 +20,6 @@ pub mod proxy;
 pub mod leader_stop;
 pub mod nemesis;
 
-pub mod fuzz;
 pub mod k8s;
 pub mod keys;
 

@@ -17,7 +17,6 @@ mod power;
 mod recipes;
 mod recover;
 mod requirements;
-mod simulation;
 mod snapshots;
 mod storage;
 mod watch;

@@ -40,7 +40,7 @@ use std::sync::Arc;
 pub struct Violation(pub String);
 
 macro_rules! violated {
-    ($($what:tt)*) => { return Err($crate::sim::oracle::Violation(format!($($what)*))) };
+    ($($what:tt)*) => { return Err($crate::oracle::Violation(format!($($what)*))) };
 }
 use violated;
 

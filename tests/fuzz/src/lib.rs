@@ -10,7 +10,7 @@ pub mod http;
 pub mod mutate;
 pub mod targets;
 
-use crate::random::Random;
+use balsa_random::{self as random, Random};
 use std::time::{Duration, Instant};
 
 /// Something that parses bytes.

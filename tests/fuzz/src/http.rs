@@ -86,7 +86,7 @@ const BODIES: [&str; 9] = [
 ];
 
 /// Sends up to four requests to a new node.
-pub(super) fn requests() -> Box<dyn FnMut(&mut Random)> {
+pub(crate) fn requests() -> Box<dyn FnMut(&mut Random)> {
     Box::new(|random| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
         runtime.block_on(async {

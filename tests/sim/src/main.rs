@@ -1,6 +1,6 @@
 //! Runs simulated hours: `simulate --hours 20`. A failing hour prints the command that replays it.
 
-use balsa_tests::sim::{Options, Report, SECOND, run_hour};
+use balsa_sim::{Options, Report, SECOND, run_hour};
 use clap::Parser;
 use std::cell::Cell;
 use std::process::ExitCode;
@@ -142,7 +142,7 @@ fn main() -> ExitCode {
 fn replay(args: &Args, seed: u64) -> String {
     let nodes = args.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
     format!(
-        "cargo run --release -p balsa-tests --bin simulate -- --hours 1 --seed {seed} --seconds {}{nodes} --timeline",
+        "cargo run --release -p balsa-sim -- --hours 1 --seed {seed} --seconds {}{nodes} --timeline",
         args.seconds
     )
 }

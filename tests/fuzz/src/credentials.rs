@@ -5,7 +5,7 @@ use crate::random::Random;
 use balsa_tls::{ClientTls, ClusterKeys, PeerTls, jwt, new_key};
 
 /// Files with cluster keys.
-pub(super) fn keys() -> Box<dyn FnMut(&mut Random)> {
+pub(crate) fn keys() -> Box<dyn FnMut(&mut Random)> {
     let one = new_key().expect("random numbers");
     let two = format!("{one}{}", new_key().expect("random numbers"));
     let seeds = vec![one.into_bytes(), two.into_bytes()];
@@ -17,7 +17,7 @@ pub(super) fn keys() -> Box<dyn FnMut(&mut Random)> {
 }
 
 /// Administrators' tokens. None is believed whose signed part was changed.
-pub(super) fn signed_tokens() -> Box<dyn FnMut(&mut Random)> {
+pub(crate) fn signed_tokens() -> Box<dyn FnMut(&mut Random)> {
     let keys = ClusterKeys::parse(new_key().expect("random numbers").as_bytes()).expect("it is new");
     let peers = PeerTls::new(&keys, true).expect("a good key");
     let tls = ClientTls::new(&keys, peers).expect("a good key");

@@ -145,7 +145,7 @@ impl World {
     fn walked(
         &mut self,
         watcher: usize,
-        walked: Result<crate::sim::watchers::Walked, Wrong>,
+        walked: Result<crate::watchers::Walked, Wrong>,
     ) -> Result<(), Violation> {
         let walked = walked.map_err(|wrong| Violation(format!("watcher {watcher}: {wrong}")))?;
         self.report.saw_times("watch event", walked.revisions);

@@ -1,8 +1,8 @@
 //! Short simulated runs under faults: no violation, the same trace for the same seed, and the situations that such runs
 //! exist for. `tests/acceptance/simulate` runs whole hours.
 
-use balsa_tests::sim::world::status_check::{LastingFault, Scenario, check_status};
-use balsa_tests::sim::{Options, Report, SECOND, faults, run_hour};
+use balsa_sim::world::status_check::{LastingFault, Scenario, check_status};
+use balsa_sim::{Options, Report, SECOND, faults, run_hour};
 use std::thread;
 
 const SECONDS: u64 = 900;
@@ -12,7 +12,7 @@ fn run(seed: u64, seconds: u64) -> Report {
     let report = run_hour(seed, &Options { length: seconds * SECOND, ..Options::default() });
     assert!(
         report.violation.is_none(),
-        "{report}\nreplay it: cargo run --release -p balsa-tests --bin simulate -- \
+        "{report}\nreplay it: cargo run --release -p balsa-sim -- \
          --hours 1 --seed {seed} --seconds {seconds} --timeline"
     );
     report

@@ -4,7 +4,7 @@
 //! Each target runs in its own process, which records each case before starting it. So cases that end the process (out of
 //! memory or stack) are found, too.
 
-use balsa_tests::fuzz::{self, targets};
+use balsa_fuzz::{self as fuzz, targets};
 use clap::Parser;
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use std::alloc::System;
@@ -55,7 +55,7 @@ fn main() -> ExitCode {
 }
 
 fn replay_line(name: &str, case: u64) -> String {
-    format!("cargo run --release -p balsa-tests --bin fuzz -- --target {name} --case {case}")
+    format!("cargo run --release -p balsa-fuzz -- --target {name} --case {case}")
 }
 
 fn find(name: &str) -> Result<fuzz::Target, String> {

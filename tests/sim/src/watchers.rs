@@ -11,9 +11,9 @@ use bytes::Bytes;
 /// A node's side, in place of the production hub.
 #[derive(Default)]
 pub struct Hub {
-    pub(super) ring: Ring,
-    pub(super) feed: Feed,
-    pub(super) interests: Interests,
+    pub(crate) ring: Ring,
+    pub(crate) feed: Feed,
+    pub(crate) interests: Interests,
     watchers: usize,
 }
 
@@ -153,16 +153,16 @@ impl Hub {
         }
     }
 
-    pub(super) fn follow_all(&mut self, view: &View) {
+    pub(crate) fn follow_all(&mut self, view: &View) {
         while self.follow(view) {}
     }
 }
 
-pub(super) fn wants(filter: &Filter, key: &Bytes, is_put: bool) -> bool {
+pub(crate) fn wants(filter: &Filter, key: &Bytes, is_put: bool) -> bool {
     filter.keys.contain(key) && if is_put { filter.puts } else { filter.deletes }
 }
 
-pub(super) fn draw_filter(random: &mut Random) -> Filter {
+pub(crate) fn draw_filter(random: &mut Random) -> Filter {
     let keys = match random.below(3) {
         0 => Keys::One(Bytes::from_static(b"key/1")),
         1 => Keys::Prefix(Bytes::from_static(b"key/")),
@@ -173,7 +173,7 @@ pub(super) fn draw_filter(random: &mut Random) -> Filter {
 }
 
 /// Checks the events that a watcher has received.
-pub(super) fn judge(
+pub(crate) fn judge(
     checker: &mut watch::Watcher<Bytes>,
     filter: &Filter,
     revision: &Revision,

@@ -19,6 +19,8 @@
 //!
 //! Modules in reading order: [`trace`], [`node`], [`network`], [`clients`], [`faults`], [`oracle`], [`world`].
 
+use balsa_random as random;
+
 pub mod clients;
 pub mod faults;
 pub mod network;
