@@ -115,13 +115,13 @@ fn built(wanted: &Wanted) -> Outcome<PathBuf> {
     }
     let binary = folder.join(wanted.name);
     if !is_fresh(&binary, wanted.sources) {
-        build(&folder, wanted.package)?;
+        build(&folder, wanted)?;
     }
     ensure(binary.is_file(), || format!("the build did not create {}", binary.display()))?;
     Ok(binary)
 }
 
-/// The directory of the profile (`target/debug` or `target/release`): the one of this program, or the parent if that is
+/// The directory of the profile (such as `target/debug`): the one of this program, or the parent if that is
 /// `deps`.
 fn profile_folder() -> Outcome<PathBuf> {
     let own = std::env::current_exe().context("find this program")?;
@@ -137,13 +137,21 @@ fn workspace() -> &'static Path {
     tests.parent().unwrap_or(tests)
 }
 
-fn build(profile_folder: &Path, package: &str) -> Outcome<()> {
+fn build(profile_folder: &Path, wanted: &Wanted) -> Outcome<()> {
+    let Wanted { name, package, .. } = wanted;
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
-    command.args(["build", "--quiet", "--package", package]).current_dir(workspace());
+    command.args(["build", "--quiet"]).current_dir(workspace());
     command.arg("--target-dir").arg(profile_folder.parent().unwrap_or(profile_folder));
-    if profile_folder.ends_with("release") {
-        command.arg("--release");
+    let profile = profile_folder.file_name().filter(|profile| *profile != "debug");
+    if let Some(profile) = profile {
+        command.arg("--profile").arg(profile);
+    }
+    if profile.is_none() && !name.ends_with(".so") {
+        // Enables the same features as `cargo test --workspace`, so that its dependencies are not compiled again.
+        command.args(["--workspace", "--bin", name]);
+    } else {
+        command.args(["--package", package]);
     }
     let status = command.status().context("run cargo")?;
     ensure(status.success(), || format!("cargo could not build {package}: {status}"))

@@ -142,7 +142,7 @@ fn main() -> ExitCode {
 fn replay(args: &Args, seed: u64) -> String {
     let nodes = args.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
     format!(
-        "cargo run --release -p balsa-sim -- --hours 1 --seed {seed} --seconds {}{nodes} --timeline",
+        "cargo run --profile acceptance -p balsa-sim -- --hours 1 --seed {seed} --seconds {}{nodes} --timeline",
         args.seconds
     )
 }
