@@ -1,7 +1,7 @@
-//! Disks that limp: controls a node's disk while the node is running, without its knowledge.
+//! Disk fault injection: makes a running node's disk stall or fail.
 //!
-//! The node is the same binary that ships. A library loaded into it (`tests/disk-faults`) replaces the C library's functions
-//! that sync and write. If it cannot be built or loaded, the test fails, because without it the test would prove nothing.
+//! The node is the same binary that ships. A preloaded library (`tests/disk-faults`) intercepts its writes and syncs. If
+//! that library cannot be built or loaded, the test fails, because it would prove nothing.
 
 use crate::binary;
 use crate::failure::{Context, Outcome};

@@ -1,6 +1,6 @@
-//! The search, key by key: a history is linearizable exactly if the operations on each key are (Herlihy and Wing's
-//! locality). So the search only ever sees the operations on one key. If an operation affects several keys, all keys are
-//! searched together, which only works for small histories.
+//! Per-key search. A history is linearizable if and only if the operations on each key are (Herlihy and Wing's locality), so
+//! each key is searched separately. If an operation affects several keys, all keys are searched together, which is feasible
+//! only for small histories.
 
 use crate::history::{History, Kind, Operation, Text};
 use crate::model::{KeyModel, Model, StoreModel};
@@ -8,10 +8,10 @@ use crate::search::{Found, Span, search};
 use crate::verdict::{How, Verdict, Violation};
 use std::collections::BTreeMap;
 
-/// The most states that the search of one key may hold, of a few hundred bytes each.
+/// The maximum number of states in the search of one key. Each takes a few hundred bytes.
 pub const MAX_STATES: usize = 4_000_000;
 
-/// The most states for the first search of each key, so that a violation of one key is found before another takes long.
+/// The limit of states in the first pass, so that an expensive key does not delay finding a violation on another key.
 const FIRST_STATES: usize = 200_000;
 
 /// Checks a history without using its revisions.
@@ -23,7 +23,7 @@ pub fn check(history: &History) -> Verdict {
     if all.iter().any(several) {
         let operations = all.iter().map(|&at| &history.operations[at]);
         let Some(mut model) = StoreModel::new(operations) else { return no_revisions() };
-        return match judge(&mut model, history, &all, None, MAX_STATES) {
+        return match search_model(&mut model, history, &all, None, MAX_STATES) {
             Some(verdict) => verdict,
             None => Verdict::Linearizable { how: How::Search { keys: 1 }, operations: judged },
         };
@@ -42,9 +42,9 @@ pub fn check(history: &History) -> Verdict {
         for (key, places) in keys {
             let operations = places.iter().map(|&at| &history.operations[at]);
             let Some(mut model) = KeyModel::new(operations) else { return no_revisions() };
-            match judge(&mut model, history, &places, Some(key), max_states) {
+            match search_model(&mut model, history, &places, Some(key), max_states) {
                 None => {}
-                // Go on, because another key may have a violation, which tells more.
+                // Continue, because a violation on another key would be more informative.
                 Some(verdict @ Verdict::Undecided(_)) => {
                     undecided = Some(verdict);
                     left.insert(key, places);
@@ -62,7 +62,7 @@ fn no_revisions() -> Verdict {
 }
 
 /// Returns `None` if linearizable.
-fn judge<M: Model>(
+fn search_model<M: Model>(
     model: &mut M,
     history: &History,
     places: &[usize],
@@ -81,18 +81,18 @@ fn judge<M: Model>(
             Some(Verdict::Undecided(format!("the search of {of} gave up after {max_states} states")))
         }
         Found::Stuck(stuck) => {
-            let misfit = places[stuck.misfit];
+            let culprit = places[stuck.culprit];
             let state = model.show(&stuck.state);
             let why = format!(
                 "no order explains `{}`: the longest valid order of the operations before it leads to the state {state}",
-                history.operations[misfit].describe()
+                history.operations[culprit].describe()
             );
             Some(Verdict::Violation(Box::new(Violation {
                 why,
                 key: key.cloned(),
                 order: stuck.order.iter().map(|&at| places[at]).collect(),
                 state,
-                misfit,
+                culprit,
             })))
         }
     }

@@ -1,7 +1,7 @@
-//! Histories from other projects, in their own formats: the register logs and key-value histories of porcupine's tests.
+//! Parsers for the histories in porcupine's tests: register logs and key-value histories.
 //!
-//! Both consist of lines with events in the order in which they happened. A line's number is its time. An operation without
-//! an answer has an unknown outcome.
+//! Both formats have one event per line, in order of time, so the line number serves as the timestamp. An operation without
+//! a response has an unknown outcome.
 
 use crate::history::{Condition, History, Kind, Operation, Outcome, Text};
 use crate::json_lines::FormatError;
@@ -19,12 +19,12 @@ struct Event {
 enum What {
     Called,
     Done,
-    /// It never took place, or its condition did not hold.
+    /// The operation was not executed, or its condition did not hold.
     Failed,
     Unknown,
 }
 
-/// A Jepsen log of one register: `INFO  jepsen.util - 2 :invoke :cas [1 0]`.
+/// Parses a Jepsen log of one register, with lines such as `INFO  jepsen.util - 2 :invoke :cas [1 0]`.
 pub fn register(text: &str) -> Result<History, FormatError> {
     read(text, |line| {
         let (_, rest) = line.split_once("jepsen.util - ")?;
@@ -52,8 +52,8 @@ pub fn register(text: &str) -> Result<History, FormatError> {
     })
 }
 
-/// A history of a key-value store: `{:process 0, :type :ok, :f :get, :key "9", :value "x 2 0 y"}`. For reads and appends, an
-/// absent key is an empty text.
+/// Parses a key-value history, with lines such as `{:process 0, :type :ok, :f :get, :key "9", :value "x 2 0 y"}`. Reads and
+/// appends treat an absent key as an empty string.
 pub fn key_value(text: &str) -> Result<History, FormatError> {
     read(text, |line| {
         let rest = line.strip_prefix("{:process ")?;

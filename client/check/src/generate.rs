@@ -1,7 +1,7 @@
-//! Generates histories that are linearizable by construction: operations are carried out one after another on a real store,
-//! and then get call and answer times around these moments, so that they overlap.
+//! A generator of linearizable histories, for testing and benchmarking the checker.
 //!
-//! For tests, and for measuring the checker. Equal options give equal histories.
+//! Operations run one after another on a model store. Each then gets call and response times around its execution, so that
+//! operations overlap. Equal options give equal histories.
 
 use crate::history::{Condition, History, Kind, Operation, Outcome, Step, Text, Txn};
 use std::collections::BTreeMap;
@@ -17,9 +17,9 @@ pub struct Options {
     pub keys: u64,
     /// The number of concurrent clients; at least 1.
     pub clients: usize,
-    /// How many operations in a thousand get no answer. Every other one of these takes effect.
+    /// The share of operations without a response, in thousandths. Half of them take effect.
     pub unknown_per_mille: u64,
-    /// Whether answers contain revisions, and conditions may name them.
+    /// Whether responses contain revisions, and conditions may name them.
     pub revisions: bool,
     /// How many operations in a thousand are clears.
     pub clears_per_mille: u64,
@@ -114,7 +114,7 @@ impl Run {
         }
     }
 
-    /// Random steps that write each key at most once.
+    /// Returns random steps that write each key at most once.
     fn steps(&mut self) -> Vec<Step> {
         let mut steps: Vec<Step> = Vec::new();
         for _ in 0..self.random.below(4) {
@@ -150,7 +150,7 @@ impl Run {
         }
     }
 
-    /// Carries out a transaction, and records its answer.
+    /// Executes a transaction, and records its response.
     fn answer_txn(&mut self, txn: &mut Txn) {
         let holds = txn.conditions.iter().all(|(key, condition)| self.holds(key, condition));
         txn.succeeded = Some(holds);
@@ -199,7 +199,7 @@ impl Run {
         operation
     }
 
-    /// Carries out the operation, and records its answer.
+    /// Executes an operation, and records its response.
     fn answer(&mut self, operation: &mut Operation) {
         let now = operation.key().and_then(|key| self.store.get(key)).cloned();
         let seen = now.as_ref().map_or(0, |(_, revision)| *revision);
@@ -236,7 +236,7 @@ impl Run {
         }
         if self.options.revisions {
             operation.key_revision = looked.then_some(seen);
-            // Some reads also contain the exact revision, as a simulator can tell.
+            // Some reads also contain the exact revision, which a simulator would know.
             if !looked || self.random.below(4) == 0 {
                 operation.revision = Some(self.revision);
             }

@@ -1,7 +1,6 @@
-//! A recorded history: what clients requested, and the answers that they got.
+//! Recorded histories: the requests of clients and their responses.
 //!
-//! Times are in nanoseconds of a single clock with any origin, usually that of the process that recorded them. This module
-//! does not know where a history came from.
+//! Times are nanoseconds on a single clock with any origin, usually the clock of the recording process.
 
 use std::sync::Arc;
 
@@ -22,15 +21,15 @@ pub struct History {
 pub struct Operation {
     /// The client's number, only for display.
     pub client: u64,
-    /// The request and, if it was answered, the answer.
+    /// The request, and its response if there was one.
     pub kind: Kind,
     /// The condition under which the operation takes effect.
     pub condition: Option<Condition>,
-    /// When it was called.
+    /// The time of the call.
     pub call_ns: u64,
-    /// The time of the answer, if there was one.
+    /// The time of the response, if there was one.
     pub return_ns: Option<u64>,
-    /// What the client knows about the outcome.
+    /// The outcome as the client knows it.
     pub outcome: Outcome,
     /// The store's revision right after the operation. A write that changed the store created this revision.
     pub revision: Option<u64>,
@@ -38,7 +37,7 @@ pub struct Operation {
     pub key_revision: Option<u64>,
 }
 
-/// A request, with its answer.
+/// A request and its response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// Reads a key.
@@ -67,19 +66,19 @@ pub enum Kind {
     Delete {
         /// The key.
         key: Text,
-        /// Whether the key existed; `None`: the answer did not say.
+        /// Whether the key existed; `None` if the response does not say.
         deleted: Option<bool>,
     },
     /// Deletes all keys.
     Clear {
-        /// The number of deleted keys; `None`: the answer did not say.
+        /// The number of deleted keys; `None` if the response does not say.
         deleted: Option<u64>,
     },
     /// Runs a transaction.
     Txn(Txn),
 }
 
-/// A transaction: the request and, if it was answered, the result.
+/// A transaction, and its result if there was a response.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Txn {
     /// The conditions, each on a key, which must all hold for `then` to run.
@@ -88,11 +87,11 @@ pub struct Txn {
     pub then: Vec<Step>,
     /// The steps if a condition does not hold.
     pub otherwise: Vec<Step>,
-    /// Whether the conditions held; `None`: there was no answer.
+    /// Whether the conditions held; `None` if there was no response.
     pub succeeded: Option<bool>,
 }
 
-/// A step of a transaction. Its result only counts if the step was run and the transaction answered.
+/// An operation within a transaction. Its result is valid only if it ran and the transaction got a response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
     /// Reads a key.
@@ -113,28 +112,28 @@ pub enum Step {
     Delete {
         /// The key.
         key: Text,
-        /// Whether the key existed; `None`: the answer did not say.
+        /// Whether the key existed; `None` if the response does not say.
         deleted: Option<bool>,
     },
 }
 
 impl Txn {
-    /// The steps that run if the conditions hold, or if they do not.
+    /// Returns the branch that runs for this result of the conditions.
     pub fn branch(&self, succeeded: bool) -> &[Step] {
         if succeeded { &self.then } else { &self.otherwise }
     }
 
-    /// The steps that were run, according to the answer.
+    /// Returns the steps that ran, according to the response.
     pub fn done(&self) -> &[Step] {
         self.succeeded.map_or(&[], |succeeded| self.branch(succeeded))
     }
 
-    /// The steps of both branches.
+    /// Returns the steps of both branches.
     pub fn steps(&self) -> impl Iterator<Item = &Step> {
         self.then.iter().chain(&self.otherwise)
     }
 
-    /// All keys in the transaction; some may occur more than once.
+    /// Returns all keys in the transaction, with repetitions.
     pub fn keys(&self) -> impl Iterator<Item = &Text> {
         self.conditions.iter().map(|(key, _)| key).chain(self.steps().map(Step::key))
     }
@@ -163,7 +162,7 @@ impl Txn {
 }
 
 impl Step {
-    /// The key.
+    /// Returns the key of this step.
     pub fn key(&self) -> &Text {
         match self {
             Step::Get { key, .. } | Step::Put { key, .. } | Step::Delete { key, .. } => key,
@@ -203,21 +202,21 @@ pub enum Condition {
     Revision(u64),
 }
 
-/// What the client knows about the outcome of an operation.
+/// The outcome of an operation, as the client knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It took effect, and was answered.
+    /// The operation took effect, and the client got the response.
     Ok,
     /// The condition did not hold at some moment during the operation, and nothing was changed.
     ConditionFailed,
-    /// It never took effect: it was refused or not sent.
+    /// The operation was rejected or never sent.
     NotApplied,
-    /// It may have taken effect at any time after its call, or never.
+    /// The operation may have taken effect at any time after its call, or never.
     Unknown,
 }
 
 impl Operation {
-    /// Its key; `None`: several keys, or all.
+    /// Returns the key, or `None` for a transaction or a clear.
     pub fn key(&self) -> Option<&Text> {
         match &self.kind {
             Kind::Get { key, .. }
@@ -228,12 +227,12 @@ impl Operation {
         }
     }
 
-    /// Whether it can change the store.
+    /// Returns whether the operation can change the store.
     pub fn is_write(&self) -> bool {
         !matches!(self.kind, Kind::Get { .. })
     }
 
-    /// Whether the checks have to consider it: it may have changed something, or its answer contains information.
+    /// Returns whether a check must consider the operation, because it may have changed the store or has observed it.
     pub fn counts(&self) -> bool {
         match self.outcome {
             Outcome::Ok | Outcome::ConditionFailed => true,
@@ -242,12 +241,12 @@ impl Operation {
         }
     }
 
-    /// Whether its outcome is known.
+    /// Returns whether the operation is known to have been executed.
     pub fn is_decided(&self) -> bool {
         matches!(self.outcome, Outcome::Ok | Outcome::ConditionFailed)
     }
 
-    /// A short description for display: `put a = 1`.
+    /// Returns a short description, such as `put a = 1`.
     pub fn describe(&self) -> String {
         let answered = self.outcome == Outcome::Ok;
         let mut text = match &self.kind {
@@ -287,7 +286,7 @@ impl Operation {
     }
 }
 
-/// Whether the answer, if any, came after the call.
+/// Returns whether the response, if there is one, does not precede the call.
 pub(crate) fn is_ordered(operation: &Operation) -> bool {
     operation.return_ns.is_none_or(|returned| returned >= operation.call_ns)
 }

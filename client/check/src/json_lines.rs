@@ -14,7 +14,7 @@ pub enum FormatError {
     Line {
         /// The number of the line, from 1.
         line: usize,
-        /// What is wrong.
+        /// The reason why the line is invalid.
         why: String,
     },
 }
@@ -108,7 +108,7 @@ struct Expected {
     revision: Option<u64>,
 }
 
-/// A field that is present, even if it is `null`, because JSON's null is a value, too.
+/// Deserializes a field as `Some` even if it is `null`, because JSON's null is a valid value.
 fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Box<RawValue>>, D::Error> {
     Box::<RawValue>::deserialize(from).map(Some)
 }
@@ -269,7 +269,7 @@ pub fn write(operation: &Operation) -> String {
         key_revision: operation.key_revision,
     };
     let mut text = String::new();
-    // This cannot fail: the struct consists of numbers, texts and valid JSON.
+    // This cannot fail: the struct consists of numbers, strings and valid JSON.
     let _ = writeln!(text, "{}", serde_json::to_string(&line).unwrap_or_default());
     text
 }

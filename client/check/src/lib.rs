@@ -1,21 +1,19 @@
-//! balsa-check: is a recorded history linearizable? That is: can every operation be given a moment between its call and its
-//! answer, so that a single store that carries out one operation at a time would have given the same answers (Herlihy and
-//! Wing, 1990)?
+//! A linearizability checker for recorded histories of a key-value store.
 //!
-//! There are two ways to find out:
-//! - [`replay`]: if every answer contains a revision, the order is known. The history is replayed in this order, which must
-//!   agree with real time. This takes linear time, and also works for operations on many keys.
-//! - [`search`]: without revisions, an order must be found, with the algorithm of Wing and Gong (1993) and the memory of
-//!   Lowe (2017), key by key: a history is linearizable if it is so for each key (Herlihy and Wing's locality).
+//! A history is linearizable if each operation can be assigned a point in time between its call and its response, such that
+//! a store that executes one operation at a time would have returned the same responses (Herlihy and Wing, 1990). An
+//! operation with an unknown outcome may have taken effect at any time after its call, or never.
 //!
-//! Before a replay, [`origin`] looks for values that no operation wrote.
+//! [`check`] first uses [`origin`] to look for values that no operation wrote, and then picks one of two methods:
+//! - [`replay`] applies if the responses contain revisions, which fix the order. It replays the history in that order and
+//!   compares it with real time. This takes linear time, and also works for operations on many keys.
+//! - [`search`] finds an order with the algorithm of Wing and Gong (1993) and the memoization of Lowe (2017).
+//!   Linearizability is a local property, so [`by_key`] searches each key separately.
 //!
-//! An operation with unknown outcome may have taken effect at any time after its call, or never.
+//! [`picture`] draws a violation, and [`watch`] checks the events that a watcher received. The feature `testing` adds a
+//! history generator, parsers for the formats of other projects, and a checker for locks.
 //!
-//! [`watch`] checks the events that a watcher received, and [`locks`] what the holders of a lock did.
-//!
-//! This crate only knows the meaning of Balsa's operations: no network, no clock, no files. Most users only need [`check`],
-//! and [`picture`] to draw a violation.
+//! This crate uses no network, clock or files.
 
 // In reading order.
 pub mod history;

@@ -1,19 +1,19 @@
-//! Did a lock work? Its holder has a token, and its writes name this token.
+//! Checker for a lock with fencing tokens. It verifies two properties:
 //!
-//! - *No two holders have the same token*, and *tokens rise*: one that was requested after another was given is higher.
-//! - *Fenced*: in order of revision, everything written under a token comes before everything written under a higher one.
+//! - Tokens are unique and increase: a token that was requested after another was granted is higher.
+//! - Writes are fenced: in order of revision, all writes under a token precede all writes under a higher one.
 
 use crate::watch::Wrong;
 use std::collections::BTreeSet;
 
-/// A client got the lock.
+/// An acquisition of the lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Held {
-    /// Its token.
+    /// The fencing token.
     pub token: u64,
-    /// When it was requested.
+    /// The time of the request.
     pub call_ns: u64,
-    /// When it was given.
+    /// The time of the grant.
     pub return_ns: u64,
 }
 
@@ -26,7 +26,7 @@ pub struct Fenced {
     pub revision: u64,
 }
 
-/// Checks everything that happened to a lock.
+/// Checks all acquisitions and fenced writes of one lock.
 pub fn check(held: &[Held], fenced: &[Fenced]) -> Result<(), Wrong> {
     let mut tokens = BTreeSet::new();
     if let Some(twice) = held.iter().find(|one| !tokens.insert(one.token)) {

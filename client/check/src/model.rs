@@ -1,43 +1,42 @@
-//! A model of the store for the search: of one key, or of all keys if an operation affects several.
+//! Sequential models of the store for the search: one for a single key, and one for all keys.
 //!
-//! Texts are replaced by small numbers ([`Words`]), so that a state is a number and cheap to compare. 0 means absent. The
-//! model does not know about time.
+//! Strings are interned as small numbers ([`Interner`]), so that states are cheap to compare. The number 0 means absent.
 
 use crate::history::{self, Condition, Kind, Operation, Outcome, Text, Txn};
 use std::collections::HashMap;
 use std::hash::Hash;
 
-/// A store that carries out one operation at a time.
+/// A store that executes one operation at a time.
 pub trait Model {
-    /// Everything that operations can see.
+    /// The state that operations can observe.
     type State: Clone + Eq + Hash;
 
-    /// The state before the first operation.
+    /// Returns the state before the first operation.
     fn initial(&self) -> Self::State;
 
-    /// Carries out the operation; `None`: no store in this state would have given this answer.
+    /// Executes an operation and returns the next state, or `None` if its response is impossible in `state`.
     fn step(&mut self, state: &Self::State, operation: usize) -> Option<Self::State>;
 
-    /// Whether the operation is possible in every state, and always leads to the same state.
+    /// Returns whether the operation is possible in every state, and always leads to the same state.
     fn overwrites(&self, operation: usize) -> bool;
 
-    /// Whether two operations have the same effect and answer in every state.
+    /// Returns whether two operations have the same effect and response in every state.
     fn is_same(&self, one: usize, other: usize) -> bool;
 
-    /// The state as text.
+    /// Formats a state for display.
     fn show(&self, state: &Self::State) -> String;
 }
 
-/// Numbers for texts; 0 means no text.
+/// A string interner. The number 0 means absent.
 #[derive(Debug, Default)]
-pub struct Words {
+pub struct Interner {
     numbers: HashMap<Text, u32>,
     texts: Vec<Text>,
     appended: HashMap<(u32, u32), u32>,
 }
 
-impl Words {
-    /// The number of a text.
+impl Interner {
+    /// Interns a string, and returns its number.
     pub fn number(&mut self, text: &Text) -> u32 {
         if let Some(&number) = self.numbers.get(text) {
             return number;
@@ -48,7 +47,7 @@ impl Words {
         number
     }
 
-    /// The text with this number, for display.
+    /// Returns the string with this number, for display.
     pub fn text(&self, number: u32) -> &str {
         number.checked_sub(1).and_then(|at| self.texts.get(at as usize)).map_or("absent", |text| text)
     }
@@ -67,7 +66,7 @@ impl Words {
     }
 }
 
-/// An operation on one key, in numbers.
+/// An operation on one key, with interned values.
 #[derive(Clone, Copy, PartialEq, Debug)]
 struct Step {
     effect: Effect,
@@ -92,11 +91,11 @@ enum Test {
 }
 
 impl Test {
-    /// `None`: the condition names a revision.
-    fn new(condition: Option<&Condition>, words: &mut Words) -> Option<Test> {
+    /// Returns `None` if the condition names a revision.
+    fn new(condition: Option<&Condition>, interner: &mut Interner) -> Option<Test> {
         Some(match condition {
             None => Test::None,
-            Some(Condition::Value(value)) => Test::Value(words.number(value)),
+            Some(Condition::Value(value)) => Test::Value(interner.number(value)),
             Some(Condition::Absent) => Test::Absent,
             Some(Condition::Exists) => Test::Exists,
             Some(Condition::Revision(_)) => return None,
@@ -114,20 +113,21 @@ impl Test {
 }
 
 impl Step {
-    /// `None`: the operation is not about one key, or its condition names a revision, which a search cannot check.
-    fn new(operation: &Operation, words: &mut Words) -> Option<Step> {
+    /// Returns `None` if the operation affects several keys, or if its condition names a revision, which a search cannot
+    /// check.
+    fn new(operation: &Operation, interner: &mut Interner) -> Option<Step> {
         let effect = match &operation.kind {
-            Kind::Get { value, .. } => Effect::Read(value.as_ref().map_or(0, |text| words.number(text))),
-            Kind::Put { value, .. } => Effect::Put(words.number(value)),
-            Kind::Append { value, .. } => Effect::Append(words.number(value)),
+            Kind::Get { value, .. } => Effect::Read(value.as_ref().map_or(0, |text| interner.number(text))),
+            Kind::Put { value, .. } => Effect::Put(interner.number(value)),
+            Kind::Append { value, .. } => Effect::Append(interner.number(value)),
             Kind::Delete { deleted, .. } => Effect::Delete(*deleted),
             Kind::Clear { .. } | Kind::Txn(_) => return None,
         };
-        let condition = Test::new(operation.condition.as_ref(), words)?;
+        let condition = Test::new(operation.condition.as_ref(), interner)?;
         Some(Step { effect, condition, outcome: operation.outcome })
     }
 
-    fn apply(self, value: u32, words: &mut Words) -> Option<u32> {
+    fn apply(self, value: u32, interner: &mut Interner) -> Option<u32> {
         let holds = self.condition.holds(value);
         match (self.outcome, holds) {
             (Outcome::Ok, false) | (Outcome::ConditionFailed, true) => return None,
@@ -137,7 +137,7 @@ impl Step {
         match self.effect {
             Effect::Read(seen) => (seen == value).then_some(value),
             Effect::Put(written) => Some(written),
-            Effect::Append(more) => Some(words.append(value, more)),
+            Effect::Append(more) => Some(interner.append(value, more)),
             Effect::Delete(told) => {
                 let consistent = self.outcome != Outcome::Ok || told.is_none_or(|told| told == (value != 0));
                 consistent.then_some(0)
@@ -159,26 +159,27 @@ impl Step {
 #[derive(Debug)]
 pub struct KeyModel {
     steps: Vec<Step>,
-    words: Words,
+    interner: Interner,
     /// The longest text read, if a key is only read and appended to. The value before that read must be a prefix of it, and
     /// values after it must start with it. This avoids trying orders of appends that the read rules out anyway.
     longest: Option<Text>,
 }
 
 impl KeyModel {
-    /// All operations must be on the same key. `None`: one of them needs a different check ([`StoreModel`] or a replay).
+    /// Creates the model for operations that are all on the same key. Returns `None` if one of them needs [`StoreModel`] or
+    /// a replay.
     pub fn new<'a>(operations: impl Iterator<Item = &'a Operation>) -> Option<KeyModel> {
-        let mut words = Words::default();
+        let mut interner = Interner::default();
         let steps: Vec<Step> =
-            operations.map(|operation| Step::new(operation, &mut words)).collect::<Option<_>>()?;
+            operations.map(|operation| Step::new(operation, &mut interner)).collect::<Option<_>>()?;
         let grows = |step: &Step| matches!(step.effect, Effect::Read(_) | Effect::Append(_));
         let read = steps.iter().filter_map(|step| match step.effect {
             Effect::Read(number) if step.outcome == Outcome::Ok => number.checked_sub(1),
             _ => None,
         });
-        let longest = read.map(|at| &words.texts[at as usize]).max_by_key(|text| text.len()).cloned();
+        let longest = read.map(|at| &interner.texts[at as usize]).max_by_key(|text| text.len()).cloned();
         let longest = longest.filter(|_| steps.iter().all(grows));
-        Some(KeyModel { steps, words, longest })
+        Some(KeyModel { steps, interner, longest })
     }
 }
 
@@ -191,9 +192,9 @@ impl Model for KeyModel {
 
     fn step(&mut self, state: &u32, operation: usize) -> Option<u32> {
         let step = self.steps[operation];
-        let next = step.apply(*state, &mut self.words)?;
+        let next = step.apply(*state, &mut self.interner)?;
         if let (Effect::Append(_), Some(longest)) = (step.effect, &self.longest) {
-            let text = self.words.text(next);
+            let text = self.interner.text(next);
             if !longest.starts_with(text) && !text.starts_with(&**longest) {
                 return None;
             }
@@ -210,7 +211,7 @@ impl Model for KeyModel {
     }
 
     fn show(&self, state: &u32) -> String {
-        self.words.text(*state).to_owned()
+        self.interner.text(*state).to_owned()
     }
 }
 
@@ -218,7 +219,7 @@ impl Model for KeyModel {
 #[derive(Clone, PartialEq, Debug)]
 enum StoreStep {
     Key(usize, Step),
-    /// The answer, if any, and the outcome.
+    /// The number of deleted keys, if the response has it, and the outcome.
     Clear(Option<u64>, Outcome),
     Txn(Box<TxnStep>),
 }
@@ -228,7 +229,7 @@ struct TxnStep {
     conditions: Vec<(usize, Test)>,
     then: Vec<(usize, Effect)>,
     otherwise: Vec<(usize, Effect)>,
-    /// The answer, if there was one.
+    /// Whether the conditions held, if there was a response.
     succeeded: Option<bool>,
     outcome: Outcome,
 }
@@ -262,24 +263,24 @@ pub struct StoreModel {
     steps: Vec<StoreStep>,
     keys: Vec<Text>,
     numbers: HashMap<Text, usize>,
-    words: Words,
+    interner: Interner,
 }
 
 impl StoreModel {
-    /// `None`: a condition names a revision.
+    /// Creates the model, or returns `None` if a condition names a revision.
     pub fn new<'a>(operations: impl Iterator<Item = &'a Operation>) -> Option<StoreModel> {
         let mut model = StoreModel {
             steps: Vec::new(),
             keys: Vec::new(),
             numbers: HashMap::new(),
-            words: Words::default(),
+            interner: Interner::default(),
         };
         for operation in operations {
             let step = match &operation.kind {
                 Kind::Clear { deleted } => StoreStep::Clear(*deleted, operation.outcome),
                 Kind::Txn(txn) => model.txn(txn, operation.outcome)?,
                 _ => {
-                    let step = Step::new(operation, &mut model.words)?;
+                    let step = Step::new(operation, &mut model.interner)?;
                     StoreStep::Key(model.number(operation.key()?), step)
                 }
             };
@@ -298,7 +299,7 @@ impl StoreModel {
     fn txn(&mut self, txn: &Txn, outcome: Outcome) -> Option<StoreStep> {
         let mut conditions = Vec::new();
         for (key, condition) in &txn.conditions {
-            conditions.push((self.number(key), Test::new(Some(condition), &mut self.words)?));
+            conditions.push((self.number(key), Test::new(Some(condition), &mut self.interner)?));
         }
         let (then, otherwise) = (self.effects(&txn.then), self.effects(&txn.otherwise));
         let succeeded = txn.succeeded;
@@ -309,9 +310,9 @@ impl StoreModel {
         let effect = |step: &history::Step| {
             let effect = match step {
                 history::Step::Get { value, .. } => {
-                    Effect::Read(value.as_ref().map_or(0, |text| self.words.number(text)))
+                    Effect::Read(value.as_ref().map_or(0, |text| self.interner.number(text)))
                 }
-                history::Step::Put { value, .. } => Effect::Put(self.words.number(value)),
+                history::Step::Put { value, .. } => Effect::Put(self.interner.number(value)),
                 history::Step::Delete { deleted, .. } => Effect::Delete(*deleted),
             };
             (self.number(step.key()), effect)
@@ -331,7 +332,7 @@ impl Model for StoreModel {
         match &self.steps[operation] {
             StoreStep::Txn(txn) => txn.apply(state),
             &StoreStep::Key(key, step) => {
-                let value = step.apply(state[key], &mut self.words)?;
+                let value = step.apply(state[key], &mut self.interner)?;
                 let mut next = state.clone();
                 next[key] = value;
                 Some(next)
@@ -356,7 +357,7 @@ impl Model for StoreModel {
     fn show(&self, state: &Box<[u32]>) -> String {
         let there = self.keys.iter().zip(state).filter(|(_, value)| **value != 0);
         let shown: Vec<String> =
-            there.map(|(key, value)| format!("{key} = {}", self.words.text(*value))).collect();
+            there.map(|(key, value)| format!("{key} = {}", self.interner.text(*value))).collect();
         if shown.is_empty() { "no keys".to_owned() } else { shown.join(", ") }
     }
 }

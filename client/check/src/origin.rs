@@ -1,5 +1,5 @@
-//! Checks where read values come from. A value that no operation ever wrote to its key is a violation by itself, and is
-//! found in a single pass, whatever else the history contains. The other modules check the rest, and can say more about it.
+//! Check for values that were read but never written. Such a read is always a violation, and a single pass finds it, even in
+//! a history that is too hard for the other checks.
 
 use crate::history::{History, Kind, Operation, Outcome, Step, Text};
 use crate::verdict::Violation;
@@ -36,12 +36,12 @@ pub fn from_nowhere(history: &History) -> Option<Violation> {
             key: Some(key.clone()),
             order: Vec::new(),
             state: String::new(),
-            misfit: at,
+            culprit: at,
         })
     })
 }
 
-/// The keys that were read, with their values.
+/// Returns the keys that an operation read, with their values.
 fn reads(operation: &Operation) -> Vec<(&Text, &Text)> {
     match &operation.kind {
         _ if operation.outcome != Outcome::Ok => Vec::new(),

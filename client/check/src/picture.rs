@@ -1,17 +1,17 @@
-//! Draws a violation as a single, self-contained HTML file.
+//! Visualization of a violation, as a self-contained HTML or SVG file.
 //!
-//! Each client has a lane, and each operation a bar from its call to its answer. Bars are numbered in the longest valid
-//! order that was found, and the operation that does not fit is red. Time is stretched so that every call and answer has
-//! room. For a long history, only the part near the violation is drawn.
+//! Each client has a lane, and each operation a rectangle from its call to its response. Operations are numbered in the
+//! longest valid order that was found, and the violating one is red. The time axis is stretched so that all events are
+//! legible. For a long history, only the part near the violation is drawn.
 
 use crate::history::{History, Operation};
 use crate::verdict::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-/// How many operations of the order before the violation are drawn.
+/// The maximum number of ordered operations that are drawn before the violation.
 const DRAWN_BEFORE: usize = 60;
-/// How many other operations near it are drawn.
+/// The maximum number of other operations that are drawn near the violation.
 const DRAWN_BESIDE: usize = 60;
 const LANE_HEIGHT: usize = 44;
 const BAR_HEIGHT: usize = 26;
@@ -64,23 +64,23 @@ pub fn svg_file(history: &History, violation: &Violation) -> String {
     }
 }
 
-/// The operations near the violation.
+/// Selects the operations near the violation.
 fn choose(history: &History, violation: &Violation) -> Vec<usize> {
     let mut drawn: BTreeSet<usize> = violation.order.iter().rev().take(DRAWN_BEFORE).copied().collect();
-    drawn.insert(violation.misfit);
-    let misfit = &history.operations[violation.misfit];
-    let until_ns = misfit.return_ns.unwrap_or(u64::MAX);
+    drawn.insert(violation.culprit);
+    let culprit = &history.operations[violation.culprit];
+    let until_ns = culprit.return_ns.unwrap_or(u64::MAX);
     let of_key = |operation: &Operation| {
         violation.key.is_none() || operation.key().is_none() || operation.key() == violation.key.as_ref()
     };
     let beside = history.operations.iter().enumerate().filter(|(at, operation)| {
         let overlaps = operation.call_ns <= until_ns
-            && operation.return_ns.is_none_or(|returned| returned >= misfit.call_ns);
+            && operation.return_ns.is_none_or(|returned| returned >= culprit.call_ns);
         operation.counts() && overlaps && of_key(operation) && !drawn.contains(at)
     });
     // Prefer the nearest ones.
     let mut beside: Vec<usize> = beside.map(|(at, _)| at).collect();
-    beside.sort_by_key(|&at| history.operations[at].call_ns.abs_diff(misfit.call_ns));
+    beside.sort_by_key(|&at| history.operations[at].call_ns.abs_diff(culprit.call_ns));
     drawn.extend(beside.into_iter().take(DRAWN_BESIDE));
     drawn.into_iter().collect()
 }
@@ -119,7 +119,7 @@ fn svg(history: &History, violation: &Violation, drawn: &[usize]) -> String {
         let x = x_of(operation.call_ns);
         let end = operation.return_ns.map_or(width - 8, |time| x_of(time).max(x + 8));
         let y = TOP + lane.get(&operation.client).copied().unwrap_or(0) * LANE_HEIGHT;
-        let class = match (at == violation.misfit, number.contains_key(&at), operation.is_decided()) {
+        let class = match (at == violation.culprit, number.contains_key(&at), operation.is_decided()) {
             (true, ..) => "misfit",
             (_, true, true) => "ok",
             (_, _, false) => "open",

@@ -1,20 +1,20 @@
-//! Checks a history whose answers contain revisions. They determine the order in which everything took place, so the history
-//! is replayed in this order, and nothing may contradict it.
+//! Linear-time check for histories with revisions in their responses.
 //!
-//! There are two kinds of contradiction: an answer that does not match the state at its place, and real time. For time, it
-//! is enough to give each operation its earliest possible moment: the latest of its own call and the moments of all
-//! operations before it. The history agrees with real time exactly if no operation's moment is later than its answer.
+//! Revisions fix the order of operations, so the history is replayed in that order. A violation is a response that does not
+//! match the state at its position, or an order that conflicts with real time. To check time, each operation gets its
+//! earliest possible linearization point: the latest of its own call and the points of all operations before it. The order
+//! agrees with real time if and only if no point is later than its operation's response.
 //!
-//! - A write that changed the store is placed at its revision. Each revision was created by exactly one write, so a revision
-//!   that no write can have created (a retry that was applied twice) is a violation, too.
-//! - An operation that only read is placed at the revision in its answer. If the answer only contains the key's revision,
-//!   the place can be anywhere from there to the key's next change. If the key did not exist, the place can be wherever the
-//!   key was absent, and is chosen as late as the answer allows, where it constrains nothing else.
-//! - A revision that is in no answer must have been created by a write with unknown outcome. The candidates are tried in
-//!   turn, and undone if anything contradicts them (`fill`).
-//! - A transaction is placed at the revision in its answer, whatever it did: all its steps have the same place.
+//! - A write that changed the store is positioned at its revision. Exactly one write creates each revision, so a revision
+//!   that no write can account for (such as a retry that was applied twice) is a violation.
+//! - A read is positioned at the revision in its response. If the response has only the key's revision, any position from
+//!   there up to the key's next change is allowed. A read of an absent key gets the latest position at which the key was
+//!   absent that its response time allows, because it constrains nothing else there.
+//! - A revision that appears in no response must come from a write with an unknown outcome. The module `fill` tries the
+//!   candidates and backtracks.
+//! - All steps of a transaction are positioned at the revision in its response.
 //!
-//! `plan` sorts operations into their places, and `walk` replays them.
+//! The module `plan` assigns the positions, and `walk` replays them.
 
 mod fill;
 mod plan;
@@ -29,25 +29,25 @@ use crate::watch::Changes;
 /// How many revisions, beyond one pass, may be replayed while searching for the writes that created the missing ones.
 pub const MAX_STEPS: usize = 20_000_000;
 
-/// Whether the answers contain enough for a replay.
+/// Returns whether the responses contain enough information for a replay.
 pub fn is_possible(history: &History) -> bool {
-    let mut told = false;
+    let mut reported = false;
     history.operations.iter().filter(|operation| operation.is_decided()).all(|operation| {
-        told |= operation.revision.is_some();
-        let tells_place = operation.revision.is_some() || operation.key_revision.is_some();
+        reported |= operation.revision.is_some();
+        let has_position = operation.revision.is_some() || operation.key_revision.is_some();
         match (&operation.kind, operation.outcome) {
             (Kind::Append { .. }, _) => false,
             (Kind::Get { value: None, .. }, _) => true,
             (Kind::Delete { deleted: None, .. } | Kind::Clear { deleted: None }, Outcome::Ok) => false,
-            (Kind::Txn(txn), _) if txn.done().iter().any(is_untold) => false,
-            (Kind::Get { .. }, _) | (_, Outcome::ConditionFailed) => tells_place,
+            (Kind::Txn(txn), _) if txn.done().iter().any(lacks_result) => false,
+            (Kind::Get { .. }, _) | (_, Outcome::ConditionFailed) => has_position,
             _ => operation.revision.is_some(),
         }
-    }) && told
+    }) && reported
         && history.operations.iter().all(|operation| !matches!(operation.kind, Kind::Append { .. }))
 }
 
-fn is_untold(step: &Step) -> bool {
+fn lacks_result(step: &Step) -> bool {
     matches!(step, Step::Delete { deleted: None, .. })
 }
 
@@ -62,7 +62,7 @@ pub fn check(history: &History) -> Verdict {
     }
 }
 
-/// The changes at each revision if the history is linearizable; otherwise the verdict.
+/// Returns the changes at each revision if the history is linearizable, and the verdict otherwise.
 pub fn changes(history: &History) -> Result<Changes<Text, Text>, Verdict> {
     let found = Plan::new(history).and_then(|plan| walk::run(&plan));
     found.map_err(|verdict| *verdict)

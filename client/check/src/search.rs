@@ -1,13 +1,14 @@
-//! Finds an order with the algorithm of Wing and Gong ("Testing and verifying concurrent objects", 1993): take any operation
-//! that may come next, apply it to the model, and continue; if nothing fits, undo the last one. Lowe's memory ("Testing for
-//! linearizability", 2017) makes this fast enough: if the same set of operations has led to the same state before, it need
-//! not be followed again.
+//! Backtracking search for a linearization (Wing and Gong, "Testing and verifying concurrent objects", 1993).
 //!
-//! The next operation can be any that was called before the first answer among the remaining ones. Operations without an
-//! answer are only tried if those with one are stuck, never if they change nothing, and never right before an operation that
-//! overwrites all their effects, because then they can be left out.
+//! The search applies any operation that may come next to the [`Model`], and backtracks when none is consistent with it. It
+//! memoizes each pair of applied operations and resulting state, so that no pair is explored twice (Lowe, "Testing for
+//! linearizability", 2017).
 //!
-//! The search only knows the model through [`Model`], and operations as numbers.
+//! An operation may come next if it was called before the earliest remaining response. *Open* operations, which have no
+//! response, are tried after all others. They are skipped if they change nothing, or if the next operation overwrites all
+//! their effects.
+//!
+//! Operations are identified by their index.
 
 use crate::model::Model;
 use std::collections::HashMap;
@@ -17,56 +18,56 @@ use std::collections::HashMap;
 pub struct Span {
     /// The time of the call.
     pub call_ns: u64,
-    /// The time of the answer; `None`: there was none, and it may have taken effect at any time after its call, or never.
+    /// The time of the response. Without one, the operation may have taken effect at any time after its call, or never.
     pub return_ns: Option<u64>,
 }
 
 /// The result of a search.
 #[derive(Debug)]
 pub enum Found<S> {
-    /// A valid order. Operations without an answer that are not in it did not take effect.
+    /// A valid order. Open operations that it omits did not take effect.
     Order(Vec<usize>),
     /// There is no valid order.
     Stuck(Stuck<S>),
-    /// There were more states than allowed.
+    /// The search exceeded its limit of states.
     GaveUp,
 }
 
-/// How far the search got.
+/// The furthest point that a failed search reached.
 #[derive(Debug)]
 pub struct Stuck<S> {
     /// The longest valid order from the start.
     pub order: Vec<usize>,
-    /// The state after it.
+    /// The state after that order.
     pub state: S,
-    /// The operation whose answer nothing explains.
-    pub misfit: usize,
+    /// The operation that cannot be linearized.
+    pub culprit: usize,
 }
 
-/// The end of the list, and the place before its start.
+/// The index of the sentinel in the circular list of events.
 const HEAD: usize = 0;
 
-/// Calls and answers ordered by time, as a linked list from which operations are removed and put back.
+/// Calls and responses in order of time, as a doubly linked list, so that removing an operation is cheap to undo.
 struct Events {
-    /// The operation, and whether this is its answer. Place 0 is the head.
+    /// Each event's operation, and whether the event is its response. Index 0 is the sentinel.
     events: Vec<(usize, bool)>,
     times: Vec<u64>,
     next: Vec<usize>,
     before: Vec<usize>,
-    /// The place of each operation's answer.
-    answers: Vec<usize>,
+    /// The index of each operation's response.
+    responses: Vec<usize>,
 }
 
 impl Events {
     fn new(spans: &[Span]) -> Events {
         let mut order: Vec<(u64, bool, usize)> = Vec::new();
         for (operation, span) in spans.iter().enumerate() {
-            if let Some(answered) = span.return_ns {
+            if let Some(completed) = span.return_ns {
                 order.push((span.call_ns, false, operation));
-                order.push((answered, true, operation));
+                order.push((completed, true, operation));
             }
         }
-        // If a call and an answer have the same time, the two operations overlap.
+        // If a call and a response have the same time, the two operations overlap.
         order.sort_unstable();
         let count = order.len() + 1;
         let mut events = Events {
@@ -74,13 +75,13 @@ impl Events {
             times: vec![0],
             next: (1..=count).map(|at| at % count).collect(),
             before: (0..count).map(|at| (at + count - 1) % count).collect(),
-            answers: vec![0; spans.len()],
+            responses: vec![0; spans.len()],
         };
-        for (time, is_answer, operation) in order {
-            if is_answer {
-                events.answers[operation] = events.events.len();
+        for (time, is_response, operation) in order {
+            if is_response {
+                events.responses[operation] = events.events.len();
             }
-            events.events.push((operation, is_answer));
+            events.events.push((operation, is_response));
             events.times.push(time);
         }
         events
@@ -100,28 +101,28 @@ impl Events {
 
     fn lift(&mut self, call: usize) {
         self.unlink(call);
-        self.unlink(self.answers[self.events[call].0]);
+        self.unlink(self.responses[self.events[call].0]);
     }
 
     fn put_back(&mut self, call: usize) {
-        self.relink(self.answers[self.events[call].0]);
+        self.relink(self.responses[self.events[call].0]);
         self.relink(call);
     }
 }
 
-/// Where to continue looking for the next operation.
+/// The position from which to look for the next operation.
 #[derive(Clone, Copy)]
 enum Cursor {
-    /// At this event.
-    Answered(usize),
-    /// At this operation without an answer, if it was called before this answer.
+    /// An index into the list of events.
+    Completed(usize),
+    /// An index into the open operations, and the response event that their calls must precede.
     Open(usize, usize),
 }
 
 /// An operation in the order that is being tried.
 struct Choice<S> {
     operation: usize,
-    /// The state before it, and other values to restore.
+    /// The state before the operation. Backtracking restores it together with the next fields.
     state: S,
     top: usize,
     after_open: bool,
@@ -134,37 +135,36 @@ type Set = Box<[u64]>;
 struct Search<'a, M: Model> {
     model: &'a mut M,
     events: Events,
-    /// Operations without an answer, by time of call: time and operation.
+    /// The call time and index of each open operation, sorted by call time.
     open: Vec<(u64, usize)>,
-    /// For each of these, the previous equal one.
+    /// For each open operation, the closest earlier one that is equivalent to it.
     equal_before: Vec<Option<usize>>,
-    /// The place of an operation among those with an answer (by call), or in `open`.
-    place: Vec<usize>,
-    /// The sets of operations in the current order: those with an answer, and those without.
+    /// Each operation's bit in `done` (in order of call) or in `open_done`.
+    bit: Vec<usize>,
+    /// The completed and the open operations in the current order.
     done: Vec<u64>,
     open_done: Vec<u64>,
-    /// The highest place in `done`.
+    /// The highest bit that is set in `done`.
     top: usize,
     state: M::State,
     after_open: bool,
     chosen: Vec<Choice<M::State>>,
-    /// For a set of operations with an answer and a state: the smallest sets of operations without one that led there.
+    /// The memo: for a set of completed operations and a state, the minimal sets of open operations that led there.
     seen: HashMap<(Set, M::State), Vec<Set>>,
-    /// The number of these sets.
+    /// The total number of sets in `seen`.
     states: usize,
 }
 
-/// Searches for an order of these operations. Their numbers are the indexes in `spans`, which the model uses, too. Holds at
-/// most `max_states` states.
+/// Searches for a valid order, keeping at most `max_states` states. `spans` and `model` must index the operations alike.
 pub fn search<M: Model>(model: &mut M, spans: &[Span], max_states: usize) -> Found<M::State> {
     let events = Events::new(spans);
     let mut open: Vec<(u64, usize)> = Vec::new();
-    let mut place = vec![0; spans.len()];
-    let mut answered = 0;
-    for &(operation, is_answer) in events.events.iter().skip(1) {
-        if !is_answer {
-            place[operation] = answered;
-            answered += 1;
+    let mut bit = vec![0; spans.len()];
+    let mut completed = 0;
+    for &(operation, is_response) in events.events.iter().skip(1) {
+        if !is_response {
+            bit[operation] = completed;
+            completed += 1;
         }
     }
     for (operation, span) in spans.iter().enumerate().filter(|(_, span)| span.return_ns.is_none()) {
@@ -172,20 +172,20 @@ pub fn search<M: Model>(model: &mut M, spans: &[Span], max_states: usize) -> Fou
     }
     open.sort_unstable();
     for (at, &(_, operation)) in open.iter().enumerate() {
-        place[operation] = at;
+        bit[operation] = at;
     }
     let equal_before = (0..open.len())
         .map(|at| (0..at).rev().find(|&before| model.is_same(open[at].1, open[before].1)))
         .collect();
     let state = model.initial();
     let search = Search {
-        done: vec![0; answered / 64 + 1],
+        done: vec![0; completed / 64 + 1],
         open_done: vec![0; open.len() / 64 + 1],
         model,
         events,
         open,
         equal_before,
-        place,
+        bit,
         top: 0,
         state,
         after_open: false,
@@ -198,7 +198,7 @@ pub fn search<M: Model>(model: &mut M, spans: &[Span], max_states: usize) -> Fou
 
 impl<M: Model> Search<'_, M> {
     fn run(mut self, max_states: usize) -> Found<M::State> {
-        let mut cursor = Cursor::Answered(self.events.next[HEAD]);
+        let mut cursor = Cursor::Completed(self.events.next[HEAD]);
         let mut best: Option<Stuck<M::State>> = None;
         loop {
             if self.events.next[HEAD] == HEAD {
@@ -208,16 +208,16 @@ impl<M: Model> Search<'_, M> {
                 return Found::GaveUp;
             }
             if self.advance(cursor) {
-                cursor = Cursor::Answered(self.events.next[HEAD]);
+                cursor = Cursor::Completed(self.events.next[HEAD]);
                 continue;
             }
-            // Nothing fits: remember how far this got, and undo the last choice.
+            // No operation can come next: record the progress, and backtrack.
             if best.as_ref().is_none_or(|best| self.chosen.len() > best.order.len()) {
                 let order = self.chosen.iter().map(|choice| choice.operation).collect();
-                let misfit = self.events.events[self.first_answer()].0;
-                best = Some(Stuck { order, state: self.state.clone(), misfit });
+                let culprit = self.events.events[self.first_response()].0;
+                best = Some(Stuck { order, state: self.state.clone(), culprit });
             }
-            match (self.take_back(), best.take()) {
+            match (self.backtrack(), best.take()) {
                 (Some(after), kept) => {
                     cursor = after;
                     best = kept;
@@ -228,7 +228,7 @@ impl<M: Model> Search<'_, M> {
         }
     }
 
-    fn first_answer(&self) -> usize {
+    fn first_response(&self) -> usize {
         let mut at = self.events.next[HEAD];
         while at != HEAD && !self.events.events[at].1 {
             at = self.events.next[at];
@@ -236,30 +236,30 @@ impl<M: Model> Search<'_, M> {
         at
     }
 
-    /// Takes the first operation that fits, starting at the cursor.
+    /// Applies the first operation from `cursor` on that can come next. Returns `false` if there is none.
     fn advance(&mut self, mut cursor: Cursor) -> bool {
         loop {
             match cursor {
-                Cursor::Answered(at) => {
-                    let (operation, is_answer) = self.events.events[at];
-                    if is_answer || at == HEAD {
+                Cursor::Completed(at) => {
+                    let (operation, is_response) = self.events.events[at];
+                    if is_response || at == HEAD {
                         cursor = Cursor::Open(0, at);
                         continue;
                     }
                     if !(self.after_open && self.model.overwrites(operation))
                         && let Some(next) = self.model.step(&self.state, operation)
                     {
-                        let place = self.place[operation];
-                        self.done[place / 64] |= 1 << (place % 64);
+                        let bit = self.bit[operation];
+                        self.done[bit / 64] |= 1 << (bit % 64);
                         self.events.lift(at);
-                        if self.is_new(self.top.max(place), &next) {
-                            self.choose(operation, next, cursor, place, false);
+                        if self.is_new(self.top.max(bit), &next) {
+                            self.choose(operation, next, cursor, bit, false);
                             return true;
                         }
                         self.events.put_back(at);
-                        self.done[place / 64] &= !(1 << (place % 64));
+                        self.done[bit / 64] &= !(1 << (bit % 64));
                     }
-                    cursor = Cursor::Answered(self.events.next[at]);
+                    cursor = Cursor::Completed(self.events.next[at]);
                 }
                 Cursor::Open(at, deadline) => {
                     let Some(&(called, operation)) = self.open.get(at) else { return false };
@@ -288,39 +288,41 @@ impl<M: Model> Search<'_, M> {
         }
     }
 
-    fn choose(&mut self, operation: usize, next: M::State, cursor: Cursor, place: usize, open: bool) {
+    fn choose(&mut self, operation: usize, next: M::State, cursor: Cursor, bit: usize, open: bool) {
         let state = std::mem::replace(&mut self.state, next);
         self.chosen.push(Choice { operation, state, top: self.top, after_open: self.after_open, cursor });
-        self.top = self.top.max(place);
+        self.top = self.top.max(bit);
         self.after_open = open;
     }
 
     /// Undoes the last choice, and returns where to continue after it.
-    fn take_back(&mut self) -> Option<Cursor> {
+    fn backtrack(&mut self) -> Option<Cursor> {
         let choice = self.chosen.pop()?;
         self.state = choice.state;
         self.top = choice.top;
         self.after_open = choice.after_open;
-        let place = self.place[choice.operation];
+        let bit = self.bit[choice.operation];
         Some(match choice.cursor {
-            Cursor::Answered(at) => {
-                self.done[place / 64] &= !(1 << (place % 64));
+            Cursor::Completed(at) => {
+                self.done[bit / 64] &= !(1 << (bit % 64));
                 self.events.put_back(at);
-                Cursor::Answered(self.events.next[at])
+                Cursor::Completed(self.events.next[at])
             }
             Cursor::Open(at, deadline) => {
-                self.open_done[place / 64] &= !(1 << (place % 64));
+                self.open_done[bit / 64] &= !(1 << (bit % 64));
                 Cursor::Open(at + 1, deadline)
             }
         })
     }
 
-    /// Whether this set of operations, or a better one, has not led to this state before. All operations before the first
-    /// remaining one are in the set, so only those between it and the highest one are stored.
+    /// Records the current set of operations with `state`. Returns `false` if the same completed operations have reached
+    /// this state before, with a subset of these open operations.
+    ///
+    /// All operations before the first remaining one are in the set, so only the words from there up to `top` are stored.
     fn is_new(&mut self, top: usize, state: &M::State) -> bool {
         let first = self.events.next[HEAD];
         let until = self.done.len().min(top / 64 + 1);
-        let from = if first == HEAD { until } else { self.place[self.events.events[first].0] / 64 };
+        let from = if first == HEAD { until } else { self.bit[self.events.events[first].0] / 64 };
         let from = from.min(until);
         let mut set = Vec::with_capacity(1 + until - from);
         set.push(from as u64);

@@ -8,30 +8,30 @@ use crate::{by_key, origin, replay};
 pub enum Verdict {
     /// There is a valid order.
     Linearizable {
-        /// How it was found.
+        /// The method that found the order.
         how: How,
         /// The number of operations checked.
         operations: usize,
     },
     /// There is no valid order.
     Violation(Box<Violation>),
-    /// It could not be determined, for this reason.
+    /// The check was inconclusive, for this reason.
     Undecided(String),
 }
 
-/// How an order was found.
+/// The method that found an order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum How {
-    /// From the revisions in the answers.
+    /// A replay in the order of the revisions in the responses.
     Replay,
-    /// By searching.
+    /// A backtracking search.
     Search {
         /// The number of keys that were searched separately.
         keys: usize,
     },
 }
 
-/// Why there is no valid order. Operations are indexes in [`History::operations`].
+/// The evidence that no valid order exists. Operations are indexes into [`History::operations`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
     /// The reason in a sentence.
@@ -40,18 +40,18 @@ pub struct Violation {
     pub key: Option<Text>,
     /// The longest valid order found from the start.
     pub order: Vec<usize>,
-    /// The state of the store after it.
+    /// The state of the store after that order.
     pub state: String,
-    /// The operation that does not fit.
-    pub misfit: usize,
+    /// The operation that cannot be linearized.
+    pub culprit: usize,
 }
 
-/// Checks a history: by its revisions if every answered write has one, otherwise by searching.
+/// Checks a history. Uses a replay if every acknowledged write has a revision, and a search otherwise.
 pub fn check(history: &History) -> Verdict {
     if !replay::is_possible(history) {
         return by_key::check(history);
     }
-    // With many unknown writes, a replay may give up before it finds what this finds at once.
+    // With many unknown writes, a replay may give up before it reaches a value that was never written.
     match origin::from_nowhere(history) {
         Some(violation) => Verdict::Violation(Box::new(violation)),
         None => replay::check(history),

@@ -1,19 +1,21 @@
-//! Did a watcher receive the right events? Checks each event against all actual changes.
+//! Checker for watches: compares the events that a watcher received with the changes that were committed.
 //!
-//! - *Ordered*: revisions only rise. *Unique*: no change comes twice, except those of a revision that was interrupted by a
-//!   lost connection. *Atomic*: the changes of a revision come together, and only the last one carries its number.
-//! - *Complete*: no wanted change is missing before the events received. *Bookmarkable*: nor before a progress event.
-//! - *Resumable*: a watcher that continues after the last number it received misses nothing.
+//! - *Ordered*: revisions never decrease.
+//! - *Unique*: no change is delivered twice, unless a lost connection interrupted its revision.
+//! - *Atomic*: the changes of a revision arrive together, and only the last one carries its number.
+//! - *Complete*: no matching change is missing before an event.
+//! - *Bookmarkable*: no matching change is missing before a progress notification.
+//! - *Resumable*: a watcher that resumes after the last number it received misses nothing.
 //!
-//! The caller defines what keys and values are.
+//! The types of keys and values are generic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
-/// By revision and key: the new value; `None`: deleted.
+/// The new value of each changed key, by revision. `None` is a deletion.
 pub type Changes<K, V> = BTreeMap<u64, BTreeMap<K, Option<V>>>;
 
-/// What is wrong, as a sentence.
+/// A violation, described in a sentence.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Wrong(pub(crate) String);
@@ -32,17 +34,17 @@ pub struct Watcher<K> {
 }
 
 impl<K: Ord + Clone + Debug> Watcher<K> {
-    /// A watcher of all changes after a revision.
+    /// Creates a watcher of all changes after a revision.
     pub fn new(after: u64) -> Watcher<K> {
         Watcher { complete: after, open: None }
     }
 
-    /// The revision after which the watch continues on a new connection.
+    /// Returns the revision after which the watch resumes on a new connection.
     pub fn complete(&self) -> u64 {
         self.complete
     }
 
-    /// A change arrived. `wants` decides by key, and by whether it was set, which changes the watcher asked for.
+    /// Checks a received change. `wants` is the watcher's filter, which takes the key and whether the change is a put.
     pub fn event<V: PartialEq + Debug>(
         &mut self,
         changes: &Changes<K, V>,
@@ -76,7 +78,7 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
         Ok(())
     }
 
-    /// The last change carried its revision's number, so this revision is complete.
+    /// Checks that a revision is complete, once an event has carried its number.
     pub fn end<V>(
         &mut self,
         changes: &Changes<K, V>,
@@ -95,7 +97,7 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
         Ok(())
     }
 
-    /// The watcher received a progress event for this revision.
+    /// Checks a progress notification for this revision.
     pub fn progress<V>(
         &mut self,
         changes: &Changes<K, V>,
@@ -113,7 +115,7 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
         Ok(())
     }
 
-    /// Its connection was lost. The changes of an incomplete revision will come again.
+    /// Records a lost connection. The changes of an incomplete revision will be delivered again.
     pub fn broke(&mut self) {
         self.open = None;
     }
@@ -140,7 +142,7 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
 mod tests {
     use super::*;
 
-    /// Two keys set at 2, one of them deleted at 3, another set at 5.
+    /// Sets two keys at revision 2, deletes one of them at 3, and sets another at 5.
     fn changes() -> Changes<&'static str, u32> {
         BTreeMap::from([
             (1, BTreeMap::from([("a", Some(1))])),

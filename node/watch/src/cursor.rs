@@ -1,6 +1,7 @@
-//! A watcher's position in the changes, which it gets from the ring if possible, and otherwise from history.
+//! Cursors: a watcher's position in the stream of changes.
 //!
-//! Pure: when the cursor needs history, its owner calls [`Cursor::read_history`], on a thread that may read the disk.
+//! A cursor reads from the ring if it can. Otherwise it returns [`Next::Behind`], and its owner calls
+//! [`Cursor::read_history`] on a thread that may block on the disk.
 
 use crate::event::{Event, What};
 use crate::filter::Filter;
@@ -11,10 +12,10 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The most changes that a single read of history visits.
+/// The maximum number of changes that one read of history visits.
 const ROWS_MAX: usize = 1_000;
-/// The most events in a piece of a revision that deleted all keys.
-const PIECE_MAX: usize = 256;
+/// The maximum number of events in one chunk of a revision that deleted all keys.
+const CHUNK_EVENTS_MAX: usize = 256;
 /// The approximate number of bytes of keys and values in a single read of history.
 const BYTES_MAX: usize = 32 << 10;
 
@@ -22,13 +23,13 @@ const BYTES_MAX: usize = 32 << 10;
 #[derive(Debug)]
 pub struct Cursor {
     filter: Filter,
-    /// The watcher has everything up to this revision.
+    /// The watcher has received everything up to this revision.
     after: u64,
-    /// Batches of the ring from this generation on contain what the watcher wants.
+    /// Batches of this generation and later ones include the changes that match the filter.
     generation: u64,
     /// The number of the next batch.
     seq: u64,
-    /// What was read from history. Together with `unfinished`, this reaches up to `page_through`.
+    /// Events read from history. Together with `unfinished`, they cover all revisions up to `page_through`.
     page: VecDeque<Revision>,
     page_through: u64,
     /// The changes after that page, whose previous values have not been read yet.
@@ -37,7 +38,7 @@ pub struct Cursor {
     clearing: Option<(u64, Option<Bytes>)>,
 }
 
-/// The events of a revision, or a piece of them if there are very many.
+/// The events of a revision, or one chunk of them if there are very many.
 #[derive(Debug)]
 pub struct Revision {
     /// The revision.
@@ -48,40 +49,40 @@ pub struct Revision {
     pub is_last: bool,
 }
 
-/// What comes next.
+/// The result of [`Cursor::next`].
 #[derive(Debug)]
 pub enum Next {
-    /// These events.
+    /// The next events.
     Revision(Revision),
-    /// Nothing yet.
+    /// There are no new events yet.
     Wait,
     /// The ring does not have the next events: call [`Cursor::read_history`].
     Behind,
 }
 
 impl Cursor {
-    /// The cursor of a watcher that has everything up to `after`. `generation` comes from registering the filter.
+    /// Creates a cursor positioned after revision `after`. `generation` comes from registering the filter.
     pub fn new(filter: Filter, after: u64, generation: u64) -> Cursor {
         let (page, page_through, unfinished) = (VecDeque::new(), after, VecDeque::new());
         Cursor { filter, after, generation, seq: 0, page, page_through, unfinished, clearing: None }
     }
 
-    /// The watcher has everything up to this revision.
+    /// Returns the revision up to which the watcher has received everything.
     pub fn after(&self) -> u64 {
         self.after
     }
 
-    /// What the watcher wants.
+    /// Returns the watcher's filter.
     pub fn filter(&self) -> &Filter {
         &self.filter
     }
 
-    /// The next events, already read from history.
+    /// Returns the events that have been read from history but not delivered yet.
     pub fn page(&self) -> impl Iterator<Item = &Revision> {
         self.page.iter()
     }
 
-    /// The next events. `newest` is the ring's newest batch, which reaches up to `through`.
+    /// Returns the next events. `newest` is the number of the ring's newest batch, which ends at revision `through`.
     pub fn next(&mut self, ring: &Ring, (newest, through): (u64, u64)) -> Next {
         if let Some(revision) = self.page.pop_front() {
             if revision.is_last {
@@ -119,7 +120,7 @@ impl Cursor {
         Next::Wait
     }
 
-    /// The first revision in `items` that the watcher wants.
+    /// Advances to the first revision in `items` that matches the filter.
     fn take(&mut self, items: &[Item]) -> Option<Next> {
         let mut events: Vec<Arc<Event>> = Vec::new();
         for item in items {
@@ -225,13 +226,13 @@ impl Cursor {
         let (start, end) = (start.as_ref().map(|key| &key[..]), end.as_ref().map(|key| &key[..]));
         let values = if self.filter.prev { Values::Wanted } else { Values::LeftOut };
         let scan = Scan { values, ..Scan::new(start, end) };
-        let there = view.page_at(revision - 1, scan, PIECE_MAX, BYTES_MAX)?;
-        let is_last = !there.more;
-        if let (false, Some((key, _))) = (is_last, there.items.last()) {
+        let existing = view.page_at(revision - 1, scan, CHUNK_EVENTS_MAX, BYTES_MAX)?;
+        let is_last = !existing.more;
+        if let (false, Some((key, _))) = (is_last, existing.items.last()) {
             self.clearing = Some((revision, Some(key.clone())));
         }
         let with_prev = self.filter.prev;
-        let events = there.items.into_iter().map(|(key, value)| {
+        let events = existing.items.into_iter().map(|(key, value)| {
             Arc::new(Event::new(revision, key, What::Delete, with_prev.then_some(Some(value))))
         });
         let events: Vec<Arc<Event>> = events.collect();
@@ -242,7 +243,7 @@ impl Cursor {
         Ok(())
     }
 
-    /// Once everything that was read has been returned, moves the position to the end of what it covered.
+    /// Moves the position to the end of the page, once the whole page has been delivered.
     fn finish_page(&mut self) {
         if self.page.is_empty() && self.unfinished.is_empty() {
             self.after = self.after.max(self.page_through);

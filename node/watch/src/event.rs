@@ -1,4 +1,4 @@
-//! Events: what a watcher gets.
+//! Watch events.
 
 use balsa_store::command::Value;
 use bytes::Bytes;
@@ -11,37 +11,37 @@ pub struct Event {
     pub revision: u64,
     /// The key.
     pub key: Bytes,
-    /// What happened to it.
+    /// The kind of change.
     pub what: What,
-    /// The previous value (`Some(None)`: there was none); `None` if nobody asked for it.
+    /// The previous value. `Some(None)` means that the key did not exist, and `None` that no watcher requested it.
     pub prev: Option<Option<Value>>,
-    /// As in [`balsa_store::Change`].
+    /// The order of this change within its revision, as in [`balsa_store::Change`].
     pub nth: u32,
-    /// The event as it is sent, without and with the previous value. The first watcher that needs it serialises it.
+    /// The cached serialised forms, without and with the previous value.
     written: [OnceLock<Bytes>; 2],
 }
 
-/// What happened to a key.
+/// The kind of a change.
 #[derive(Clone, PartialEq, Debug)]
 pub enum What {
-    /// It was written.
+    /// The key was written.
     Put(Value),
-    /// It was deleted.
+    /// The key was deleted.
     Delete,
 }
 
 impl Event {
-    /// An event that is not serialised yet.
+    /// Creates an event.
     pub fn new(revision: u64, key: Bytes, what: What, prev: Option<Option<Value>>) -> Event {
         Event { revision, key, what, prev, nth: 0, written: Default::default() }
     }
 
-    /// The event as it is sent, with or without the previous value. Serialised once for all watchers.
+    /// Returns the serialised event, with or without the previous value. Only the first watcher runs `write`.
     pub fn written(&self, with_prev: bool, write: impl FnOnce(&Event) -> Bytes) -> Bytes {
         self.written[usize::from(with_prev)].get_or_init(|| write(self)).clone()
     }
 
-    /// The approximate memory that it needs once it is serialised.
+    /// Estimates the memory in bytes that the event and its serialised forms need.
     pub fn bytes(&self) -> usize {
         let of = |value: &Value| value.value.len();
         let value = match &self.what {

@@ -1,4 +1,4 @@
-//! The writer of the ring: follows the store's published states and prepares their changes.
+//! The ring's single writer: reads new changes from the store, and groups them into batches.
 
 use crate::event::{Event, What};
 use crate::filter::{Interests, Wanted};
@@ -7,21 +7,21 @@ use balsa_store::{Change, Changed, PastError, View};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The most changes in a batch (the last revision is completed even so).
+/// The maximum number of changes in a batch. The last revision is always completed.
 const ROWS_MAX: usize = 1_000;
-/// The most bytes of changes in a batch (the last revision is completed even so).
+/// The maximum size of the changes in a batch. The last revision is always completed.
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// The most memory for a batch, including previous values (the last event is completed even so).
+/// The maximum memory of a batch, including previous values. The last event is always completed.
 const BATCH_MEMORY_MAX: usize = 4 << 20;
 /// The approximate maximum memory for the ring. Older batches are dropped.
 const RING_BYTES_MAX: usize = 16 << 20;
 
-/// The result of looking for new changes in the store.
+/// The result of [`Feed::follow`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fed {
-    /// There are none.
+    /// There are no new changes.
     Nothing,
-    /// There are only changes that no watcher wants: none has to wake.
+    /// No watcher wants the new changes, so none has to be woken.
     Quiet,
     /// The newest batch has changes for some watchers.
     News,
@@ -29,7 +29,7 @@ pub enum Fed {
     Leap,
 }
 
-/// Follows the store.
+/// The state of the ring's writer.
 #[derive(Debug, Default)]
 pub struct Feed {
     /// The number of the newest batch.
@@ -39,18 +39,18 @@ pub struct Feed {
     /// Number and memory of each batch in the ring, oldest first.
     held: VecDeque<(u64, usize)>,
     held_bytes: usize,
-    /// The number and memory of new batches; see [`Feed::is_half_on`].
+    /// The count and memory of the batches added since [`Feed::is_half_on`] last returned `true`.
     since_half: (usize, usize),
 }
 
 impl Feed {
-    /// The number of the newest batch, and the revision that it reaches.
+    /// Returns the number of the newest batch, and its last revision.
     pub fn head(&self) -> (u64, u64) {
         (self.seq, self.through)
     }
 
-    /// Whether half of the ring has been replaced since this last returned `true`. Watchers that have slept meanwhile must
-    /// then move on, or the ring leaves them behind.
+    /// Returns whether half of the ring has been replaced since this last returned `true`. Idle watchers must then be woken,
+    /// or they fall behind the ring.
     pub fn is_half_on(&mut self) -> bool {
         let (batches, bytes) = self.since_half;
         let is_half_on = batches >= BATCHES_MAX / 2 || bytes >= RING_BYTES_MAX / 2;
@@ -60,29 +60,29 @@ impl Feed {
         is_half_on
     }
 
-    /// Begins at this state; older changes come from history.
+    /// Skips to the revision of `view`. Cursors read older changes from history.
     pub fn restart(&mut self, view: &View) {
         self.through = view.revision();
     }
 
-    /// The next changes are gone, for example because of a snapshot. Watchers that miss something turn to history, and learn
-    /// it there.
-    fn leap(&mut self, view: &View) -> Fed {
+    /// Skips changes that are no longer available, for example after a snapshot. Cursors that needed them read history,
+    /// which reports the compaction.
+    fn skip_ahead(&mut self, view: &View) -> Fed {
         self.restart(view);
         Fed::Leap
     }
 
-    /// Puts the next batch of changes into the ring. Consecutive batches without wanted changes share a single place, so
-    /// that a watcher that sleeps meanwhile still finds the next one.
+    /// Puts the next batch of changes into the ring. Consecutive empty batches are merged, so that they do not push an idle
+    /// watcher's next batch out of the ring.
     pub fn follow(&mut self, ring: &Ring, view: &View, interests: &Interests) -> Result<Fed, PastError> {
         if view.revision() <= self.through {
             return Ok(Fed::Nothing);
         }
-        // Read this first: watchers that register from now on turn to history for what this batch may lack.
+        // Read this first, so that watchers that register from now on use history instead of this batch.
         let generation = interests.generation();
         let wanted = |key: &[u8]| interests.wanted(key) > Wanted::No;
         let changes = match view.news(self.through, wanted, ROWS_MAX, BATCH_BYTES_MAX) {
-            Err(PastError::Compacted { .. }) => return Ok(self.leap(view)),
+            Err(PastError::Compacted { .. }) => return Ok(self.skip_ahead(view)),
             changes => changes?,
         };
         let after = self.through;
@@ -108,7 +108,7 @@ impl Feed {
             };
             let prev = match interests.wanted(&key) {
                 Wanted::WithPrev => match view.value_before_news(&key, revision) {
-                    Err(PastError::Compacted { .. }) => return Ok(self.leap(view)),
+                    Err(PastError::Compacted { .. }) => return Ok(self.skip_ahead(view)),
                     prev => Some(prev?),
                 },
                 _ => None,
@@ -124,23 +124,23 @@ impl Feed {
             }
         }
         let fed = if items.is_empty() { Fed::Quiet } else { Fed::News };
-        let goes_on = |last: &Arc<Batch>| {
+        let is_extendable = |last: &Arc<Batch>| {
             last.items.is_empty() && last.through == after && last.generation == generation
         };
         if fed == Fed::Quiet
-            && let Some(last) = ring.get(self.seq).filter(goes_on)
+            && let Some(last) = ring.get(self.seq).filter(is_extendable)
         {
             ring.put(Batch { seq: self.seq, after: last.after, through: self.through, generation, items });
             return Ok(fed);
         }
         self.seq += 1;
         ring.put(Batch { seq: self.seq, after, through: self.through, generation, items });
-        self.hold(ring, bytes);
+        self.account(ring, bytes);
         Ok(fed)
     }
 
-    /// Limits the memory of the ring.
-    fn hold(&mut self, ring: &Ring, bytes: usize) {
+    /// Accounts for a new batch, and evicts old ones until the ring is within its memory limit.
+    fn account(&mut self, ring: &Ring, bytes: usize) {
         self.held.push_back((self.seq, bytes));
         self.held_bytes += bytes;
         self.since_half.0 += 1;

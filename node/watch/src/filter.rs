@@ -1,4 +1,4 @@
-//! What watchers want: which keys, and which kinds of changes.
+//! Watch filters, and the registry of all watchers' filters.
 
 use crate::ring::{Batch, Item};
 use balsa_store::access::end_of_prefix;
@@ -8,19 +8,19 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
-/// The keys that a watcher wants.
+/// The keys that a watcher selects.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Keys {
     /// A single key.
     One(Bytes),
     /// All keys with this prefix; all keys if it is empty.
     Prefix(Bytes),
-    /// All keys from the first to before the second; `None`: no end.
+    /// The keys from the start up to, but excluding, the end. `None` is unbounded.
     Range(Bytes, Option<Bytes>),
 }
 
 impl Keys {
-    /// Whether `key` is among them.
+    /// Returns whether `key` is selected.
     pub fn contain(&self, key: &[u8]) -> bool {
         match self {
             Keys::One(one) => one == key,
@@ -29,8 +29,8 @@ impl Keys {
         }
     }
 
-    /// A single key or a prefix that has all these keys, and as few others as possible.
-    fn crowd(&self) -> Keys {
+    /// Returns the single key or the longest prefix that covers these keys.
+    fn group(&self) -> Keys {
         match self {
             Keys::Range(start, end) => {
                 let end = end.as_deref().unwrap_or_default();
@@ -41,7 +41,7 @@ impl Keys {
         }
     }
 
-    /// The range of these keys.
+    /// Returns the bounds of these keys.
     pub fn bounds(&self) -> (Bound<Bytes>, Bound<Bytes>) {
         match self {
             Keys::One(one) => (Bound::Included(one.clone()), Bound::Included(one.clone())),
@@ -56,52 +56,52 @@ impl Keys {
     }
 }
 
-/// What a watcher wants.
+/// The changes that a watcher receives.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Filter {
     /// The keys.
     pub keys: Keys,
-    /// Events for writes.
+    /// Whether to deliver puts.
     pub puts: bool,
-    /// Events for deletions.
+    /// Whether to deliver deletions.
     pub deletes: bool,
-    /// Previous values.
+    /// Whether to include previous values.
     pub prev: bool,
 }
 
-/// What all watchers together want. Changes of other keys are not prepared, and wake nobody.
+/// The union of all watchers' filters. Changes of other keys are not put into the ring, and wake no watcher.
 #[derive(Default, Debug)]
 pub struct Interests(Mutex<Table>);
 
 #[derive(Default, Debug)]
 struct Table {
     /// The watchers of each single key.
-    ones: HashMap<Bytes, Crowd>,
+    keys: HashMap<Bytes, Group>,
     /// The watchers of each prefix.
-    prefixes: HashMap<Bytes, Crowd>,
+    prefixes: HashMap<Bytes, Group>,
     /// The number of prefixes of each length.
     lengths: BTreeMap<usize, usize>,
     /// Increases whenever the set of wanted changes changes.
     generation: u64,
-    /// New watchers that want something that nobody wanted before.
+    /// The notifiers of new watchers that widened the union.
     newcomers: Vec<Arc<Notify>>,
 }
 
 /// All watchers of the same key or prefix.
 #[derive(Default, Debug)]
-struct Crowd {
+struct Group {
     watchers: usize,
-    /// How many of them want previous values.
+    /// The number of watchers that want previous values.
     with_prev: usize,
     news: Arc<Notify>,
-    /// The last batch about which they were notified.
-    told: u64,
+    /// The last batch about which these watchers were notified.
+    notified_batch: u64,
 }
 
 /// A watcher's registration in [`Interests`].
 #[derive(Clone, Debug)]
 pub struct Interest {
-    /// From this generation on, batches contain what the watcher wants.
+    /// Batches of this generation and later ones include the changes that match the watcher's filter.
     pub generation: u64,
     /// Notified of each batch with changes of its keys.
     pub news: Arc<Notify>,
@@ -123,20 +123,20 @@ impl Interests {
     pub fn add(&self, filter: &Filter) -> Interest {
         let mut table = self.lock();
         let table = &mut *table;
-        let crowd = match filter.keys.crowd() {
-            Keys::One(key) => table.ones.entry(key).or_default(),
+        let group = match filter.keys.group() {
+            Keys::One(key) => table.keys.entry(key).or_default(),
             Keys::Prefix(prefix) | Keys::Range(prefix, _) => {
-                let crowd = table.prefixes.entry(prefix.clone()).or_default();
-                if crowd.watchers == 0 {
+                let group = table.prefixes.entry(prefix.clone()).or_default();
+                if group.watchers == 0 {
                     *table.lengths.entry(prefix.len()).or_default() += 1;
                 }
-                crowd
+                group
             }
         };
-        let is_new = crowd.watchers == 0 || (filter.prev && crowd.with_prev == 0);
-        crowd.watchers += 1;
-        crowd.with_prev += usize::from(filter.prev);
-        let news = Arc::clone(&crowd.news);
+        let is_new = group.watchers == 0 || (filter.prev && group.with_prev == 0);
+        group.watchers += 1;
+        group.with_prev += usize::from(filter.prev);
+        let news = Arc::clone(&group.news);
         if is_new {
             table.generation += 1;
             table.newcomers.push(Arc::clone(&news));
@@ -148,17 +148,17 @@ impl Interests {
     pub fn remove(&self, filter: &Filter) {
         let mut table = self.lock();
         let table = &mut *table;
-        let keys = filter.keys.crowd();
-        let (crowds, key) = match &keys {
-            Keys::One(key) => (&mut table.ones, key),
+        let keys = filter.keys.group();
+        let (groups, key) = match &keys {
+            Keys::One(key) => (&mut table.keys, key),
             Keys::Prefix(prefix) | Keys::Range(prefix, _) => (&mut table.prefixes, prefix),
         };
-        let Some(crowd) = crowds.get_mut(key) else { return };
-        crowd.watchers -= 1;
-        crowd.with_prev -= usize::from(filter.prev);
-        let (is_last, is_last_prev) = (crowd.watchers == 0, filter.prev && crowd.with_prev == 0);
+        let Some(group) = groups.get_mut(key) else { return };
+        group.watchers -= 1;
+        group.with_prev -= usize::from(filter.prev);
+        let (is_last, is_last_prev) = (group.watchers == 0, filter.prev && group.with_prev == 0);
         if is_last {
-            crowds.remove(key);
+            groups.remove(key);
             if let Keys::Prefix(prefix) = &keys
                 && let Some(count) = table.lengths.get_mut(&prefix.len())
             {
@@ -171,39 +171,39 @@ impl Interests {
         table.generation += u64::from(is_last || is_last_prev);
     }
 
-    /// The current generation. Batches that are prepared after this call contain everything that the watchers registered so
-    /// far want. See [`Interest::generation`].
+    /// Returns the current generation. Batches that are prepared after this call cover all watchers registered so far. See
+    /// [`Interest::generation`].
     pub fn generation(&self) -> u64 {
         self.lock().generation
     }
 
-    /// Whether a change of `key` is wanted.
+    /// Returns whether any watcher wants a change of `key`.
     pub fn wanted(&self, key: &[u8]) -> Wanted {
         let mut wanted = Wanted::No;
-        self.lock().each_crowd(key, |crowd| {
-            wanted = wanted.max(if crowd.with_prev > 0 { Wanted::WithPrev } else { Wanted::Plain });
+        self.lock().for_each_group(key, |group| {
+            wanted = wanted.max(if group.with_prev > 0 { Wanted::WithPrev } else { Wanted::Plain });
         });
         wanted
     }
 
     /// Notifies the watchers whose keys have changed in a batch.
     pub fn tell(&self, batch: &Batch) {
-        let mut to_tell = Vec::new();
+        let mut to_notify = Vec::new();
         let mut table = self.lock();
         for item in &batch.items {
             match item {
                 Item::Event(event) => {
-                    table.each_crowd(&event.key, |crowd| crowd.tell(batch.seq, &mut to_tell))
+                    table.for_each_group(&event.key, |group| group.tell(batch.seq, &mut to_notify))
                 }
                 // Only history knows which keys these are.
                 Item::Clear(_) | Item::Large(_) => {
-                    table.all_crowds(|crowd| crowd.tell(batch.seq, &mut to_tell));
+                    table.for_all_groups(|group| group.tell(batch.seq, &mut to_notify));
                     break;
                 }
             }
         }
         drop(table);
-        for news in to_tell {
+        for news in to_notify {
             news.notify_waiters();
         }
     }
@@ -215,31 +215,31 @@ impl Interests {
         newcomers.iter().for_each(|news| news.notify_waiters());
     }
 
-    /// The lock is held only briefly, and never across an `await`.
+    /// Locks the table. The lock is held only briefly, and never across an `await`.
     fn lock(&self) -> MutexGuard<'_, Table> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Table {
-    /// Calls `see` for all watchers of `key`. This takes one lookup for the key, and one for each length of a prefix.
-    fn each_crowd(&mut self, key: &[u8], mut see: impl FnMut(&mut Crowd)) {
-        self.ones.get_mut(key).into_iter().for_each(&mut see);
+    /// Calls `visit` for each group that watches `key`. This takes one lookup for the key, and one for each prefix length.
+    fn for_each_group(&mut self, key: &[u8], mut visit: impl FnMut(&mut Group)) {
+        self.keys.get_mut(key).into_iter().for_each(&mut visit);
         for length in self.lengths.range(..=key.len()).map(|(length, _)| *length) {
-            self.prefixes.get_mut(&key[..length]).into_iter().for_each(&mut see);
+            self.prefixes.get_mut(&key[..length]).into_iter().for_each(&mut visit);
         }
     }
 
-    fn all_crowds(&mut self, see: impl FnMut(&mut Crowd)) {
-        self.ones.values_mut().chain(self.prefixes.values_mut()).for_each(see);
+    fn for_all_groups(&mut self, visit: impl FnMut(&mut Group)) {
+        self.keys.values_mut().chain(self.prefixes.values_mut()).for_each(visit);
     }
 }
 
-impl Crowd {
-    fn tell(&mut self, batch: u64, to_tell: &mut Vec<Arc<Notify>>) {
-        if self.told != batch {
-            self.told = batch;
-            to_tell.push(Arc::clone(&self.news));
+impl Group {
+    fn tell(&mut self, batch: u64, to_notify: &mut Vec<Arc<Notify>>) {
+        if self.notified_batch != batch {
+            self.notified_batch = batch;
+            to_notify.push(Arc::clone(&self.news));
         }
     }
 }
@@ -307,7 +307,7 @@ mod tests {
     #[test]
     fn only_watchers_whose_keys_have_changed_are_notified() {
         let interests = Interests::default();
-        let told = |batch: Batch| {
+        let notified = |batch: Batch| {
             let watchers = [Keys::One(Bytes::from_static(b"a/x")), prefix(b"a/"), prefix(b"b/")];
             let watchers = watchers.map(|keys| interests.add(&filter(keys, false)).news);
             let mut heard = watchers.each_ref().map(|news| Box::pin(news.notified()));
@@ -316,10 +316,10 @@ mod tests {
         };
         let event = |key| Item::Event(Arc::new(Event::new(1, Bytes::from_static(key), What::Delete, None)));
         let batch = |seq, items| Batch { seq, after: 0, through: 1, generation: 1, items };
-        assert_eq!(told(batch(1, vec![event(b"a/x"), event(b"a/y")])), [true, true, false]);
-        assert_eq!(told(batch(2, vec![event(b"b/x")])), [false, false, true]);
-        assert_eq!(told(batch(3, vec![event(b"c")])), [false; 3]);
-        assert_eq!(told(batch(4, vec![Item::Clear(1)])), [true; 3]);
-        assert_eq!(told(batch(5, vec![Item::Large(1)])), [true; 3]);
+        assert_eq!(notified(batch(1, vec![event(b"a/x"), event(b"a/y")])), [true, true, false]);
+        assert_eq!(notified(batch(2, vec![event(b"b/x")])), [false, false, true]);
+        assert_eq!(notified(batch(3, vec![event(b"c")])), [false; 3]);
+        assert_eq!(notified(batch(4, vec![Item::Clear(1)])), [true; 3]);
+        assert_eq!(notified(batch(5, vec![Item::Large(1)])), [true; 3]);
     }
 }

@@ -1,12 +1,13 @@
-//! Any number of watches on one stream: whose turn it is, and what may be said about progress.
+//! Multiplexing of many watches on one stream: fair scheduling and progress notifications.
 //!
-//! Pure, and also run by the simulator. The watches take turns in *rounds*. All turns of a round go up to the same head of the ring,
-//! and each is short, so a watch that catches up does not starve the others.
+//! The watches take turns in *rounds*. All turns of a round read up to the same head of the ring, and each turn is bounded,
+//! so a watch that is catching up does not starve the others.
 //!
-//! A client that hears of progress up to a revision continues after it on its next connection. So for each watch that is meant,
+//! After a progress notification, a client resumes from its revision. Each watch that the notification covers must satisfy:
 //! ```text
-//! told <= revision <= cursor      above the cursor, the client would miss events; below what it was told, it would get them twice
+//! resume_after <= revision <= cursor
 //! ```
+//! Above the cursor, the client would miss events. Below `resume_after`, it would receive them twice.
 
 use crate::cursor::{Cursor, Next};
 use crate::event::Event;
@@ -14,9 +15,9 @@ use crate::ring::Ring;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A turn ends with the revision that brings its events to this size, by [`Event::bytes`].
+/// A turn ends with the revision that brings its events to this size, as measured by [`Event::bytes`].
 const TURN_BYTES: usize = 768 << 10;
-/// The largest revision that is sent, by [`Event::bytes`]: about 16 MiB of keys and values.
+/// The largest revision that is sent, as measured by [`Event::bytes`]: about 16 MiB of keys and values.
 const REVISION_BYTES_MAX: usize = 48 << 20;
 
 /// The watches of a stream, by their IDs.
@@ -25,29 +26,29 @@ pub struct Multiplex {
     watches: BTreeMap<i64, Watch>,
     /// The head of the ring in this round.
     head: (u64, u64),
-    /// Who still has a turn in this round, the next one last.
+    /// The watches that still have a turn in this round, with the next one last.
     round: Vec<i64>,
     turn: Turn,
-    /// Who has a turn in the next round.
+    /// The watches that have a turn in the next round.
     due: BTreeSet<i64>,
     /// A turn of this round has ended before the head.
     is_behind: bool,
-    /// The client waits to hear that all watches have reached this revision, or a later one.
+    /// The client has requested a progress notification for all watches, at this revision or a later one.
     awaited: Option<u64>,
-    /// This round is to find that out.
-    is_census: bool,
+    /// This round visits all watches, to determine whether that notification can be sent.
+    is_progress_round: bool,
 }
 
 #[derive(Debug)]
 struct Watch {
     cursor: Cursor,
-    /// The revision after which the client would continue.
-    told: u64,
-    /// It is to tell its progress once it has caught up.
+    /// The revision after which the client would resume.
+    resume_after: u64,
+    /// A progress notification is due once the watch has caught up.
     owes_progress: bool,
 }
 
-/// The turn that is under way.
+/// The current turn.
 #[derive(Debug, Default)]
 struct Turn {
     events: Vec<Arc<Event>>,
@@ -56,12 +57,12 @@ struct Turn {
     has_read_history: bool,
 }
 
-/// What the owner of the stream is to do next.
+/// The next action for the owner of the stream.
 #[derive(Debug)]
 pub enum Step {
     /// Send these events of a watch: whole revisions, each in the order of its operations.
     Events(i64, Vec<Arc<Event>>),
-    /// Say that this watch, or all of them, have sent everything up to this revision.
+    /// Notify the client that this watch, or all watches, have sent everything up to this revision.
     Progress(Option<i64>, u64),
     /// Call [`Cursor::read_history`] for this watch, or remove it.
     ReadHistory(i64),
@@ -72,12 +73,13 @@ pub enum Step {
 impl Multiplex {
     /// Adds a watch, under an ID that is not in use.
     pub fn add(&mut self, id: i64, cursor: Cursor) {
-        let old = self.watches.insert(id, Watch { told: cursor.after(), cursor, owes_progress: false });
+        let old =
+            self.watches.insert(id, Watch { resume_after: cursor.after(), cursor, owes_progress: false });
         assert!(old.is_none(), "there are two watches with the ID {id}");
         self.wake(id);
     }
 
-    /// Removes a watch, also in its turn.
+    /// Removes a watch, even during its turn.
     pub fn remove(&mut self, id: i64) {
         if self.round.last() == Some(&id) {
             self.round.pop();
@@ -87,22 +89,22 @@ impl Multiplex {
         self.due.remove(&id);
     }
 
-    /// The position of a watch.
+    /// Returns the cursor of a watch.
     pub fn cursor(&mut self, id: i64) -> Option<&mut Cursor> {
         self.watches.get_mut(&id).map(|watch| &mut watch.cursor)
     }
 
-    /// There may be events for this watch.
+    /// Schedules a watch that may have new events.
     pub fn wake(&mut self, id: i64) {
         self.due.insert(id);
     }
 
-    /// There may be events for any watch.
+    /// Schedules all watches.
     pub fn wake_all(&mut self) {
         self.due.extend(self.watches.keys());
     }
 
-    /// This watch is to tell its progress.
+    /// Requests a progress notification for one watch.
     pub fn ask_one(&mut self, id: i64) {
         if let Some(watch) = self.watches.get_mut(&id) {
             watch.owes_progress = true;
@@ -112,18 +114,20 @@ impl Multiplex {
 
     /// Requests a progress notification for each watch whose client would resume from before `revision`.
     pub fn ask_behind(&mut self, revision: u64) {
-        for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.told < revision) {
+        for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.resume_after < revision) {
             watch.owes_progress = true;
             self.due.insert(*id);
         }
     }
 
-    /// All watches together are to tell their progress, once it reaches this revision.
+    /// Requests one progress notification for the whole stream, once all watches have reached `revision`.
     pub fn ask_all(&mut self, revision: u64) {
-        (self.awaited, self.is_census) = (Some(revision), self.is_census && revision <= self.head.1);
+        (self.awaited, self.is_progress_round) =
+            (Some(revision), self.is_progress_round && revision <= self.head.1);
     }
 
-    /// Whether that is still to come. Then any move of the head matters, even without events.
+    /// Returns whether a notification for the whole stream is pending. If so, the owner must begin a round whenever the head
+    /// moves, even without events.
     pub fn owes_progress(&self) -> bool {
         self.awaited.is_some()
     }
@@ -133,33 +137,33 @@ impl Multiplex {
         assert!(self.round.is_empty(), "a round begins before the turns of {:?}", self.round);
         self.head = head;
         let was_behind = std::mem::take(&mut self.is_behind) && !self.due.is_empty();
-        self.is_census = !was_behind && self.awaited.is_some_and(|awaited| awaited <= head.1);
-        if self.is_census {
+        self.is_progress_round = !was_behind && self.awaited.is_some_and(|awaited| awaited <= head.1);
+        if self.is_progress_round {
             self.wake_all();
         }
         self.round.extend(std::mem::take(&mut self.due).into_iter().rev());
-        self.is_census || !self.round.is_empty()
+        self.is_progress_round || !self.round.is_empty()
     }
 
-    /// The next step of this round; `None` at its end.
+    /// Returns the next step of this round, or `None` at its end.
     pub fn next(&mut self, ring: &Ring) -> Option<Step> {
         while let Some(&id) = self.round.last() {
             if let Some(step) = self.take_turn(id, ring) {
                 return Some(step);
             }
         }
-        if !std::mem::take(&mut self.is_census) {
+        if !std::mem::take(&mut self.is_progress_round) {
             return None;
         }
         let through = self.head.1;
-        let told = self.watches.values().map(|watch| watch.told).max();
+        let resume_after = self.watches.values().map(|watch| watch.resume_after).max();
         if !self.watches.values().all(|watch| watch.is_at(through)) {
-            self.awaited = self.awaited.max(told);
+            self.awaited = self.awaited.max(resume_after);
             return None;
         }
         self.awaited = None;
-        self.watches.values_mut().for_each(|watch| watch.told = through);
-        told.map(|_| Step::Progress(None, through))
+        self.watches.values_mut().for_each(|watch| watch.resume_after = through);
+        resume_after.map(|_| Step::Progress(None, through))
     }
 
     fn take_turn(&mut self, id: i64, ring: &Ring) -> Option<Step> {
@@ -196,21 +200,21 @@ impl Multiplex {
             self.due.insert(id);
         }
         if let Some(last) = events.last() {
-            watch.told = last.revision;
+            watch.resume_after = last.revision;
             events.sort_by_key(|event| (event.revision, event.nth));
             return Some(Step::Events(id, events));
         }
         let through = self.head.1;
         (!is_behind && std::mem::take(&mut watch.owes_progress) && watch.is_at(through)).then(|| {
-            watch.told = through;
+            watch.resume_after = through;
             Step::Progress(Some(id), through)
         })
     }
 }
 
 impl Watch {
-    /// Whether the client may continue after this revision.
+    /// Returns whether the client may resume after this revision.
     fn is_at(&self, revision: u64) -> bool {
-        self.told <= revision && revision <= self.cursor.after()
+        self.resume_after <= revision && revision <= self.cursor.after()
     }
 }

@@ -1,23 +1,23 @@
-//! The newest changes, prepared once for all watchers: a ring of batches, written by one thread and read by all.
+//! A ring buffer of the newest changes, written by one thread and shared by all watchers.
 //!
-//! Each batch has a number. A batch without changes may later be extended to further revisions. A reader that comes too late
-//! finds another batch in its place, or none, and turns to history. Readers never wait, and never hold up the writer.
+//! Batches are numbered. An empty batch may later be extended to further revisions. A reader that falls behind finds its
+//! batch overwritten or evicted, and reads history instead. Readers and the writer never block each other.
 
 use crate::event::Event;
 use arc_swap::ArcSwapOption;
 use std::sync::Arc;
 
-/// The most batches in the ring.
+/// The default capacity of the ring, in batches.
 pub const BATCHES_MAX: usize = 256;
 
 /// Changes that were prepared together.
 #[derive(Debug)]
 pub struct Batch {
-    /// Its number. Numbers increase by one.
+    /// The sequence number, one higher than that of the previous batch.
     pub seq: u64,
-    /// It covers the revisions after this one,
+    /// The revision just before the first one that the batch covers.
     pub after: u64,
-    /// up to and including this one.
+    /// The last revision that the batch covers.
     pub through: u64,
     /// Identifies which changes were wanted; see [`Interest::generation`](crate::filter::Interest::generation).
     pub generation: u64,
@@ -32,12 +32,12 @@ pub enum Item {
     Event(Arc<Event>),
     /// All keys were deleted at this revision. Only history knows which keys existed.
     Clear(u64),
-    /// The previous values at this revision are too large for the ring, and must be read from history, piece by piece.
+    /// The previous values at this revision are too large for the ring, and must be read from history in chunks.
     Large(u64),
 }
 
 impl Item {
-    /// The revision of the change.
+    /// Returns the revision of the change.
     pub fn revision(&self) -> u64 {
         match self {
             Item::Event(event) => event.revision,
@@ -45,7 +45,7 @@ impl Item {
         }
     }
 
-    /// The approximate memory that it needs.
+    /// Estimates the item's memory in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Item::Event(event) => event.bytes(),
@@ -54,7 +54,7 @@ impl Item {
     }
 }
 
-/// The ring.
+/// A fixed number of slots for the newest batches.
 #[derive(Debug)]
 pub struct Ring {
     slots: Box<[ArcSwapOption<Batch>]>,
@@ -67,17 +67,18 @@ impl Default for Ring {
 }
 
 impl Ring {
-    /// A ring with space for this many batches.
+    /// Creates a ring with capacity for this many batches.
     pub fn new(batches: usize) -> Ring {
         Ring { slots: (0..batches).map(|_| ArcSwapOption::empty()).collect() }
     }
 
-    /// The batch with this number, if the ring still has it.
+    /// Returns the batch with this number, if the ring still has it.
     pub fn get(&self, seq: u64) -> Option<Arc<Batch>> {
         self.slot(seq).load_full().filter(|batch| batch.seq == seq)
     }
 
-    /// The number of the batch that contains the revision after `after`, if the ring has it. `newest` is the newest batch.
+    /// Returns the number of the batch that contains the revision after `after`, if the ring has it. `newest` is the number
+    /// of the newest batch.
     pub fn seek(&self, newest: u64, after: u64) -> Option<u64> {
         let oldest = newest.saturating_sub(self.slots.len() as u64 - 1);
         for seq in (oldest..=newest).rev() {

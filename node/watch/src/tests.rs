@@ -1,5 +1,4 @@
-//! Compares watchers with the model: however changes reach them, each gets what it wants exactly once, complete and in
-//! order.
+//! Model-based tests: from the ring or from history, each watcher gets its changes exactly once, complete and in order.
 
 use crate::{Cursor, Fed, Feed, Filter, Interests, Keys, Next, Ring, What};
 use balsa_store::command::{self, Clear, Command, Compact, Delete, DeleteRange, Operation, Put, Value};
@@ -69,7 +68,7 @@ struct Watcher {
     filter: Filter,
     began_after: u64,
     got: Got,
-    /// All changes that it wants, including those compacted later.
+    /// All changes that match the filter, including those compacted later.
     expected: Got,
     is_over: bool,
 }
@@ -357,7 +356,7 @@ fn a_watcher_that_sleeps_while_other_keys_change_is_not_left_behind() {
     assert_eq!(put(&mut world, b"hot"), Fed::Quiet);
     assert!(matches!(cursor.next(&world.ring, world.feed.head()), Next::Wait));
     assert_eq!(cursor.after(), 2_002);
-    // A new watcher of a key that nobody watched before turns to history for its past changes.
+    // A new watcher of a previously unwatched key reads its past changes from history.
     let generation = world.interests.add(&filter(b"hot")).generation;
     let mut other = Cursor::new(filter(b"hot"), 2_001, generation);
     assert!(matches!(other.next(&world.ring, world.feed.head()), Next::Behind));

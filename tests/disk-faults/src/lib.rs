@@ -1,22 +1,22 @@
-//! Makes the disk of a process limp without its knowledge. This library is loaded before the C library (`LD_PRELOAD`) and
-//! replaces `fsync`, `fdatasync`, `write`, `pwrite64` and `ftruncate64`. It can also change the wall clock
-//! (`clock_gettime`), which must not matter to a node.
+//! Disk fault injection for an unmodified process.
 //!
-//! A small file (`order`) controls the disk. The environment variable `BALSA_TEST_DISK_FAULTS` names it, and it is read at every
-//! call, so that the disk can fail and recover while the process is running. Without the variable or the file, the disk
-//! works normally. Only regular files are affected, not sockets, pipes and the standard streams.
+//! This library is loaded with `LD_PRELOAD`, and intercepts `fsync`, `fdatasync`, `write`, `pwrite64` and `ftruncate64`. It
+//! can also shift the wall clock (`clock_gettime`), which must not affect a node.
 //!
-//! The node itself has no switch for this: the tests run the same binary that ships. It must be linked dynamically, and use
-//! the disk through the C library, as Rust's `std::fs` does. `rustix` does not, so reserving space (`fallocate`) and
-//! measuring it (`statvfs`) always work normally here.
+//! The environment variable `BALSA_TEST_DISK_FAULTS` names a control file (see `control`). The file is read at every call, so
+//! the disk can fail and recover while the process runs. Without the variable or the file, the disk works normally. Sockets,
+//! pipes and the standard streams are not affected.
+//!
+//! The tests therefore run the same binary that ships. It must be linked dynamically and use the disk through the C library,
+//! as `std::fs` does. `rustix` makes system calls directly, so `fallocate` and `statvfs` always work normally.
 
 #![cfg(target_os = "linux")]
 
-mod before;
-mod names;
-mod order;
+mod control;
+mod dir_entries;
+mod undo_log;
 
-use order::Order;
+use control::Faults;
 use std::ffi::{CStr, c_char, c_int, c_long, c_void};
 use std::fs::File;
 use std::io;
@@ -62,60 +62,60 @@ pub struct Instant {
 /// The wall clock (`CLOCK_REALTIME`).
 const WALL_CLOCK: c_int = 0;
 
-/// The C library's own function with this name.
+/// Looks up the C library's function with this name.
 #[allow(unsafe_code, reason = "looking a symbol up")]
 fn next(name: &CStr) -> usize {
-    // SAFETY: both arguments are what dlsym takes.
+    // SAFETY: the handle is valid, and the name ends with a NUL.
     let found = unsafe { c::dlsym(rtld_next(), name.as_ptr()) };
     assert!(!found.is_null(), "the C library has no {name:?}");
     found as usize
 }
 
-/// Whether the call must fail; if so, sets `errno`.
+/// Sets `errno` and returns `true` if the call must fail.
 #[allow(unsafe_code, reason = "errno belongs to this thread")]
 fn fails(errno: Option<c_int>) -> bool {
     let Some(errno) = errno else { return false };
-    // SAFETY: the C library gives a valid place of this thread.
+    // SAFETY: the C library returns a valid pointer to this thread's errno.
     unsafe { *c::__errno_location() = errno };
     true
 }
 
-/// The control file.
-fn order_file() -> Option<&'static Path> {
+/// Returns the path of the control file.
+fn control_file() -> Option<&'static Path> {
     static FILE: OnceLock<Option<PathBuf>> = OnceLock::new();
     FILE.get_or_init(|| std::env::var_os(VARIABLE).map(PathBuf::from)).as_deref()
 }
 
-/// The current orders.
-fn ordered() -> Order {
-    let Some(file) = order_file() else { return Order::default() };
-    std::fs::read_to_string(file).map_or_else(|_| Order::default(), |text| Order::read(&text))
+/// Reads the current faults from the control file.
+fn current_faults() -> Faults {
+    let Some(file) = control_file() else { return Faults::default() };
+    std::fs::read_to_string(file).map_or_else(|_| Faults::default(), |text| Faults::read(&text))
 }
 
 /// An I/O error.
 const EIO: c_int = 5;
 
 /// Counts a call to the disk. The process may end here, or the call may have to fail with the returned error.
-fn count_call(order: &Order) -> Option<c_int> {
+fn count_call(faults: &Faults) -> Option<c_int> {
     static CALLS: AtomicU64 = AtomicU64::new(0);
     let call = CALLS.fetch_add(1, Ordering::Relaxed) + 1;
-    if call == order.ends_at_call {
+    if call == faults.ends_at_call {
         eprintln!("disk-faults ends the process at call {call}, as ordered");
         std::process::abort();
     }
-    (call == order.fails_at_call).then(|| {
+    (call == faults.fails_at_call).then(|| {
         eprintln!("disk-faults fails call {call}, as ordered");
         EIO
     })
 }
 
-/// The records of old content, if they are kept.
-fn records(order: &Order) -> Option<before::Taken> {
-    order_file().and_then(|file| before::take(order.keeps_before, file))
+/// Locks the undo log, if it is enabled.
+fn records(faults: &Faults) -> Option<undo_log::Guard> {
+    control_file().and_then(|file| undo_log::take(faults.keeps_before, file))
 }
 
-/// Whether `fd` is a regular file, and not a standard stream (which may be a file, too).
-#[allow(unsafe_code, reason = "looks at a file that another owns")]
+/// Returns whether `fd` is a regular file other than a standard stream.
+#[allow(unsafe_code, reason = "borrows the caller's file descriptor")]
 fn is_file(fd: c_int) -> bool {
     // SAFETY: the caller's file is open during its call, and is not closed here.
     let file = std::mem::ManuallyDrop::new(unsafe { File::from_raw_fd(fd.max(0)) });
@@ -123,47 +123,47 @@ fn is_file(fd: c_int) -> bool {
 }
 
 /// Stalls, and then returns the error if the sync must fail.
-fn before_sync(order: &Order) -> Option<c_int> {
+fn before_sync(faults: &Faults) -> Option<c_int> {
     static SYNCS: AtomicU64 = AtomicU64::new(0);
     let number = SYNCS.fetch_add(1, Ordering::Relaxed);
-    if !order.sync_stall.is_zero() && number.is_multiple_of(order.sync_stall_every) {
-        std::thread::sleep(order.sync_stall);
+    if !faults.sync_stall.is_zero() && number.is_multiple_of(faults.sync_stall_every) {
+        std::thread::sleep(faults.sync_stall);
     }
-    order.sync_fails
+    faults.sync_fails
 }
 
-/// A sync that calls the C library's function.
+/// Runs a sync with the current faults. `real` calls the C library.
 fn sync(fd: c_int, real: impl FnOnce() -> c_int) -> c_int {
-    let order = ordered();
-    if fails(count_call(&order)) {
+    let faults = current_faults();
+    if fails(count_call(&faults)) {
         return -1;
     }
     // Anything written from here on may not be covered by this sync.
-    let upto = records(&order).as_ref().and_then(|records| records.as_ref()).map(before::Records::end);
-    if fails(before_sync(&order)) {
+    let upto = records(&faults).as_ref().and_then(|records| records.as_ref()).map(undo_log::Records::end);
+    if fails(before_sync(&faults)) {
         return -1;
     }
-    let answer = match order_file() {
-        Some(file) if order.keeps_names => names::sync(fd, file, real),
+    let result = match control_file() {
+        Some(file) if faults.keeps_names => dir_entries::sync(fd, file, real),
         _ => real(),
     };
-    if answer == 0
+    if result == 0
         && is_file(fd)
         && let Some(upto) = upto
-        && let Some(records) = records(&order).as_mut().and_then(|records| records.as_mut())
+        && let Some(records) = records(&faults).as_mut().and_then(|records| records.as_mut())
     {
         records.synced(fd, upto);
     }
-    answer
+    result
 }
 
-/// A write that calls the C library's function; `offset` as in [`before::Records::write`].
+/// Runs a write with the current faults. `real` calls the C library, and `offset` is as in [`undo_log::Records::write`].
 ///
 /// # Safety
 ///
-/// `bytes` and `count` as for `write`.
+/// `bytes` must be valid for reads of `count` bytes.
 #[allow(unsafe_code, reason = "reads what the caller writes")]
-unsafe fn written(
+unsafe fn write_with_faults(
     fd: c_int,
     bytes: *const c_void,
     count: usize,
@@ -173,13 +173,13 @@ unsafe fn written(
     if !is_file(fd) {
         return real();
     }
-    let order = ordered();
-    if fails(count_call(&order).or(order.write_fails)) {
+    let faults = current_faults();
+    if fails(count_call(&faults).or(faults.write_fails)) {
         return -1;
     }
-    let mut taken = records(&order);
+    let mut taken = records(&faults);
     if let Some(records) = taken.as_mut().and_then(|records| records.as_mut()) {
-        // SAFETY: as the caller promised.
+        // SAFETY: the caller meets the requirements of the C function.
         let new = unsafe { std::slice::from_raw_parts(bytes.cast::<u8>(), count) };
         records.write(fd, offset.map(c_long::cast_unsigned), new);
     }
@@ -187,131 +187,131 @@ unsafe fn written(
     real()
 }
 
-/// In place of the C library's.
+/// Intercepts `fdatasync`.
 ///
 /// # Safety
 ///
-/// As there.
-#[allow(unsafe_code, reason = "takes the C library's place")]
+/// The requirements of the C function apply.
+#[allow(unsafe_code, reason = "intercepts a C function")]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fdatasync(fd: c_int) -> c_int {
     static NEXT: OnceLock<usize> = OnceLock::new();
-    // SAFETY: that is the function's type.
+    // SAFETY: this is the signature of the C function.
     let real: Sync = unsafe { std::mem::transmute(*NEXT.get_or_init(|| next(c"fdatasync"))) };
-    // SAFETY: as the caller promised.
+    // SAFETY: the caller meets the requirements of the C function.
     sync(fd, || unsafe { real(fd) })
 }
 
-/// In place of the C library's.
+/// Intercepts `fsync`.
 ///
 /// # Safety
 ///
-/// As there.
-#[allow(unsafe_code, reason = "takes the C library's place")]
+/// The requirements of the C function apply.
+#[allow(unsafe_code, reason = "intercepts a C function")]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fsync(fd: c_int) -> c_int {
     static NEXT: OnceLock<usize> = OnceLock::new();
-    // SAFETY: that is the function's type.
+    // SAFETY: this is the signature of the C function.
     let real: Sync = unsafe { std::mem::transmute(*NEXT.get_or_init(|| next(c"fsync"))) };
-    // SAFETY: as the caller promised.
+    // SAFETY: the caller meets the requirements of the C function.
     sync(fd, || unsafe { real(fd) })
 }
 
-/// The C library's own `write`.
+/// Returns the C library's `write`.
 #[allow(unsafe_code, reason = "looking a symbol up")]
 fn real_write() -> Write {
     static NEXT: OnceLock<usize> = OnceLock::new();
-    // SAFETY: that is the function's type.
+    // SAFETY: this is the signature of the C function.
     unsafe { std::mem::transmute(*NEXT.get_or_init(|| next(c"write"))) }
 }
 
 /// Writes all bytes, bypassing this library.
 #[allow(unsafe_code, reason = "calls the C library's function")]
-fn write_past_this_library(fd: c_int, bytes: &[u8]) -> io::Result<()> {
+fn write_directly(fd: c_int, bytes: &[u8]) -> io::Result<()> {
     let mut left = bytes;
     while !left.is_empty() {
-        // SAFETY: the bytes are there.
-        let written = unsafe { real_write()(fd, left.as_ptr().cast(), left.len()) };
-        let written = usize::try_from(written).map_err(|_| io::Error::last_os_error())?;
-        left = &left[written..];
+        // SAFETY: the pointer and the length come from a slice.
+        let write_with_faults = unsafe { real_write()(fd, left.as_ptr().cast(), left.len()) };
+        let write_with_faults = usize::try_from(write_with_faults).map_err(|_| io::Error::last_os_error())?;
+        left = &left[write_with_faults..];
     }
     Ok(())
 }
 
-/// In place of the C library's.
+/// Intercepts `write`.
 ///
 /// # Safety
 ///
-/// As there.
-#[allow(unsafe_code, reason = "takes the C library's place")]
+/// The requirements of the C function apply.
+#[allow(unsafe_code, reason = "intercepts a C function")]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn write(fd: c_int, bytes: *const c_void, count: usize) -> isize {
-    // SAFETY: as the caller promised.
-    unsafe { written(fd, bytes, count, None, || real_write()(fd, bytes, count)) }
+    // SAFETY: the caller meets the requirements of the C function.
+    unsafe { write_with_faults(fd, bytes, count, None, || real_write()(fd, bytes, count)) }
 }
 
-/// In place of the C library's.
+/// Intercepts `pwrite64`.
 ///
 /// # Safety
 ///
-/// As there.
-#[allow(unsafe_code, reason = "takes the C library's place")]
+/// The requirements of the C function apply.
+#[allow(unsafe_code, reason = "intercepts a C function")]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pwrite64(fd: c_int, bytes: *const c_void, count: usize, offset: c_long) -> isize {
     static NEXT: OnceLock<usize> = OnceLock::new();
-    // SAFETY: that is the function's type.
+    // SAFETY: this is the signature of the C function.
     let real: WriteAt = unsafe { std::mem::transmute(*NEXT.get_or_init(|| next(c"pwrite64"))) };
-    // SAFETY: as the caller promised.
-    unsafe { written(fd, bytes, count, Some(offset), || real(fd, bytes, count, offset)) }
+    // SAFETY: the caller meets the requirements of the C function.
+    unsafe { write_with_faults(fd, bytes, count, Some(offset), || real(fd, bytes, count, offset)) }
 }
 
-/// In place of the C library's.
+/// Intercepts `ftruncate64`.
 ///
 /// # Safety
 ///
-/// As there.
-#[allow(unsafe_code, reason = "takes the C library's place")]
+/// The requirements of the C function apply.
+#[allow(unsafe_code, reason = "intercepts a C function")]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ftruncate64(fd: c_int, length: c_long) -> c_int {
     static NEXT: OnceLock<usize> = OnceLock::new();
-    // SAFETY: that is the function's type.
+    // SAFETY: this is the signature of the C function.
     let real: SetLength = unsafe { std::mem::transmute(*NEXT.get_or_init(|| next(c"ftruncate64"))) };
-    let order = ordered();
-    if fails(count_call(&order)) {
+    let faults = current_faults();
+    if fails(count_call(&faults)) {
         return -1;
     }
-    let mut taken = records(&order);
+    let mut taken = records(&faults);
     if is_file(fd)
         && let Some(records) = taken.as_mut().and_then(|records| records.as_mut())
     {
         records.length(fd, length.cast_unsigned());
     }
-    // SAFETY: as the caller promised.
+    // SAFETY: the caller meets the requirements of the C function.
     unsafe { real(fd, length) }
 }
 
-/// In place of the C library's.
+/// Intercepts `clock_gettime`.
 ///
 /// # Safety
 ///
-/// As there.
-#[allow(unsafe_code, reason = "takes the C library's place")]
+/// The requirements of the C function apply.
+#[allow(unsafe_code, reason = "intercepts a C function")]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: c_int, into: *mut Instant) -> c_int {
     static NEXT: OnceLock<usize> = OnceLock::new();
-    // SAFETY: that is the function's type.
+    // SAFETY: this is the signature of the C function.
     let real: Time = unsafe { std::mem::transmute(*NEXT.get_or_init(|| next(c"clock_gettime"))) };
-    // SAFETY: as the caller promised.
-    let answer = unsafe { real(clock, into) };
-    if clock != WALL_CLOCK || answer != 0 {
-        return answer;
+    // SAFETY: the caller meets the requirements of the C function.
+    let result = unsafe { real(clock, into) };
+    if clock != WALL_CLOCK || result != 0 {
+        return result;
     }
-    let shift_ms = ordered().wall_clock_ms;
+    let shift_ms = current_faults().wall_clock_ms;
     // SAFETY: the C library has written it.
     let instant = unsafe { &mut *into };
     instant.seconds += shift_ms / 1_000;
     instant.nanoseconds += shift_ms % 1_000 * 1_000_000;
     instant.seconds += instant.nanoseconds.div_euclid(1_000_000_000);
     instant.nanoseconds = instant.nanoseconds.rem_euclid(1_000_000_000);
-    answer
+    result
 }

@@ -1,33 +1,33 @@
-//! Revisions that are in no answer: which write with unknown outcome created them?
+//! Assignment of writes with an unknown outcome to the revisions that appear in no response.
 //!
-//! The candidates are tried in turn, the one called last first (an operation without an answer usually takes effect soon or
-//! never), and undone if anything contradicts them. After the last revision that an answer mentions, unknown writes are
-//! ignored, until a key was seen absent that only one of them can have deleted.
+//! The candidates are tried with backtracking. The most recently called one goes first, because an operation without a
+//! response usually takes effect soon or never. After the last revision that a response mentions, unknown writes are
+//! considered only if one of them must explain why a key was seen absent.
 
 use super::walk::{Contradiction, Mark, Walk};
 use crate::history::{Condition, Kind, Operation, Step};
 
-/// Nothing more happened.
+/// The candidate that stands for no further write.
 const NONE: usize = usize::MAX;
 
 /// A missing revision, and the writes that may have created it.
 #[derive(Debug)]
 pub(super) struct Choice {
     mark: Mark,
-    /// Those that have not been tried yet; the last one is next.
+    /// The candidates that have not been tried yet, with the next one last.
     left: Vec<usize>,
 }
 
 impl Walk<'_> {
-    /// Fills the place with an unknown write.
+    /// Fills the current position with an unknown write.
     pub(super) fn fill(&mut self) -> Result<(), Contradiction> {
         let mut left = self.candidates();
-        if self.place >= self.plan.end {
+        if self.position >= self.plan.end {
             left.retain(|&at| self.may_explain_an_absence(at));
             left.push(NONE);
         }
         let Some(first) = left.pop() else {
-            return Err(self.nobody());
+            return Err(self.unexplained_revision());
         };
         self.choices.push(Choice { mark: self.mark(), left });
         self.take(first)
@@ -35,15 +35,15 @@ impl Walk<'_> {
 
     fn take(&mut self, at: usize) -> Result<(), Contradiction> {
         if at == NONE {
-            // The walk continues after this place.
-            self.place = self.plan.writes.len() - 1;
+            // The replay continues after this position.
+            self.position = self.plan.writes.len() - 1;
             return Ok(());
         }
         self.make_used(at);
         self.write(at)
     }
 
-    /// Whether the write deletes a key that was seen absent, or makes its deletion possible.
+    /// Returns whether the write deletes a key that was seen absent, or makes its deletion possible.
     fn may_explain_an_absence(&self, at: usize) -> bool {
         let plan = self.plan;
         let wanted = |key: usize| self.state[key].is_some() && self.left_absent(key).next().is_some();
@@ -82,38 +82,38 @@ impl Walk<'_> {
             && !self.used.contains(&at)
     }
 
-    /// Returns to the last choice with an alternative, and takes that; `None` if there is none. If it fits, the walk
-    /// continues with the next place.
-    pub(super) fn choose_again(&mut self) -> Option<Result<(), Contradiction>> {
+    /// Backtracks to the last choice that has an alternative, and takes it. Returns `None` if there is no such choice. On
+    /// success, the replay continues with the next position.
+    pub(super) fn backtrack(&mut self) -> Option<Result<(), Contradiction>> {
         while let Some(mut choice) = self.choices.pop() {
-            self.gave_in = self.gave_in.max(self.place);
+            self.backtracked_at = self.backtracked_at.max(self.position);
             self.return_to(choice.mark);
             let Some(next) = choice.left.pop() else { continue };
             self.marks.push(choice.mark);
             self.choices.push(choice);
-            let fits = self.take(next).and_then(|()| self.look());
+            let fits = self.take(next).and_then(|()| self.check_reads());
             if fits.is_ok() {
-                self.place += 1;
+                self.position += 1;
             }
             return Some(fits);
         }
         None
     }
 
-    /// The unknown writes that may have created this place, the best candidate last.
+    /// Returns the unknown writes that may have created the current position, with the best candidate last.
     fn candidates(&self) -> Vec<usize> {
         let plan = self.plan;
-        let due_ns = plan.due_ns[self.place];
+        let due_ns = plan.due_ns[self.position];
         let called = plan.unknown.partition_point(|&at| plan.operation(at).call_ns <= due_ns);
-        let seen = &plan.seen_keys[self.place];
-        // Whether nobody saw the key's current state after this place.
+        let seen = &plan.seen_keys[self.position];
+        // Whether no operation observed the key's current state after this position.
         let is_unseen = |key: usize| {
-            let looked = self.state[key].as_ref().and_then(|(_, made)| plan.lookers.get(&(key, *made)));
-            looked.is_none_or(|lookers| lookers.max_call_ns <= due_ns)
+            let looked = self.state[key].as_ref().and_then(|(_, made)| plan.observers.get(&(key, *made)));
+            looked.is_none_or(|observers| observers.max_call_ns <= due_ns)
         };
         let fits = |at: usize, operation: &Operation| {
             let key = plan.key_of[at];
-            if plan.reserved.get(&at).is_some_and(|place| *place != self.place) {
+            if plan.reserved.get(&at).is_some_and(|position| *position != self.position) {
                 return false;
             }
             if let Kind::Txn(txn) = &operation.kind {

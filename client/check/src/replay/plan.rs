@@ -1,4 +1,4 @@
-//! Sorts operations into their places.
+//! The replay plan: assigns each operation its position, and builds the indexes that the replay needs.
 
 use crate::history::{Condition, History, Kind, Operation, Outcome, Step, Text};
 use crate::verdict::{Verdict, Violation};
@@ -6,13 +6,14 @@ use std::collections::HashMap;
 
 /// The operations that saw a particular state of a key.
 #[derive(Debug, Default)]
-pub(super) struct Lookers {
+pub(super) struct Observers {
     pub(super) operations: Vec<usize>,
-    /// The latest call: the key's next change comes after it.
+    /// The time of the latest call. The key's next change must come after it.
     pub(super) max_call_ns: u64,
 }
 
-/// Every operation with its place. Places are revisions counted from the start of the history, and keys are numbers.
+/// All operations with their positions. A *position* is a revision relative to the start of the history. Keys are interned
+/// as indexes.
 #[derive(Debug)]
 pub(super) struct Plan<'a> {
     pub(super) history: &'a History,
@@ -20,36 +21,36 @@ pub(super) struct Plan<'a> {
     pub(super) key_of: Vec<usize>,
     pub(super) keys: Vec<Text>,
     pub(super) numbers: HashMap<&'a Text, usize>,
-    /// By place: the write that created it, if an answer says so. Place 0 is the start.
+    /// For each position, the write that created it, if a response says so. Position 0 is the initial state.
     pub(super) writes: Vec<Option<usize>>,
-    /// By place: operations whose answer says that they saw exactly this revision.
+    /// For each position, the operations that returned exactly that revision.
     pub(super) exact: Vec<Vec<usize>>,
-    /// By key and the place of its state: who saw this state.
-    pub(super) lookers: HashMap<(usize, usize), Lookers>,
-    /// By place: the keys whose state from this place was seen; several only if a transaction may have created it.
+    /// The operations that observed a state, indexed by its key and the position that created it.
+    pub(super) observers: HashMap<(usize, usize), Observers>,
+    /// For each position, the keys whose state from that position was observed. Only a transaction can account for several.
     pub(super) seen_keys: Vec<Vec<usize>>,
-    /// By key, ordered by call: operations that saw it absent, and whose answer has no revision.
+    /// For each key, the operations that saw it absent and returned no revision, sorted by call time.
     pub(super) absent: Vec<Vec<usize>>,
-    /// Writes with unknown outcome, ordered by call.
+    /// The writes with an unknown outcome, sorted by call time.
     pub(super) unknown: Vec<usize>,
-    /// By place: the only write that can have written what was seen there.
+    /// Maps an unknown write to a position where a value was observed that only this write can have stored.
     pub(super) reserved: HashMap<usize, usize>,
-    /// By key: whether a write with unknown outcome may have changed it.
+    /// For each key, whether an unknown write may have changed it.
     pub(super) is_open: Vec<bool>,
-    /// By key: the earliest time at which a write with unknown outcome may have deleted it.
-    pub(super) may_vanish_ns: Vec<u64>,
-    /// By place: the latest call of all operations known to be there or earlier.
+    /// For each key, the earliest time at which an unknown write may have deleted it.
+    pub(super) may_be_deleted_ns: Vec<u64>,
+    /// For each position, the latest call of all writes known to be there or earlier.
     pub(super) known_ns: Vec<u64>,
-    /// By place: the earliest answer of all operations there or later.
+    /// For each position, the earliest response of all operations there or later.
     pub(super) due_ns: Vec<u64>,
-    /// By key: the places of deletions, ascending.
+    /// For each key, the positions of its deletions, ascending.
     pub(super) deletions: Vec<Vec<usize>>,
-    /// The places of clears, ascending.
+    /// The positions of clears, ascending.
     pub(super) clears: Vec<usize>,
-    /// The number of places that are in no answer.
+    /// The number of positions whose write is not known.
     pub(super) gaps: usize,
-    /// The first place after everything that answers mention. From here on there is a place for each remaining unknown
-    /// write, which is only used if a deletion explains why a key is absent at the end.
+    /// The first position after all that responses mention. It is followed by one position for each remaining unknown write,
+    /// which is used only if a deletion must explain why a key is absent at the end.
     pub(super) end: usize,
 }
 
@@ -63,13 +64,13 @@ impl<'a> Plan<'a> {
             numbers: HashMap::new(),
             writes: vec![None],
             exact: Vec::new(),
-            lookers: HashMap::new(),
+            observers: HashMap::new(),
             seen_keys: Vec::new(),
             absent: Vec::new(),
             unknown: Vec::new(),
             reserved: HashMap::new(),
             is_open: Vec::new(),
-            may_vanish_ns: Vec::new(),
+            may_be_deleted_ns: Vec::new(),
             known_ns: Vec::new(),
             due_ns: Vec::new(),
             deletions: Vec::new(),
@@ -80,13 +81,13 @@ impl<'a> Plan<'a> {
         plan.number_keys();
         plan.find_unknown();
         plan.place_writes()?;
-        plan.place_lookers()?;
+        plan.place_observers()?;
         plan.reserve();
         plan.end = plan.writes.len();
-        let places = plan.end + plan.unknown.len() - plan.gaps;
-        plan.writes.resize(places, None);
-        plan.exact.resize(places, Vec::new());
-        plan.seen_keys.resize(places, Vec::new());
+        let positions = plan.end + plan.unknown.len() - plan.gaps;
+        plan.writes.resize(positions, None);
+        plan.exact.resize(positions, Vec::new());
+        plan.seen_keys.resize(positions, Vec::new());
         plan.find_times();
         Ok(plan)
     }
@@ -104,7 +105,7 @@ impl<'a> Plan<'a> {
         self.deletions = vec![Vec::new(); self.keys.len()];
     }
 
-    /// The number of a key. New keys get the next number.
+    /// Interns a key, and returns its index.
     fn number(&mut self, key: &'a Text) -> usize {
         *self.numbers.entry(key).or_insert_with(|| {
             self.keys.push(Text::clone(key));
@@ -112,14 +113,14 @@ impl<'a> Plan<'a> {
         })
     }
 
-    /// The number of a key that occurs in the history.
+    /// Returns the index of a key that occurs in the history.
     pub(super) fn key(&self, key: &Text) -> usize {
         self.numbers.get(key).copied().unwrap_or(usize::MAX)
     }
 
     fn find_unknown(&mut self) {
         self.is_open = vec![false; self.keys.len()];
-        self.may_vanish_ns = vec![u64::MAX; self.keys.len()];
+        self.may_be_deleted_ns = vec![u64::MAX; self.keys.len()];
         for (at, operation) in self.history.operations.iter().enumerate() {
             if operation.outcome == Outcome::Unknown && operation.is_write() {
                 self.unknown.push(at);
@@ -128,7 +129,7 @@ impl<'a> Plan<'a> {
                         let key = self.key(step.key());
                         self.is_open[key] |= !matches!(step, Step::Get { .. });
                         if let Step::Delete { .. } = step {
-                            self.may_vanish_ns[key] = operation.call_ns.min(self.may_vanish_ns[key]);
+                            self.may_be_deleted_ns[key] = operation.call_ns.min(self.may_be_deleted_ns[key]);
                         }
                     }
                     continue;
@@ -139,7 +140,7 @@ impl<'a> Plan<'a> {
                 };
                 self.is_open[keys.clone()].fill(true);
                 if matches!(operation.kind, Kind::Delete { .. } | Kind::Clear { .. }) {
-                    for from_ns in &mut self.may_vanish_ns[keys] {
+                    for from_ns in &mut self.may_be_deleted_ns[keys] {
                         *from_ns = operation.call_ns.min(*from_ns);
                     }
                 }
@@ -148,7 +149,7 @@ impl<'a> Plan<'a> {
         self.unknown.sort_by_key(|&at| self.history.operations[at].call_ns);
     }
 
-    /// Whether the write changed the store.
+    /// Returns whether the operation is known to have changed the store.
     fn changes(operation: &Operation) -> bool {
         operation.outcome == Outcome::Ok
             && match &operation.kind {
@@ -173,17 +174,18 @@ impl<'a> Plan<'a> {
         placed.sort_unstable();
         let mut gaps = 0;
         for (revision, at) in placed {
-            let Some(place) = revision.checked_sub(self.history.from_revision).filter(|place| *place > 0)
+            let Some(position) =
+                revision.checked_sub(self.history.from_revision).filter(|position| *position > 0)
             else {
                 let why = format!("revision {revision} existed before the history began");
                 return Err(self.violation(at, why));
             };
             let due = self.writes.len() as u64;
-            if place < due {
+            if position < due {
                 let why = format!("two writes created revision {revision}");
                 return Err(self.violation(at, why));
             }
-            gaps += place - due;
+            gaps += position - due;
             if gaps > self.unknown.len() as u64 {
                 let why = format!(
                     "up to revision {revision}, {gaps} revisions are in no answer, but only {} writes have an unknown outcome: \
@@ -192,7 +194,7 @@ impl<'a> Plan<'a> {
                 );
                 return Err(self.violation(at, why));
             }
-            self.writes.resize(place as usize, None);
+            self.writes.resize(position as usize, None);
             self.writes.push(Some(at));
         }
         // Revisions that were seen after the last known write were created by unknown writes, too.
@@ -210,16 +212,16 @@ impl<'a> Plan<'a> {
         }
         self.writes.resize(self.writes.len() + more as usize, None);
         self.gaps = (gaps + more) as usize;
-        for place in 1..self.writes.len() {
-            let Some(at) = self.writes[place] else { continue };
+        for position in 1..self.writes.len() {
+            let Some(at) = self.writes[position] else { continue };
             match &operations[at].kind {
-                Kind::Delete { .. } => self.deletions[self.key_of[at]].push(place),
-                Kind::Clear { .. } => self.clears.push(place),
+                Kind::Delete { .. } => self.deletions[self.key_of[at]].push(position),
+                Kind::Clear { .. } => self.clears.push(position),
                 Kind::Txn(txn) => {
                     for step in txn.done() {
                         if let Step::Delete { key, deleted: Some(true) } = step {
                             let key = self.key(key);
-                            self.deletions[key].push(place);
+                            self.deletions[key].push(position);
                         }
                     }
                 }
@@ -229,33 +231,33 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    fn place_lookers(&mut self) -> Result<(), Box<Verdict>> {
-        let places = self.writes.len();
-        self.exact = vec![Vec::new(); places];
-        self.seen_keys = vec![Vec::new(); places];
+    fn place_observers(&mut self) -> Result<(), Box<Verdict>> {
+        let positions = self.writes.len();
+        self.exact = vec![Vec::new(); positions];
+        self.seen_keys = vec![Vec::new(); positions];
         let mut wrong = None;
         for (at, operation) in self.history.operations.iter().enumerate() {
             if !operation.is_decided() || Self::changes(operation) {
                 continue;
             }
-            let place = |revision: u64| {
-                let place = revision.checked_sub(self.history.from_revision)? as usize;
-                (place < places).then_some(place)
+            let position = |revision: u64| {
+                let position = revision.checked_sub(self.history.from_revision)? as usize;
+                (position < positions).then_some(position)
             };
             let key = self.key_of[at];
-            let absurd = match (&operation.kind, operation.outcome, operation.key_revision) {
+            let is_inconsistent = match (&operation.kind, operation.outcome, operation.key_revision) {
                 (Kind::Get { value, .. }, _, Some(seen)) => value.is_some() != (seen > 0),
                 (_, Outcome::ConditionFailed, Some(0)) => {
                     matches!(operation.condition, Some(Condition::Absent | Condition::Revision(0)))
                 }
                 _ => false,
             };
-            if absurd {
+            if is_inconsistent {
                 wrong = Some((at, "its answer contradicts itself".to_owned()));
                 continue;
             }
             if let Some(seen) = operation.key_revision.filter(|seen| *seen > 0) {
-                let Some(seen) = place(seen).filter(|seen| *seen > 0) else {
+                let Some(seen) = position(seen).filter(|seen| *seen > 0) else {
                     wrong = Some((at, "it saw a revision from before the history began".to_owned()));
                     continue;
                 };
@@ -266,35 +268,35 @@ impl<'a> Plan<'a> {
                     }
                     self.seen_keys[seen].push(key);
                 }
-                let lookers = self.lookers.entry((key, seen)).or_default();
-                lookers.operations.push(at);
-                lookers.max_call_ns = lookers.max_call_ns.max(operation.call_ns);
+                let observers = self.observers.entry((key, seen)).or_default();
+                observers.operations.push(at);
+                observers.max_call_ns = observers.max_call_ns.max(operation.call_ns);
             } else if operation.revision.is_none() {
                 self.absent[key].push(at);
             }
             if let Some(revision) = operation.revision {
-                match place(revision) {
-                    Some(place) => self.exact[place].push(at),
+                match position(revision) {
+                    Some(position) => self.exact[position].push(at),
                     None => wrong = Some((at, format!("revision {revision} did not exist"))),
                 }
             }
         }
         // Operations that saw the same state constrain each other least if they are ordered by call.
-        for lookers in self.absent.iter_mut().chain(&mut self.exact) {
-            lookers.sort_by_key(|&at| self.history.operations[at].call_ns);
+        for observers in self.absent.iter_mut().chain(&mut self.exact) {
+            observers.sort_by_key(|&at| self.history.operations[at].call_ns);
         }
         wrong.map_or(Ok(()), |(at, why)| Err(self.violation(at, why)))
     }
 
-    fn may_be_a_txn(&self, place: usize) -> bool {
+    fn may_be_a_txn(&self, position: usize) -> bool {
         let is_txn = |at: usize| matches!(self.history.operations[at].kind, Kind::Txn(_));
-        match self.writes[place] {
+        match self.writes[position] {
             Some(at) => is_txn(at),
             None => self.unknown.iter().any(|&at| is_txn(at)),
         }
     }
 
-    /// Reserves unknown writes for missing places if only one of them can have written what was seen there.
+    /// Reserves an unknown write for a position if no other write can have stored the value that was observed there.
     fn reserve(&mut self) {
         let operations = &self.history.operations;
         let mut puts: HashMap<(usize, &Text), Option<usize>> = HashMap::new();
@@ -313,16 +315,16 @@ impl<'a> Plan<'a> {
                 _ => {}
             }
         }
-        for ((key, place), lookers) in &self.lookers {
-            let read = lookers.operations.iter().find_map(|&at| match &operations[at].kind {
+        for ((key, position), observers) in &self.observers {
+            let read = observers.operations.iter().find_map(|&at| match &operations[at].kind {
                 Kind::Get { value, .. } => value.as_ref(),
                 _ => None,
             });
-            if self.writes[*place].is_none()
+            if self.writes[*position].is_none()
                 && let Some(value) = read
                 && let Some(&Some(at)) = puts.get(&(*key, value))
             {
-                self.reserved.insert(at, *place);
+                self.reserved.insert(at, *position);
             }
         }
     }
@@ -330,57 +332,57 @@ impl<'a> Plan<'a> {
     fn find_times(&mut self) {
         let operations = &self.history.operations;
         let returned = |at: usize| operations[at].return_ns.unwrap_or(u64::MAX);
-        let places = self.writes.len();
-        self.known_ns = vec![0; places];
-        self.due_ns = vec![u64::MAX; places];
-        for place in 0..places {
-            if let Some(at) = self.writes[place] {
-                self.known_ns[place] = operations[at].call_ns;
-                self.due_ns[place] = returned(at);
+        let positions = self.writes.len();
+        self.known_ns = vec![0; positions];
+        self.due_ns = vec![u64::MAX; positions];
+        for position in 0..positions {
+            if let Some(at) = self.writes[position] {
+                self.known_ns[position] = operations[at].call_ns;
+                self.due_ns[position] = returned(at);
             }
-            for &at in &self.exact[place] {
-                self.due_ns[place] = self.due_ns[place].min(returned(at));
-            }
-        }
-        for ((_, place), lookers) in &self.lookers {
-            for &at in &lookers.operations {
-                self.due_ns[*place] = self.due_ns[*place].min(returned(at));
+            for &at in &self.exact[position] {
+                self.due_ns[position] = self.due_ns[position].min(returned(at));
             }
         }
-        for place in 1..places {
-            self.known_ns[place] = self.known_ns[place].max(self.known_ns[place - 1]);
+        for ((_, position), observers) in &self.observers {
+            for &at in &observers.operations {
+                self.due_ns[*position] = self.due_ns[*position].min(returned(at));
+            }
         }
-        for place in (1..places).rev() {
-            self.due_ns[place - 1] = self.due_ns[place - 1].min(self.due_ns[place]);
+        for position in 1..positions {
+            self.known_ns[position] = self.known_ns[position].max(self.known_ns[position - 1]);
+        }
+        for position in (1..positions).rev() {
+            self.due_ns[position - 1] = self.due_ns[position - 1].min(self.due_ns[position]);
         }
     }
 
-    pub(super) fn revision(&self, place: usize) -> u64 {
-        self.history.from_revision + place as u64
+    pub(super) fn revision(&self, position: usize) -> u64 {
+        self.history.from_revision + position as u64
     }
 
     pub(super) fn operation(&self, at: usize) -> &'a Operation {
         &self.history.operations[at]
     }
 
-    /// Whether the key may be deleted after this place, early enough to be seen absent before `by_ns`.
-    pub(super) fn may_be_deleted(&self, key: usize, behind: usize, by_ns: u64) -> bool {
-        let next = |places: &[usize]| {
-            let at = places.partition_point(|place| *place <= behind);
-            places.get(at).is_some_and(|place| self.known_ns[*place] <= by_ns)
+    /// Returns whether the key may be deleted after position `after`, in time to be seen absent by `by_ns`.
+    pub(super) fn may_be_deleted(&self, key: usize, after: usize, by_ns: u64) -> bool {
+        let next = |positions: &[usize]| {
+            let at = positions.partition_point(|position| *position <= after);
+            positions.get(at).is_some_and(|position| self.known_ns[*position] <= by_ns)
         };
-        self.may_vanish_ns[key] <= by_ns || next(&self.deletions[key]) || next(&self.clears)
+        self.may_be_deleted_ns[key] <= by_ns || next(&self.deletions[key]) || next(&self.clears)
     }
 
-    fn violation(&self, misfit: usize, why: String) -> Box<Verdict> {
-        let operation = &self.history.operations[misfit];
+    fn violation(&self, culprit: usize, why: String) -> Box<Verdict> {
+        let operation = &self.history.operations[culprit];
         let why = format!("`{}`: {why}", operation.describe());
         Box::new(Verdict::Violation(Box::new(Violation {
             why,
             key: operation.key().cloned(),
             order: Vec::new(),
             state: "nothing was replayed".to_owned(),
-            misfit,
+            culprit,
         })))
     }
 }

@@ -1,15 +1,15 @@
-//! Transactions in a walk: all steps of a transaction have the same place.
+//! Replay of transactions. All steps of a transaction share one position.
 
 use super::walk::{Contradiction, Walk};
 use crate::history::{Outcome, Step, Text, Txn};
 
 impl Walk<'_> {
-    /// Whether a transaction's conditions hold in the current state.
+    /// Returns whether a transaction's conditions hold in the current state.
     fn txn_holds(&self, txn: &Txn) -> bool {
         txn.conditions.iter().all(|(key, condition)| self.holds_of(condition, self.plan.key(key)))
     }
 
-    /// What a transaction would change in the current state.
+    /// Returns the changes that a transaction would make to the current state.
     pub(super) fn changes(&self, txn: &Txn) -> impl Iterator<Item = (usize, Option<Text>)> {
         txn.branch(self.txn_holds(txn)).iter().filter_map(move |step| {
             let key = self.plan.key(step.key());
@@ -21,12 +21,12 @@ impl Walk<'_> {
         })
     }
 
-    /// Whether the answer of a transaction matches the current state.
+    /// Checks that the response of a transaction matches the current state.
     pub(super) fn txn_agrees(&self, at: usize, txn: &Txn) -> Result<(), Contradiction> {
         let holds = self.txn_holds(txn);
         if txn.succeeded != Some(holds) {
             let hold = if holds { "hold" } else { "do not hold" };
-            return Err(self.no(at, None, format!("its conditions {hold}")));
+            return Err(self.contradiction(at, None, format!("its conditions {hold}")));
         }
         for step in txn.done() {
             let key = self.plan.key(step.key());
@@ -34,17 +34,17 @@ impl Walk<'_> {
             let agrees = match step {
                 Step::Get { value, .. } => value.as_ref() == is,
                 Step::Put { .. } => true,
-                Step::Delete { deleted, .. } => deleted.is_none_or(|told| told == is.is_some()),
+                Step::Delete { deleted, .. } => deleted.is_none_or(|reported| reported == is.is_some()),
             };
             if !agrees {
                 let now = is.map_or("absent", |value| value);
-                return Err(self.no(at, Some(key), format!("{} was {now}", step.key())));
+                return Err(self.contradiction(at, Some(key), format!("{} was {now}", step.key())));
             }
         }
         Ok(())
     }
 
-    /// A transaction that creates this place.
+    /// Applies the transaction that creates the current position.
     pub(super) fn write_txn(&mut self, at: usize, txn: &Txn) -> Result<(), Contradiction> {
         let operation = self.plan.operation(at);
         if operation.outcome == Outcome::Ok {
@@ -53,7 +53,7 @@ impl Walk<'_> {
         self.not_before(at, operation.call_ns)?;
         let changes: Vec<_> = self.changes(txn).collect();
         if changes.is_empty() {
-            return Err(self.no(at, None, "there was nothing to change".to_owned()));
+            return Err(self.contradiction(at, None, "there was nothing to change".to_owned()));
         }
         self.change(at, &changes)
     }

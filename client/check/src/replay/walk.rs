@@ -1,7 +1,7 @@
-//! A walk through all places in order, with the current state, the earliest possible time, and checks for contradictions.
+//! The replay loop: visits all positions in order, and tracks the state and the earliest possible time.
 //!
-//! The walk may have to go back, to choose other unknown writes ([`super::fill`]), or if an operation waited too long for
-//! its place. So every change is recorded, and can be undone.
+//! The loop backtracks to choose other unknown writes ([`super::fill`]), or if it has deferred a read of an absent key for
+//! too long. Every change is therefore recorded in an undo log.
 
 use super::MAX_STEPS;
 use super::fill::Choice;
@@ -11,38 +11,38 @@ use crate::verdict::{Verdict, Violation};
 use crate::watch::Changes;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// An operation that does not fit.
+/// An operation that contradicts the replay.
 #[derive(Debug)]
 pub(super) struct Contradiction {
     pub(super) why: String,
-    pub(super) misfit: usize,
-    /// It would not fit, whatever the unknown writes did.
+    pub(super) culprit: usize,
+    /// No choice of unknown writes can resolve the contradiction.
     pub(super) certain: bool,
-    /// An operation that saw a key absent, and waited too long for its place.
+    /// A read of an absent key that was deferred for too long.
     waited: Option<usize>,
 }
 
-/// The state of a key: its value, and the place that created it.
+/// The state of a key: its value, and the position that created it.
 type KeyState = Option<(Text, usize)>;
 
-/// How to undo a change.
+/// An entry of the undo log.
 #[derive(Debug)]
 enum Undo {
     Key(usize, KeyState, u64),
-    /// The key, and how many of its absent reads had a place.
+    /// A key, and how many of the reads that saw it absent had a position.
     Settled(usize, usize),
     Early(usize),
-    /// The latest place that a waiting operation could have had before.
-    Chance(usize, Option<usize>),
+    /// A deferred read, and its previous entry in `Walk::deferred_at`.
+    Deferred(usize, Option<usize>),
     Used(usize),
 }
 
-/// The state of the walk when it reached a place.
+/// A checkpoint, taken when the replay reaches a position.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Mark {
-    place: usize,
+    position: usize,
     now_ns: u64,
-    notes: usize,
+    undo_len: usize,
     order: usize,
     choices: usize,
 }
@@ -50,37 +50,37 @@ pub(super) struct Mark {
 #[derive(Debug)]
 pub(super) struct Walk<'a> {
     pub(super) plan: &'a Plan<'a>,
-    /// The next place.
-    pub(super) place: usize,
+    /// The next position.
+    pub(super) position: usize,
     /// The earliest possible time for the next operation.
     pub(super) now_ns: u64,
     pub(super) state: Vec<KeyState>,
-    /// By key: the time since which it has had its current state.
+    /// For each key, the time since which it has had its current state.
     since_ns: Vec<u64>,
     present: u64,
-    /// All changes so far: place, key, and its new value.
+    /// All changes so far: position, key, and new value.
     changed: Vec<(usize, usize, Option<Text>)>,
-    /// By key: how many of [`Plan::absent`] have a place.
+    /// For each key, the length of the prefix of [`Plan::absent`] that has been positioned.
     settled: Vec<usize>,
-    /// Later ones that already have a place, too.
+    /// Reads beyond that prefix that have been positioned too.
     early: HashSet<usize>,
-    /// The latest place that each waiting operation could have had.
-    chance: HashMap<usize, usize>,
-    /// Operations that must take their place when their key is created here.
+    /// The latest position that each deferred read could have taken.
+    deferred_at: HashMap<usize, usize>,
+    /// Pairs of a read and a position at which the read must not be deferred again.
     forced: HashSet<(usize, usize)>,
-    /// Unknown writes that have a place.
+    /// The unknown writes that have a position.
     pub(super) used: HashSet<usize>,
     pub(super) order: Vec<usize>,
     pub(super) choices: Vec<Choice>,
     undo: Vec<Undo>,
-    /// A mark for each place so far.
+    /// A checkpoint for each position so far.
     pub(super) marks: Vec<Mark>,
-    /// The last place from which a choice was undone.
-    pub(super) gave_in: usize,
+    /// The last position from which a choice was undone.
+    pub(super) backtracked_at: usize,
     steps: usize,
 }
 
-/// Walks, and starts again where that may help. Returns the changes at each revision.
+/// Replays the plan, backtracking where that may help. Returns the changes at each revision.
 pub(super) fn run(plan: &Plan<'_>) -> Result<Changes<Text, Text>, Box<Verdict>> {
     let mut walk = Walk::new(plan);
     let mut furthest: Option<(usize, Contradiction, Vec<usize>, String)> = None;
@@ -88,11 +88,11 @@ pub(super) fn run(plan: &Plan<'_>) -> Result<Changes<Text, Text>, Box<Verdict>> 
     loop {
         let Err(contradiction) = outcome else { return Ok(walk.changes_made()) };
         if let Some(waited) = contradiction.waited
-            && let Some(&chance) = walk.chance.get(&waited)
+            && let Some(&deferred_at) = walk.deferred_at.get(&waited)
             && walk.steps <= MAX_STEPS
-            && walk.forced.insert((waited, chance))
+            && walk.forced.insert((waited, deferred_at))
         {
-            if !walk.go_back(chance) {
+            if !walk.go_back(deferred_at) {
                 let (forced, steps) = (std::mem::take(&mut walk.forced), walk.steps);
                 walk = Walk { forced, steps, ..Walk::new(plan) };
             }
@@ -100,12 +100,12 @@ pub(super) fn run(plan: &Plan<'_>) -> Result<Changes<Text, Text>, Box<Verdict>> 
             continue;
         }
         let certain = contradiction.certain || walk.choices.is_empty();
-        if certain || furthest.as_ref().is_none_or(|(place, ..)| walk.place > *place) {
-            let shown = walk.show(contradiction.misfit);
-            furthest = Some((walk.place, contradiction, walk.order.clone(), shown));
+        if certain || furthest.as_ref().is_none_or(|(position, ..)| walk.position > *position) {
+            let shown = walk.show(contradiction.culprit);
+            furthest = Some((walk.position, contradiction, walk.order.clone(), shown));
         }
         let gave_up = walk.steps > MAX_STEPS + plan.writes.len();
-        let again = if certain || gave_up { None } else { walk.choose_again() };
+        let again = if certain || gave_up { None } else { walk.backtrack() };
         if let Some(fits) = again {
             outcome = fits.and_then(|()| walk.step_all());
             continue;
@@ -119,13 +119,13 @@ pub(super) fn run(plan: &Plan<'_>) -> Result<Changes<Text, Text>, Box<Verdict>> 
             );
             return Err(Box::new(Verdict::Undecided(why)));
         }
-        let operation = plan.operation(contradiction.misfit);
+        let operation = plan.operation(contradiction.culprit);
         return Err(Box::new(Verdict::Violation(Box::new(Violation {
             why: format!("`{}`: {}", operation.describe(), contradiction.why),
             key: operation.key().cloned(),
             order,
             state,
-            misfit: contradiction.misfit,
+            culprit: contradiction.culprit,
         }))));
     }
 }
@@ -134,7 +134,7 @@ impl<'a> Walk<'a> {
     fn new(plan: &'a Plan<'a>) -> Walk<'a> {
         Walk {
             plan,
-            place: 0,
+            position: 0,
             now_ns: 0,
             state: vec![None; plan.keys.len()],
             since_ns: vec![0; plan.keys.len()],
@@ -142,32 +142,32 @@ impl<'a> Walk<'a> {
             changed: Vec::new(),
             settled: vec![0; plan.keys.len()],
             early: HashSet::new(),
-            chance: HashMap::new(),
+            deferred_at: HashMap::new(),
             forced: HashSet::new(),
             used: HashSet::new(),
             order: Vec::new(),
             choices: Vec::new(),
             undo: Vec::new(),
             marks: Vec::new(),
-            gave_in: 0,
+            backtracked_at: 0,
             steps: 0,
         }
     }
 
     fn step_all(&mut self) -> Result<(), Contradiction> {
-        while self.place < self.plan.writes.len() {
+        while self.position < self.plan.writes.len() {
             self.steps += 1;
             self.marks.push(self.mark());
-            if self.place > 0 {
-                match self.plan.writes[self.place] {
+            if self.position > 0 {
+                match self.plan.writes[self.position] {
                     Some(at) => self.write(at)?,
                     None => self.fill()?,
                 }
             }
-            self.look()?;
-            self.place += 1;
+            self.check_reads()?;
+            self.position += 1;
         }
-        // What is absent at the end remains absent.
+        // The remaining reads of absent keys must fit the final state.
         for key in 0..self.state.len() {
             let left = self.left_absent(key).find(|&at| {
                 self.state[key].is_some() || self.plan.operation(at).return_ns < Some(self.since_ns[key])
@@ -179,14 +179,18 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Checks the operations whose answer says that they saw exactly this revision.
-    pub(super) fn look(&mut self) -> Result<(), Contradiction> {
+    /// Checks the operations that returned exactly the current revision.
+    pub(super) fn check_reads(&mut self) -> Result<(), Contradiction> {
         let plan = self.plan;
-        for &at in &plan.exact[self.place] {
+        for &at in &plan.exact[self.position] {
             let operation = plan.operation(at);
             match &operation.kind {
                 Kind::Clear { .. } if self.present > 0 => {
-                    return Err(self.no(at, None, format!("there were {} keys to clear", self.present)));
+                    return Err(self.contradiction(
+                        at,
+                        None,
+                        format!("there were {} keys to clear", self.present),
+                    ));
                 }
                 Kind::Clear { .. } => {}
                 Kind::Txn(txn) => self.txn_agrees(at, txn)?,
@@ -198,7 +202,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Checks that the operation's answer matches the key's current state.
+    /// Checks that the operation's response matches the key's current state.
     fn agrees(&self, at: usize, key: usize) -> Result<(), Contradiction> {
         let operation = self.plan.operation(at);
         let state = &self.state[key];
@@ -209,11 +213,11 @@ impl<'a> Walk<'a> {
             (Kind::Delete { .. }, _) => value.is_some(),
             _ => false,
         };
-        let revision = state.as_ref().map_or(0, |(_, place)| self.plan.revision(*place));
+        let revision = state.as_ref().map_or(0, |(_, position)| self.plan.revision(*position));
         if wrong || operation.key_revision.is_some_and(|seen| seen != revision) {
-            let now = self.plan.revision(self.place);
+            let now = self.plan.revision(self.position);
             let text = value.map_or("absent", |value| value);
-            return Err(self.no(
+            return Err(self.contradiction(
                 at,
                 Some(key),
                 format!("at revision {now}, {} was {text}", self.plan.keys[key]),
@@ -222,7 +226,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Whether the operation's condition holds for the key's current state.
+    /// Returns whether the operation's condition holds for the key's current state.
     pub(super) fn holds(&self, operation: &Operation, key: usize) -> bool {
         operation.condition.as_ref().is_none_or(|condition| self.holds_of(condition, key))
     }
@@ -234,18 +238,22 @@ impl<'a> Walk<'a> {
             Condition::Exists => state.is_some(),
             Condition::Value(value) => state.as_ref().is_some_and(|(is, _)| is == value),
             Condition::Revision(revision) => {
-                state.as_ref().map_or(0, |(_, place)| self.plan.revision(*place)) == *revision
+                state.as_ref().map_or(0, |(_, position)| self.plan.revision(*position)) == *revision
             }
         }
     }
 
-    /// The write that creates this place.
+    /// Applies the write that creates the current position.
     pub(super) fn write(&mut self, at: usize) -> Result<(), Contradiction> {
         let operation = self.plan.operation(at);
         let key = self.plan.key_of[at];
         if let Kind::Clear { deleted } = operation.kind {
-            if operation.outcome == Outcome::Ok && deleted.is_some_and(|told| told != self.present) {
-                return Err(self.no(at, None, format!("there were {} keys to clear", self.present)));
+            if operation.outcome == Outcome::Ok && deleted.is_some_and(|reported| reported != self.present) {
+                return Err(self.contradiction(
+                    at,
+                    None,
+                    format!("there were {} keys to clear", self.present),
+                ));
             }
             self.not_before(at, operation.call_ns)?;
             let there = (0..self.state.len()).filter(|key| self.state[*key].is_some());
@@ -256,25 +264,29 @@ impl<'a> Walk<'a> {
         } else {
             if !self.holds(operation, key) {
                 let state = self.state[key].as_ref().map_or("absent", |(value, _)| value);
-                return Err(self.no(at, Some(key), format!("its condition does not hold for {state}")));
+                return Err(self.contradiction(
+                    at,
+                    Some(key),
+                    format!("its condition does not hold for {state}"),
+                ));
             }
             self.not_before(at, operation.call_ns)?;
             match &operation.kind {
                 Kind::Put { value, .. } => self.change(at, &[(key, Some(Text::clone(value)))])?,
                 _ if self.state[key].is_none() => {
-                    return Err(self.no(at, Some(key), "there was nothing to delete".to_owned()));
+                    return Err(self.contradiction(at, Some(key), "there was nothing to delete".to_owned()));
                 }
                 _ => self.change(at, &[(key, None)])?,
             }
         }
         self.order.push(at);
-        for &seen in &self.plan.seen_keys[self.place] {
-            self.see(seen)?;
+        for &seen in &self.plan.seen_keys[self.position] {
+            self.check_observers(seen)?;
         }
         Ok(())
     }
 
-    /// Changes several keys at once. The time is only known after all of them have been checked.
+    /// Changes several keys atomically. The time of the change is known only after all keys have been checked.
     pub(super) fn change(
         &mut self,
         at: usize,
@@ -282,11 +294,11 @@ impl<'a> Walk<'a> {
     ) -> Result<(), Contradiction> {
         let plan = self.plan;
         for (key, value) in changes {
-            // Everyone who saw the key's previous state did so before this change.
+            // All reads of the key's previous state precede this change.
             if let Some((_, made)) = &self.state[*key]
-                && let Some(lookers) = plan.lookers.get(&(*key, *made))
+                && let Some(observers) = plan.observers.get(&(*key, *made))
             {
-                self.not_before(at, lookers.max_call_ns)?;
+                self.not_before(at, observers.max_call_ns)?;
             }
             if self.state[*key].is_none() && value.is_some() {
                 self.settle_absent(at, *key)?;
@@ -308,19 +320,19 @@ impl<'a> Walk<'a> {
         }
         let (was, is) = (self.state[key].is_some(), value.is_some());
         self.present = self.present + u64::from(is) - u64::from(was);
-        self.changed.push((self.place, key, value.clone()));
-        let before = std::mem::replace(&mut self.state[key], value.map(|value| (value, self.place)));
+        self.changed.push((self.position, key, value.clone()));
+        let before = std::mem::replace(&mut self.state[key], value.map(|value| (value, self.position)));
         self.undo.push(Undo::Key(key, before, self.since_ns[key]));
         self.since_ns[key] = self.now_ns;
         Ok(())
     }
 
-    /// Checks the operations that saw the state which this place has created.
-    fn see(&mut self, key: usize) -> Result<(), Contradiction> {
+    /// Checks the operations that observed the state created at the current position.
+    fn check_observers(&mut self, key: usize) -> Result<(), Contradiction> {
         let plan = self.plan;
-        let Some(lookers) = plan.lookers.get(&(key, self.place)) else { return Ok(()) };
-        for &at in &lookers.operations {
-            // Those with an exact place are checked there.
+        let Some(observers) = plan.observers.get(&(key, self.position)) else { return Ok(()) };
+        for &at in &observers.operations {
+            // Operations with an exact revision are checked at that revision.
             if plan.operation(at).revision.is_none() {
                 self.agrees(at, key)?;
                 self.order.push(at);
@@ -330,14 +342,14 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// The operations that saw the key absent and have no place yet, ordered by call.
+    /// Returns the operations that saw the key absent and have no position yet, in order of call.
     pub(super) fn left_absent(&self, key: usize) -> impl Iterator<Item = usize> {
         let absent = self.plan.absent[key][self.settled[key]..].iter().copied();
         absent.filter(|at| !self.early.contains(at))
     }
 
-    /// The key is about to be created: gives a place to those that saw it absent before, and cannot wait until it is absent
-    /// again.
+    /// Positions the reads that saw the key absent and cannot be deferred until its next deletion. Runs before the key is
+    /// created.
     fn settle_absent(&mut self, creator: usize, key: usize) -> Result<(), Contradiction> {
         let plan = self.plan;
         let mut push_ns = self.now_ns;
@@ -358,29 +370,29 @@ impl<'a> Walk<'a> {
         for &at in &absent[settled..] {
             let operation = plan.operation(at);
             let (call_ns, return_ns) = (operation.call_ns, operation.return_ns.unwrap_or(u64::MAX));
-            if call_ns > plan.due_ns[self.place] && plan.may_be_deleted(key, self.place, return_ns) {
-                // Later calls can only have later places.
+            if call_ns > plan.due_ns[self.position] && plan.may_be_deleted(key, self.position, return_ns) {
+                // Later calls can only have later positions.
                 break;
             }
             if self.early.contains(&at) {
                 continue;
             }
-            let forced = self.forced.contains(&(at, self.place));
-            if !forced && plan.may_be_deleted(key, self.place, return_ns) {
-                let before = self.chance.insert(at, self.place);
-                self.undo.push(Undo::Chance(at, before));
+            let forced = self.forced.contains(&(at, self.position));
+            if !forced && plan.may_be_deleted(key, self.position, return_ns) {
+                let before = self.deferred_at.insert(at, self.position);
+                self.undo.push(Undo::Deferred(at, before));
                 continue;
             }
             self.early.insert(at);
             self.undo.push(Undo::Early(at));
             self.order.push(at);
             push_ns = push_ns.max(call_ns);
-            if push_ns > plan.due_ns[self.place] {
-                // It saw the key absent at a time when the key must already have existed.
+            if push_ns > plan.due_ns[self.position] {
+                // The read saw the key absent at a time when the key must already have existed.
                 let made = plan.operation(creator).describe();
                 let why =
                     format!("according to `{made}` and answers that came before its call, the key existed");
-                return Err(self.no(at, Some(key), why));
+                return Err(self.contradiction(at, Some(key), why));
             }
         }
         self.not_before(creator, push_ns)
@@ -388,10 +400,10 @@ impl<'a> Walk<'a> {
 
     fn not_absent(&self, key: usize, at: usize) -> Contradiction {
         let why = "the key was never absent during the operation".to_owned();
-        Contradiction { waited: Some(at), ..self.no(at, Some(key), why) }
+        Contradiction { waited: Some(at), ..self.contradiction(at, Some(key), why) }
     }
 
-    /// The operation comes after all others so far, and after this time.
+    /// Advances the time to at least `instant_ns`, and checks that the operation had not returned by then.
     pub(super) fn not_before(&mut self, at: usize, instant_ns: u64) -> Result<(), Contradiction> {
         self.now_ns = self.now_ns.max(instant_ns);
         self.in_time(at)
@@ -410,55 +422,57 @@ impl<'a> Walk<'a> {
             "it was answered at {returned} ns, but must come after an operation that was called at {} ns or later",
             self.now_ns
         );
-        let certain = self.plan.known_ns[self.place] > returned;
-        Err(Contradiction { certain, ..self.no(at, None, why) })
+        let certain = self.plan.known_ns[self.position] > returned;
+        Err(Contradiction { certain, ..self.contradiction(at, None, why) })
     }
 
-    /// A contradiction about a key, or without one, about something that depends on the unknown writes.
-    pub(super) fn no(&self, misfit: usize, key: Option<usize>, why: String) -> Contradiction {
+    /// Creates a contradiction. It is certain if it concerns a key that no unknown write can have changed.
+    pub(super) fn contradiction(&self, culprit: usize, key: Option<usize>, why: String) -> Contradiction {
         let certain = key.is_some_and(|key| !self.plan.is_open[key]);
-        Contradiction { why, misfit, certain, waited: None }
+        Contradiction { why, culprit, certain, waited: None }
     }
 
-    /// No unknown write can have created this place.
-    pub(super) fn nobody(&self) -> Contradiction {
+    /// Creates the contradiction for a position that no unknown write can have created.
+    pub(super) fn unexplained_revision(&self) -> Contradiction {
         let plan = self.plan;
-        let seen = plan.seen_keys[self.place].first();
-        let witness = seen.and_then(|key| plan.lookers.get(&(*key, self.place)));
-        let after = plan.writes[self.place..].iter().flatten().next().copied();
-        let misfit = witness.and_then(|lookers| lookers.operations.first().copied()).or(after);
-        let misfit = misfit.or_else(|| self.order.last().copied()).unwrap_or_default();
-        let why =
-            format!("no write with unknown outcome can have created revision {}", plan.revision(self.place));
-        self.no(misfit, None, why)
+        let seen = plan.seen_keys[self.position].first();
+        let witness = seen.and_then(|key| plan.observers.get(&(*key, self.position)));
+        let after = plan.writes[self.position..].iter().flatten().next().copied();
+        let culprit = witness.and_then(|observers| observers.operations.first().copied()).or(after);
+        let culprit = culprit.or_else(|| self.order.last().copied()).unwrap_or_default();
+        let why = format!(
+            "no write with unknown outcome can have created revision {}",
+            plan.revision(self.position)
+        );
+        self.contradiction(culprit, None, why)
     }
 
-    /// The state of the operation's key, or the number of keys.
+    /// Describes the state of the operation's key, or gives the number of keys.
     fn show(&self, at: usize) -> String {
         match self.state.get(self.plan.key_of[at]) {
-            Some(Some((value, place))) => format!("{value} @{}", self.plan.revision(*place)),
+            Some(Some((value, position))) => format!("{value} @{}", self.plan.revision(*position)),
             Some(None) => "absent".to_owned(),
             None => format!("{} keys", self.present),
         }
     }
 
-    /// All changes by revision and key.
+    /// Returns all changes by revision and key.
     fn changes_made(&self) -> Changes<Text, Text> {
         let mut changes = Changes::new();
-        for (place, key, value) in &self.changed {
-            let of_revision: &mut BTreeMap<_, _> = changes.entry(self.plan.revision(*place)).or_default();
+        for (position, key, value) in &self.changed {
+            let of_revision: &mut BTreeMap<_, _> = changes.entry(self.plan.revision(*position)).or_default();
             of_revision.insert(Text::clone(&self.plan.keys[*key]), value.clone());
         }
         changes
     }
 
-    /// Returns to a place as if the walk had just reached it for the first time. `false`: a choice before it was undone
-    /// because of later operations, for which this may no longer be true.
-    fn go_back(&mut self, place: usize) -> bool {
-        if place <= self.gave_in {
+    /// Rewinds to a position, as if the replay had just reached it. Returns `false` if the replay must restart instead,
+    /// because an earlier choice was abandoned for a reason that may no longer hold.
+    fn go_back(&mut self, position: usize) -> bool {
+        if position <= self.backtracked_at {
             return false;
         }
-        let at = self.marks.partition_point(|mark| mark.place < place);
+        let at = self.marks.partition_point(|mark| mark.position < position);
         let Some(&mark) = self.marks.get(at) else { return false };
         self.return_to(mark);
         true
@@ -466,32 +480,32 @@ impl<'a> Walk<'a> {
 
     pub(super) fn mark(&self) -> Mark {
         Mark {
-            place: self.place,
+            position: self.position,
             now_ns: self.now_ns,
-            notes: self.undo.len(),
+            undo_len: self.undo.len(),
             order: self.order.len(),
             choices: self.choices.len(),
         }
     }
 
-    /// Undoes everything since the mark, and the mark.
+    /// Undoes everything since the checkpoint, and removes the checkpoint.
     pub(super) fn return_to(&mut self, mark: Mark) {
-        self.take_back(mark.notes);
+        self.undo_to(mark.undo_len);
         self.order.truncate(mark.order);
         self.choices.truncate(mark.choices);
-        self.marks.truncate(self.marks.partition_point(|other| other.place < mark.place));
-        (self.place, self.now_ns) = (mark.place, mark.now_ns);
+        self.marks.truncate(self.marks.partition_point(|other| other.position < mark.position));
+        (self.position, self.now_ns) = (mark.position, mark.now_ns);
     }
 
-    /// Gives an unknown write a place.
+    /// Records that an unknown write has a position.
     pub(super) fn make_used(&mut self, at: usize) {
         self.used.insert(at);
         self.undo.push(Undo::Used(at));
     }
 
-    /// Undoes changes until this many are left.
-    fn take_back(&mut self, notes: usize) {
-        while self.undo.len() > notes {
+    /// Unwinds the undo log to this length.
+    fn undo_to(&mut self, undo_len: usize) {
+        while self.undo.len() > undo_len {
             match self.undo.pop() {
                 Some(Undo::Key(key, before, since_ns)) => {
                     let (was, is) = (before.is_some(), self.state[key].is_some());
@@ -504,11 +518,11 @@ impl<'a> Walk<'a> {
                 Some(Undo::Early(at)) => {
                     self.early.remove(&at);
                 }
-                Some(Undo::Chance(at, Some(before))) => {
-                    self.chance.insert(at, before);
+                Some(Undo::Deferred(at, Some(before))) => {
+                    self.deferred_at.insert(at, before);
                 }
-                Some(Undo::Chance(at, None)) => {
-                    self.chance.remove(&at);
+                Some(Undo::Deferred(at, None)) => {
+                    self.deferred_at.remove(&at);
                 }
                 Some(Undo::Used(at)) => {
                     self.used.remove(&at);

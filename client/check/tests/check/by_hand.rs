@@ -12,7 +12,7 @@ fn holds(lines: &[&str]) {
     assert!(matches!(verdict, Verdict::Linearizable { .. }), "{verdict:?}");
 }
 
-/// Expects a violation whose reason contains these words.
+/// Asserts a violation with these words in its reason.
 fn fails(lines: &[&str], words: &str) {
     match judge(lines) {
         Verdict::Violation(violation) => assert!(violation.why.contains(words), "{}", violation.why),

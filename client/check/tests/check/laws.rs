@@ -102,7 +102,7 @@ proptest! {
         }
     }
 
-    /// After any change of what was read or answered, the checks must agree with trying all orders.
+    /// After any mutation of the responses, the checks must agree with a brute-force search.
     #[test]
     fn tiny_histories_agree_with_brute_force(
         options in options(),

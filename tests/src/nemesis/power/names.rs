@@ -1,7 +1,7 @@
 //! Undoes changes of names whose directory was not synced afterwards: files and directories that were created, renamed or
 //! removed.
 //!
-//! The library that injects disk faults has recorded the names in each directory at its last sync (`tests/disk-faults`, `names`).
+//! The library that injects disk faults has recorded the names in each directory at its last sync (`tests/disk-faults`, `dir_entries`).
 //! Recording must have begun when there were no names yet, so a directory that was never synced has none.
 
 use crate::failure::{Context, Outcome};

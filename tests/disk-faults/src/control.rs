@@ -1,4 +1,4 @@
-//! The orders in the control file: lines with a name and a number.
+//! The control file. Each line has a name and a number.
 //!
 //! | line | meaning |
 //! | --- | --- |
@@ -6,24 +6,24 @@
 //! | `sync_stall_every 3` | but only every third one; default: each |
 //! | `sync_fails 5` | a sync fails with this error number (5: EIO), without syncing |
 //! | `write_fails 28` | a write to a file fails with this error number (28: ENOSPC), without writing |
-//! | `keeps_before 1` | the old content of files is recorded until a write is synced (`before`) |
-//! | `keeps_names 1` | the names in a directory are recorded at each sync of it (`names`) |
+//! | `keeps_before 1` | the old content of files is recorded until a write is synced (`undo_log`) |
+//! | `keeps_names 1` | the names in a directory are recorded at each sync of it (`dir_entries`) |
 //! | `ends_at_call 30` | the process ends at its 30th call that writes, truncates or syncs |
 //! | `fails_at_call 30` | only this call fails with an I/O error, without any effect |
 //! | `wall_clock_ms -3600000` | not the disk: the wall clock is off by this much. Monotonic time is not affected |
 //!
-//! The file may appear empty while it is being replaced: then there are no orders. An invalid line is a mistake in the test,
+//! The file may appear empty while it is being replaced: then there are no faults. An invalid line is a mistake in the test,
 //! and ends the process.
 
 use std::ffi::c_int;
 use std::time::Duration;
 
-/// The behaviour of the disk until the orders change.
+/// The faults that the control file specifies.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Order {
+pub(crate) struct Faults {
     /// A sync takes this much longer.
     pub(crate) sync_stall: Duration,
-    /// Only one in this many syncs does; at least 1.
+    /// Only one in this many syncs stalls; at least 1.
     pub(crate) sync_stall_every: u64,
     /// Syncs fail with this error.
     pub(crate) sync_fails: Option<c_int>,
@@ -41,9 +41,9 @@ pub(crate) struct Order {
     pub(crate) wall_clock_ms: i64,
 }
 
-impl Default for Order {
-    fn default() -> Order {
-        Order {
+impl Default for Faults {
+    fn default() -> Faults {
+        Faults {
             sync_stall: Duration::ZERO,
             sync_stall_every: 1,
             sync_fails: None,
@@ -57,28 +57,28 @@ impl Default for Order {
     }
 }
 
-impl Order {
+impl Faults {
     /// Parses the control file.
-    pub(crate) fn read(text: &str) -> Order {
-        let mut order = Order::default();
+    pub(crate) fn read(text: &str) -> Faults {
+        let mut faults = Faults::default();
         for line in text.lines() {
             let parsed =
                 line.split_once(' ').and_then(|(name, number)| Some((name, number.parse::<i64>().ok()?)));
             let errno = |number: i64| c_int::try_from(number).ok();
             match parsed {
-                Some(("sync_stall_ms", ms @ 0..)) => order.sync_stall = Duration::from_millis(ms as u64),
-                Some(("sync_stall_every", count @ 1..)) => order.sync_stall_every = count as u64,
-                Some(("sync_fails", number)) => order.sync_fails = errno(number),
-                Some(("write_fails", number)) => order.write_fails = errno(number),
-                Some(("keeps_before", number)) => order.keeps_before = number != 0,
-                Some(("keeps_names", number)) => order.keeps_names = number != 0,
-                Some(("ends_at_call", call @ 1..)) => order.ends_at_call = call as u64,
-                Some(("fails_at_call", call @ 1..)) => order.fails_at_call = call as u64,
-                Some(("wall_clock_ms", ms)) => order.wall_clock_ms = ms,
-                _ => panic!("disk-faults has an invalid order: `{line}`"),
+                Some(("sync_stall_ms", ms @ 0..)) => faults.sync_stall = Duration::from_millis(ms as u64),
+                Some(("sync_stall_every", count @ 1..)) => faults.sync_stall_every = count as u64,
+                Some(("sync_fails", number)) => faults.sync_fails = errno(number),
+                Some(("write_fails", number)) => faults.write_fails = errno(number),
+                Some(("keeps_before", number)) => faults.keeps_before = number != 0,
+                Some(("keeps_names", number)) => faults.keeps_names = number != 0,
+                Some(("ends_at_call", call @ 1..)) => faults.ends_at_call = call as u64,
+                Some(("fails_at_call", call @ 1..)) => faults.fails_at_call = call as u64,
+                Some(("wall_clock_ms", ms)) => faults.wall_clock_ms = ms,
+                _ => panic!("disk-faults found an invalid line: `{line}`"),
             }
         }
-        order
+        faults
     }
 }
 
@@ -87,9 +87,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_order_is_read() {
+    fn every_setting_is_parsed() {
         let text = "sync_stall_ms 150\nsync_stall_every 3\nsync_fails 5\nwrite_fails 28\nkeeps_before 1\nkeeps_names 1\nends_at_call 9\nfails_at_call 4\nwall_clock_ms -7\n";
-        let order = Order {
+        let faults = Faults {
             sync_stall: Duration::from_millis(150),
             sync_stall_every: 3,
             sync_fails: Some(5),
@@ -100,17 +100,17 @@ mod tests {
             fails_at_call: 4,
             wall_clock_ms: -7,
         };
-        assert_eq!(Order::read(text), order);
+        assert_eq!(Faults::read(text), faults);
     }
 
     #[test]
-    fn an_empty_order_is_a_sound_disk() {
-        assert_eq!(Order::read(""), Order::default());
+    fn an_empty_file_means_no_faults() {
+        assert_eq!(Faults::read(""), Faults::default());
     }
 
     #[test]
-    #[should_panic(expected = "invalid order: `sync_stall_every 0`")]
-    fn an_order_that_makes_no_sense_is_refused() {
-        Order::read("sync_stall_every 0");
+    #[should_panic(expected = "invalid line: `sync_stall_every 0`")]
+    fn an_invalid_line_panics() {
+        Faults::read("sync_stall_every 0");
     }
 }

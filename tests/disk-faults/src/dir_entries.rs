@@ -1,16 +1,15 @@
-//! Records which names a directory has at each sync of it, so that a test can undo later changes of names. `before` does the
-//! same for the content of files.
+//! Snapshots of directory entries, from which a test can undo unsynced creations, renames and removals.
 //!
-//! A name that was created, renamed or removed is durable only once its directory has been synced. It does not matter which
-//! calls have changed it, so these are not replaced. Instead, each sync of a directory lists it. The lists are in a folder
-//! next to the control file (`.names`), with a link to each listed file, because it may be removed before the next sync.
+//! A directory entry is durable only once its directory has been synced. So instead of intercepting the calls that change
+//! entries, each sync of a directory lists it. The lists are in a directory next to the control file (`.names`), with a hard
+//! link to each listed file, because the file may be removed before the next sync.
 //!
 //! ```text
-//! folder-INODE-BORN   the names in a directory at its last sync, as lines: `file-INODE-BORN NAME` or `folder-INODE-BORN NAME`
+//! folder-INODE-BORN   the names in a directory at its last sync, as lines: `file-INODE-BORN NAME` or `directory-INODE-BORN NAME`
 //! file-INODE-BORN     a listed file
 //! ```
 
-use crate::before::{born_ns, own};
+use crate::undo_log::{created_ns, or_abort};
 use std::ffi::c_int;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
@@ -25,33 +24,33 @@ const FOLDER: &str = "folder";
 /// Held during the sync of a directory, so that an older list never replaces a newer one.
 static LISTING: Mutex<()> = Mutex::new(());
 
-/// Carries out a sync. If it is that of a directory with data, and succeeds, its names are recorded.
-pub(crate) fn sync(fd: c_int, order: &Path, real: impl FnOnce() -> c_int) -> c_int {
-    let folder = PathBuf::from(format!("/proc/self/fd/{fd}"));
-    let is_of_data = fs::read_link(&folder).is_ok_and(|path| path.starts_with(order.with_extension("")));
-    let metadata = own(|| fs::metadata(&folder));
+/// Runs a sync. If it succeeds for a directory below the data directory, records the entries of that directory.
+pub(crate) fn sync(fd: c_int, control: &Path, real: impl FnOnce() -> c_int) -> c_int {
+    let directory = PathBuf::from(format!("/proc/self/fd/{fd}"));
+    let is_of_data = fs::read_link(&directory).is_ok_and(|path| path.starts_with(control.with_extension("")));
+    let metadata = or_abort(|| fs::metadata(&directory));
     if !is_of_data || !metadata.is_dir() {
         return real();
     }
     let _listing = LISTING.lock().unwrap_or_else(PoisonError::into_inner);
-    let kept = order.with_extension("names");
+    let kept = control.with_extension("names");
     // Names that change from here on may not be covered by this sync.
-    let names = own(|| list(&folder, &kept));
-    let answer = real();
-    if answer == 0 {
+    let names = or_abort(|| list(&directory, &kept));
+    let result = real();
+    if result == 0 {
         let draft = kept.join("draft");
-        let file = own(|| File::create(&draft));
-        own(|| super::write_past_this_library(file.as_raw_fd(), names.as_bytes()));
-        own(|| fs::rename(&draft, kept.join(id(&metadata))));
+        let file = or_abort(|| File::create(&draft));
+        or_abort(|| super::write_directly(file.as_raw_fd(), names.as_bytes()));
+        or_abort(|| fs::rename(&draft, kept.join(id(&metadata))));
     }
-    answer
+    result
 }
 
-/// The names in a directory. Leaves a link to each file in `kept`.
-fn list(folder: &Path, kept: &Path) -> io::Result<String> {
+/// Lists a directory, and creates a hard link to each of its files in `kept`.
+fn list(directory: &Path, kept: &Path) -> io::Result<String> {
     let once = || -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(folder)? {
+        for entry in fs::read_dir(directory)? {
             let entry = entry?;
             let id = id(&entry.metadata()?);
             let linked =
@@ -77,5 +76,5 @@ fn list(folder: &Path, kept: &Path) -> io::Result<String> {
 /// Identifies a file or directory regardless of its name.
 fn id(metadata: &Metadata) -> String {
     let kind = if metadata.is_dir() { FOLDER } else { FILE };
-    format!("{kind}-{}-{}", metadata.ino(), born_ns(metadata))
+    format!("{kind}-{}-{}", metadata.ino(), created_ns(metadata))
 }
