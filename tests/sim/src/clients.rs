@@ -1,10 +1,10 @@
-//! The simulated clients: what they ask, of which node, and what they do after an unknown outcome.
+//! Simulated clients and their workload.
 //!
-//! Retries follow the production client's own logic: [`RetryState`] decides after each attempt, [`Endpoints`] chooses the node,
-//! and [`Session`] numbers the writes. Most clients follow the leader; some use random nodes, so that followers have work,
-//! too. Most send writes that may be retried; some never retry after an unknown outcome.
+//! Retries use the production client's logic: [`RetryState`] decides after each attempt, [`Endpoints`] chooses the node, and
+//! [`Session`] numbers the writes. Most clients follow the leader, while some use random nodes so that followers forward
+//! requests too. Most writes can be retried safely, and the others are never retried after an unknown outcome.
 
-use super::network::Place;
+use super::network::Slot;
 use super::{MILLI, Micros, SECOND};
 use crate::random::Random;
 use balsa_client::endpoints::Endpoints;
@@ -15,7 +15,7 @@ use balsa_store::command::{
     Rule, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest, TxnValue,
 };
 use balsa_store::command::{
-    Choice, Comparison, Given as Compared, Relation, Select, Span, StepDelete, StepKind, StepPut, Steps,
+    Choice, Comparison, Grants as Compared, Relation, Select, Span, StepDelete, StepKind, StepPut, Steps,
 };
 use balsa_store::command::{
     Clear, Command, Condition, ConditionKind, Delete, IdempotencyKey, Nothing, OpenSession, Operation, Put,
@@ -28,184 +28,184 @@ use std::time::Instant;
 /// How a client makes its writes safe to retry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Style {
-    /// It does not, and never retries after an unknown outcome.
+    /// No deduplication, so the client never retries after an unknown outcome.
     Plain,
-    /// With idempotency keys.
+    /// Idempotency keys.
     Keys,
-    /// With a session that it shares with its group.
+    /// A session that is shared with the other clients of this group.
     Session(usize),
 }
 
 /// A request.
 #[derive(Clone, Debug)]
-pub enum Ask {
+pub enum Request {
     /// A write.
     Write(Operation),
     /// A linearizable read of a key.
     Read(Bytes),
-    /// A read of the state that the node has.
+    /// A read of the node's local state.
     StaleRead(Bytes),
 }
 
 /// An operation in progress.
 #[derive(Debug)]
-pub struct UnderWay {
-    /// Its number.
+pub struct InFlight {
+    /// The operation's number.
     pub operation: u64,
     /// The request.
-    pub ask: Ask,
-    /// Decides what to do after each attempt.
+    pub request: Request,
+    /// The state of the retry logic.
     pub retry_state: RetryState,
-    /// Its number in a session.
-    pub place_in_session: Option<Ticket>,
-    /// The operation opens the session of this group.
+    /// The operation's sequence number in a session.
+    pub session_ticket: Option<Ticket>,
+    /// The group for which this operation opens a session.
     pub opens: Option<usize>,
-    /// The place that the last attempt was sent to.
-    pub place: Place,
+    /// The slot that the last attempt was sent to.
+    pub slot: Slot,
     /// The number of attempts.
     pub attempts: u32,
-    /// Each attempt has a higher ticket than the previous one, so that late answers to earlier attempts are recognised.
+    /// Identifies the current attempt, so that late responses to earlier attempts are recognised.
     pub ticket: u64,
-    /// When it is given up.
+    /// The time at which the client abandons the operation.
     pub deadline: Micros,
 }
 
 /// A client.
 #[derive(Debug)]
 pub struct Client {
-    /// How it makes its writes safe to retry.
+    /// The deduplication of the client's writes.
     pub style: Style,
-    /// Who it is to the cluster.
+    /// The name under which the client authenticates.
     pub name: &'static str,
-    /// Whether it changes roles.
+    /// Whether the client also changes roles.
     changes_roles: bool,
-    /// Its operation in progress.
-    pub under_way: Option<UnderWay>,
-    /// The nodes that it may ask.
+    /// The operation in progress.
+    pub in_flight: Option<InFlight>,
+    /// The nodes that the client may use.
     pub endpoints: Endpoints,
-    /// The number of its next turn. Turns that were planned before are void.
+    /// The number of the client's next turn. Turns with a lower number are cancelled.
     pub turn: u64,
-    /// Whether it uses random nodes instead of the leader.
-    wanders: bool,
-    /// The average time between an answer and the next request, while nothing hurries it.
+    /// Whether the client uses random nodes instead of the leader.
+    uses_random_nodes: bool,
+    /// The mean think time between a response and the next request, outside of bursts.
     pub think: Micros,
     random: Random,
     keys: u64,
-    /// The last leases and tokens that it was given; some have ended since.
-    given: Given,
+    /// The most recently granted leases and tokens. Some of them have expired since.
+    grants: Grants,
 }
 
 /// Leases, and locks with their tokens.
 #[derive(Debug, Default)]
-struct Given {
+struct Grants {
     leases: Vec<u64>,
     locks: Vec<(Bytes, u64)>,
 }
 
-/// Who clients are. The first one may do everything.
+/// The names of the callers. The first one is the administrator.
 pub const NAMES: [&str; 4] = ["root", "web", "shop", "ci"];
 
-/// How many of them a client remembers.
-const GIVEN_MAX: usize = 8;
+/// The number of leases and of locks that a client remembers.
+const GRANTS_MAX: usize = 8;
 
-/// The longest pause of a client in a hurry.
-const HURRY: Micros = 40 * MILLI;
+/// The longest think time during a burst.
+const BURST_THINK_TIME: Micros = 40 * MILLI;
 
 impl Client {
-    /// Creates client number `nth`, for `keys` keys and `places` places.
-    pub fn new(nth: usize, keys: u64, think: Micros, places: usize, mut random: Random) -> Client {
+    /// Creates client number `nth`, for `keys` keys and `slots` slots.
+    pub fn new(nth: usize, keys: u64, think: Micros, slots: usize, mut random: Random) -> Client {
         let style = match nth % 4 {
             0 => Style::Keys,
             1 => Style::Plain,
             _ => Style::Session(nth / 4),
         };
-        let given = (0..places).map(address_of).collect();
-        let endpoints = Endpoints::new(given, random.below(places as u64) as usize);
+        let grants = (0..slots).map(address_of).collect();
+        let endpoints = Endpoints::new(grants, random.below(slots as u64) as usize);
         Client {
             style,
-            name: NAMES[nth / 4 % NAMES.len()], // a session is one name's
+            name: NAMES[nth / 4 % NAMES.len()], // a session belongs to one caller
             changes_roles: false,
-            under_way: None,
+            in_flight: None,
             endpoints,
             turn: 0,
-            wanders: !nth.is_multiple_of(3),
+            uses_random_nodes: !nth.is_multiple_of(3),
             think,
             random,
             keys,
-            given: Given::default(),
+            grants: Grants::default(),
         }
     }
 
-    /// From now on, it also changes what the others may do, if it may.
+    /// Makes the client also change roles from now on, if it has the permission.
     pub fn change_roles(&mut self) {
         self.changes_roles = self.name == NAMES[0] && self.style != Style::Plain;
     }
 
-    /// The pause before its next request.
-    pub fn pause(&mut self, hurried: bool) -> Micros {
-        match hurried {
-            true => self.random.below(HURRY),
+    /// Returns the think time before the next request.
+    pub fn pause(&mut self, in_burst: bool) -> Micros {
+        match in_burst {
+            true => self.random.below(BURST_THINK_TIME),
             false if self.random.chance(30) => self.random.between(10 * SECOND, 60 * SECOND),
             false => self.random.between(self.think / 4, self.think * 7 / 4),
         }
     }
 
-    /// Random 32 bits.
+    /// Returns 32 random bits.
     pub fn draw(&mut self) -> u32 {
         self.random.draw() as u32
     }
 
-    /// Chooses the node to ask.
-    pub fn choose(&mut self, places: usize, now: Instant) -> Place {
-        match self.wanders {
-            true => self.random.below(places as u64) as Place,
+    /// Chooses the node for the next attempt.
+    pub fn choose(&mut self, slots: usize, now: Instant) -> Slot {
+        match self.uses_random_nodes {
+            true => self.random.below(slots as u64) as Slot,
             false => place_at(self.endpoints.choose(now)),
         }
     }
 
-    /// The next request: a random one, or the one that is `wanted`. `operation` is its number, `session` the group's
-    /// session.
+    /// Creates the next operation: `wanted` if it is given, and a random one otherwise. `operation` is its number, and
+    /// `session` is the session of the client's group.
     pub fn next(
         &mut self,
         operation: u64,
-        wanted: Option<Ask>,
+        wanted: Option<Request>,
         session: Option<&Arc<Session>>,
         deadline: Micros,
-    ) -> UnderWay {
+    ) -> InFlight {
         let opens = match self.style {
             Style::Session(group) if session.is_none() => Some(group),
             _ => None,
         };
-        let ask = match opens {
-            Some(_) => Ask::Write(Operation::OpenSession(OpenSession {})),
-            None => wanted.unwrap_or_else(|| self.ask(operation)),
+        let request = match opens {
+            Some(_) => Request::Write(Operation::OpenSession(OpenSession {})),
+            None => wanted.unwrap_or_else(|| self.request(operation)),
         };
-        let write = matches!(ask, Ask::Write(_));
-        let place_in_session = session.filter(|_| write).map(Session::ticket);
-        let retry_state = RetryState::new(!write || self.style != Style::Plain, self.endpoints.given());
-        UnderWay {
+        let write = matches!(request, Request::Write(_));
+        let session_ticket = session.filter(|_| write).map(Session::ticket);
+        let retry_state = RetryState::new(!write || self.style != Style::Plain, self.endpoints.grants());
+        InFlight {
             operation,
-            ask,
+            request,
             retry_state,
-            place_in_session,
+            session_ticket,
             opens,
-            place: 0,
+            slot: 0,
             attempts: 0,
             ticket: 0,
             deadline,
         }
     }
 
-    fn ask(&mut self, operation: u64) -> Ask {
+    fn request(&mut self, operation: u64) -> Request {
         let key = Bytes::from(format!("key/{}", self.random.below(self.keys)));
         // Without a request id, a write can only be recognised in the log by its value, so such writes must be puts.
         let plain = self.style == Style::Plain;
         if self.changes_roles && self.random.chance(60) {
-            return Ask::Write(self.role());
+            return Request::Write(self.role());
         }
         match self.random.below(1000) {
-            0..300 => Ask::Read(key),
-            300..360 => Ask::StaleRead(key),
+            0..300 => Request::Read(key),
+            300..360 => Request::StaleRead(key),
             360..860 if plain || self.random.chance(760) => {
                 let bytes = *self.random.pick(&[20, 20, 120, 2_000]);
                 let filler = "x".repeat(self.random.below(bytes) as usize);
@@ -213,7 +213,7 @@ impl Client {
                 let condition = self.random.chance(200).then(|| self.condition());
                 let want_previous = self.random.chance(100);
                 let content_type = self.random.chance(100).then(|| "text/plain".to_string());
-                Ask::Write(Operation::Put(Put {
+                Request::Write(Operation::Put(Put {
                     key,
                     value,
                     content_type,
@@ -222,18 +222,18 @@ impl Client {
                     ..Put::default()
                 }))
             }
-            360..860 => Ask::Write(self.several(operation, key)),
+            360..860 => Request::Write(self.several(operation, key)),
             860..990 if !plain => {
                 let condition = self.random.chance(200).then(|| self.condition());
                 let want_previous = self.random.chance(100);
-                Ask::Write(Operation::Delete(Delete { key, condition, want_previous }))
+                Request::Write(Operation::Delete(Delete { key, condition, want_previous }))
             }
-            990.. if !plain => Ask::Write(Operation::Clear(Clear {})),
-            _ => Ask::Read(key),
+            990.. if !plain => Request::Write(Operation::Clear(Clear {})),
+            _ => Request::Read(key),
         }
     }
 
-    /// A role with new rights and members. Most may do most things, or there would be little work.
+    /// Returns a change of a role's permissions and members. Most permissions are granted, so that most requests succeed.
     fn role(&mut self) -> Operation {
         let all = [Can::Read, Can::Write, Can::Lock];
         let mut allow = Vec::new();
@@ -249,12 +249,12 @@ impl Client {
         Operation::PutRole(PutRole { name: name.to_owned(), role })
     }
 
-    /// Operations that change several keys, or that end by themselves.
+    /// Returns an operation that changes several keys, or that involves an expiry.
     fn several(&mut self, operation: u64, key: Bytes) -> Operation {
         let other = Bytes::from(format!("key/{}", self.random.below(self.keys)));
-        let lease = |client: &mut Client| match client.given.leases.len() {
+        let lease = |client: &mut Client| match client.grants.leases.len() {
             0 => 1, // the first entry cannot have granted one
-            count => client.given.leases[client.random.below(count as u64) as usize],
+            count => client.grants.leases[client.random.below(count as u64) as usize],
         };
         let ttl_ms = self.random.between(200, 8_000);
         let value = Bytes::from(format!("{operation} several"));
@@ -279,7 +279,7 @@ impl Client {
                     then.push(op(TxnOpKind::Put(put)));
                 }
                 let mut conditions = vec![TxnCondition { subject: key.clone(), test: Some(condition) }];
-                if let Some((name, token)) = self.given.locks.last().filter(|_| self.random.chance(300)) {
+                if let Some((name, token)) = self.grants.locks.last().filter(|_| self.random.chance(300)) {
                     conditions
                         .push(TxnCondition { subject: name.clone(), test: Some(TxnTest::Lock(*token)) });
                 }
@@ -309,16 +309,17 @@ impl Client {
                     holder: String::new(),
                 })
             }
-            _ => match self.given.locks.pop() {
+            _ => match self.grants.locks.pop() {
                 Some((name, token)) => Operation::ReleaseLock(ReleaseLock { name, token }),
                 None => Operation::GrantLease(GrantLease { ttl_ms, number: 0 }),
             },
         }
     }
 
-    /// A general transaction, most often as Kubernetes writes: set the key if it has not changed, or else read it.
+    /// Returns a general transaction, usually the compare-and-swap of Kubernetes: set the key if it is unchanged, or else
+    /// read it.
     fn steps(&mut self, key: Bytes, other: Bytes, value: Bytes, lease: impl Fn(&mut Client) -> u64) -> Steps {
-        let given = match self.random.below(3) {
+        let grants = match self.random.below(3) {
             0 => Compared::Revision(0),
             1 => Compared::Version(self.random.between(1, 4).cast_signed()),
             _ => Compared::Revision(self.random.below(2_000).cast_signed()),
@@ -326,7 +327,7 @@ impl Client {
         let relation =
             *self.random.pick(&[Relation::Equal, Relation::Equal, Relation::Greater, Relation::Less]);
         let comparison =
-            Comparison { span: Span::one(key.clone()), relation: relation as i32, given: Some(given) };
+            Comparison { span: Span::one(key.clone()), relation: relation as i32, grants: Some(grants) };
         let lease = if self.random.chance(200) { lease(self) } else { 0 };
         let want_previous = self.random.chance(300);
         let put = StepPut { key: key.clone(), value, lease, want_previous, ..StepPut::default() };
@@ -340,19 +341,19 @@ impl Client {
         Steps::of([StepKind::Choose(Choice { comparisons: vec![comparison], then, otherwise })])
     }
 
-    /// Remembers what the answer to a write granted, for later operations.
+    /// Remembers the leases and tokens that a response granted, for later operations.
     pub fn note(&mut self, operation: &Operation, answer: &Answer) {
         match (operation, answer) {
-            (_, Answer::LeaseLasts(lasts)) => self.given.leases.push(lasts.lease),
-            (Operation::AcquireLock(asked), Answer::LockPlace(place)) => {
-                self.given.leases.push(place.lease);
-                self.given.locks.push((asked.name.clone(), place.token));
+            (_, Answer::LeaseLasts(lasts)) => self.grants.leases.push(lasts.lease),
+            (Operation::AcquireLock(delivered), Answer::LockPlace(slot)) => {
+                self.grants.leases.push(slot.lease);
+                self.grants.locks.push((delivered.name.clone(), slot.token));
             }
             _ => {}
         }
-        let Given { leases, locks } = &mut self.given;
-        leases.drain(..leases.len().saturating_sub(GIVEN_MAX));
-        locks.drain(..locks.len().saturating_sub(GIVEN_MAX));
+        let Grants { leases, locks } = &mut self.grants;
+        leases.drain(..leases.len().saturating_sub(GRANTS_MAX));
+        locks.drain(..locks.len().saturating_sub(GRANTS_MAX));
     }
 
     fn condition(&mut self) -> Condition {
@@ -365,12 +366,12 @@ impl Client {
     }
 }
 
-impl UnderWay {
-    /// The command of the next attempt. For a session, it contains the lowest unfinished number at this time.
+impl InFlight {
+    /// Returns the command of the next attempt. In a session, it contains the currently lowest unfinished sequence number.
     pub fn command(&self, style: Style, operation: &Operation) -> Command {
         let fingerprint = Bytes::from(self.operation.to_string());
-        let request = match (&self.place_in_session, style) {
-            (Some(place), _) => session_request(place, fingerprint),
+        let request = match (&self.session_ticket, style) {
+            (Some(slot), _) => session_request(slot, fingerprint),
             (None, Style::Plain) => None,
             (None, _) => {
                 let key = format!("request-{}", self.operation);
@@ -382,19 +383,19 @@ impl UnderWay {
 }
 
 /// Parses `NUMBER:SEQ:LOWEST_UNFINISHED` like the HTTP API.
-fn session_request(place: &Ticket, fingerprint: Bytes) -> Option<RequestId> {
-    let header = place.header();
+fn session_request(ticket: &Ticket, fingerprint: Bytes) -> Option<RequestId> {
+    let header = ticket.header();
     let mut numbers = header.split(':').map_while(|number| number.parse().ok());
     let (session, sequence) = (numbers.next()?, numbers.next()?);
     let lowest_unfinished = numbers.next()?;
     Some(RequestId::Session(SessionRequest { session, sequence, lowest_unfinished, fingerprint }))
 }
 
-/// The address by which clients know a place.
-pub fn address_of(place: Place) -> String {
-    format!("{place}:3000")
+/// Returns the client address of a slot.
+pub fn address_of(slot: Slot) -> String {
+    format!("{slot}:3000")
 }
 
-fn place_at(address: &str) -> Place {
-    address.split(':').next().and_then(|place| place.parse().ok()).unwrap_or_default()
+fn place_at(address: &str) -> Slot {
+    address.split(':').next().and_then(|slot| slot.parse().ok()).unwrap_or_default()
 }

@@ -1,26 +1,26 @@
-//! The faults and when they occur: each seed has its own frequencies.
+//! Fault generation. Each seed has its own mix of faults (swarm testing).
 
-use super::network::{Place, Weather};
+use super::network::{Conditions, Slot};
 use super::{MILLI, Micros, SECOND};
 use crate::random::Random;
 
-/// A fault; most end by themselves.
+/// A fault. Most faults heal after the given time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// A process is killed, and started again later.
-    Kill(Place, Micros),
+    Kill(Slot, Micros),
     /// A node loses power, perhaps in the middle of a write, and comes back later.
-    PowerLoss(Place, Micros),
+    PowerLoss(Slot, Micros),
     /// All nodes lose power at once.
     PowerLossOfAll(Micros),
     /// A process is paused, and continues later.
-    Pause(Place, Micros),
+    Pause(Slot, Micros),
     /// The nodes are split into two groups (bit mask of the first), in both directions.
     Split(u64, Micros),
     /// Nothing arrives from a node, but it receives everything.
-    Mute(Place, Micros),
+    Mute(Slot, Micros),
     /// A node receives nothing, but its messages arrive.
-    Deaf(Place, Micros),
+    Deaf(Slot, Micros),
     /// Random directed links are cut.
     CutLinks(u64, Micros),
     /// Random directed links (bit mask) hold back all messages, and later deliver them at once.
@@ -28,36 +28,36 @@ pub enum Fault {
     /// Messages are lost, duplicated and delayed.
     Storm(Micros),
     /// A disk is slow.
-    SlowDisk(Place, Micros),
+    SlowDisk(Slot, Micros),
     /// A disk needs longer for one write than an election takes.
-    StalledDisk(Place, Micros),
+    StalledDisk(Slot, Micros),
     /// A disk has little or no space left.
-    FullDisk(Place, Micros),
+    FullDisk(Slot, Micros),
     /// One of the next calls to a disk fails: a write, an fsync, or a read at the next start.
-    FailedCall(Place, Micros),
+    FailedCall(Slot, Micros),
     /// A node is stopped cleanly, a part of its disk is corrupted, and it is started again.
-    Rot(Place, Micros),
+    Rot(Slot, Micros),
     /// Leadership is handed over.
     Transfer,
     /// A node is stopped cleanly, and started again later.
-    Restart(Place, Micros),
+    Restart(Slot, Micros),
     /// A clock runs fast or slow from now on (rate in thousandths).
-    ClockRate(Place, u64),
+    ClockRate(Slot, u64),
     /// The clock of a process jumps ahead.
-    ClockJump(Place, Micros),
+    ClockJump(Slot, Micros),
     /// All snapshot transfers in progress are interrupted.
     CutSnapshots,
     /// A new node joins.
     ScaleOut,
     /// A member is removed.
-    ScaleIn(Place),
+    ScaleIn(Slot),
     /// The leader is removed.
     RemoveLeader,
     /// A node loses its disk, and a new node takes its slot.
-    Wipe(Place),
+    Wipe(Slot),
 }
 
-/// The names of the kinds in the coverage table, in the order of [`Fault`].
+/// The names of the kinds of faults in the coverage table, in the order of [`Fault`].
 pub const KINDS: [&str; 24] = [
     "kill",
     "power_loss",
@@ -86,7 +86,7 @@ pub const KINDS: [&str; 24] = [
 ];
 
 impl Fault {
-    /// The index of its kind in [`KINDS`].
+    /// Returns the index of this fault's kind in [`KINDS`].
     pub fn kind(&self) -> usize {
         match self {
             Fault::Kill(..) => 0,
@@ -117,9 +117,9 @@ impl Fault {
     }
 }
 
-/// Draws random faults.
+/// A random source of faults.
 #[derive(Debug)]
-pub struct Climate {
+pub struct FaultGenerator {
     random: Random,
     /// The frequency of each kind.
     weights: [u64; KINDS.len()],
@@ -127,24 +127,24 @@ pub struct Climate {
     interval: Micros,
 }
 
-impl Climate {
-    /// Each seed has its own frequencies: some kinds are frequent, some never occur.
-    pub fn new(mut random: Random) -> Climate {
+impl FaultGenerator {
+    /// Creates a generator with random weights: some kinds are frequent, and some never occur.
+    pub fn new(mut random: Random) -> FaultGenerator {
         let mut weights = [0; KINDS.len()];
         for weight in &mut weights {
             *weight = *random.pick(&[0, 1, 2, 4, 8]);
         }
         weights[random.below(KINDS.len() as u64) as usize] += 4;
         let interval = random.between(5, 30) * SECOND;
-        Climate { random, weights, interval }
+        FaultGenerator { random, weights, interval }
     }
 
-    /// The time until the next fault.
+    /// Returns the time until the next fault.
     pub fn pause(&mut self) -> Micros {
         self.random.between(self.interval / 8, self.interval * 15 / 8)
     }
 
-    /// The next fault.
+    /// Returns the next fault.
     pub fn next(&mut self, nodes: usize) -> Fault {
         let total: u64 = self.weights.iter().sum();
         let mut drawn = self.random.below(total);
@@ -153,44 +153,44 @@ impl Climate {
             drawn = drawn.saturating_sub(*weight);
             here
         });
-        let place = self.random.below(nodes as u64) as Place;
+        let slot = self.random.below(nodes as u64) as Slot;
         let time = match self.random.below(10) {
             0..5 => self.random.between(50 * MILLI, 2 * SECOND),
             5..9 => self.random.between(SECOND, 12 * SECOND),
             _ => self.random.between(10 * SECOND, 60 * SECOND),
         };
         match kind.unwrap_or_default() {
-            0 => Fault::Kill(place, time),
-            1 => Fault::PowerLoss(place, time),
+            0 => Fault::Kill(slot, time),
+            1 => Fault::PowerLoss(slot, time),
             2 => Fault::PowerLossOfAll(time.min(10 * SECOND)),
-            3 => Fault::Pause(place, time),
+            3 => Fault::Pause(slot, time),
             4 => Fault::Split(self.random.draw(), time),
-            5 => Fault::Mute(place, time),
-            6 => Fault::Deaf(place, time),
+            5 => Fault::Mute(slot, time),
+            6 => Fault::Deaf(slot, time),
             7 => Fault::CutLinks(self.random.draw(), time),
             8 => Fault::ClogLinks(self.random.draw() & self.random.draw(), time.min(5 * SECOND)),
             9 => Fault::Storm(time),
-            10 => Fault::SlowDisk(place, time),
-            11 => Fault::StalledDisk(place, time.min(8 * SECOND)),
-            12 => Fault::FullDisk(place, time),
-            13 => Fault::FailedCall(place, time),
-            14 => Fault::Rot(place, time.min(10 * SECOND)),
+            10 => Fault::SlowDisk(slot, time),
+            11 => Fault::StalledDisk(slot, time.min(8 * SECOND)),
+            12 => Fault::FullDisk(slot, time),
+            13 => Fault::FailedCall(slot, time),
+            14 => Fault::Rot(slot, time.min(10 * SECOND)),
             15 => Fault::Transfer,
-            16 => Fault::Restart(place, time.min(5 * SECOND)),
-            17 => Fault::ClockRate(place, self.random.between(900, 1_100)),
-            18 => Fault::ClockJump(place, time.min(5 * SECOND)),
+            16 => Fault::Restart(slot, time.min(5 * SECOND)),
+            17 => Fault::ClockRate(slot, self.random.between(900, 1_100)),
+            18 => Fault::ClockJump(slot, time.min(5 * SECOND)),
             19 => Fault::CutSnapshots,
             20 => Fault::ScaleOut,
-            21 => Fault::ScaleIn(place),
+            21 => Fault::ScaleIn(slot),
             22 => Fault::RemoveLeader,
-            _ => Fault::Wipe(place),
+            _ => Fault::Wipe(slot),
         }
     }
 
-    /// The network conditions of a storm.
-    pub fn storm(&mut self) -> Weather {
+    /// Returns the network conditions of a storm.
+    pub fn storm(&mut self) -> Conditions {
         let high = *self.random.pick(&[500, 5 * MILLI, 50 * MILLI]);
-        Weather {
+        Conditions {
             loss: *self.random.pick(&[0, 10, 100, 300]),
             duplication: *self.random.pick(&[0, 50, 300]),
             straggling: *self.random.pick(&[0, 10, 100]),

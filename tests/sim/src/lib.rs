@@ -1,21 +1,21 @@
-//! Deterministic simulation: production nodes (engine, log, store) on a simulated clock, network and disk.
+//! Deterministic simulation of a cluster: production code (engine, log, store) on a simulated clock, network and disk.
 //!
-//! One thread and one seed: the same seed gives the same trace, byte for byte. A run is an *hour* of simulated time, in
-//! which clients work and faults occur. Oracles check everything throughout. At the end, all faults are healed, and the
-//! cluster must make progress.
+//! A run uses one thread and one seed, and the same seed gives the same trace, byte for byte. By default, a run is an hour
+//! of simulated time in which clients work and faults occur, while oracles check the guarantees. At the end, all faults are
+//! healed, and the cluster must make progress.
 //!
 //! ```text
 //!   clients  ──► world (clock, queue of events) ──► node: engine, log stage, apply stage
 //!   operator ──►   │        ▲                          │
 //!   faults   ──►   │        │                          │
 //!                  ▼        └── network, disks ◄───────┘
-//!               oracle: what was committed, what was answered, who led, who voted
+//!               oracle: checks commits, responses, leaders and votes
 //! ```
 //!
-//! Not simulated: HTTP and the framing of peer messages (they have their own tests); how a process founds or joins a cluster
-//! and learns of its removal (`node/src/membership`; here, the operator does this in a simplified way); and the row store,
-//! which is replaced by one in memory that loses everything that was not made durable. Nodes with different feature levels
-//! run the same build. `docs/simulation.md` explains the output.
+//! HTTP and the framing of peer messages are not simulated, and have their own tests. A simulated operator stands in for
+//! bootstrap, joining and removal (`node/src/membership`). The row store is replaced by one in memory that loses everything
+//! that was not made durable. Nodes with different feature levels run the same build. `docs/simulation.md` explains the
+//! output.
 //!
 //! Modules in reading order: [`trace`], [`node`], [`network`], [`clients`], [`faults`], [`oracle`], [`world`].
 

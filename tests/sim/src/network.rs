@@ -1,34 +1,34 @@
-//! The simulated network: open connections, cut links, and the fate of each message.
+//! The simulated network: connections, partitions, and message delivery.
 //!
-//! As in production, a message can only be sent over an open connection. Beyond that, the network is worse than TCP: it
-//! loses, duplicates, delays and reorders single messages. Only forwarded requests are never duplicated, because the
-//! transport guarantees that (each frame arrives at most once).
+//! As in production, a message can only be sent over an open connection. Otherwise the network is less reliable than TCP: it
+//! loses, duplicates, delays and reorders single messages. Forwarded requests are never duplicated, because the transport
+//! guarantees that each frame arrives at most once.
 
 use super::{MILLI, Micros, SECOND};
 use crate::random::Random;
 use balsa_engine::message::PeerMessage;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The number of a node's place in the simulation.
-pub type Place = usize;
+/// A slot of the cluster, which indexes the simulated nodes.
+pub type Slot = usize;
 
 /// The network conditions.
 #[derive(Clone, Debug)]
-pub struct Weather {
-    /// How many messages in a thousand are lost.
+pub struct Conditions {
+    /// The share of lost messages, in thousandths.
     pub loss: u64,
-    /// How many in a thousand are duplicated.
+    /// The share of duplicated messages, in thousandths.
     pub duplication: u64,
-    /// How many in a thousand are delayed much longer than the others.
+    /// The share of messages with a much longer delay, in thousandths.
     pub straggling: u64,
     /// The range of the normal delay.
     pub delay: (Micros, Micros),
 }
 
-impl Weather {
-    /// A good local network.
-    pub fn fair() -> Weather {
-        Weather { loss: 0, duplication: 0, straggling: 0, delay: (50, 400) }
+impl Conditions {
+    /// Returns the conditions of a healthy local network.
+    pub fn fair() -> Conditions {
+        Conditions { loss: 0, duplication: 0, straggling: 0, delay: (50, 400) }
     }
 }
 
@@ -37,49 +37,49 @@ impl Weather {
 pub struct Network {
     random: Random,
     /// The current conditions.
-    pub weather: Weather,
+    pub conditions: Conditions,
     /// Directed links that are cut.
-    cut: BTreeSet<(Place, Place)>,
+    cut: BTreeSet<(Slot, Slot)>,
     /// Directed connections that are open.
-    standing: BTreeSet<(Place, Place)>,
+    open: BTreeSet<(Slot, Slot)>,
     /// Directed links that hold back all messages until this time, and then deliver them at once.
-    clogged: BTreeMap<(Place, Place), Micros>,
-    /// Connections over a dead link, and when this will be noticed.
-    dying: BTreeMap<(Place, Place), Micros>,
-    /// Connections that will open again, and when.
-    rising: BTreeMap<(Place, Place), Micros>,
+    clogged: BTreeMap<(Slot, Slot), Micros>,
+    /// Connections over a dead link, with the time at which they break.
+    dying: BTreeMap<(Slot, Slot), Micros>,
+    /// Connections that are being re-established, with the time at which they open.
+    rising: BTreeMap<(Slot, Slot), Micros>,
 }
 
 /// A change of a directed connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// It has opened.
-    Up(Place, Place),
-    /// It has broken.
-    Down(Place, Place),
+    /// The connection has opened.
+    Up(Slot, Slot),
+    /// The connection has broken.
+    Down(Slot, Slot),
 }
 
 impl Network {
-    /// No connections, good conditions.
+    /// Creates a healthy network without connections.
     pub fn new(random: Random) -> Network {
         Network {
             random,
-            weather: Weather::fair(),
+            conditions: Conditions::fair(),
             cut: BTreeSet::new(),
             clogged: BTreeMap::new(),
-            standing: BTreeSet::new(),
+            open: BTreeSet::new(),
             dying: BTreeMap::new(),
             rising: BTreeMap::new(),
         }
     }
 
     /// Cuts a directed link.
-    pub fn cut(&mut self, from: Place, to: Place) {
+    pub fn cut(&mut self, from: Slot, to: Slot) {
         self.cut.insert((from, to));
     }
 
     /// Holds back all messages on a directed link until this time.
-    pub fn clog(&mut self, from: Place, to: Place, until: Micros) {
+    pub fn clog(&mut self, from: Slot, to: Slot, until: Micros) {
         self.clogged.insert((from, to), until);
     }
 
@@ -89,28 +89,23 @@ impl Network {
         self.clogged.clear();
     }
 
-    /// Whether messages pass in both directions between two places.
-    pub fn is_open(&self, from: Place, to: Place) -> bool {
+    /// Returns whether messages pass in both directions between two slots.
+    pub fn is_open(&self, from: Slot, to: Slot) -> bool {
         !self.cut.contains(&(from, to)) && !self.cut.contains(&(to, from))
     }
 
-    /// Whether connections may still have to change.
-    pub fn is_uneasy(&self) -> bool {
+    /// Returns whether connections may still have to change.
+    pub fn is_changing(&self) -> bool {
         !self.cut.is_empty() || !self.dying.is_empty() || !self.rising.is_empty()
     }
 
-    /// The arrival times of a message: none if it is lost, two if it is duplicated. `None`: there is no connection.
-    pub fn send(
-        &mut self,
-        from: Place,
-        to: Place,
-        message: &PeerMessage,
-        now: Micros,
-    ) -> Option<Vec<Micros>> {
-        if !self.standing.contains(&(from, to)) {
+    /// Returns the arrival times of a message: none if it is lost, and two if it is duplicated. Returns `None` if there is
+    /// no connection.
+    pub fn send(&mut self, from: Slot, to: Slot, message: &PeerMessage, now: Micros) -> Option<Vec<Micros>> {
+        if !self.open.contains(&(from, to)) {
             return None;
         }
-        if self.cut.contains(&(from, to)) || self.random.chance(self.weather.loss) {
+        if self.cut.contains(&(from, to)) || self.random.chance(self.conditions.loss) {
             return Some(Vec::new());
         }
         let repeatable = matches!(
@@ -120,13 +115,13 @@ impl Network {
                 | PeerMessage::ReadIndex { .. }
                 | PeerMessage::ReadIndexReply { .. }
         );
-        let copies = 1 + usize::from(repeatable && self.random.chance(self.weather.duplication));
+        let copies = 1 + usize::from(repeatable && self.random.chance(self.conditions.duplication));
         let leaves = self.leaves(from, to, now);
         Some((0..copies).map(|_| leaves + self.delay()).collect())
     }
 
-    /// When a message that is sent now leaves a clogged link.
-    pub fn leaves(&mut self, from: Place, to: Place, now: Micros) -> Micros {
+    /// Returns the time at which a message that is sent now leaves a clogged link.
+    pub fn leaves(&mut self, from: Slot, to: Slot, now: Micros) -> Micros {
         match self.clogged.get(&(from, to)) {
             Some(until) if *until > now => *until,
             Some(_) => {
@@ -137,48 +132,48 @@ impl Network {
         }
     }
 
-    /// The delay of a message.
+    /// Returns a random message delay.
     pub fn delay(&mut self) -> Micros {
-        let (low, high) = self.weather.delay;
+        let (low, high) = self.conditions.delay;
         let usual = self.random.between(low, high);
-        if self.random.chance(self.weather.straggling) {
+        if self.random.chance(self.conditions.straggling) {
             usual + self.random.between(10 * MILLI, 3 * SECOND)
         } else {
             usual
         }
     }
 
-    /// A process has ended: its connections break at once on both sides.
-    pub fn process_ended(&mut self, place: Place) -> Vec<Change> {
-        let ends = |pair: &(Place, Place)| pair.0 == place || pair.1 == place;
+    /// Closes all connections of a process that has ended, on both sides.
+    pub fn process_ended(&mut self, slot: Slot) -> Vec<Change> {
+        let ends = |pair: &(Slot, Slot)| pair.0 == slot || pair.1 == slot;
         self.dying.retain(|pair, _| !ends(pair));
         self.rising.retain(|pair, _| !ends(pair));
-        let broken: Vec<_> = self.standing.iter().copied().filter(ends).collect();
+        let broken: Vec<_> = self.open.iter().copied().filter(ends).collect();
         for pair in &broken {
-            self.standing.remove(pair);
+            self.open.remove(pair);
         }
         broken.into_iter().map(|(from, to)| Change::Down(from, to)).collect()
     }
 
-    /// Updates the connections between all running processes that want one: some break, some open again.
-    pub fn review(&mut self, wanted: &BTreeSet<(Place, Place)>, now: Micros) -> Vec<Change> {
+    /// Opens and breaks connections according to the state of the links. `wanted` lists the connections that processes want.
+    pub fn review(&mut self, wanted: &BTreeSet<(Slot, Slot)>, now: Micros) -> Vec<Change> {
         let mut changes = Vec::new();
-        let unwanted: Vec<_> = self.standing.iter().copied().filter(|pair| !wanted.contains(pair)).collect();
+        let unwanted: Vec<_> = self.open.iter().copied().filter(|pair| !wanted.contains(pair)).collect();
         for pair in unwanted {
-            self.standing.remove(&pair);
+            self.open.remove(&pair);
             changes.push(Change::Down(pair.0, pair.1));
         }
         for &(from, to) in wanted {
             let open = self.is_open(from, to);
-            let stands = self.standing.contains(&(from, to));
+            let stands = self.open.contains(&(from, to));
             match (stands, open) {
                 (true, true) => drop(self.dying.remove(&(from, to))),
                 (true, false) => {
-                    let patience = self.random.between(500 * MILLI, 3 * SECOND);
-                    let at = *self.dying.entry((from, to)).or_insert(now + patience);
+                    let attempt_timeout = self.random.between(500 * MILLI, 3 * SECOND);
+                    let at = *self.dying.entry((from, to)).or_insert(now + attempt_timeout);
                     if at <= now {
                         self.dying.remove(&(from, to));
-                        self.standing.remove(&(from, to));
+                        self.open.remove(&(from, to));
                         changes.push(Change::Down(from, to));
                     }
                 }
@@ -187,7 +182,7 @@ impl Network {
                     let at = *self.rising.entry((from, to)).or_insert(now + backoff);
                     if at <= now {
                         self.rising.remove(&(from, to));
-                        self.standing.insert((from, to));
+                        self.open.insert((from, to));
                         changes.push(Change::Up(from, to));
                     }
                 }

@@ -1,6 +1,6 @@
-//! The place of a simulated node: its disk, and its process if it is running.
+//! A simulated node: its disk, and its process if it is running.
 
-use super::network::Place;
+use super::network::Slot;
 use super::watchers::Hub;
 use super::{MILLI, Micros, SECOND};
 use balsa_engine::apply_jobs::{ApplyQueue, StoreWriter};
@@ -23,7 +23,7 @@ use std::sync::Arc;
 /// Milliseconds between two ticks.
 pub const TICK_MS: u64 = 20;
 
-/// Answers are addressed by the number of the operation.
+/// The simulator's types for the engine. Responses are addressed by number.
 #[derive(Debug)]
 pub struct Sim;
 
@@ -37,11 +37,11 @@ impl Tickets for Sim {
 pub struct Sending {
     /// The transfer.
     pub outgoing: Outgoing,
-    /// Incremented to void its planned steps.
+    /// Incremented to cancel the scheduled steps.
     pub turn: u64,
-    /// When the peer last answered.
+    /// The time of the peer's last response.
     pub heard: Micros,
-    /// How many times all transfers had been interrupted when its connection was opened.
+    /// The value of the world's counter of interruptions when the connection was opened.
     pub cuts: u64,
 }
 
@@ -69,10 +69,9 @@ pub struct Process {
     pub reader: Reader,
     /// The node's watchers.
     pub hub: Hub,
-    /// The peers that the engine wants connections to. `None`: it has not said so yet, and the node uses the addresses it
-    /// was given.
+    /// The peers that the engine wants connections to. Until the engine names them, the node uses its initial addresses.
     pub peers: Option<BTreeSet<NodeId>>,
-    /// Removed nodes whose streams it refuses with the reason.
+    /// Removed nodes, which are told of their removal when they connect.
     pub refuses: BTreeSet<NodeId>,
     /// The commit index that the oracle has seen.
     pub commit_seen: Index,
@@ -80,20 +79,20 @@ pub struct Process {
     pub membership_seen: Arc<Membership>,
 }
 
-/// A place for a node, with a disk and its identity. A place is a slot of the cluster.
+/// A slot of the cluster, with a disk and the identity on it.
 pub struct SimNode {
     /// The identity on its disk.
     pub id: NodeId,
     /// The state of this identity.
-    pub standing: Standing,
+    pub lifecycle: Lifecycle,
     /// Its disk.
     pub disk: SimDisk,
     /// The store's durable state.
     pub state: MemoryRows,
     /// Its process, if it is running.
     pub process: Option<Process>,
-    /// Incremented with every start and stop; events of an earlier life are void.
-    pub life: u64,
+    /// The incarnation number, incremented at every start and stop. Events for an earlier incarnation are dropped.
+    pub incarnation: u64,
     /// Paused (as by SIGSTOP) until this time.
     pub paused_until: Micros,
     /// Its process's clock.
@@ -105,37 +104,37 @@ pub struct SimNode {
     /// The highest feature level that its process supports. Some seeds mix builds; an older one is later restarted as the
     /// newer one.
     pub feature_level: u32,
-    /// The node will go down at a particularly bad moment.
-    pub doomed: Option<Doom>,
-    /// Whether it was told that its identity was removed, and has recorded that.
+    /// A crash that waits for a critical moment.
+    pub pending_crash: Option<PendingCrash>,
+    /// Whether the node has recorded that its identity was removed.
     pub knows_removal: bool,
     /// The membership that its last process used, and its index in the log.
     pub last_membership: (Index, Arc<Membership>),
 }
 
-/// The state of the identity at a place.
+/// The lifecycle of the identity in a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum Lifecycle {
     /// There is no identity.
     Blank,
-    /// It asks to join; its process is not running yet.
+    /// The node is requesting to join, and its process is not running yet.
     Joining,
-    /// Its process is running, unless a fault has ended it.
+    /// The process is running, unless a fault has ended it.
     Running,
 }
 
 /// A process's monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// How fast it runs, in thousandths.
+    /// The clock's rate, in thousandths of the true rate.
     pub rate: u64,
-    /// It showed `shown` at this time.
+    /// The simulated time at which the clock read `shown`.
     since: Micros,
     shown: Micros,
 }
 
 impl Clock {
-    /// A clock that starts now.
+    /// Creates a clock that starts now.
     fn starting(rate: u64, now: Micros) -> Clock {
         Clock { rate, since: now, shown: MILLI }
     }
@@ -150,18 +149,18 @@ impl Clock {
     }
 }
 
-/// How and when a node goes down.
+/// A crash that is triggered by an event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Doom {
-    /// Whether it loses power; otherwise, its process is killed.
+pub struct PendingCrash {
+    /// Whether the node loses power. Otherwise, its process is killed.
     pub power: bool,
-    /// How long it stays down.
+    /// The downtime.
     pub time: Micros,
-    /// The moment at which it goes down.
+    /// The event that triggers the crash.
     pub at: Moment,
 }
 
-/// A bad moment to go down.
+/// A critical moment for a crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moment {
     /// During its next write to the log.
@@ -178,56 +177,56 @@ pub enum Moment {
 pub const CLUSTER: ClusterId = ClusterId(0xba15a);
 
 impl SimNode {
-    /// An empty place.
+    /// Creates an empty slot.
     pub fn blank() -> SimNode {
         SimNode {
             id: NodeId(0),
-            standing: Standing::Blank,
+            lifecycle: Lifecycle::Blank,
             disk: SimDisk::new(),
             state: MemoryRows::new(),
             process: None,
-            life: 0,
+            incarnation: 0,
             paused_until: 0,
             clock: Clock::starting(1000, 0),
             disk_delay: (100, 1_500),
             disk_is_full: false,
             feature_level: balsa_store::FEATURE_LEVEL,
-            doomed: None,
+            pending_crash: None,
             knows_removal: false,
             last_membership: (Index::ZERO, Arc::default()),
         }
     }
 
-    /// Puts a blank disk with a new identity here, for a node that founds a cluster with `founders`, or that wants to join
-    /// one. The old disk is lost.
-    pub fn put_disk(&mut self, id: NodeId, founders: Option<&[NodeId]>, settings: &Settings) {
-        let first = founders.map(first_membership);
+    /// Replaces the disk with a blank one that has a new identity. The node bootstraps a cluster with `initial_members` if
+    /// they are given, and joins one otherwise.
+    pub fn put_disk(&mut self, id: NodeId, initial_members: Option<&[NodeId]>, settings: &Settings) {
+        let first = initial_members.map(first_membership);
         let entries = first.iter().map(Raft::bootstrap_entry).collect();
         let names = LogIdentity { cluster: CLUSTER.0, node: id.0 };
         let disk = SimDisk::new();
         if let Err(error) = boot::create(&folder(&disk), settings.log.clone(), names, entries) {
             panic!("cannot create a log on a working disk: {error}");
         }
-        let standing = if founders.is_some() { Standing::Running } else { Standing::Joining };
-        let (life, clock, disk_delay) = (self.life + 1, self.clock, self.disk_delay);
-        *self = SimNode { id, standing, disk, life, clock, disk_delay, ..SimNode::blank() };
+        let lifecycle = if initial_members.is_some() { Lifecycle::Running } else { Lifecycle::Joining };
+        let (incarnation, clock, disk_delay) = (self.incarnation + 1, self.clock, self.disk_delay);
+        *self = SimNode { id, lifecycle, disk, incarnation, clock, disk_delay, ..SimNode::blank() };
     }
 
     /// Removes the disk.
     pub fn clear(&mut self) {
-        let (life, clock, disk_delay) = (self.life + 1, self.clock, self.disk_delay);
-        *self = SimNode { life, clock, disk_delay, ..SimNode::blank() };
+        let (incarnation, clock, disk_delay) = (self.incarnation + 1, self.clock, self.disk_delay);
+        *self = SimNode { incarnation, clock, disk_delay, ..SimNode::blank() };
     }
 
     /// Starts the process.
     pub fn start(
         &mut self,
-        place: Place,
+        slot: Slot,
         settings: &Settings,
         seed: u64,
         now: Micros,
     ) -> Result<u64, BootError> {
-        self.life += 1;
+        self.incarnation += 1;
         self.clock = Clock::starting(self.clock.rate, now);
         let mut raft = balsa_raft::Config::with_defaults(self.id, seed);
         raft.election_ticks = 15;
@@ -239,9 +238,9 @@ impl SimNode {
             engine: EngineConfig {
                 id: self.id,
                 cluster: CLUSTER,
-                slot: place as u32,
-                incarnation: self.life * 1_000_000, // as in production, where it is a time in microseconds
-                peer_address: addresses(place).0,
+                slot: slot as u32,
+                incarnation: self.incarnation * 1_000_000, // as in production, where it is a time in microseconds
+                peer_address: addresses(slot).0,
                 fixed_addresses: BTreeMap::new(),
                 feature_level: self.feature_level,
                 max_writes: 256,
@@ -298,12 +297,12 @@ impl SimNode {
         self.state.set_full(false);
     }
 
-    /// The process's own clock in ms, with its own rate.
+    /// Reads the process's own clock, in milliseconds.
     pub fn clock_ms(&self, now: Micros) -> u64 {
         self.clock.micros(now) / 1000
     }
 
-    /// The free space, unless the disk fails.
+    /// Returns the free space, unless the disk fails.
     pub fn space(&self) -> Option<Space> {
         let Folder { disk, path } = folder(&self.disk);
         Some(Space {
@@ -314,12 +313,12 @@ impl SimNode {
         })
     }
 
-    /// The simulated time between two ticks.
+    /// Returns the simulated time between two ticks.
     pub fn tick_interval(&self) -> Micros {
         TICK_MS * SECOND / 1000 * 1000 / self.clock.rate
     }
 
-    /// Its Raft core, if it is running.
+    /// Returns the Raft core, if the process is running.
     pub fn raft(&self) -> Option<&Raft> {
         self.process.as_ref().map(|process| process.engine.raft())
     }
@@ -338,11 +337,11 @@ pub struct Settings {
     pub log_margin_bytes: usize,
     /// See [`EngineConfig::log_hold_bytes`].
     pub log_hold_bytes: usize,
-    /// See the core's configuration.
+    /// The Raft core's limit of unacknowledged appends to a follower.
     pub max_inflight_appends: usize,
-    /// Whether new entries wait for the answer to the previous append.
+    /// Whether new entries wait for the response to the previous append.
     pub gather_appends: bool,
-    /// See the core's configuration.
+    /// The Raft core's limit on the size of an append.
     pub max_append_bytes: usize,
     /// The size of a snapshot chunk in bytes.
     pub chunk_bytes: usize,
@@ -352,23 +351,23 @@ pub struct Settings {
     pub disk_delay: (Micros, Micros),
 }
 
-/// The data directory on a simulated disk.
+/// Returns the data directory on a simulated disk.
 pub fn folder(disk: &SimDisk) -> Folder {
     Folder { disk: disk.shared(), path: "/data".into() }
 }
 
-/// The peer address and the client address of the node at a place.
-pub fn addresses(place: Place) -> (String, String) {
-    (format!("node-{place}:3300"), format!("node-{place}:3000"))
+/// Returns the peer address and the client address of a slot.
+pub fn addresses(slot: Slot) -> (String, String) {
+    (format!("node-{slot}:3300"), format!("node-{slot}:3000"))
 }
 
-/// The first membership in a cluster's log.
-pub fn first_membership(founders: &[NodeId]) -> Membership {
+/// Returns the first membership in a cluster's log.
+pub fn first_membership(initial_members: &[NodeId]) -> Membership {
     let mut directory = Directory::default();
-    for (place, id) in founders.iter().enumerate() {
-        let (slot, (peer_address, client_address)) = (place as u32, addresses(place));
-        directory.put(Member { id: id.0, slot, peer_address, client_address, promote: false });
+    for (slot, id) in initial_members.iter().enumerate() {
+        let (peer_address, client_address) = addresses(slot);
+        directory.put(Member { id: id.0, slot: slot as u32, peer_address, client_address, promote: false });
     }
-    let voters = founders.iter().copied().collect();
+    let voters = initial_members.iter().copied().collect();
     Membership { voters, context: directory.to_context(), ..Membership::default() }
 }

@@ -1,4 +1,4 @@
-//! What happened in a run. A run that never reached a situation does not prove anything about it.
+//! The results and coverage of a run. A run proves nothing about a situation that it never reached.
 
 use super::faults::KINDS;
 use std::collections::BTreeMap;
@@ -93,7 +93,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// The total number of faults.
+    /// Returns the total number of faults.
     pub fn faults_total(&self) -> u64 {
         self.faults.iter().sum()
     }
@@ -119,7 +119,7 @@ impl Report {
         }
     }
 
-    /// A table of all faults and situations, including those that never occurred.
+    /// Formats a table of all faults and situations, including those that never occurred.
     pub fn coverage(&self) -> String {
         use fmt::Write;
         let mut text = String::new();
@@ -136,7 +136,7 @@ impl Report {
         text
     }
 
-    /// Faults and situations that occurred fewer than `least` times.
+    /// Returns the faults and situations that occurred fewer than `least` times.
     pub fn rarer_than(&self, least: u64) -> Vec<&'static str> {
         let faults = KINDS.iter().zip(self.faults).filter(|(_, count)| *count < least).map(|(kind, _)| *kind);
         let count = |situation: &str| self.situations.get(situation).copied().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The trace of a run: lines of text, whose hash shows whether two runs were identical.
+//! The trace of a run. Its hash shows whether two runs were identical.
 
 use super::Micros;
 use std::fmt;
@@ -13,7 +13,7 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// With `keep`, the lines are kept, and not only their hash.
+    /// Creates a trace. With `keep`, it stores the lines in addition to their hash.
     pub fn new(keep: bool) -> Trace {
         Trace { hash: Xxh3::new(), lines: 0, kept: keep.then(Vec::new), line: String::new() }
     }
@@ -36,22 +36,22 @@ impl Trace {
         self.hash.update(&what.to_le_bytes());
     }
 
-    /// The hash of the whole trace.
+    /// Returns the hash of the whole trace.
     pub fn digest(&self) -> u128 {
         self.hash.digest128()
     }
 
-    /// The number of lines.
+    /// Returns the number of lines.
     pub fn len(&self) -> u64 {
         self.lines
     }
 
-    /// Whether there are no lines yet.
+    /// Returns whether there are no lines yet.
     pub fn is_empty(&self) -> bool {
         self.lines == 0
     }
 
-    /// The lines, if they were kept.
+    /// Returns the lines, if they were kept.
     pub fn kept(&self) -> &[String] {
         self.kept.as_deref().unwrap_or_default()
     }

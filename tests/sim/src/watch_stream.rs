@@ -1,11 +1,11 @@
-//! A client of etcd's API: several watches on one stream, by production's [`Multiplex`].
+//! A simulated etcd client with several watches on one stream, served by the production [`Multiplex`].
 //!
-//! As the real ones, it applies progress of the stream to all its watches, and continues each after the last revision that it has
-//! heard of. Requests, the hub, new states and single steps of the stream interleave at random.
+//! Like real etcd clients, it applies a stream's progress notification to all its watches, and resumes each watch after the
+//! last revision that it received. Requests, the hub, new states and steps of the stream interleave at random.
 
-use super::network::Place;
+use super::network::Slot;
 use super::report::Report;
-use super::watchers::{Hub, draw_filter, judge, wants};
+use super::watchers::{Hub, check_events, draw_filter, wants};
 use crate::random::Random;
 use balsa_check::watch::{Changes, Watcher, Wrong};
 use balsa_store::command::Value;
@@ -14,31 +14,31 @@ use balsa_watch::{Cursor, Filter, Multiplex, Revision, Step};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// IDs are drawn from so many, so that they are used again.
+/// The number of distinct watch IDs. It is small, so that IDs are reused.
 const IDS: u64 = 4;
 
-/// The client, and its side of a node.
+/// The client, together with the server side of its stream.
 pub struct WatchStream {
     random: Random,
     watches: BTreeMap<i64, (Filter, Watcher<Bytes>)>,
-    /// The node, and the life of its process.
-    at: Option<(Place, u64)>,
+    /// The node's slot and incarnation.
+    at: Option<(Slot, u64)>,
     hub: Hub,
     multiplex: Multiplex,
 }
 
-/// What a turn looks at.
-pub struct Sight<'a> {
-    /// The node, and the life of its process.
-    pub at: (Place, u64),
-    /// Its state.
+/// The inputs of one turn.
+pub struct TurnInput<'a> {
+    /// The node's slot and incarnation.
+    pub at: (Slot, u64),
+    /// The node's state.
     pub view: &'a View,
-    /// What has really happened.
+    /// All committed changes.
     pub changes: &'a Changes<Bytes, Value>,
 }
 
 impl WatchStream {
-    /// A client without watches.
+    /// Creates a client without watches.
     pub fn new(random: Random) -> WatchStream {
         WatchStream {
             random,
@@ -49,10 +49,10 @@ impl WatchStream {
         }
     }
 
-    /// Does a few things, and checks everything that arrives.
-    pub fn turn(&mut self, sight: &Sight<'_>, report: &mut Report) -> Result<(), Wrong> {
-        self.connect(sight);
-        let newest = sight.view.revision();
+    /// Takes some random steps, and checks everything that arrives.
+    pub fn turn(&mut self, input: &TurnInput<'_>, report: &mut Report) -> Result<(), Wrong> {
+        self.connect(input);
+        let newest = input.view.revision();
         for _ in 0..self.random.between(1, 30) {
             let id = self.random.below(IDS).cast_signed();
             match self.random.below(50) {
@@ -65,33 +65,33 @@ impl WatchStream {
                 4..7 => self.multiplex.ask_all(newest),
                 7..9 => self.multiplex.ask_one(id),
                 9..14 => self.multiplex.wake(id),
-                14..20 => drop(self.hub.follow(sight.view)),
-                _ => drop(self.step(sight, report)?),
+                14..20 => drop(self.hub.follow(input.view)),
+                _ => drop(self.step(input, report)?),
             }
         }
         Ok(())
     }
 
-    /// Asks for progress while nothing else happens. Returns whether all watches then know that they have the node's state.
-    pub fn catches_up(&mut self, sight: &Sight<'_>, report: &mut Report) -> Result<bool, Wrong> {
-        self.connect(sight);
-        let newest = sight.view.revision();
+    /// Requests progress on an idle cluster. Returns whether all watches then report the node's revision.
+    pub fn catches_up(&mut self, input: &TurnInput<'_>, report: &mut Report) -> Result<bool, Wrong> {
+        self.connect(input);
+        let newest = input.view.revision();
         for id in 0..IDS.cast_signed() {
             if self.watches.get(&id).is_some_and(|(_, checker)| checker.complete() > newest) {
                 self.remove(id);
             }
         }
-        self.hub.follow_all(sight.view);
-        while self.step(sight, report)? {}
+        self.hub.follow_all(input.view);
+        while self.step(input, report)? {}
         self.multiplex.ask_all(newest);
-        while self.step(sight, report)? {}
+        while self.step(input, report)? {}
         Ok(self.watches.values().all(|(_, checker)| checker.complete() == newest))
     }
 
-    fn connect(&mut self, sight: &Sight<'_>) {
-        if self.at.replace(sight.at) != Some(sight.at) {
+    fn connect(&mut self, input: &TurnInput<'_>) {
+        if self.at.replace(input.at) != Some(input.at) {
             (self.hub, self.multiplex) = Default::default();
-            self.hub.feed.restart(sight.view);
+            self.hub.feed.restart(input.view);
             (0..IDS.cast_signed()).for_each(|id| self.open(id));
         }
     }
@@ -111,7 +111,7 @@ impl WatchStream {
     }
 
     /// Returns whether there was anything to do.
-    fn step(&mut self, sight: &Sight<'_>, report: &mut Report) -> Result<bool, Wrong> {
+    fn step(&mut self, input: &TurnInput<'_>, report: &mut Report) -> Result<bool, Wrong> {
         match self.multiplex.next(&self.hub.ring) {
             None => return Ok(self.multiplex.begin_round(self.hub.feed.head())),
             Some(Step::Events(id, events)) => {
@@ -121,7 +121,7 @@ impl WatchStream {
                 for events in events.chunk_by(|one, next| one.revision == next.revision) {
                     let revision =
                         Revision { revision: events[0].revision, events: events.to_vec(), is_last: true };
-                    judge(checker, filter, &revision, sight.changes)?;
+                    check_events(checker, filter, &revision, input.changes)?;
                 }
                 report.saw("events on a shared stream");
             }
@@ -129,12 +129,12 @@ impl WatchStream {
                 for (_, (filter, checker)) in
                     self.watches.iter_mut().filter(|(id, _)| of.is_none_or(|of| of == **id))
                 {
-                    checker.progress(sight.changes, |key, is_put| wants(filter, key, is_put), revision)?;
+                    checker.progress(input.changes, |key, is_put| wants(filter, key, is_put), revision)?;
                 }
                 report.saw("progress on a shared stream");
             }
             Some(Step::ReadHistory(id)) => {
-                match self.multiplex.cursor(id).map(|cursor| cursor.read_history(sight.view)) {
+                match self.multiplex.cursor(id).map(|cursor| cursor.read_history(input.view)) {
                     Some(Ok(())) => {}
                     Some(Err(PastError::Compacted { .. })) => self.remove(id),
                     other => panic!("cannot read history for watch {id}: {other:?}"),

@@ -1,6 +1,6 @@
-//! Simulated watchers: the production code that walks through changes, on nodes that crash, and checks of what it returns.
+//! Simulated watchers. They run the production cursor on nodes that crash, and check the events that it returns.
 
-use super::network::Place;
+use super::network::Slot;
 use crate::random::Random;
 use balsa_check::watch::{self, Changes, Wrong};
 use balsa_store::command::Value;
@@ -8,7 +8,7 @@ use balsa_store::{PastError, View};
 use balsa_watch::{Cursor, Fed, Feed, Filter, Interests, Keys, Next, Revision, Ring, What};
 use bytes::Bytes;
 
-/// A node's side, in place of the production hub.
+/// A single-threaded replacement for the node's watch hub.
 #[derive(Default)]
 pub struct Hub {
     pub(crate) ring: Ring,
@@ -17,55 +17,55 @@ pub struct Hub {
     watchers: usize,
 }
 
-/// The watch that a watcher has open.
+/// An open watch.
 #[derive(Debug)]
-pub struct Standing {
-    /// The node.
-    pub place: Place,
-    /// The life of the node's process.
-    pub life: u64,
+pub struct OpenWatch {
+    /// The node's slot.
+    pub slot: Slot,
+    /// The incarnation of the node's process.
+    pub incarnation: u64,
     cursor: Cursor,
 }
 
 /// A watcher.
 #[derive(Debug)]
 pub struct Watcher {
-    /// The changes that it wants.
+    /// The watcher's filter.
     pub filter: Filter,
     /// Its open watch, if any.
-    pub at: Option<Standing>,
+    pub at: Option<OpenWatch>,
     /// Whether it has watched before.
     pub has_begun: bool,
     checker: watch::Watcher<Bytes>,
     random: Random,
 }
 
-/// What happened during a walk.
+/// The result of [`Watcher::walk`].
 #[derive(Default, Debug)]
 pub struct Walked {
     /// The number of revisions received.
     pub revisions: u64,
-    /// How many times history was read from the store.
+    /// The number of reads from the store's history.
     pub from_history: u64,
     /// Whether the watch ended because the next changes are compacted.
     pub is_compacted: bool,
 }
 
 impl Watcher {
-    /// A watcher that has seen nothing yet.
+    /// Creates a watcher that has received nothing yet.
     pub fn new(mut random: Random) -> Watcher {
         let filter = draw_filter(&mut random);
         Watcher { filter, at: None, has_begun: false, checker: watch::Watcher::new(0), random }
     }
 
-    /// Its own random numbers.
+    /// Returns the watcher's random number generator.
     pub fn random(&mut self) -> &mut Random {
         &mut self.random
     }
 
-    /// Starts or continues the watch at a node with this state. Returns `false` if changes that it has not seen are
-    /// compacted there: it then starts again from the current revision.
-    pub fn begin(&mut self, hub: &mut Hub, view: &View, place: Place, life: u64) -> bool {
+    /// Starts or resumes the watch on a node with this state. If the node has compacted changes that the watcher has not
+    /// received, the watcher restarts from the current revision, and this returns `false`.
+    pub fn begin(&mut self, hub: &mut Hub, view: &View, slot: Slot, incarnation: u64) -> bool {
         let goes_on = self.has_begun && self.checker.complete() >= view.compacted_revision();
         if !goes_on {
             self.checker = watch::Watcher::new(view.revision());
@@ -76,11 +76,11 @@ impl Watcher {
         hub.watchers += 1;
         let generation = hub.interests.add(&self.filter).generation;
         let cursor = Cursor::new(self.filter.clone(), self.checker.complete(), generation);
-        self.at = Some(Standing { place, life, cursor });
+        self.at = Some(OpenWatch { slot, incarnation, cursor });
         goes_on || !std::mem::replace(&mut self.has_begun, true)
     }
 
-    /// Its connection broke. `hub` is that of the node, if it is still running.
+    /// Ends the watch after a lost connection. `hub` is the node's hub, if the node is still running.
     pub fn end(&mut self, hub: Option<&mut Hub>) {
         self.checker.broke();
         if self.at.take().is_some()
@@ -101,7 +101,7 @@ impl Watcher {
     ) -> Result<Walked, Wrong> {
         let mut walked = Walked::default();
         for _ in 0..steps {
-            let Some(Standing { cursor, .. }) = &mut self.at else { break };
+            let Some(OpenWatch { cursor, .. }) = &mut self.at else { break };
             match cursor.next(&hub.ring, hub.feed.head()) {
                 Next::Wait => break,
                 Next::Behind => match cursor.read_history(view) {
@@ -114,14 +114,14 @@ impl Watcher {
                 },
                 Next::Revision(revision) => {
                     walked.revisions += 1;
-                    judge(&mut self.checker, &self.filter, &revision, changes)?;
+                    check_events(&mut self.checker, &self.filter, &revision, changes)?;
                 }
             }
         }
         Ok(walked)
     }
 
-    /// The watcher is told that it has everything in this state; first, it walks to the end.
+    /// Delivers all events up to this state, followed by a progress notification.
     pub fn progress(
         &mut self,
         hub: &mut Hub,
@@ -130,7 +130,7 @@ impl Watcher {
     ) -> Result<Walked, Wrong> {
         hub.follow_all(view);
         let walked = self.walk(hub, view, changes, u64::MAX)?;
-        let Some(Standing { cursor, .. }) = self.at.as_ref().filter(|_| !walked.is_compacted) else {
+        let Some(OpenWatch { cursor, .. }) = self.at.as_ref().filter(|_| !walked.is_compacted) else {
             return Ok(walked);
         };
         let (after, filter) = (cursor.after(), &self.filter);
@@ -173,7 +173,7 @@ pub(crate) fn draw_filter(random: &mut Random) -> Filter {
 }
 
 /// Checks the events that a watcher has received.
-pub(crate) fn judge(
+pub(crate) fn check_events(
     checker: &mut watch::Watcher<Bytes>,
     filter: &Filter,
     revision: &Revision,

@@ -1,8 +1,8 @@
-//! What each node's disk holds, according to its log stage, and what the node may therefore promise.
+//! The durability oracle: no node may acknowledge, vote or commit more than its disk holds.
 //!
-//! This does not rely on the core's own idea of what is durable, but on the jobs that the log stage has finished. If a node
-//! acknowledges, votes or commits more than that, the violation is found when the message is sent, and not only if the power
-//! fails at that moment. Whether the log stage told the truth is checked at the node's next start.
+//! The oracle tracks the jobs that the log stage has finished, independently of the core's own view. A violation is
+//! therefore found when the message is sent, even if the power does not fail at that moment. The log stage's reports are in
+//! turn checked at the node's next start.
 
 use super::Violation;
 use super::violated;
@@ -20,13 +20,13 @@ struct Durable {
     last: u64,
     /// The highest last index that it ever had.
     furthest: u64,
-    /// The index up to which others rely on its log, and in which term: it acknowledged this, or counted itself as a leader.
-    /// Lowered when a leader makes it truncate.
+    /// The index and term up to which other nodes rely on this log, because the node acknowledged the entries or counted
+    /// itself as their leader. Lowered when a leader truncates the log.
     promised: Option<(u64, Term)>,
 }
 
 impl Durable {
-    /// From now on, others rely on the log up to `index`.
+    /// Records that other nodes rely on the log up to `index`.
     fn promise(&mut self, raft: &Raft, index: Index) {
         let further = self.promised.is_none_or(|(promised, _)| promised < index.0);
         if let Some(held) = raft.term_at(index).filter(|_| further) {
@@ -43,7 +43,7 @@ pub struct Disks {
 }
 
 impl Disks {
-    /// A node starts: everything that it ever promised must be on its disk.
+    /// Checks that a starting node's disk holds everything that the node has promised.
     pub fn starts(&mut self, raft: &Raft) -> Result<(), Violation> {
         let (node, last) = (raft.id(), raft.last_index().0);
         let hard_state = HardState { term: raft.term(), vote: raft.status().vote };
@@ -73,7 +73,7 @@ impl Disks {
         Ok(())
     }
 
-    /// A job was given to a node's log. Others no longer rely on what it truncates.
+    /// Records a job submitted to a node's log. Other nodes no longer rely on the entries that it truncates.
     pub fn begins(&mut self, node: NodeId, job: &LogJob, is_committed: impl Fn(u64, Term) -> bool) {
         let LogJob::Persist { reset, entries, .. } = job else { return };
         match (entries.first(), reset) {
@@ -83,14 +83,14 @@ impl Disks {
         }
     }
 
-    /// What a node holds after `index` is replaced by a leader's log or snapshot. This must never affect committed entries.
+    /// Checks that no committed entry is lost when a leader's log or snapshot replaces the entries after `index`.
     pub fn keeps(&mut self, node: NodeId, index: u64, is_committed: impl Fn(u64, Term) -> bool) {
         let known = self.nodes.entry(node).or_default();
         known.promised =
             known.promised.filter(|&(promised, term)| promised <= index || is_committed(promised, term));
     }
 
-    /// The log stage reports that a job is durable.
+    /// Records that the log stage has made a job durable.
     pub fn ends(&mut self, node: NodeId, job: &LogJob) {
         let LogJob::Persist { hard_state, reset, entries, .. } = job else { return };
         let known = self.nodes.entry(node).or_default();
@@ -106,7 +106,7 @@ impl Disks {
         known.furthest = known.furthest.max(known.last);
     }
 
-    /// A message is sent. Returns whether it is a granted vote.
+    /// Checks an outgoing message against the sender's disk. Returns whether it grants a vote.
     pub fn sends(&mut self, sender: &Raft, message: &Message) -> Result<bool, Violation> {
         let (node, term) = (message.from, message.term);
         let known = self.nodes.entry(node).or_default();
@@ -155,7 +155,7 @@ impl Disks {
         Ok(())
     }
 
-    /// A node has become leader: a quorum must have voted for it, of both sets of voters while the membership is joint.
+    /// Checks that a quorum voted for a new leader, in both sets of voters if the membership is joint.
     pub fn elected(&self, leader: NodeId, term: Term, membership: &Membership) -> Result<(), Violation> {
         let voted = |voter: &NodeId| {
             let own = self.nodes.get(voter).map(|known| known.hard_state);
@@ -168,9 +168,8 @@ impl Disks {
         }
     }
 
-    /// A leader has committed up to `index`: the entry must be of its own term, and durable on a quorum. `before` is the
-    /// membership at the start of the turn: one that was appended in the same turn, after what was committed, does not
-    /// count.
+    /// Checks that a leader's commit index is an entry of its own term that is durable on a quorum. `before` is the
+    /// membership at the start of the turn; a membership appended after the commit in the same turn does not count.
     pub fn committed(&mut self, raft: &Raft, index: Index, before: &Membership) -> Result<(), Violation> {
         let (leader, term) = (raft.id(), raft.term());
         if raft.term_at(index).is_some_and(|of| of != term) {
@@ -189,7 +188,7 @@ impl Disks {
     }
 }
 
-/// The set of voters without a majority in `present`, if any.
+/// Returns a set of voters that has no majority in `present`, if there is one.
 fn missing_quorum(membership: &Membership, present: impl Fn(&NodeId) -> bool) -> Option<&BTreeSet<NodeId>> {
     let sets = [&membership.voters, &membership.outgoing];
     sets.into_iter()

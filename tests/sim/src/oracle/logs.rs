@@ -1,8 +1,8 @@
-//! Checks the logs: log matching, memberships that follow the log, and cluster time, which no leader may let run faster than
-//! its own clock.
+//! The log oracle: checks log matching, that each node uses the newest membership in its log, and that cluster time never
+//! runs faster than the leader's clock.
 //!
-//! Remembers every entry that a node ever gave to its log by (index, term), with the entry before it. According to Raft's
-//! log matching property, there is only one entry with a given index and term, and only one history before it (thesis 3.5).
+//! It records every appended entry by index and term, with the term of its predecessor. By the Log Matching Property (Raft
+//! thesis 3.5), index and term identify the entry and all entries before it.
 
 use super::{Violation, violated};
 use balsa_raft::membership::Membership;
@@ -27,13 +27,13 @@ struct Appended {
     hash: u64,
     /// The term of the entry before it.
     before: Option<Term>,
-    /// The newest timestamp up to here, in ms; `None`: unknown, because earlier entries are.
+    /// The newest timestamp up to this entry, in ms; `None` if earlier entries are unknown.
     stamp_ms: Option<u64>,
 }
 
 impl Logs {
-    /// A node whose clock shows `clock_ms` gives entries to its log. `before` is the term of the entry before the first of
-    /// them, if known.
+    /// Checks the entries that a node appends while its clock reads `clock_ms`. `before` is the term of the preceding entry,
+    /// if known.
     pub fn appends(
         &mut self,
         node: NodeId,
@@ -48,7 +48,7 @@ impl Logs {
             let known = match self.entries.get(&name) {
                 Some(known) => *known,
                 None => {
-                    let stamp_ms = self.stamp_is_right(node, clock_ms, before, entry)?;
+                    let stamp_ms = self.check_timestamp(node, clock_ms, before, entry)?;
                     let new = Appended { hash, before, stamp_ms };
                     self.entries.insert(name, new);
                     new
@@ -73,7 +73,7 @@ impl Logs {
 
     /// Checks the timestamp of a leader's new entry: cluster time must continue from the newest timestamp in its log, no
     /// faster than its own clock since it became leader. Returns the newest timestamp.
-    fn stamp_is_right(
+    fn check_timestamp(
         &mut self,
         leader: NodeId,
         clock_ms: u64,
@@ -103,8 +103,8 @@ impl Logs {
         Ok(Some(stamp_ms))
     }
 
-    /// A node must use the newest membership in its log, committed or not.
-    pub fn membership_is_right(&self, raft: &Raft) -> Result<(), Violation> {
+    /// Checks that a node uses the newest membership in its log, committed or not.
+    pub fn check_membership(&self, raft: &Raft) -> Result<(), Violation> {
         let effective = raft.membership_index();
         let newer = self.memberships.range((effective.next(), Term(0))..);
         for ((index, term), _) in newer.take_while(|((index, _), _)| *index <= raft.last_index()) {

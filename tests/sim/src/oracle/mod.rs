@@ -1,22 +1,20 @@
-//! The guarantees that must hold, checked throughout a run.
+//! The oracle: checks these guarantees throughout a run.
 //!
-//! - *Election safety*: one leader per term, elected by a quorum; one vote per node and term, ever.
+//! - *Election safety*: each term has at most one leader, elected by a quorum, and each node votes at most once per term.
 //! - *Durability*: no node promises more than its disk holds, or forgets a promise ([`disk`]).
-//! - *Commitment*: what a leader commits is of its own term and durable on a quorum, of both sets of voters while joint.
-//! - *Log matching*; memberships that follow the log, also when it is truncated; and cluster time that continues from it
-//!   ([`logs`]).
-//! - *Relations*: compacted <= applied <= commit <= last; flushed <= applied.
-//! - *State-machine safety*: all nodes apply the same entry at an index, and have the same digest there.
-//! - *Leader completeness*: a new leader has everything that was committed before.
-//! - *The store's meaning*: every reply and every value that is read matches the model ([`balsa_store::model`]) for the
-//!   committed entries.
-//! - *Linearizability*: every operation has a place in the order of the log: for a write its index, for a read the index
-//!   that the state had applied. An operation that began after another had ended must have a later place. As the results
-//!   match the model at these places, the history is linearizable.
-//! - *The past*: reads of old revisions return what was there at the time.
+//! - *Commit rule*: a leader commits only an entry of its own term that is durable on a quorum, in both sets of voters if
+//!   the membership is joint.
+//! - *Log matching*, and membership and cluster time that follow the log, even when it is truncated ([`logs`]).
+//! - *Index order*: compacted <= applied <= commit <= last, and flushed <= applied.
+//! - *State machine safety*: all nodes apply the same entry at an index, and have the same digest there.
+//! - *Leader completeness*: a new leader has all committed entries.
+//! - *Store semantics*: every reply and every value that is read matches the model ([`balsa_store::model`]).
+//! - *Linearizability*: the linearization point of a write is its log index, and that of a read is the applied index of the
+//!   state that served it. An operation that starts after another has ended must not have an earlier point.
+//! - *History*: a read at an old revision returns the value of that time.
 //! - *Watches* are ordered, unique, atomic, complete and resumable ([`balsa_check::watch`]), and their progress is fresh.
-//! - *Exactly once, and honest outcomes*: a write that may not be repeated is in the log at most once, and one that was
-//!   answered "not applied" never.
+//! - *Exactly once*: a write without deduplication is in the log at most once, and a write that was reported as not applied
+//!   is never in it.
 
 pub mod disk;
 pub mod logs;
@@ -56,13 +54,13 @@ struct Committed {
 /// An operation that a client has started.
 #[derive(Debug)]
 struct Begun {
-    /// The latest place of all operations that had ended when this one began.
+    /// The latest linearization point of all operations that had ended when this one began.
     floor: u64,
     key: Option<Bytes>,
     repeatable: bool,
-    /// It was answered "not applied", so it must never take effect.
+    /// The operation was reported as not applied, so it must never take effect.
     denied: bool,
-    /// It has taken effect.
+    /// The operation has taken effect.
     effective: bool,
 }
 
@@ -77,13 +75,13 @@ pub struct Oracle {
     /// All changes ever, by revision and key.
     changes: Changes<Bytes, Value>,
     /// For each operation, the indexes of its commands, with the model's replies.
-    places: HashMap<u64, Vec<(u64, Reply)>>,
+    points: HashMap<u64, Vec<(u64, Reply)>>,
     begun: HashMap<u64, Begun>,
     floor: u64,
     leaders: BTreeMap<Term, NodeId>,
-    /// What is durable on each node.
+    /// The durability oracle.
     pub disks: disk::Disks,
-    /// What was appended.
+    /// The log oracle.
     pub logs: logs::Logs,
     /// The latest committed membership, and its index.
     pub membership: (Index, Membership),
@@ -92,18 +90,18 @@ pub struct Oracle {
     pub joint_phases: u64,
     /// Commands that got the recorded reply of an earlier attempt.
     pub repeats: u64,
-    /// Answers to clients that repeated an earlier reply.
+    /// Responses that repeated an earlier reply.
     pub replays: u64,
     /// Leases, and requests waiting for locks, that expired.
     pub expired: u64,
-    /// Keys that were deleted with them.
+    /// Keys that were deleted because their leases expired.
     pub expired_keys: u64,
     /// Locks that were released by their holders.
     pub locks_released: u64,
 }
 
 impl Oracle {
-    /// The state before anything has happened.
+    /// Creates the oracle for an empty cluster.
     pub fn new(store: StoreConfig, random: Random) -> Oracle {
         let roomy = StoreConfig { overlay_bytes: 1 << 20, ..store.clone() };
         let reference = match Store::open(Arc::new(MemoryRows::new()), roomy) {
@@ -116,7 +114,7 @@ impl Oracle {
             committed: Vec::new(),
             values: HashMap::new(),
             changes: Changes::new(),
-            places: HashMap::new(),
+            points: HashMap::new(),
             begun: HashMap::new(),
             floor: 0,
             leaders: BTreeMap::new(),
@@ -133,8 +131,8 @@ impl Oracle {
         }
     }
 
-    /// A cluster is founded with this membership in the proposer's log.
-    pub fn founded(&mut self, proposer: NodeId, membership: Membership) {
+    /// Records the bootstrap of a cluster, with this membership in the proposer's log.
+    pub fn bootstrapped(&mut self, proposer: NodeId, membership: Membership) {
         let entry = Raft::bootstrap_entry(&membership);
         self.membership = (entry.index, membership);
         if let Err(Violation(what)) = self.logs.appends(proposer, 0, Some(Term(0)), &[entry]) {
@@ -142,29 +140,29 @@ impl Oracle {
         }
     }
 
-    /// A job was given to a node's log.
+    /// Records a job submitted to a node's log.
     pub fn log_begins(&mut self, node: NodeId, job: &LogJob) {
         let committed = &self.committed;
         self.disks.begins(node, job, |index, term| is_committed(committed, index, term));
     }
 
-    /// What a node holds after `index` is replaced by a snapshot.
+    /// Records that a snapshot replaces a node's entries after `index`.
     pub fn snapshot_begins(&mut self, node: NodeId, index: u64) {
         let committed = &self.committed;
         self.disks.keeps(node, index, |index, term| is_committed(committed, index, term));
     }
 
-    /// The last committed index.
+    /// Returns the last committed index.
     pub fn committed_index(&self) -> u64 {
         self.committed.len() as u64
     }
 
-    /// The number of terms that had a leader.
+    /// Returns the number of terms that had a leader.
     pub fn terms_led(&self) -> u64 {
         self.leaders.len() as u64
     }
 
-    /// A node was told to apply these entries.
+    /// Checks and records the entries that a node considers committed.
     pub fn committed<'a>(
         &mut self,
         node: NodeId,
@@ -257,7 +255,7 @@ impl Oracle {
             violated!("store and model differ at {index}: {stored:?} instead of {reply:?} for {command:?}");
         }
         if let Some(operation) = operation_of(&command) {
-            self.place(operation, index, reply)?;
+            self.record_point(operation, index, reply)?;
         }
         if self.model.revision != before {
             self.remember_values(index, &command);
@@ -268,8 +266,8 @@ impl Oracle {
         Ok(())
     }
 
-    fn place(&mut self, operation: u64, index: u64, reply: Reply) -> Result<(), Violation> {
-        let places = self.places.entry(operation).or_default();
+    fn record_point(&mut self, operation: u64, index: u64, reply: Reply) -> Result<(), Violation> {
+        let points = self.points.entry(operation).or_default();
         let effective = !reply.replayed && !is_refusal(&reply);
         if let Some(begun) = self.begun.get_mut(&operation) {
             if begun.denied && effective {
@@ -279,12 +277,12 @@ impl Oracle {
                 violated!("exactly once: operation {operation} takes effect again at {index}");
             }
             begun.effective |= effective;
-            if !places.is_empty() && !begun.repeatable {
+            if !points.is_empty() && !begun.repeatable {
                 violated!("operation {operation} must not be repeated, but is committed again at {index}");
             }
         }
         self.repeats += u64::from(reply.replayed);
-        places.push((index, reply));
+        points.push((index, reply));
         Ok(())
     }
 
@@ -304,7 +302,7 @@ impl Oracle {
         }
     }
 
-    /// A node's store reports that it has applied up to here, with this digest.
+    /// Checks a store's digest at an applied index.
     pub fn applied(&self, node: NodeId, index: u64, digest: u128) -> Result<(), Violation> {
         match self.committed.get((index as usize).wrapping_sub(1)) {
             None if index == 0 => Ok(()),
@@ -324,25 +322,25 @@ impl Oracle {
         }
     }
 
-    /// A client starts an operation. `repeatable`: it has a request id.
+    /// Records the start of an operation. `repeatable` means that it has a request ID.
     pub fn begin(&mut self, operation: u64, key: Option<Bytes>, repeatable: bool) {
         self.begun
             .insert(operation, Begun { floor: self.floor, key, repeatable, denied: false, effective: false });
     }
 
-    /// A write was answered.
+    /// Checks the reply to a write.
     pub fn write_answered(&mut self, operation: u64, reply: &Reply) -> Result<(), Violation> {
         let Some(begun) = self.begun.get(&operation) else {
             violated!("operation {operation} was answered before it began")
         };
-        let places = self.places.get(&operation).map(Vec::as_slice).unwrap_or_default();
-        let Some((index, expected)) = places.first() else {
+        let points = self.points.get(&operation).map(Vec::as_slice).unwrap_or_default();
+        let Some((index, expected)) = points.first() else {
             violated!("operation {operation} was answered {reply:?}, but is not committed")
         };
         self.replays += u64::from(reply.replayed);
-        // A refusal that the log decided applies only to its own attempt, so any matching reply is right.
+        // A rejection at apply time concerns only its own attempt, so the reply of any attempt is valid.
         let matches = |expected: &Reply| expected.answer == reply.answer;
-        if !places.iter().any(|(_, expected)| matches(expected)) {
+        if !points.iter().any(|(_, expected)| matches(expected)) {
             violated!("operation {operation} was answered {reply:?}; the model says {expected:?}");
         }
         if is_refusal(reply) {
@@ -351,7 +349,7 @@ impl Oracle {
         if !matches(expected) && !is_refusal(expected) {
             violated!("operation {operation} was answered {reply:?}; its first effect was {expected:?}");
         }
-        let at = places.iter().find(|(_, reply)| !is_refusal(reply)).map_or(*index, |(index, _)| *index);
+        let at = points.iter().find(|(_, reply)| !is_refusal(reply)).map_or(*index, |(index, _)| *index);
         if at <= begun.floor {
             violated!(
                 "operation {operation} took place at {at}, but an operation that had ended before it began took place at {}",
@@ -362,14 +360,14 @@ impl Oracle {
         Ok(())
     }
 
-    /// A client retries an operation: from now on it may take effect.
+    /// Records a retry, after which the operation may take effect again.
     pub fn tried_again(&mut self, operation: u64) {
         if let Some(begun) = self.begun.get_mut(&operation) {
             begun.denied = false;
         }
     }
 
-    /// The only attempt at a write was refused. If the error says "not applied", it must never be committed.
+    /// Records the failure of a write's only attempt. If the error means "not applied", the write must never be committed.
     pub fn write_failed(&mut self, operation: u64, error: &WriteError) -> Result<(), Violation> {
         match error {
             WriteError::Unknown { .. } => Ok(()),
@@ -377,7 +375,7 @@ impl Oracle {
         }
     }
 
-    /// A client was told that its write was not applied.
+    /// Records that a client was told that its write was not applied.
     pub fn denied(&mut self, operation: u64, why: &str) -> Result<(), Violation> {
         if let Some(begun) = self.begun.get_mut(&operation) {
             if begun.effective {
@@ -388,7 +386,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A read was confirmed, and served from this state.
+    /// Checks a linearizable read that was served from this state.
     pub fn read_served(&mut self, operation: u64, view: &View) -> Result<(), Violation> {
         let Some(begun) = self.begun.get(&operation) else {
             violated!("operation {operation} was answered before it began")
@@ -403,13 +401,13 @@ impl Oracle {
         let key = begun.key.clone().unwrap_or_default();
         self.floor = self.floor.max(at);
         if self.random.chance(250) {
-            self.page_is_right(&key, view)?;
+            self.check_page(&key, view)?;
         }
-        self.value_is_right(&key, view)
+        self.check_value(&key, view)
     }
 
     /// Checks a page of keys, in either order, against the model at the index that the store has applied.
-    fn page_is_right(&mut self, first: &Bytes, view: &View) -> Result<(), Violation> {
+    fn check_page(&mut self, first: &Bytes, view: &View) -> Result<(), Violation> {
         let limit = self.random.between(1, 7) as usize;
         let order = if self.random.chance(500) { Order::Ascending } else { Order::Descending };
         let scan = Scan { order, ..Scan::new(Bound::Included(first), Bound::Unbounded) };
@@ -438,7 +436,7 @@ impl Oracle {
     }
 
     /// Checks a value in a node's store against the model at the index that the store has applied.
-    pub fn value_is_right(&self, key: &Bytes, view: &View) -> Result<(), Violation> {
+    pub fn check_value(&self, key: &Bytes, view: &View) -> Result<(), Violation> {
         let at = view.applied_index();
         let shown = match view.get(key) {
             Ok(shown) => shown,
@@ -452,19 +450,19 @@ impl Oracle {
         Ok(())
     }
 
-    /// All committed changes.
+    /// Returns all committed changes.
     pub fn changes(&self) -> &Changes<Bytes, Value> {
         &self.changes
     }
 
-    /// The latest place of all operations that have ended.
+    /// Returns the latest linearization point of all operations that have ended.
     pub fn floor(&self) -> u64 {
         self.floor
     }
 
-    /// Checks that a key has its old value at a random revision that the node's store can still read, and that compacted
-    /// revisions are refused. Returns whether there was anything to read.
-    pub fn past_is_right(&mut self, key: &Bytes, view: &View) -> Result<bool, Violation> {
+    /// Checks a key's value at a random readable revision, and that reads of compacted revisions are rejected. Returns
+    /// whether there was anything to read.
+    pub fn check_history(&mut self, key: &Bytes, view: &View) -> Result<bool, Violation> {
         let (oldest, newest) = (view.compacted_revision(), view.revision());
         if oldest > 0
             && !matches!(view.get_at(key, oldest - 1), Err(PastError::Compacted { oldest: told }) if told == oldest)
@@ -487,11 +485,11 @@ impl Oracle {
     }
 
     /// Checks the values of all keys against the model.
-    pub fn all_values_are_right(&self, view: &View) -> Result<(), Violation> {
-        self.values.keys().try_for_each(|key| self.value_is_right(key, view))
+    pub fn check_all_values(&self, view: &View) -> Result<(), Violation> {
+        self.values.keys().try_for_each(|key| self.check_value(key, view))
     }
 
-    /// A node leads. Returns whether this is new.
+    /// Checks a node that considers itself leader. Returns whether it has just become leader.
     pub fn leads(&mut self, node: NodeId, raft: &Raft) -> Result<bool, Violation> {
         let term = raft.term();
         match self.leaders.get(&term) {
@@ -519,7 +517,7 @@ impl Oracle {
     }
 
     /// Checks the relations between indexes that hold on every node at all times.
-    pub fn relations_hold(&self, raft: &Raft, store: &Store) -> Result<(), Violation> {
+    pub fn check_indexes(&self, raft: &Raft, store: &Store) -> Result<(), Violation> {
         let (applied, durable) = (store.applied_index(), store.durable_index());
         let (commit, first) = (raft.commit_index().0, raft.first_index().0);
         // A snapshot is in the store before the core knows of it.
@@ -535,7 +533,7 @@ impl Oracle {
     }
 }
 
-/// The value of a key at an index.
+/// Returns the value of a key at an index.
 fn value_at(history: &[(u64, Option<Value>)], at: u64) -> Option<Value> {
     history.iter().rev().find(|(since, _)| *since <= at).and_then(|(_, value)| value.clone())
 }
@@ -544,12 +542,12 @@ fn is_committed(committed: &[Committed], index: u64, term: Term) -> bool {
     committed.get((index as usize).wrapping_sub(1)).is_some_and(|entry| entry.term == term)
 }
 
-/// Whether a reply is a refusal decided by the log. It has no effect, and is not recorded.
+/// Returns whether a reply is a rejection at apply time, which has no effect and is not recorded.
 fn is_refusal(reply: &Reply) -> bool {
     reply.answer.as_ref().is_some_and(Answer::is_refusal)
 }
 
-/// The operation that a command belongs to: clients put its number into the fingerprint or the value.
+/// Returns the operation that a command belongs to. Clients put its number into the fingerprint or the value.
 fn operation_of(command: &command::Command) -> Option<u64> {
     let fingerprint = match &command.request {
         Some(RequestId::Key(key)) => Some(&key.fingerprint),

@@ -1,20 +1,20 @@
-//! Connections between nodes: which are open, and which break.
+//! Opening and breaking of the connections between nodes.
 
 use super::*;
 
 impl World {
     pub(super) fn review(&mut self) -> Result<(), Violation> {
-        self.plan(REVIEW_INTERVAL, Happening::Review);
-        if !std::mem::take(&mut self.uneasy) && !self.network.is_uneasy() {
+        self.plan(REVIEW_INTERVAL, SimEvent::Review);
+        if !std::mem::take(&mut self.connections_dirty) && !self.network.is_changing() {
             return Ok(());
         }
         let mut wanted = BTreeSet::new();
         let mut refused = Vec::new();
         for (from, node) in self.nodes.iter().enumerate() {
             let Some(process) = &node.process else { continue };
-            let runs = |to: &Place| *to != from && self.nodes[*to].process.is_some();
-            let peers: Vec<Place> = match &process.peers {
-                Some(peers) => peers.iter().filter_map(|peer| self.place_of(*peer)).filter(runs).collect(),
+            let runs = |to: &Slot| *to != from && self.nodes[*to].process.is_some();
+            let peers: Vec<Slot> = match &process.peers {
+                Some(peers) => peers.iter().filter_map(|peer| self.slot_of(*peer)).filter(runs).collect(),
                 // Until a node has learned the membership, it connects to the nodes that it was given.
                 None => (0..self.nodes.len()).filter(runs).collect(),
             };
@@ -28,7 +28,7 @@ impl World {
             }
         }
         for (from, to) in refused {
-            self.uneasy = true;
+            self.connections_dirty = true;
             let heard = self.network.is_open(from, to) && self.random.chance(200);
             if heard && self.nodes[from].process.is_some() && self.nodes[from].paused_until <= self.now {
                 self.report.saw("told of its removal");
@@ -37,7 +37,7 @@ impl World {
             }
         }
         let changes = self.network.review(&wanted, self.now);
-        self.uneasy |= !changes.is_empty();
+        self.connections_dirty |= !changes.is_empty();
         for change in changes {
             self.connection_changed(change)?;
         }
@@ -45,13 +45,13 @@ impl World {
     }
 
     pub(super) fn connection_changed(&mut self, change: Change) -> Result<(), Violation> {
-        let (place, peer, event): (_, _, fn(NodeId) -> Event<Sim>) = match change {
+        let (slot, peer, event): (_, _, fn(NodeId) -> Event<Sim>) = match change {
             Change::Up(from, to) => (from, to, Event::Connected),
             Change::Down(from, to) => (from, to, Event::Disconnected),
         };
         let peer = self.nodes[peer].id;
-        if self.nodes[place].process.is_some() {
-            self.give(place, event(peer))?;
+        if self.nodes[slot].process.is_some() {
+            self.give(slot, event(peer))?;
         }
         Ok(())
     }

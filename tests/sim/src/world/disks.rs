@@ -1,40 +1,40 @@
-//! Faults of disks: failing calls and corruption, after which a node must stop or refuse to start.
+//! Disk faults: I/O errors and corruption, after which a node must stop or fail to start.
 
 use super::*;
 use balsa_engine::boot::BootError;
 
 impl World {
-    /// One of the next calls to a disk fails. This must stop a running process, and prevent a start.
-    pub(super) fn fail_call(&mut self, place: Place, time: Micros) {
+    /// Makes one of the next calls to a disk fail. This must stop a running process, and prevent a start.
+    pub(super) fn fail_call(&mut self, slot: Slot, time: Micros) {
         let nth = self.random.between(1, 30);
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[slot];
         node.disk.fail_at(nth);
         if self.random.chance(300) {
             node.state.fail_after(nth % 6);
         }
-        self.failing.insert(place, time);
+        self.failing.insert(slot, time);
     }
 
-    /// Whether an error of a node's disk was caused by a fault. If so, the node stops, as it should.
-    pub(super) fn stops_for_its_disk(&mut self, place: Place) -> Result<bool, Violation> {
-        let asked = self.failing.remove(&place);
-        if let Some(time) = asked {
+    /// Stops the node and returns `true` if an injected fault explains an error of its disk.
+    pub(super) fn stops_for_its_disk(&mut self, slot: Slot) -> Result<bool, Violation> {
+        let delivered = self.failing.remove(&slot);
+        if let Some(time) = delivered {
             self.report.saw("stopped for a failed call");
             let power = self.random.chance(500);
-            self.take_down(place, power, time)?;
+            self.take_down(slot, power, time)?;
         }
-        Ok(asked.is_some())
+        Ok(delivered.is_some())
     }
 
-    /// A node stops cleanly, which marks the end of its log, and then a part of its disk is corrupted. This must not be
-    /// mistaken for a torn write: either the node refuses to start, or no data is missing.
-    pub(super) fn rot(&mut self, place: Place, time: Micros) -> Result<bool, Violation> {
-        let waits = self.nodes[place].process.as_ref().is_none_or(|process| !process.log_running.is_empty());
-        if waits || self.nodes[place].disk_is_full || !self.may_destroy(place) {
+    /// Stops a node cleanly, which marks the end of its log, and then corrupts a part of its disk. The node must not mistake
+    /// this for a torn write: either it fails to start, or no data is missing.
+    pub(super) fn rot(&mut self, slot: Slot, time: Micros) -> Result<bool, Violation> {
+        let waits = self.nodes[slot].process.as_ref().is_none_or(|process| !process.log_running.is_empty());
+        if waits || self.nodes[slot].disk_is_full || !self.may_destroy(slot) {
             return Ok(false);
         }
-        self.take_down_in_order(place, time)?;
-        let node = &mut self.nodes[place];
+        self.take_down_in_order(slot, time)?;
+        let node = &mut self.nodes[slot];
         let paths = node.disk.paths();
         if paths.is_empty() {
             return Ok(false);
@@ -49,34 +49,34 @@ impl World {
         if self.random.chance(700) {
             node.disk.flip_bit(&path, at, self.random.below(8) as u8);
         } else {
-            let (from, mut rotten) = ((at / 512 * 512) as usize, bytes);
-            let to = (from + 512).min(rotten.len());
-            rotten[from..to].fill(0);
-            node.disk.edit(&path, &rotten);
+            let (from, mut corrupted) = ((at / 512 * 512) as usize, bytes);
+            let to = (from + 512).min(corrupted.len());
+            corrupted[from..to].fill(0);
+            node.disk.edit(&path, &corrupted);
         }
-        self.trace.line(self.now, format_args!("node {place}: {} rots at {at}", path.display()));
-        self.rotten.insert(place);
+        self.trace.line(self.now, format_args!("node {slot}: {} rots at {at}", path.display()));
+        self.corrupted.insert(slot);
         Ok(true)
     }
 
-    /// A node does not start. This is only right if a fault caused it.
-    pub(super) fn start_refused(&mut self, place: Place, error: BootError) -> Result<(), Violation> {
-        if let Some(time) = self.failing.remove(&place) {
+    /// Handles a failed start, which is a violation unless an injected fault caused it.
+    pub(super) fn start_refused(&mut self, slot: Slot, error: BootError) -> Result<(), Violation> {
+        if let Some(time) = self.failing.remove(&slot) {
             self.report.saw("start failed for a failed call");
-            self.trace.line(self.now, format_args!("node {place} does not start: {error}"));
-            let node = &mut self.nodes[place];
+            self.trace.line(self.now, format_args!("node {slot} does not start: {error}"));
+            let node = &mut self.nodes[slot];
             node.disk.crash();
             node.disk.clear_faults();
             node.state.crash();
-            let life = node.life;
-            self.plan(time.min(5 * SECOND), Happening::Start { place, life });
+            let incarnation = node.incarnation;
+            self.plan(time.min(5 * SECOND), SimEvent::Start { slot, incarnation });
             return Ok(());
         }
-        if self.rotten.remove(&place) {
+        if self.corrupted.remove(&slot) {
             self.report.saw("refused to start on a rotten disk");
-            self.trace.line(self.now, format_args!("node {place} refuses to start: {error}"));
-            return self.replace(place);
+            self.trace.line(self.now, format_args!("node {slot} refuses to start: {error}"));
+            return self.replace(slot);
         }
-        Err(Violation(format!("node {place} does not start: {error}")))
+        Err(Violation(format!("node {slot} does not start: {error}")))
     }
 }

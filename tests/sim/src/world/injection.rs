@@ -1,17 +1,17 @@
-//! Causes faults, and ends them.
+//! Injection and healing of faults.
 
 use super::*;
 
 impl World {
     pub(super) fn fault(&mut self) -> Result<(), Violation> {
-        if self.calm {
+        if self.faults_ended {
             return Ok(());
         }
-        let pause = self.climate.pause();
-        self.plan(pause, Happening::Fault);
+        let pause = self.fault_generator.pause();
+        self.plan(pause, SimEvent::Fault);
         // If a fault is impossible now, try another.
         for _ in 0..8 {
-            let fault = self.climate.next(self.nodes.len());
+            let fault = self.fault_generator.next(self.nodes.len());
             let (kind, words) = (fault.kind(), format!("{fault:?}"));
             let down = matches!(fault, Fault::Kill(..) | Fault::PowerLoss(..) | Fault::PowerLossOfAll(_));
             // While a leader is cut off or paused, clients must still read from it while another one leads.
@@ -29,7 +29,7 @@ impl World {
                 if self.random.chance(if down || apart { 600 } else { 300 }) {
                     let longest = if apart { 2_500 * MILLI } else { 900 * MILLI };
                     let length = self.random.between(100 * MILLI, longest);
-                    self.rush(length);
+                    self.start_burst(length);
                 }
                 break;
             }
@@ -37,83 +37,83 @@ impl World {
         Ok(())
     }
 
-    /// For a while, all clients hurry.
-    pub(super) fn rush(&mut self, length: Micros) {
-        self.rush_until = self.now + length;
+    /// Starts a burst, in which all clients use short think times.
+    pub(super) fn start_burst(&mut self, length: Micros) {
+        self.burst_until = self.now + length;
         for client in 0..self.clients.len() {
-            if self.clients[client].under_way.is_none() {
+            if self.clients[client].in_flight.is_none() {
                 self.next_turn(client);
             }
         }
     }
 
-    /// Most power losses and kills wait for a moment in which much can go wrong. If a node already has one waiting, the new
-    /// one replaces it.
+    /// Defers most power losses and kills to a critical moment, and returns whether it did. A node's earlier pending crash
+    /// is replaced.
     fn waits_for_a_bad_moment(&mut self, fault: &Fault) -> bool {
         match *fault {
-            Fault::Kill(place, time) | Fault::PowerLoss(place, time) => {
-                if self.nodes[place].process.is_none() || !self.random.chance(700) {
+            Fault::Kill(slot, time) | Fault::PowerLoss(slot, time) => {
+                if self.nodes[slot].process.is_none() || !self.random.chance(700) {
                     return false;
                 }
                 let power = matches!(fault, Fault::PowerLoss(..));
                 let moments =
                     [Moment::Write, Moment::Write, Moment::Vote, Moment::Install, Moment::Acknowledgement];
                 let at = *self.random.pick(&moments);
-                self.nodes[place].doomed = Some(Doom { power, time, at });
+                self.nodes[slot].pending_crash = Some(PendingCrash { power, time, at });
                 true
             }
             Fault::PowerLossOfAll(time) if self.random.chance(700) => {
-                self.all_doomed = Some(time); // just after the next acknowledgement
+                self.pending_crash_of_all = Some(time); // just after the next acknowledgement
                 true
             }
             _ => false,
         }
     }
 
-    /// The moment that a fault was waiting for has come.
-    pub(super) fn trigger_doom(&mut self, place: Place, doom: Doom) -> Result<(), Violation> {
-        let Doom { power, time, .. } = doom;
-        let fault = if power { Fault::PowerLoss(place, time) } else { Fault::Kill(place, time) };
+    /// Crashes a node whose critical moment has come.
+    pub(super) fn trigger_crash(&mut self, slot: Slot, crash: PendingCrash) -> Result<(), Violation> {
+        let PendingCrash { power, time, .. } = crash;
+        let fault = if power { Fault::PowerLoss(slot, time) } else { Fault::Kill(slot, time) };
         self.report.faults[fault.kind()] += 1;
-        self.take_down(place, power, time)
+        self.take_down(slot, power, time)
     }
 
-    /// Causes a fault. Returns whether anything was affected.
+    /// Injects a fault. Returns whether anything was affected.
     fn inject_fault(&mut self, fault: Fault) -> Result<bool, Violation> {
         let all = 0..self.nodes.len();
         match fault {
             Fault::ScaleOut => return Ok(self.scale_out()),
-            Fault::ScaleIn(place) => return Ok(self.remove(place)),
+            Fault::ScaleIn(slot) => return Ok(self.remove(slot)),
             Fault::RemoveLeader => match self.leader() {
-                Some(place) => return Ok(self.remove(place)),
+                Some(slot) => return Ok(self.remove(slot)),
                 None => return Ok(false),
             },
-            Fault::Wipe(place) => return self.wipe(place),
-            Fault::Rot(place, time) => return self.rot(place, time),
-            Fault::Kill(place, _)
-            | Fault::PowerLoss(place, _)
-            | Fault::Pause(place, _)
-            | Fault::SlowDisk(place, _)
-            | Fault::StalledDisk(place, _)
-            | Fault::FullDisk(place, _)
-            | Fault::FailedCall(place, _)
-            | Fault::Restart(place, _)
-            | Fault::ClockRate(place, _)
-            | Fault::ClockJump(place, _)
-                if self.nodes[place].standing != Standing::Running =>
+            Fault::Wipe(slot) => return self.wipe(slot),
+            Fault::Rot(slot, time) => return self.rot(slot, time),
+            Fault::Kill(slot, _)
+            | Fault::PowerLoss(slot, _)
+            | Fault::Pause(slot, _)
+            | Fault::SlowDisk(slot, _)
+            | Fault::StalledDisk(slot, _)
+            | Fault::FullDisk(slot, _)
+            | Fault::FailedCall(slot, _)
+            | Fault::Restart(slot, _)
+            | Fault::ClockRate(slot, _)
+            | Fault::ClockJump(slot, _)
+                if self.nodes[slot].lifecycle != Lifecycle::Running =>
             {
                 return Ok(false);
             }
             _ => {}
         }
         match fault {
-            Fault::Kill(place, time) | Fault::PowerLoss(place, time) => {
-                self.take_down(place, matches!(fault, Fault::PowerLoss(..)), time)
+            Fault::Kill(slot, time) | Fault::PowerLoss(slot, time) => {
+                self.take_down(slot, matches!(fault, Fault::PowerLoss(..)), time)
             }
             Fault::PowerLossOfAll(time) => self.take_all_down(time),
-            Fault::Pause(place, time) => {
-                self.nodes[place].paused_until = self.now + time;
-                self.plan(time, Happening::Resume { place });
+            Fault::Pause(slot, time) => {
+                self.nodes[slot].paused_until = self.now + time;
+                self.plan(time, SimEvent::Resume { slot });
                 Ok(())
             }
             Fault::Split(mask, time) => {
@@ -124,12 +124,12 @@ impl World {
                 }
                 self.heal_links_after(time)
             }
-            Fault::Mute(place, time) => {
-                all.filter(|to| *to != place).for_each(|to| self.network.cut(place, to));
+            Fault::Mute(slot, time) => {
+                all.filter(|to| *to != slot).for_each(|to| self.network.cut(slot, to));
                 self.heal_links_after(time)
             }
-            Fault::Deaf(place, time) => {
-                all.filter(|from| *from != place).for_each(|from| self.network.cut(from, place));
+            Fault::Deaf(slot, time) => {
+                all.filter(|from| *from != slot).for_each(|from| self.network.cut(from, slot));
                 self.heal_links_after(time)
             }
             Fault::CutLinks(mask, time) => {
@@ -157,72 +157,72 @@ impl World {
                 self.cuts += 1;
                 Ok(())
             }
-            Fault::FailedCall(place, time) => {
-                self.fail_call(place, time);
+            Fault::FailedCall(slot, time) => {
+                self.fail_call(slot, time);
                 Ok(())
             }
-            Fault::ClockJump(place, ahead) => {
-                let (now, rate) = (self.now, self.nodes[place].clock.rate);
-                self.nodes[place].clock.change(now, rate, ahead);
+            Fault::ClockJump(slot, ahead) => {
+                let (now, rate) = (self.now, self.nodes[slot].clock.rate);
+                self.nodes[slot].clock.change(now, rate, ahead);
                 Ok(())
             }
             Fault::Storm(time) => {
-                self.network.weather = self.climate.storm();
+                self.network.conditions = self.fault_generator.storm();
                 self.ends_after(time, |world| {
-                    world.network.weather = Weather::fair();
+                    world.network.conditions = Conditions::fair();
                     Ok(())
                 })
             }
-            Fault::SlowDisk(place, time) => {
-                self.nodes[place].disk_delay = (10 * MILLI, 120 * MILLI);
-                self.mend_disk_after(place, time)
+            Fault::SlowDisk(slot, time) => {
+                self.nodes[slot].disk_delay = (10 * MILLI, 120 * MILLI);
+                self.mend_disk_after(slot, time)
             }
-            Fault::StalledDisk(place, time) => {
-                self.nodes[place].disk_delay = (time, time + SECOND);
-                self.mend_disk_after(place, MILLI.max(time / 2))
+            Fault::StalledDisk(slot, time) => {
+                self.nodes[slot].disk_delay = (time, time + SECOND);
+                self.mend_disk_after(slot, MILLI.max(time / 2))
             }
-            Fault::FullDisk(place, time) => {
+            Fault::FullDisk(slot, time) => {
                 let (room, store_too) = (self.random.below(200 << 10), self.random.chance(500));
-                let node = &mut self.nodes[place];
+                let node = &mut self.nodes[slot];
                 node.disk_is_full = true;
                 node.disk.set_capacity(Some(node.disk.used_bytes() + room));
                 node.state.set_full(store_too);
                 self.ends_after(time, move |world| {
-                    world.nodes[place].free_disk();
+                    world.nodes[slot].free_disk();
                     Ok(())
                 })
             }
             Fault::Transfer => {
-                let Some(place) = self.leader().filter(|place| self.nodes[*place].paused_until <= self.now)
+                let Some(slot) = self.leader().filter(|slot| self.nodes[*slot].paused_until <= self.now)
                 else {
                     return Ok(false);
                 };
-                let deadline_ms = self.nodes[place].clock_ms(self.now) + 2_000;
+                let deadline_ms = self.nodes[slot].clock_ms(self.now) + 2_000;
                 let request = AdminRequest::TransferLeadership { to: None };
-                self.give(place, Event::Admin { ticket: TRANSFER_TICKET, request, deadline_ms })
+                self.give(slot, Event::Admin { ticket: TRANSFER_TICKET, request, deadline_ms })
             }
-            Fault::Restart(place, time) => {
-                if self.nodes[place].process.is_none() || self.nodes[place].paused_until > self.now {
+            Fault::Restart(slot, time) => {
+                if self.nodes[slot].process.is_none() || self.nodes[slot].paused_until > self.now {
                     return Ok(false);
                 }
-                self.give(place, Event::Stop)?;
-                let life = self.nodes[place].life;
+                self.give(slot, Event::Stop)?;
+                let incarnation = self.nodes[slot].incarnation;
                 self.ends_after(SECOND, move |world| {
-                    if world.is_current(place, life) {
-                        // Often as the newer build, as in a rolling upgrade.
-                        let node = &mut world.nodes[place];
+                    if world.is_current(slot, incarnation) {
+                        // The node often restarts as the newer build, as in a rolling upgrade.
+                        let node = &mut world.nodes[slot];
                         if node.feature_level < FEATURE_LEVEL && world.random.chance(500) {
                             node.feature_level = FEATURE_LEVEL;
                             world.report.saw("restarted as a newer build");
                         }
-                        return world.take_down_in_order(place, time);
+                        return world.take_down_in_order(slot, time);
                     }
                     Ok(())
                 })
             }
-            Fault::ClockRate(place, rate) => {
+            Fault::ClockRate(slot, rate) => {
                 let now = self.now;
-                self.nodes[place].clock.change(now, rate, 0);
+                self.nodes[slot].clock.change(now, rate, 0);
                 Ok(())
             }
             Fault::ScaleOut | Fault::ScaleIn(_) | Fault::RemoveLeader | Fault::Wipe(_) | Fault::Rot(..) => {
@@ -232,23 +232,23 @@ impl World {
         Ok(true)
     }
 
-    pub(super) fn leader(&self) -> Option<Place> {
+    pub(super) fn leader(&self) -> Option<Slot> {
         self.nodes.iter().position(|node| node.raft().is_some_and(|raft| raft.is_leader()))
     }
 
     pub(super) fn take_all_down(&mut self, time: Micros) -> Result<(), Violation> {
-        for place in 0..self.nodes.len() {
+        for slot in 0..self.nodes.len() {
             let time = time + self.random.below(2 * SECOND);
-            if self.nodes[place].standing == Standing::Running {
-                self.take_down(place, true, time)?;
+            if self.nodes[slot].lifecycle == Lifecycle::Running {
+                self.take_down(slot, true, time)?;
             }
         }
         Ok(())
     }
 
     /// Ends a process with a kill or a power loss, perhaps while the log is being written.
-    pub(super) fn take_down(&mut self, place: Place, power: bool, time: Micros) -> Result<(), Violation> {
-        let node = &mut self.nodes[place];
+    pub(super) fn take_down(&mut self, slot: Slot, power: bool, time: Micros) -> Result<(), Violation> {
+        let node = &mut self.nodes[slot];
         if let Some(process) = &mut node.process {
             let mut jobs = std::mem::take(&mut process.log_running);
             // Sometimes, waiting jobs are part of the write, which makes a larger batch.
@@ -267,11 +267,11 @@ impl World {
         } else if !power {
             return Ok(());
         }
-        self.trace.line(self.now, format_args!("node {place} goes down, power lost: {power}"));
-        self.stop_process(place)?;
-        self.failing.remove(&place);
+        self.trace.line(self.now, format_args!("node {slot} goes down, power lost: {power}"));
+        self.stop_process(slot)?;
+        self.failing.remove(&slot);
         let mut random = self.random.fork();
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[slot];
         if power {
             node.disk.power_loss(&mut || random.draw());
         } else {
@@ -279,37 +279,37 @@ impl World {
         }
         node.disk.clear_faults();
         node.state.crash();
-        let life = node.life;
-        self.plan(time, Happening::Start { place, life });
+        let incarnation = node.incarnation;
+        self.plan(time, SimEvent::Start { slot, incarnation });
         Ok(())
     }
 
     /// Ends a process as SIGTERM does: its log is completely written, and its end is marked.
-    pub(super) fn take_down_in_order(&mut self, place: Place, time: Micros) -> Result<(), Violation> {
-        if let Some(process) = &mut self.nodes[place].process {
+    pub(super) fn take_down_in_order(&mut self, slot: Slot, time: Micros) -> Result<(), Violation> {
+        if let Some(process) = &mut self.nodes[slot].process {
             let mut jobs = std::mem::take(&mut process.log_running);
             jobs.append(&mut process.log_queue);
             let ended = process.log.run(&mut jobs).map(|progress| progress.full);
             let marked = ended.and_then(|full| if full { Ok(()) } else { process.log.idle() });
             if let Err(error) = marked {
-                return self.disk_failed(place, &error);
+                return self.disk_failed(slot, &error);
             }
         }
-        self.take_down(place, false, time)
+        self.take_down(slot, false, time)
     }
 
     pub(super) fn heal_links_after(&mut self, time: Micros) -> Result<(), Violation> {
         self.ends_after(time, |world| {
             world.network.heal();
-            world.uneasy = true;
+            world.connections_dirty = true;
             world.trace.line(world.now, format_args!("links healed"));
             Ok(())
         })
     }
 
-    pub(super) fn mend_disk_after(&mut self, place: Place, time: Micros) -> Result<(), Violation> {
+    pub(super) fn mend_disk_after(&mut self, slot: Slot, time: Micros) -> Result<(), Violation> {
         self.ends_after(time, move |world| {
-            world.nodes[place].disk_delay = world.settings.disk_delay;
+            world.nodes[slot].disk_delay = world.settings.disk_delay;
             Ok(())
         })
     }
@@ -319,18 +319,18 @@ impl World {
         time: Micros,
         end: impl FnOnce(&mut World) -> Result<(), Violation> + 'static,
     ) -> Result<(), Violation> {
-        self.plan(time, Happening::FaultEnds(Box::new(end)));
+        self.plan(time, SimEvent::FaultEnds(Box::new(end)));
         Ok(())
     }
 
-    pub(super) fn resume(&mut self, place: Place) -> Result<(), Violation> {
-        if self.nodes[place].paused_until <= self.now {
-            self.nodes[place].paused_until = 0;
+    pub(super) fn resume(&mut self, slot: Slot) -> Result<(), Violation> {
+        if self.nodes[slot].paused_until <= self.now {
+            self.nodes[slot].paused_until = 0;
         }
         Ok(())
     }
 }
 
-fn pairs(nodes: usize) -> impl Iterator<Item = (Place, Place)> {
+fn pairs(nodes: usize) -> impl Iterator<Item = (Slot, Slot)> {
     (0..nodes).flat_map(move |from| (0..nodes).filter(move |to| *to != from).map(move |to| (from, to)))
 }

@@ -1,13 +1,12 @@
-//! The operator: adds and removes members, and replaces nodes that have lost their disks.
+//! The simulated operator: adds and removes members, and replaces nodes that have lost their disks.
 //!
-//! The operator has one errand at a time, and asks random nodes until it is known to be done, like a real operator or a
-//! joining node. It only takes the care that a person must take: it destroys no disk that the cluster needs (promise 1 only
-//! covers a minority), and removes no member while a disk is being replaced. If the cluster refuses a request, the operator
-//! accepts that.
+//! The operator has one task at a time, and sends its request to random nodes until the task is done or rejected. It takes
+//! only the precautions that a person must take: it never destroys the disks of a majority, and removes no member while a
+//! disk is being replaced.
 //!
-//! A removed node keeps running for a while. If a fault ends it before it knows of its removal, it is started again with its
-//! old disk. After that, its place is empty for another node. This is deliberately simple: founding, joining and setting a
-//! disk aside are implemented in `node/src/membership`, which has its own tests.
+//! A removed node keeps running for a while. If it crashes before it learns of its removal, it restarts with its old disk.
+//! After that, its slot is free for another node. This is deliberately simple: bootstrap, joining and setting a disk aside
+//! are implemented in `node/src/membership`, which has its own tests.
 
 use super::*;
 use balsa_engine::request::{AdminError, AdminReply};
@@ -15,18 +14,18 @@ use balsa_raft::membership::Membership;
 
 /// The operator's current task.
 #[derive(Clone, Copy, Debug)]
-enum Errand {
-    /// The node at a place asks to join, and then becomes a voter.
-    Join { place: Place, id: NodeId },
+enum OperatorTask {
+    /// The node in a slot requests to join, and then becomes a voter.
+    Join { slot: Slot, id: NodeId },
     /// A member is removed.
-    Remove { place: Place, id: NodeId },
+    Remove { slot: Slot, id: NodeId },
 }
 
 /// The operator of a cluster.
 #[derive(Debug, Default)]
 pub(super) struct Operator {
-    errand: Option<Errand>,
-    /// When the errand is given up.
+    task: Option<OperatorTask>,
+    /// The deadline of the task.
     until: Micros,
     /// The ticket of the last request.
     ticket: u64,
@@ -34,81 +33,81 @@ pub(super) struct Operator {
     destroyed: BTreeSet<NodeId>,
     /// No disk is destroyed before this time, because a request may still be in transit.
     quiet_until: Micros,
-    /// Numbers the checks of errands, so that there is only one series of them at a time.
+    /// The generation of the task's periodic check, so that only one series of checks runs at a time.
     round: u64,
 }
 
-/// How long the operator pursues an errand.
-const ERRAND: Micros = 60 * SECOND;
-/// How long a request of the operator may be in transit.
-const ERRAND_DEADLINE_MS: u64 = 2_000;
+/// The timeout of a task.
+const TASK_TIMEOUT: Micros = 60 * SECOND;
+/// The timeout of one request of the operator.
+const REQUEST_TIMEOUT_MS: u64 = 2_000;
 /// After this time, a request can no longer take effect.
-const ERRAND_OVER: Micros = 10 * SECOND;
+const REQUEST_EXPIRY: Micros = 10 * SECOND;
 
 impl World {
     pub(super) fn scale_out(&mut self) -> bool {
-        let blank = self.nodes.iter().position(|node| node.standing == Standing::Blank);
-        let Some(place) = blank.filter(|_| self.operator.errand.is_none()) else { return false };
-        self.join(place);
+        let blank = self.nodes.iter().position(|node| node.lifecycle == Lifecycle::Blank);
+        let Some(slot) = blank.filter(|_| self.operator.task.is_none()) else { return false };
+        self.join(slot);
         true
     }
 
-    pub(super) fn remove(&mut self, place: Place) -> bool {
-        let id = self.nodes[place].id;
+    pub(super) fn remove(&mut self, slot: Slot) -> bool {
+        let id = self.nodes[slot].id;
         let membership = &self.oracle.membership.1;
         let gone = self.operator.destroyed.iter().any(|id| membership.is_voter(*id));
         let alone = membership.voters.len() <= 1 && membership.is_voter(id);
-        if self.operator.errand.is_some() || gone || alone || !membership.is_member(id) {
+        if self.operator.task.is_some() || gone || alone || !membership.is_member(id) {
             return false;
         }
-        self.begin_errand(Errand::Remove { place, id });
+        self.begin_errand(OperatorTask::Remove { slot, id });
         true
     }
 
-    /// A disk is lost, and replaced by a blank one with a new identity.
-    pub(super) fn wipe(&mut self, place: Place) -> Result<bool, Violation> {
-        if !self.may_destroy(place) {
+    /// Replaces a disk with a blank one that has a new identity.
+    pub(super) fn wipe(&mut self, slot: Slot) -> Result<bool, Violation> {
+        if !self.may_destroy(slot) {
             return Ok(false);
         }
         self.report.saw("disk wiped");
         if self.random.chance(600) {
-            self.joint_doomed = Some(self.random.between(MILLI, 3 * SECOND));
+            self.pending_joint_crash = Some(self.random.between(MILLI, 3 * SECOND));
         }
-        self.replace(place)?;
+        self.replace(slot)?;
         Ok(true)
     }
 
-    /// The disk at a place is unusable: a new node takes the slot.
-    pub(super) fn replace(&mut self, place: Place) -> Result<(), Violation> {
-        let id = self.nodes[place].id;
+    /// Replaces the node in a slot whose disk is unusable.
+    pub(super) fn replace(&mut self, slot: Slot) -> Result<(), Violation> {
+        let id = self.nodes[slot].id;
         self.operator.destroyed.insert(id);
-        self.stop_process(place)?;
-        self.trace.line(self.now, format_args!("node {place} has lost its disk, and with it {id}"));
+        self.stop_process(slot)?;
+        self.trace.line(self.now, format_args!("node {slot} has lost its disk, and with it {id}"));
         if self.oracle.membership.1.is_member(id) {
-            self.join(place);
+            self.join(slot);
         } else {
-            self.nodes[place].clear();
+            self.nodes[slot].clear();
         }
         Ok(())
     }
 
-    /// Whether the cluster can do without the disk at a place: every set of voters that may have to decide must keep a
-    /// majority of its disks.
-    pub(super) fn may_destroy(&self, place: Place) -> bool {
-        let id = self.nodes[place].id;
-        let running = self.nodes[place].standing == Standing::Running;
+    /// Returns whether the disk in a slot may be destroyed: every relevant set of voters must keep a majority of its disks.
+    pub(super) fn may_destroy(&self, slot: Slot) -> bool {
+        let id = self.nodes[slot].id;
+        let running = self.nodes[slot].lifecycle == Lifecycle::Running;
         let paused = self.nodes.iter().any(|node| node.paused_until > self.now);
-        // The operator has one errand at a time, and replacing a corrupted disk will be one.
-        let busy =
-            self.operator.errand.is_some() || self.now < self.operator.quiet_until || !self.rotten.is_empty();
+        // The operator has one task at a time, and replacing a corrupted disk will be one.
+        let busy = self.operator.task.is_some()
+            || self.now < self.operator.quiet_until
+            || !self.corrupted.is_empty();
         if !running || paused || busy {
             return false;
         }
         self.survive_without(&BTreeSet::from([id]))
     }
 
-    /// Whether every set of voters that may have to decide keeps a majority without these nodes, and without those whose
-    /// disks are lost or corrupted.
+    /// Returns whether every relevant set of voters keeps a majority without these nodes, and without the nodes with lost or
+    /// corrupted disks.
     pub(super) fn survive_without(&self, absent: &BTreeSet<NodeId>) -> bool {
         let newest = self.oracle.membership.0;
         let of_nodes = self.nodes.iter().map(|node| match node.raft() {
@@ -121,99 +120,99 @@ impl World {
     }
 
     fn survives(&self, membership: &Membership, absent: &BTreeSet<NodeId>) -> bool {
-        let rotten: Vec<NodeId> = self.rotten.iter().map(|place| self.nodes[*place].id).collect();
+        let corrupted: Vec<NodeId> = self.corrupted.iter().map(|slot| self.nodes[*slot].id).collect();
         let gone = |voter: &&NodeId| {
-            absent.contains(voter) || self.operator.destroyed.contains(voter) || rotten.contains(voter)
+            absent.contains(voter) || self.operator.destroyed.contains(voter) || corrupted.contains(voter)
         };
         let sets = [&membership.voters, &membership.outgoing];
         sets.iter().all(|set| set.is_empty() || set.iter().filter(gone).count() <= (set.len() - 1) / 2)
     }
 
-    fn join(&mut self, place: Place) {
+    fn join(&mut self, slot: Slot) {
         let id = NodeId(self.random.draw() | 1);
-        self.nodes[place].put_disk(id, None, &self.settings);
-        self.begin_errand(Errand::Join { place, id });
+        self.nodes[slot].put_disk(id, None, &self.settings);
+        self.begin_errand(OperatorTask::Join { slot, id });
     }
 
-    fn begin_errand(&mut self, errand: Errand) {
-        self.trace.line(self.now, format_args!("the operator: {errand:?}"));
-        self.operator.errand = Some(errand);
-        self.operator.until = self.now + ERRAND;
+    fn begin_errand(&mut self, task: OperatorTask) {
+        self.trace.line(self.now, format_args!("the operator: {task:?}"));
+        self.operator.task = Some(task);
+        self.operator.until = self.now + TASK_TIMEOUT;
         self.operator.round += 1;
         let round = self.operator.round;
-        self.plan(MILLI, Happening::Errand { round });
+        self.plan(MILLI, SimEvent::OperatorTask { round });
     }
 
     fn end_errand(&mut self) {
-        self.operator.errand = None;
-        self.operator.quiet_until = self.now + ERRAND_OVER;
+        self.operator.task = None;
+        self.operator.quiet_until = self.now + REQUEST_EXPIRY;
         self.operator.round += 1;
     }
 
-    /// Checks whether the errand is done, or must be requested again.
-    pub(super) fn errand(&mut self, round: u64) -> Result<(), Violation> {
-        let Some(errand) = self.operator.errand.filter(|_| self.operator.round == round) else {
+    /// Checks whether the task is done, and repeats its request otherwise.
+    pub(super) fn task(&mut self, round: u64) -> Result<(), Violation> {
+        let Some(task) = self.operator.task.filter(|_| self.operator.round == round) else {
             return Ok(());
         };
-        if self.is_done(errand) {
+        if self.is_done(task) {
             self.trace.line(self.now, format_args!("the operator has done it"));
-            match errand {
-                Errand::Join { .. } => self.report.saw("node joined and votes"),
-                Errand::Remove { place, id } => {
+            match task {
+                OperatorTask::Join { .. } => self.report.saw("node joined and votes"),
+                OperatorTask::Remove { slot, id } => {
                     self.report.saw("member removed");
                     let lingers = self.random.below(40 * SECOND);
-                    self.plan(lingers, Happening::Retire { place, id });
+                    self.plan(lingers, SimEvent::Retire { slot, id });
                 }
             }
             self.end_errand();
             return Ok(());
         }
         if self.now > self.operator.until {
-            if let Errand::Remove { .. } = errand {
+            if let OperatorTask::Remove { .. } = task {
                 self.end_errand();
                 return Ok(());
             }
-            // A joining node keeps asking forever, but lets others have their turn.
-            if !self.calm {
-                self.operator.until = self.now + ERRAND;
+            // A joining node retries forever, but lets other tasks run in between.
+            if !self.faults_ended {
+                self.operator.until = self.now + TASK_TIMEOUT;
             }
         }
         let pause = self.random.between(300 * MILLI, 2 * SECOND);
-        self.plan(pause, Happening::Errand { round });
-        self.ask_for(errand)
+        self.plan(pause, SimEvent::OperatorTask { round });
+        self.ask_for(task)
     }
 
-    fn is_done(&self, errand: Errand) -> bool {
+    fn is_done(&self, task: OperatorTask) -> bool {
         let membership = &self.oracle.membership.1;
-        match errand {
-            Errand::Join { id, .. } => membership.voters.contains(&id) && !membership.is_joint(),
-            Errand::Remove { id, .. } => !membership.is_member(id),
+        match task {
+            OperatorTask::Join { id, .. } => membership.voters.contains(&id) && !membership.is_joint(),
+            OperatorTask::Remove { id, .. } => !membership.is_member(id),
         }
     }
 
-    fn ask_for(&mut self, errand: Errand) -> Result<(), Violation> {
-        let request = match errand {
-            Errand::Join { id, place } => {
+    fn ask_for(&mut self, task: OperatorTask) -> Result<(), Violation> {
+        let request = match task {
+            OperatorTask::Join { id, slot } => {
                 let known = self.oracle.membership.1.is_learner(id);
                 match known && self.random.chance(300) {
                     true => AdminRequest::Promote { id },
                     false => {
-                        let (peer_address, client_address) = node::addresses(place);
-                        AdminRequest::AddMember { id, slot: Some(place as u32), peer_address, client_address }
+                        let (peer_address, client_address) = node::addresses(slot);
+                        AdminRequest::AddMember { id, slot: Some(slot as u32), peer_address, client_address }
                     }
                 }
             }
-            Errand::Remove { id, .. } => AdminRequest::Remove { id },
+            OperatorTask::Remove { id, .. } => AdminRequest::Remove { id },
         };
-        let asked = self.random.below(self.nodes.len() as u64) as Place;
-        if self.nodes[asked].process.is_none() || self.nodes[asked].paused_until > self.now {
+        let delivered = self.random.below(self.nodes.len() as u64) as Slot;
+        if self.nodes[delivered].process.is_none() || self.nodes[delivered].paused_until > self.now {
             return Ok(());
         }
         self.next_ticket += 1;
         self.operator.ticket = self.next_ticket;
         let (ticket, deadline_ms) =
-            (self.operator.ticket, self.nodes[asked].clock_ms(self.now) + ERRAND_DEADLINE_MS);
-        self.give(asked, Event::Admin { ticket, request, deadline_ms })
+            (self.operator.ticket, self.nodes[delivered].clock_ms(self.now) + REQUEST_TIMEOUT_MS);
+        self.give(delivered, Event::Admin { ticket, request, deadline_ms })
     }
 
     pub(super) fn admin_answered(
@@ -225,15 +224,15 @@ impl World {
             self.report.saw(if answer.is_ok() { "transfer done" } else { "transfer refused" });
             return Ok(());
         }
-        let Some(errand) = self.operator.errand.filter(|_| self.operator.ticket == ticket) else {
+        let Some(task) = self.operator.task.filter(|_| self.operator.ticket == ticket) else {
             return Ok(());
         };
         if let Err(error) = &answer {
             self.trace.line(self.now, format_args!("the operator hears: {error}"));
         }
-        match (errand, answer) {
-            (Errand::Join { place, id }, Ok(_)) if self.nodes[place].standing == Standing::Joining => {
-                self.nodes[place].standing = Standing::Running;
+        match (task, answer) {
+            (OperatorTask::Join { slot, id }, Ok(_)) if self.nodes[slot].lifecycle == Lifecycle::Joining => {
+                self.nodes[slot].lifecycle = Lifecycle::Running;
                 self.report.saw("node taken in");
                 self.ends_after(MILLI, move |world| {
                     if !world.oracle.membership.1.is_member(id) {
@@ -241,10 +240,10 @@ impl World {
                             "{id} was told that it has joined, but is not a member"
                         )));
                     }
-                    world.start_if_down(place)
+                    world.start_if_down(slot)
                 })
             }
-            (Errand::Remove { .. }, Err(AdminError::Refused(_))) => {
+            (OperatorTask::Remove { .. }, Err(AdminError::Refused(_))) => {
                 self.report.saw("removal refused");
                 self.end_errand();
                 Ok(())
@@ -257,52 +256,52 @@ impl World {
         }
     }
 
-    /// A node knows for certain that it was removed. If it had just been restarted, it sets its disk aside. Otherwise, it
-    /// keeps running until it is stopped, and does so then.
-    pub(super) fn removal_known(&mut self, place: Place, returned: bool) -> Result<(), Violation> {
-        let id = self.nodes[place].id;
-        self.trace.line(self.now, format_args!("node {place} knows that {id} was removed"));
-        self.nodes[place].knows_removal = true;
-        // It may know before any node has applied its removal, which must then follow soon.
+    /// Handles a node that has learned of its removal. If it has just been restarted, it sets its disk aside now. Otherwise,
+    /// it does so when it is stopped.
+    pub(super) fn removal_known(&mut self, slot: Slot, returned: bool) -> Result<(), Violation> {
+        let id = self.nodes[slot].id;
+        self.trace.line(self.now, format_args!("node {slot} knows that {id} was removed"));
+        self.nodes[slot].knows_removal = true;
+        // The node may learn this before any node has applied the removal, which must then follow soon.
         self.ends_after(30 * SECOND, move |world| match world.oracle.membership.1.is_member(id) {
             true => Err(Violation(format!("{id} was told that it was removed, but is a member"))),
             false => Ok(()),
         })?;
         if returned {
             self.report.saw("removed node returned and was told");
-            self.plan(10 * MILLI, Happening::Retire { place, id });
+            self.plan(10 * MILLI, SimEvent::Retire { slot, id });
         }
         Ok(())
     }
 
-    /// A removed node is taken out.
-    pub(super) fn retire(&mut self, place: Place, id: NodeId) -> Result<(), Violation> {
-        if self.nodes[place].id == id && !self.oracle.membership.1.is_member(id) {
-            self.stop_process(place)?;
-            self.trace.line(self.now, format_args!("node {place} is taken away, being no member"));
-            self.nodes[place].clear();
+    /// Decommissions a removed node.
+    pub(super) fn retire(&mut self, slot: Slot, id: NodeId) -> Result<(), Violation> {
+        if self.nodes[slot].id == id && !self.oracle.membership.1.is_member(id) {
+            self.stop_process(slot)?;
+            self.trace.line(self.now, format_args!("node {slot} is taken away, being no member"));
+            self.nodes[slot].clear();
         }
         Ok(())
     }
 
-    /// At the end: takes out removed nodes, and replaces those that still have to be replaced.
-    pub(super) fn tidy_up(&mut self) -> Result<(), Violation> {
-        for place in 0..self.nodes.len() {
-            let id = self.nodes[place].id;
-            let left = self.nodes[place].standing == Standing::Running
-                && self.operator.errand.is_none()
+    /// Decommissions all removed nodes and replaces all lost ones, at the end of a run.
+    pub(super) fn finish_membership(&mut self) -> Result<(), Violation> {
+        for slot in 0..self.nodes.len() {
+            let id = self.nodes[slot].id;
+            let left = self.nodes[slot].lifecycle == Lifecycle::Running
+                && self.operator.task.is_none()
                 && !self.oracle.membership.1.is_member(id);
             if left {
-                self.retire(place, id)?;
+                self.retire(slot, id)?;
             }
         }
         Ok(())
     }
 
-    /// Whether the membership has reached its final state.
+    /// Returns whether the membership has reached its final state.
     pub(super) fn is_settled(&self) -> bool {
         let membership = &self.oracle.membership.1;
         let gone = self.operator.destroyed.iter().any(|id| membership.is_member(*id));
-        self.operator.errand.is_none() && !gone && !membership.is_joint() && membership.learners.is_empty()
+        self.operator.task.is_none() && !gone && !membership.is_joint() && membership.learners.is_empty()
     }
 }

@@ -2,29 +2,29 @@
 
 mod connections;
 mod disks;
-mod drawing;
-mod ending;
 mod injection;
+mod liveness;
 mod members;
 mod nodes;
 mod requests;
+mod setup;
 mod stages;
 pub mod status_check;
 mod transfers;
 mod watches;
 
-use self::ending::GotOn;
+use self::liveness::Liveness;
 use self::members::Operator;
-use self::requests::Asked;
-use self::watches::Proving;
-use super::clients::{Ask, Client, Style, address_of};
-use super::faults::{Climate, Fault};
-use super::network::{Change, Network, Place, Weather};
-use super::node::{self, Doom, Moment, Process, Sending, Settings, Sim, SimNode, Standing};
+use self::requests::Delivered;
+use self::watches::PendingConfirm;
+use super::clients::{Client, Request, Style, address_of};
+use super::faults::{Fault, FaultGenerator};
+use super::network::{Change, Conditions, Network, Slot};
+use super::node::{self, Lifecycle, Moment, PendingCrash, Process, Sending, Settings, Sim, SimNode};
 use super::oracle::{Oracle, Violation};
 use super::report::Report;
 use super::trace::Trace;
-use super::watch_stream::{Sight, WatchStream};
+use super::watch_stream::{TurnInput, WatchStream};
 use super::watchers::Watcher;
 use super::{MILLI, Micros, SECOND};
 use crate::random::Random;
@@ -59,7 +59,7 @@ pub struct Options {
     pub length: Micros,
     /// Whether to keep the trace's lines.
     pub keep_lines: bool,
-    /// The number of founders; `None`: chosen by the seed.
+    /// The number of initial members; `None` lets the seed choose.
     pub nodes: Option<usize>,
 }
 
@@ -69,12 +69,12 @@ impl Default for Options {
     }
 }
 
-/// The time within which a node must answer.
+/// The time within which a node must respond.
 const DEADLINE_MS: u64 = 3_000;
-/// A client gives up an operation after this time, long before recorded replies are forgotten.
+/// The timeout of a client's operation, which is much shorter than the retention of recorded replies.
 const OPERATION_DEADLINE: Micros = 20 * SECOND;
-/// The places for nodes; the seed chooses how many of them found the cluster.
-const PLACES: usize = 5;
+/// The number of slots. The seed chooses how many of them hold initial members.
+const SLOTS: usize = 5;
 /// The number of clients.
 const CLIENTS: usize = 16;
 /// The number of watchers.
@@ -85,34 +85,34 @@ const STREAMS: u64 = 2;
 const TRANSFER_TICKET: u64 = 0;
 /// Once the faults have ended, the cluster must make progress within this time.
 const HEALED_WITHIN: Micros = 60 * SECOND;
-/// After another such time, all nodes must agree, and lost ones must have been replaced.
+/// The time after that within which all nodes must converge, and lost ones must have been replaced.
 const AGREED_WITHIN: Micros = 180 * SECOND;
-/// How often connections are checked.
+/// The interval between updates of the connections.
 const REVIEW_INTERVAL: Micros = 40 * MILLI;
-/// How soon an engine has its next turn, if something waits for it.
+/// The delay of an engine's next turn, if it has pending work.
 const TURN: Micros = MILLI / 10;
 
-/// How often a backup is begun, in ms.
+/// The interval between backups.
 const BACKUP_INTERVAL_MS: u64 = 60_000;
 
-/// What happens at the end of a fault.
+/// The action that heals a fault.
 type End = dyn FnOnce(&mut World) -> Result<(), Violation>;
 
-enum Happening {
-    Tick { place: Place, life: u64 },
-    Arrives { from: NodeId, to: Place, life: u64, frame: Bytes },
-    Bulk { from: NodeId, to: Place, life: u64, frame: SnapshotFrame },
-    SendOn { from: Place, life: u64, to: NodeId, turn: u64 },
-    LogDone { place: Place, life: u64 },
-    ApplyDone { place: Place, life: u64, job: ApplyJob<Sim> },
-    FlushDone { place: Place, life: u64 },
-    Idle { place: Place, life: u64 },
-    Start { place: Place, life: u64 },
-    Resume { place: Place },
+enum SimEvent {
+    Tick { slot: Slot, incarnation: u64 },
+    Arrives { from: NodeId, to: Slot, incarnation: u64, frame: Bytes },
+    Bulk { from: NodeId, to: Slot, incarnation: u64, frame: SnapshotFrame },
+    SendOn { from: Slot, incarnation: u64, to: NodeId, turn: u64 },
+    LogDone { slot: Slot, incarnation: u64 },
+    ApplyDone { slot: Slot, incarnation: u64, job: ApplyJob<Sim> },
+    FlushDone { slot: Slot, incarnation: u64 },
+    Idle { slot: Slot, incarnation: u64 },
+    Start { slot: Slot, incarnation: u64 },
+    Resume { slot: Slot },
     Client { client: usize, turn: u64 },
-    Request { place: Place, life: u64, ticket: u64, asked: Asked },
-    Errand { round: u64 },
-    Retire { place: Place, id: NodeId },
+    Request { slot: Slot, incarnation: u64, ticket: u64, delivered: Delivered },
+    OperatorTask { round: u64 },
+    Retire { slot: Slot, id: NodeId },
     Timeout { client: usize, ticket: u64 },
     Watcher { watcher: usize },
     Review,
@@ -123,7 +123,7 @@ enum Happening {
 struct Planned {
     at: Micros,
     order: u64,
-    what: Happening,
+    what: SimEvent,
 }
 
 impl PartialEq for Planned {
@@ -153,48 +153,48 @@ pub struct World {
     nodes: Vec<SimNode>,
     network: Network,
     /// Whether connections may have to change.
-    uneasy: bool,
+    connections_dirty: bool,
     clients: Vec<Client>,
     /// The sessions that groups of clients share.
     sessions: Vec<Option<Arc<Session>>>,
     /// The `Instant` of simulated time 0, for code that uses `Instant`.
     epoch: Instant,
-    /// All clients hurry until this time.
-    rush_until: Micros,
-    /// How long a client waits for the answer to an attempt.
-    patience: Micros,
+    /// The end of the current burst.
+    burst_until: Micros,
+    /// The timeout of one attempt of a client.
+    attempt_timeout: Micros,
     /// Whether clients start no new operations.
     quiet: bool,
     /// The client that waits for each ticket.
     tickets: BTreeMap<u64, usize>,
     watchers: Vec<Watcher>,
-    /// Each goes where the watcher of its number goes.
+    /// The multiplexed streams. Each connects to the same node as the watcher with its number.
     streams: Vec<WatchStream>,
-    /// What a watcher waits for, by ticket.
-    proofs: BTreeMap<u64, Proving>,
+    /// The ReadIndex requests that watchers wait for, by ticket.
+    confirmations: BTreeMap<u64, PendingConfirm>,
     next_operation: u64,
     next_ticket: u64,
-    climate: Climate,
+    fault_generator: FaultGenerator,
     operator: Operator,
-    /// Places whose disks will fail soon, and how long the node then stays down.
-    failing: BTreeMap<Place, Micros>,
-    /// Places with corrupted disks.
-    rotten: BTreeSet<Place>,
+    /// Slots whose disks will fail soon, with the downtime that follows.
+    failing: BTreeMap<Slot, Micros>,
+    /// Slots with corrupted disks.
+    corrupted: BTreeSet<Slot>,
     /// Incremented when a fault interrupts all snapshot transfers.
     cuts: u64,
     /// The next snapshot transfer will be interrupted.
     cuts_next: bool,
     /// All nodes will lose power just after the next acknowledgement, for this time.
-    all_doomed: Option<Micros>,
+    pending_crash_of_all: Option<Micros>,
     /// The next leader with a joint membership will go down, for this time.
-    joint_doomed: Option<Micros>,
+    pending_joint_crash: Option<Micros>,
     /// The cluster's feature level, according to the first node that applied it.
     level: u32,
-    /// Places where no process may start for now.
-    absent: BTreeSet<Place>,
+    /// Slots in which no process may start for now.
+    absent: BTreeSet<Slot>,
     /// Whether the faults have ended.
-    calm: bool,
-    got_on: GotOn,
+    faults_ended: bool,
+    liveness: Liveness,
     oracle: Oracle,
     trace: Trace,
     report: Report,
@@ -240,18 +240,18 @@ impl World {
     }
 
     fn begin_run(&mut self) -> Result<(), Violation> {
-        for place in 0..self.nodes.len() {
-            self.start_if_down(place)?;
+        for slot in 0..self.nodes.len() {
+            self.start_if_down(slot)?;
         }
         for client in 0..self.clients.len() {
             self.next_turn(client);
         }
         for watcher in 0..self.watchers.len() {
-            self.plan(SECOND, Happening::Watcher { watcher });
+            self.plan(SECOND, SimEvent::Watcher { watcher });
         }
-        self.plan(REVIEW_INTERVAL, Happening::Review);
-        let pause = self.climate.pause();
-        self.plan(pause, Happening::Fault);
+        self.plan(REVIEW_INTERVAL, SimEvent::Review);
+        let pause = self.fault_generator.pause();
+        self.plan(pause, SimEvent::Fault);
         Ok(())
     }
 
@@ -269,33 +269,37 @@ impl World {
         self.happen(next.what)
     }
 
-    fn plan(&mut self, after: Micros, what: Happening) {
+    fn plan(&mut self, after: Micros, what: SimEvent) {
         self.order += 1;
         self.planned.push(Reverse(Planned { at: self.now + after, order: self.order, what }));
     }
 
-    fn happen(&mut self, what: Happening) -> Result<(), Violation> {
+    fn happen(&mut self, what: SimEvent) -> Result<(), Violation> {
         match what {
-            Happening::Tick { place, life } => self.tick(place, life),
-            Happening::Arrives { from, to, life, frame } => self.arrives(from, to, life, frame),
-            Happening::Bulk { from, to, life, frame } => self.bulk(from, to, life, frame),
-            Happening::SendOn { from, life, to, turn } => self.send_on(from, life, to, turn),
-            Happening::LogDone { place, life } => self.log_done(place, life),
-            Happening::ApplyDone { place, life, job } => self.apply_done(place, life, job),
-            Happening::FlushDone { place, life } => self.flush_done(place, life),
-            Happening::Idle { place, life } => self.log_idle(place, life),
-            Happening::Start { place, life } if self.nodes[place].life == life => self.start_if_down(place),
-            Happening::Start { .. } => Ok(()),
-            Happening::Resume { place } => self.resume(place),
-            Happening::Client { client, turn } => self.client_turn(client, turn),
-            Happening::Request { place, life, ticket, asked } => self.request(place, life, ticket, asked),
-            Happening::Errand { round } => self.errand(round),
-            Happening::Retire { place, id } => self.retire(place, id),
-            Happening::Timeout { client, ticket } => self.client_timeout(client, ticket),
-            Happening::Watcher { watcher } => self.watcher_turn(watcher),
-            Happening::Review => self.review(),
-            Happening::Fault => self.fault(),
-            Happening::FaultEnds(end) => end(self),
+            SimEvent::Tick { slot, incarnation } => self.tick(slot, incarnation),
+            SimEvent::Arrives { from, to, incarnation, frame } => self.arrives(from, to, incarnation, frame),
+            SimEvent::Bulk { from, to, incarnation, frame } => self.bulk(from, to, incarnation, frame),
+            SimEvent::SendOn { from, incarnation, to, turn } => self.send_on(from, incarnation, to, turn),
+            SimEvent::LogDone { slot, incarnation } => self.log_done(slot, incarnation),
+            SimEvent::ApplyDone { slot, incarnation, job } => self.apply_done(slot, incarnation, job),
+            SimEvent::FlushDone { slot, incarnation } => self.flush_done(slot, incarnation),
+            SimEvent::Idle { slot, incarnation } => self.log_idle(slot, incarnation),
+            SimEvent::Start { slot, incarnation } if self.nodes[slot].incarnation == incarnation => {
+                self.start_if_down(slot)
+            }
+            SimEvent::Start { .. } => Ok(()),
+            SimEvent::Resume { slot } => self.resume(slot),
+            SimEvent::Client { client, turn } => self.client_turn(client, turn),
+            SimEvent::Request { slot, incarnation, ticket, delivered } => {
+                self.request(slot, incarnation, ticket, delivered)
+            }
+            SimEvent::OperatorTask { round } => self.task(round),
+            SimEvent::Retire { slot, id } => self.retire(slot, id),
+            SimEvent::Timeout { client, ticket } => self.client_timeout(client, ticket),
+            SimEvent::Watcher { watcher } => self.watcher_turn(watcher),
+            SimEvent::Review => self.review(),
+            SimEvent::Fault => self.fault(),
+            SimEvent::FaultEnds(end) => end(self),
         }
     }
 }

@@ -1,67 +1,68 @@
-//! Nodes: how they start and stop, their turns, and their messages to each other.
+//! The lifecycle of nodes, their turns, and their messages to each other.
 
 use super::*;
 
 impl World {
-    /// Starts the process at a place, if there should be one.
-    pub(super) fn start_if_down(&mut self, place: Place) -> Result<(), Violation> {
-        let node = &self.nodes[place];
-        if node.standing != Standing::Running || node.process.is_some() || self.absent.contains(&place) {
+    /// Starts the process in a slot, if there should be one.
+    pub(super) fn start_if_down(&mut self, slot: Slot) -> Result<(), Violation> {
+        let node = &self.nodes[slot];
+        if node.lifecycle != Lifecycle::Running || node.process.is_some() || self.absent.contains(&slot) {
             return Ok(());
         }
         if node.knows_removal {
             self.report.saw("removed node set its disk aside");
-            self.nodes[place].clear();
+            self.nodes[slot].clear();
             return Ok(());
         }
         let seed = self.random.draw();
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[slot];
         node.paused_until = 0;
-        let torn = match node.start(place, &self.settings, seed, self.now) {
+        let torn = match node.start(slot, &self.settings, seed, self.now) {
             Ok(torn) => torn,
-            Err(error) => return self.start_refused(place, error),
+            Err(error) => return self.start_refused(slot, error),
         };
-        let (id, life) = (node.id, node.life);
-        if self.rotten.remove(&place) {
+        let (id, incarnation) = (node.id, node.incarnation);
+        if self.corrupted.remove(&slot) {
             self.report.saw("rot that did no harm");
         }
         if torn > 0 {
             self.report.saw("torn tail");
         }
-        self.trace.line(self.now, format_args!("node {place} starts as {id}, life {life}, torn tail {torn}"));
-        if let Some(raft) = self.nodes[place].raft() {
+        self.trace
+            .line(self.now, format_args!("node {slot} starts as {id}, life {incarnation}, torn tail {torn}"));
+        if let Some(raft) = self.nodes[slot].raft() {
             self.oracle.disks.starts(raft)?;
         }
-        self.check_applied(place)?;
-        self.uneasy = true;
-        let interval = self.nodes[place].tick_interval();
-        self.plan(interval, Happening::Tick { place, life });
-        self.turn(place)
+        self.check_applied(slot)?;
+        self.connections_dirty = true;
+        let interval = self.nodes[slot].tick_interval();
+        self.plan(interval, SimEvent::Tick { slot, incarnation });
+        self.turn(slot)
     }
 
     /// Ends a process. Its clients lose their connections.
-    pub(super) fn stop_process(&mut self, place: Place) -> Result<(), Violation> {
-        self.uneasy = true;
-        let node = &mut self.nodes[place];
+    pub(super) fn stop_process(&mut self, slot: Slot) -> Result<(), Violation> {
+        self.connections_dirty = true;
+        let node = &mut self.nodes[slot];
         if let Some(process) = node.process.take() {
             let raft = process.engine.raft();
             node.last_membership = (raft.membership_index(), Arc::clone(raft.membership()));
         }
-        node.life += 1;
-        node.doomed = None;
-        for change in self.network.process_ended(place) {
+        node.incarnation += 1;
+        node.pending_crash = None;
+        for change in self.network.process_ended(slot) {
             self.connection_changed(change)?;
         }
-        self.connections_broke(place)
+        self.connections_broke(slot)
     }
 
-    pub(super) fn is_current(&self, place: Place, life: u64) -> bool {
-        self.nodes[place].life == life && self.nodes[place].process.is_some()
+    pub(super) fn is_current(&self, slot: Slot, incarnation: u64) -> bool {
+        self.nodes[slot].incarnation == incarnation && self.nodes[slot].process.is_some()
     }
 
     /// Postpones an event of a paused process. Returns the event if it is not postponed.
-    pub(super) fn postponed(&mut self, place: Place, what: Happening) -> Option<Happening> {
-        let until = self.nodes[place].paused_until;
+    pub(super) fn postponed(&mut self, slot: Slot, what: SimEvent) -> Option<SimEvent> {
+        let until = self.nodes[slot].paused_until;
         if until > self.now {
             let jitter = self.random.below(MILLI);
             self.plan(until - self.now + jitter, what);
@@ -70,38 +71,38 @@ impl World {
         Some(what)
     }
 
-    pub(super) fn process(&mut self, place: Place) -> &mut Process {
-        match &mut self.nodes[place].process {
+    pub(super) fn process(&mut self, slot: Slot) -> &mut Process {
+        match &mut self.nodes[slot].process {
             Some(process) => process,
             None => unreachable!("events of an ended process are void"),
         }
     }
 
-    pub(super) fn give(&mut self, place: Place, event: Event<Sim>) -> Result<(), Violation> {
-        let now_ms = self.nodes[place].clock_ms(self.now);
-        self.process(place).engine.handle(now_ms, event);
-        self.turn(place)
+    pub(super) fn give(&mut self, slot: Slot, event: Event<Sim>) -> Result<(), Violation> {
+        let now_ms = self.nodes[slot].clock_ms(self.now);
+        self.process(slot).engine.handle(now_ms, event);
+        self.turn(slot)
     }
 
-    pub(super) fn turn(&mut self, place: Place) -> Result<(), Violation> {
+    pub(super) fn turn(&mut self, slot: Slot) -> Result<(), Violation> {
         loop {
-            let effects = self.process(place).engine.finish();
+            let effects = self.process(slot).engine.finish();
             if effects.is_empty() {
                 break;
             }
             for effect in effects {
-                self.carry_out(place, effect)?;
+                self.carry_out(slot, effect)?;
             }
         }
-        self.look_at(place)?;
-        self.pump_log(place);
-        self.pump_apply(place);
+        self.check_node(slot)?;
+        self.pump_log(slot);
+        self.pump_apply(slot);
         Ok(())
     }
 
-    /// The checks of the oracle after each turn.
-    fn look_at(&mut self, place: Place) -> Result<(), Violation> {
-        let node = &mut self.nodes[place];
+    /// Runs the oracle's checks after a turn.
+    fn check_node(&mut self, slot: Slot) -> Result<(), Violation> {
+        let node = &mut self.nodes[slot];
         let Some(process) = &mut node.process else { return Ok(()) };
         let raft = process.engine.raft();
         let commit = raft.commit_index();
@@ -112,7 +113,7 @@ impl World {
         }
         let term = raft.term();
         if self.oracle.leads(node.id, raft)? {
-            self.trace.line(self.now, format_args!("node {place} leads term {term}"));
+            self.trace.line(self.now, format_args!("node {slot} leads term {term}"));
             self.report.saw("election won");
             if raft.membership().is_joint() {
                 self.report.saw("election won while joint");
@@ -122,25 +123,25 @@ impl World {
             self.oracle.disks.committed(raft, commit, &before)?;
         }
         if raft.membership().is_joint()
-            && let Some(time) = self.joint_doomed.take()
+            && let Some(time) = self.pending_joint_crash.take()
         {
             self.report.saw("leader down while joint");
             let power = self.random.chance(500);
-            self.ends_after(0, move |world| world.take_down(place, power, time))?;
+            self.ends_after(0, move |world| world.take_down(slot, power, time))?;
         }
         Ok(())
     }
 
-    pub(super) fn tick(&mut self, place: Place, life: u64) -> Result<(), Violation> {
-        if !self.is_current(place, life) {
+    pub(super) fn tick(&mut self, slot: Slot, incarnation: u64) -> Result<(), Violation> {
+        if !self.is_current(slot, incarnation) {
             return Ok(());
         }
-        let Some(Happening::Tick { .. }) = self.postponed(place, Happening::Tick { place, life }) else {
+        let Some(SimEvent::Tick { .. }) = self.postponed(slot, SimEvent::Tick { slot, incarnation }) else {
             return Ok(());
         };
-        let interval = self.nodes[place].tick_interval();
-        self.plan(interval, Happening::Tick { place, life });
-        let now_ms = self.nodes[place].clock_ms(self.now);
+        let interval = self.nodes[slot].tick_interval();
+        self.plan(interval, SimEvent::Tick { slot, incarnation });
+        let now_ms = self.nodes[slot].clock_ms(self.now);
         let has_passed = |interval_ms: u64| now_ms % interval_ms < node::TICK_MS;
         let due = [
             (has_passed(RENEWAL_INTERVAL_MS), ApplyJob::RenewView),
@@ -148,30 +149,30 @@ impl World {
             (has_passed(BACKUP_INTERVAL_MS), ApplyJob::FlushAll),
         ];
         for (_, job) in due.into_iter().filter(|(is_due, _)| *is_due) {
-            self.process(place).apply_queue.push(job);
+            self.process(slot).apply_queue.push(job);
         }
         if has_passed(PROBE_INTERVAL_MS) {
-            let took_ms = self.nodes[place].disk_delay.0 / MILLI;
-            self.process(place).engine.handle(now_ms, Event::DiskProbed { took_ms });
+            let took_ms = self.nodes[slot].disk_delay.0 / MILLI;
+            self.process(slot).engine.handle(now_ms, Event::DiskProbed { took_ms });
         }
-        if let Some(space) = self.nodes[place].space() {
-            self.process(place).engine.handle(now_ms, Event::Space(space));
+        if let Some(space) = self.nodes[slot].space() {
+            self.process(slot).engine.handle(now_ms, Event::Space(space));
         }
-        self.give(place, Event::Tick)
+        self.give(slot, Event::Tick)
     }
 
     pub(super) fn arrives(
         &mut self,
         from: NodeId,
-        to: Place,
-        life: u64,
+        to: Slot,
+        incarnation: u64,
         frame: Bytes,
     ) -> Result<(), Violation> {
-        if !self.is_current(to, life) {
+        if !self.is_current(to, incarnation) {
             return Ok(());
         }
-        let Some(Happening::Arrives { frame, .. }) =
-            self.postponed(to, Happening::Arrives { from, to, life, frame })
+        let Some(SimEvent::Arrives { frame, .. }) =
+            self.postponed(to, SimEvent::Arrives { from, to, incarnation, frame })
         else {
             return Ok(());
         };
@@ -183,57 +184,61 @@ impl World {
         self.give(to, Event::Message { from, message })
     }
 
-    pub(super) fn carry_out(&mut self, place: Place, effect: Effect<Sim>) -> Result<(), Violation> {
+    pub(super) fn carry_out(&mut self, slot: Slot, effect: Effect<Sim>) -> Result<(), Violation> {
         match effect {
-            Effect::Send { to, message } => self.send(place, to, message),
-            Effect::Log(job) => self.log_begins(place, job),
+            Effect::Send { to, message } => self.send(slot, to, message),
+            Effect::Log(job) => self.log_begins(slot, job),
             Effect::Apply(committed) => {
-                let id = self.nodes[place].id;
+                let id = self.nodes[slot].id;
                 self.oracle.committed(id, committed.iter().map(|committed| &committed.entry))?;
-                self.apply(place, committed.into())
+                self.apply(slot, committed.into())
             }
             Effect::AnswerWrite(ticket, answer) => self.write_answered(ticket, answer),
-            Effect::AnswerRead(ticket, answer) => self.read_answered(place, ticket, answer),
+            Effect::AnswerRead(ticket, answer) => self.read_answered(slot, ticket, answer),
             Effect::AnswerAdmin(ticket, answer) => self.admin_answered(ticket, answer),
             Effect::SetPeers(peers) => {
-                self.uneasy = true;
-                self.process(place).peers = Some(peers.into_iter().map(|(id, _)| id).collect());
+                self.connections_dirty = true;
+                self.process(slot).peers = Some(peers.into_iter().map(|(id, _)| id).collect());
                 Ok(())
             }
             Effect::SetRemoved(nodes) => {
-                self.uneasy = true;
-                self.process(place).refuses = nodes.into_iter().collect();
+                self.connections_dirty = true;
+                self.process(slot).refuses = nodes.into_iter().collect();
                 Ok(())
             }
-            Effect::Removed { returned } => self.removal_known(place, returned),
+            Effect::Removed { returned } => self.removal_known(slot, returned),
             Effect::BeginSnapshot { to } => {
-                self.process(place).apply_queue.push(ApplyJob::BeginSnapshot { to });
+                self.process(slot).apply_queue.push(ApplyJob::BeginSnapshot { to });
                 Ok(())
             }
-            Effect::StreamSnapshot { to, term, meta } => self.stream(place, to, term, meta),
+            Effect::StreamSnapshot { to, term, meta } => self.stream(slot, to, term, meta),
             Effect::DropSnapshot { to } => {
-                self.process(place).outgoing.remove(&to);
+                self.process(slot).outgoing.remove(&to);
                 Ok(())
             }
             Effect::AnswerOffer { from, offer, decision } => {
                 self.trace.line(
                     self.now,
                     format_args!(
-                        "node {place} is offered a snapshot of {} by {from}: {decision:?}",
+                        "node {slot} is offered a snapshot of {} by {from}: {decision:?}",
                         offer.meta.index
                     ),
                 );
                 let id = offer.id;
                 match decision {
                     OfferDecision::Accept => {
-                        if self.nodes[place].doomed.is_none() && !self.calm && self.random.chance(150) {
+                        if self.nodes[slot].pending_crash.is_none()
+                            && !self.faults_ended
+                            && self.random.chance(150)
+                        {
                             let (power, time) = (self.random.chance(700), self.random.below(3 * SECOND));
-                            self.nodes[place].doomed = Some(Doom { power, time, at: Moment::Install });
+                            self.nodes[slot].pending_crash =
+                                Some(PendingCrash { power, time, at: Moment::Install });
                         }
-                        self.process(place).apply_queue.push(ApplyJob::ReceiveSnapshot { from, offer });
+                        self.process(slot).apply_queue.push(ApplyJob::ReceiveSnapshot { from, offer });
                     }
-                    OfferDecision::Held => self.say(place, from, snapshot_frame::Answer::Installed { id }),
-                    OfferDecision::Refuse => self.say(place, from, snapshot_frame::Answer::Refused { id }),
+                    OfferDecision::Held => self.say(slot, from, snapshot_frame::Answer::Installed { id }),
+                    OfferDecision::Refuse => self.say(slot, from, snapshot_frame::Answer::Refused { id }),
                 }
                 Ok(())
             }
@@ -244,33 +249,33 @@ impl World {
         }
     }
 
-    pub(super) fn place_of(&self, id: NodeId) -> Option<Place> {
+    pub(super) fn slot_of(&self, id: NodeId) -> Option<Slot> {
         self.nodes.iter().position(|node| node.id == id && id != NodeId(0))
     }
 
-    /// Tells an engine that a message never left, in a later turn, as in production: by then, it may have heard that the connection is
-    /// gone. If it were told at once, it could try again without end, while no time passes.
+    /// Reports an unsent message to its engine in a later turn, as in production, where the engine may learn first that the
+    /// connection is gone. An immediate report could make the engine retry forever while no time passes.
     fn tell_not_sent(
         &mut self,
         after: Micros,
-        (place, life): (Place, u64),
+        (slot, incarnation): (Slot, u64),
         to: NodeId,
         message: PeerMessage,
     ) -> Result<(), Violation> {
         self.ends_after(after, move |world| {
-            if !world.is_current(place, life) {
+            if !world.is_current(slot, incarnation) {
                 return Ok(());
             }
-            match world.nodes[place].paused_until.saturating_sub(world.now) {
-                0 => world.give(place, Event::NotSent { to, message }),
-                pause => world.tell_not_sent(pause, (place, life), to, message),
+            match world.nodes[slot].paused_until.saturating_sub(world.now) {
+                0 => world.give(slot, Event::NotSent { to, message }),
+                pause => world.tell_not_sent(pause, (slot, incarnation), to, message),
             }
         })
     }
 
-    pub(super) fn send(&mut self, place: Place, to: NodeId, message: PeerMessage) -> Result<(), Violation> {
+    pub(super) fn send(&mut self, slot: Slot, to: NodeId, message: PeerMessage) -> Result<(), Violation> {
         if let PeerMessage::Raft(raft) = &message
-            && let Some(sender) = self.nodes[place].raft()
+            && let Some(sender) = self.nodes[slot].raft()
         {
             let votes = self.oracle.disks.sends(sender, raft)?;
             let moment = match raft.body {
@@ -278,16 +283,16 @@ impl World {
                 Body::AppendAccepted { .. } => Some(Moment::Acknowledgement),
                 _ => None,
             };
-            let doomed = self.nodes[place].doomed.take_if(|doom| Some(doom.at) == moment);
-            if let Some(doom) = doomed {
+            let pending_crash = self.nodes[slot].pending_crash.take_if(|crash| Some(crash.at) == moment);
+            if let Some(crash) = pending_crash {
                 self.report.saw(if votes {
                     "down just after a vote"
                 } else {
                     "down just after an acknowledgement"
                 });
-                let life = self.nodes[place].life;
-                self.ends_after(0, move |world| match world.nodes[place].life == life {
-                    true => world.trigger_doom(place, doom),
+                let incarnation = self.nodes[slot].incarnation;
+                self.ends_after(0, move |world| match world.nodes[slot].incarnation == incarnation {
+                    true => world.trigger_crash(slot, crash),
                     false => Ok(()),
                 })?;
             }
@@ -295,20 +300,20 @@ impl World {
         if matches!(message, PeerMessage::Forward { .. }) {
             self.report.saw("write forwarded");
         }
-        let Some(target) = self.place_of(to) else { return Ok(()) };
-        match self.network.send(place, target, &message, self.now) {
+        let Some(target) = self.slot_of(to) else { return Ok(()) };
+        match self.network.send(slot, target, &message, self.now) {
             Some(arrivals) => {
                 if arrivals.is_empty() {
                     self.report.saw("message lost");
                 }
-                let (from, life) = (self.nodes[place].id, self.nodes[target].life);
+                let (from, incarnation) = (self.nodes[slot].id, self.nodes[target].incarnation);
                 let frame = message::encode(&message);
                 for at in arrivals {
-                    let arrives = Happening::Arrives { from, to: target, life, frame: frame.clone() };
+                    let arrives = SimEvent::Arrives { from, to: target, incarnation, frame: frame.clone() };
                     self.plan(at - self.now, arrives);
                 }
             }
-            None => self.tell_not_sent(TURN, (place, self.nodes[place].life), to, message)?,
+            None => self.tell_not_sent(TURN, (slot, self.nodes[slot].incarnation), to, message)?,
         }
         Ok(())
     }

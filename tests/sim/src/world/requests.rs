@@ -1,4 +1,4 @@
-//! The clients' requests and answers, and what clients do without an answer.
+//! Client requests: delivery, responses, timeouts and retries.
 
 use super::super::clients::NAMES;
 use super::*;
@@ -12,29 +12,29 @@ use balsa_store::View;
 use balsa_store::command::{Command, Forbidden};
 use std::time::{Duration, Instant};
 
-/// A request that reaches a node, perhaps after its client has given up.
-pub(super) enum Asked {
+/// A request that reaches a node, possibly after its client has timed out.
+pub(super) enum Delivered {
     Write(Box<Command>),
     Read,
     StaleRead(Bytes),
 }
 
-/// The least number of operations in an hour.
+/// The minimum number of operations in an hour.
 const OPERATIONS_AN_HOUR: u64 = 13_000;
 const HOUR: Micros = 3_600 * SECOND;
 
-/// How an attempt ended without an answer from the log.
-enum Ending {
+/// The way in which an attempt failed.
+enum AttemptError {
     /// A node returned an error with this code. The outcome applies only to writes.
     Failed(Code, Outcome),
     /// There was no connection.
     NotSent,
-    /// It was sent, but there was no answer.
+    /// The request was sent, but there was no response.
     Broken,
 }
 
-/// Judges a write as a node does on its arrival, by the node's roles, and writes into it who asks.
-fn judged(command: Command, name: &str, view: &View) -> Result<Command, Forbidden> {
+/// Authorizes a write against the node's current roles, as a node does on arrival, and adds the caller to the command.
+fn authorize(command: Command, name: &str, view: &View) -> Result<Command, Forbidden> {
     let judged_at = view.position().access;
     if let Some(operation) = &command.operation {
         view.access().rights_of(name).judge(operation)?;
@@ -44,56 +44,56 @@ fn judged(command: Command, name: &str, view: &View) -> Result<Command, Forbidde
 }
 
 impl World {
-    /// The simulated time as an `Instant`, for code that uses `Instant`.
+    /// Returns the simulated time as an `Instant`.
     fn instant(&self) -> Instant {
         self.epoch + Duration::from_micros(self.now)
     }
 
-    pub(super) fn is_rush(&self) -> bool {
-        self.now < self.rush_until
+    pub(super) fn is_burst(&self) -> bool {
+        self.now < self.burst_until
     }
 
-    /// After long outages, or with slow clients, an hour would have little work. Clients make up for it once they get
-    /// answers.
+    /// Returns whether the run has completed too few operations so far, after long outages or with slow clients. Clients
+    /// then speed up.
     fn is_behind(&self) -> bool {
         self.report.operations * HOUR < self.now * OPERATIONS_AN_HOUR
     }
 
-    /// A client starts an operation, or retries the current one.
+    /// Starts a client's next operation, or retries its current one.
     pub(super) fn client_turn(&mut self, client: usize, turn: u64) -> Result<(), Violation> {
         if self.clients[client].turn != turn {
-            return Ok(()); // it was hurried, so this turn is void
+            return Ok(()); // this turn was rescheduled
         }
-        if self.clients[client].under_way.is_none() {
-            if self.quiet || self.got_on.is_done(client) {
+        if self.clients[client].in_flight.is_none() {
+            if self.quiet || self.liveness.is_done(client) {
                 return Ok(());
             }
             self.begin(client);
         }
-        let (places, instant) = (self.nodes.len(), self.instant());
-        let place = self.clients[client].choose(places, instant);
+        let (slots, instant) = (self.nodes.len(), self.instant());
+        let slot = self.clients[client].choose(slots, instant);
         self.next_ticket += 1;
         let ticket = self.next_ticket;
-        let Some(under_way) = &mut self.clients[client].under_way else { return Ok(()) };
-        (under_way.place, under_way.ticket) = (place, ticket);
-        under_way.attempts += 1;
-        self.oracle.tried_again(under_way.operation);
-        if self.nodes[place].process.is_none() {
-            return self.attempt_ended(client, Ending::NotSent);
+        let Some(in_flight) = &mut self.clients[client].in_flight else { return Ok(()) };
+        (in_flight.slot, in_flight.ticket) = (slot, ticket);
+        in_flight.attempts += 1;
+        self.oracle.tried_again(in_flight.operation);
+        if self.nodes[slot].process.is_none() {
+            return self.attempt_ended(client, AttemptError::NotSent);
         }
         self.tickets.insert(ticket, client);
         let style = self.clients[client].style;
-        let Some(under_way) = &self.clients[client].under_way else { return Ok(()) };
-        let asked = match &under_way.ask {
-            Ask::Write(operation) => Asked::Write(Box::new(under_way.command(style, operation))),
-            Ask::Read(_) => Asked::Read,
-            Ask::StaleRead(key) => Asked::StaleRead(key.clone()),
+        let Some(in_flight) = &self.clients[client].in_flight else { return Ok(()) };
+        let delivered = match &in_flight.request {
+            Request::Write(operation) => Delivered::Write(Box::new(in_flight.command(style, operation))),
+            Request::Read(_) => Delivered::Read,
+            Request::StaleRead(key) => Delivered::StaleRead(key.clone()),
         };
-        let life = self.nodes[place].life;
+        let incarnation = self.nodes[slot].incarnation;
         let delay = self.random.between(30, 400);
-        self.plan(delay, Happening::Request { place, life, ticket, asked });
-        let patience = self.random.between(self.patience / 2, self.patience);
-        self.plan(patience, Happening::Timeout { client, ticket });
+        self.plan(delay, SimEvent::Request { slot, incarnation, ticket, delivered });
+        let attempt_timeout = self.random.between(self.attempt_timeout / 2, self.attempt_timeout);
+        self.plan(attempt_timeout, SimEvent::Timeout { client, ticket });
         Ok(())
     }
 
@@ -105,93 +105,96 @@ impl World {
             Style::Session(group) => self.sessions[group].clone(),
             _ => None,
         };
-        let wanted = self.got_on.wanted(client, operation);
-        let under_way = self.clients[client].next(operation, wanted, session.as_ref(), deadline);
-        let (key, repeatable) = match &under_way.ask {
-            Ask::Read(key) | Ask::StaleRead(key) => (Some(key.clone()), true),
-            Ask::Write(_) => (None, self.clients[client].style != Style::Plain),
+        let wanted = self.liveness.wanted(client, operation);
+        let in_flight = self.clients[client].next(operation, wanted, session.as_ref(), deadline);
+        let (key, repeatable) = match &in_flight.request {
+            Request::Read(key) | Request::StaleRead(key) => (Some(key.clone()), true),
+            Request::Write(_) => (None, self.clients[client].style != Style::Plain),
         };
-        self.trace.line(self.now, format_args!("client {client} begins {operation}: {:?}", under_way.ask));
+        self.trace
+            .line(self.now, format_args!("client {client} begins {operation}: {:?}", in_flight.request));
         self.oracle.begin(operation, key, repeatable);
-        self.clients[client].under_way = Some(under_way);
+        self.clients[client].in_flight = Some(in_flight);
     }
 
-    /// An attempt reaches its node.
+    /// Delivers an attempt to its node.
     pub(super) fn request(
         &mut self,
-        place: Place,
-        life: u64,
+        slot: Slot,
+        incarnation: u64,
         ticket: u64,
-        asked: Asked,
+        delivered: Delivered,
     ) -> Result<(), Violation> {
-        if !self.is_current(place, life) {
+        if !self.is_current(slot, incarnation) {
             return Ok(()); // the client was told when the process ended
         }
-        let Some(Happening::Request { asked, .. }) =
-            self.postponed(place, Happening::Request { place, life, ticket, asked })
+        let Some(SimEvent::Request { delivered, .. }) =
+            self.postponed(slot, SimEvent::Request { slot, incarnation, ticket, delivered })
         else {
             return Ok(());
         };
-        let deadline_ms = self.nodes[place].clock_ms(self.now) + DEADLINE_MS;
-        match asked {
-            Asked::Write(command) => {
+        let deadline_ms = self.nodes[slot].clock_ms(self.now) + DEADLINE_MS;
+        match delivered {
+            Delivered::Write(command) => {
                 if !self.tickets.contains_key(&ticket) {
                     self.report.saw("write arrived late");
                 }
                 let (repeatable, name) = (command.request.is_some(), self.name_of(ticket));
-                let command = match judged(*command, name, &self.process(place).reader.view()) {
+                let command = match authorize(*command, name, &self.process(slot).reader.view()) {
                     Ok(command) => command::encode(&command),
                     Err(_) => {
                         let Some(client) = self.tickets.remove(&ticket) else { return Ok(()) };
                         self.report.saw("write forbidden on arrival");
                         self.report.operations += 1;
                         // The client crate reads all access errors as `Code::Other`.
-                        return self.attempt_ended(client, Ending::Failed(Code::Other, Outcome::NotApplied));
+                        return self
+                            .attempt_ended(client, AttemptError::Failed(Code::Other, Outcome::NotApplied));
                     }
                 };
-                self.give(place, Event::Write { ticket, command, repeatable, deadline_ms })
+                self.give(slot, Event::Write { ticket, command, repeatable, deadline_ms })
             }
-            Asked::Read => self.give(place, Event::Read { ticket, deadline_ms }),
-            Asked::StaleRead(key) => {
-                let view = self.process(place).reader.view();
-                self.oracle.value_is_right(&key, &view)?;
+            Delivered::Read => self.give(slot, Event::Read { ticket, deadline_ms }),
+            Delivered::StaleRead(key) => {
+                let view = self.process(slot).reader.view();
+                self.oracle.check_value(&key, &view)?;
                 self.report.saw("stale read");
-                if self.oracle.past_is_right(&key, &view)? {
+                if self.oracle.check_history(&key, &view)? {
                     self.report.saw("read of the past");
                 }
                 if let Some(client) = self.tickets.remove(&ticket) {
-                    self.completed(client, place);
+                    self.completed(client, slot);
                 }
                 Ok(())
             }
         }
     }
 
-    /// Whom a ticket's client claims to be. Once the faults have ended, all are administrators, so that all can get on.
+    /// Returns the caller of a ticket. After the faults have ended, every client is the administrator, so that all can make
+    /// progress.
     fn name_of(&self, ticket: u64) -> &'static str {
         match self.tickets.get(&ticket) {
-            _ if self.calm => "root",
+            _ if self.faults_ended => "root",
             Some(client) => self.clients[*client].name,
             None => NAMES[0],
         }
     }
 
-    /// The client gets no answer in time, for example because its node is paused.
+    /// Times out an attempt, for example because its node is paused.
     pub(super) fn client_timeout(&mut self, client: usize, ticket: u64) -> Result<(), Violation> {
         if self.tickets.remove(&ticket).is_some() {
             self.report.saw("client timeout");
-            return self.attempt_ended(client, Ending::Broken);
+            return self.attempt_ended(client, AttemptError::Broken);
         }
         Ok(())
     }
 
-    /// A process has ended: clients that waited for it learn that their connection broke.
-    pub(super) fn connections_broke(&mut self, place: Place) -> Result<(), Violation> {
+    /// Fails the attempts that were waiting for a process that has ended.
+    pub(super) fn connections_broke(&mut self, slot: Slot) -> Result<(), Violation> {
         for client in 0..self.clients.len() {
-            let waits = self.clients[client].under_way.as_ref().filter(|under_way| under_way.place == place);
-            let ticket = waits.map(|under_way| under_way.ticket);
+            let waits = self.clients[client].in_flight.as_ref().filter(|in_flight| in_flight.slot == slot);
+            let ticket = waits.map(|in_flight| in_flight.ticket);
             if ticket.is_some_and(|ticket| self.tickets.remove(&ticket).is_some()) {
-                self.attempt_ended(client, Ending::Broken)?;
+                self.attempt_ended(client, AttemptError::Broken)?;
             }
         }
         Ok(())
@@ -203,9 +206,9 @@ impl World {
         answer: Result<Reply, WriteError>,
     ) -> Result<(), Violation> {
         let Some(client) = self.tickets.remove(&ticket) else { return Ok(()) };
-        let Some(under_way) = &self.clients[client].under_way else { return Ok(()) };
-        let (operation, attempts, place) = (under_way.operation, under_way.attempts, under_way.place);
-        let opens = under_way.opens;
+        let Some(in_flight) = &self.clients[client].in_flight else { return Ok(()) };
+        let (operation, attempts, slot) = (in_flight.operation, in_flight.attempts, in_flight.slot);
+        let opens = in_flight.opens;
         let reply = match answer {
             Ok(reply) => reply,
             Err(error) => {
@@ -216,14 +219,14 @@ impl World {
                     self.oracle.write_failed(operation, &error)?;
                 }
                 let (code, outcome) = classify_write(&error);
-                return self.attempt_ended(client, Ending::Failed(code, outcome));
+                return self.attempt_ended(client, AttemptError::Failed(code, outcome));
             }
         };
         self.oracle.write_answered(operation, &reply)?;
         if !matches!(reply.answer, Some(Answer::SessionOpened(_))) {
-            self.got_on.wrote(client, operation);
+            self.liveness.wrote(client, operation);
         }
-        if let Some(time) = self.all_doomed.take() {
+        if let Some(time) = self.pending_crash_of_all.take() {
             self.report.saw("all down just after an answer");
             self.report.faults[Fault::PowerLossOfAll(time).kind()] += 1;
             self.ends_after(0, move |world| world.take_all_down(time))?;
@@ -231,11 +234,13 @@ impl World {
         match &reply.answer {
             Some(Answer::SessionExpired(_)) => {
                 self.report.saw("session expired");
-                return self.attempt_ended(client, Ending::Failed(Code::SessionExpired, Outcome::Unknown));
+                return self
+                    .attempt_ended(client, AttemptError::Failed(Code::SessionExpired, Outcome::Unknown));
             }
             Some(Answer::ReplyTableFull(_)) => {
                 self.report.saw("reply table full");
-                return self.attempt_ended(client, Ending::Failed(Code::ReplyTableFull, Outcome::NotApplied));
+                return self
+                    .attempt_ended(client, AttemptError::Failed(Code::ReplyTableFull, Outcome::NotApplied));
             }
             Some(Answer::SessionOpened(opened)) => {
                 if let Some(group) = opens {
@@ -247,8 +252,8 @@ impl World {
             Some(Answer::AccessChanged(_)) => self.report.saw("role changed"),
             Some(answer) if answer.is_refusal() => self.report.saw("lease, lock or transaction refused"),
             Some(answer) => {
-                if let Some(under_way) = &self.clients[client].under_way
-                    && let Ask::Write(operation) = &under_way.ask
+                if let Some(in_flight) = &self.clients[client].in_flight
+                    && let Request::Write(operation) = &in_flight.request
                 {
                     let operation = operation.clone();
                     self.clients[client].note(&operation, answer);
@@ -257,76 +262,76 @@ impl World {
             _ => {}
         }
         self.trace.line(self.now, format_args!("client {client} hears that {operation} is done: {reply:?}"));
-        self.completed(client, place);
+        self.completed(client, slot);
         Ok(())
     }
 
     pub(super) fn read_answered(
         &mut self,
-        place: Place,
+        slot: Slot,
         ticket: u64,
         confirmed: Result<(), ReadError>,
     ) -> Result<(), Violation> {
-        if self.proof_answered(place, ticket, &confirmed)? {
+        if self.confirmation_finished(slot, ticket, &confirmed)? {
             return Ok(());
         }
         let Some(client) = self.tickets.remove(&ticket) else { return Ok(()) };
-        let Some(under_way) = &self.clients[client].under_way else { return Ok(()) };
-        let operation = under_way.operation;
+        let Some(in_flight) = &self.clients[client].in_flight else { return Ok(()) };
+        let operation = in_flight.operation;
         if let Err(error) = confirmed {
             self.report.saw("read not confirmed");
-            return self.attempt_ended(client, Ending::Failed(read_code(&error), Outcome::NotApplied));
+            return self.attempt_ended(client, AttemptError::Failed(read_code(&error), Outcome::NotApplied));
         }
-        let view = self.process(place).reader.view();
+        let view = self.process(slot).reader.view();
         self.oracle.read_served(operation, &view)?;
-        self.got_on.read(client, operation);
+        self.liveness.read(client, operation);
         let at = view.applied_index();
         self.trace.line(self.now, format_args!("client {client} hears {operation}: read at {at}"));
-        self.completed(client, place);
+        self.completed(client, slot);
         Ok(())
     }
 
-    fn completed(&mut self, client: usize, place: Place) {
+    fn completed(&mut self, client: usize, slot: Slot) {
         self.report.operations += 1;
-        let leader = self.nodes[place].raft().and_then(|raft| raft.leader());
-        let hint = leader.and_then(|leader| self.place_of(leader)).map(address_of);
+        let leader = self.nodes[slot].raft().and_then(|raft| raft.leader());
+        let hint = leader.and_then(|leader| self.slot_of(leader)).map(address_of);
         let instant = self.instant();
         let endpoints = &mut self.clients[client].endpoints;
-        endpoints.answered(&address_of(place), hint.as_deref(), instant);
+        endpoints.answered(&address_of(slot), hint.as_deref(), instant);
         self.finished(client);
     }
 
     fn finished(&mut self, client: usize) {
-        self.clients[client].under_way = None;
+        self.clients[client].in_flight = None;
         self.next_turn(client);
     }
 
-    /// An idle client will start something after a pause.
+    /// Schedules an idle client's next operation.
     pub(super) fn next_turn(&mut self, client: usize) {
-        let hurried = self.is_rush() || self.is_behind();
-        let pause = self.clients[client].pause(hurried);
+        let in_burst = self.is_burst() || self.is_behind();
+        let pause = self.clients[client].pause(in_burst);
         self.clients[client].turn += 1;
         let turn = self.clients[client].turn;
-        self.plan(pause, Happening::Client { client, turn });
+        self.plan(pause, SimEvent::Client { client, turn });
     }
 
-    /// An attempt ended without an answer from the log: the production client's logic decides what to do next.
-    fn attempt_ended(&mut self, client: usize, ending: Ending) -> Result<(), Violation> {
+    /// Passes a failed attempt to the production retry logic, and carries out its decision.
+    fn attempt_ended(&mut self, client: usize, ending: AttemptError) -> Result<(), Violation> {
         let (instant, random) = (self.instant(), self.clients[client].draw());
-        let Some(under_way) = &mut self.clients[client].under_way else { return Ok(()) };
-        let (operation, place) = (under_way.operation, under_way.place);
-        let writes = matches!(under_way.ask, Ask::Write(_));
+        let Some(in_flight) = &mut self.clients[client].in_flight else { return Ok(()) };
+        let (operation, slot) = (in_flight.operation, in_flight.slot);
+        let writes = matches!(in_flight.request, Request::Write(_));
         let attempt = match ending {
-            Ending::Failed(code, outcome) => {
+            AttemptError::Failed(code, outcome) => {
                 let problem = Problem::new(code, code.title().to_owned());
                 Attempt::Problem(Box::new(Problem { outcome: writes.then_some(outcome), ..problem }))
             }
-            Ending::NotSent => Attempt::NotSent(Cause::Deadline),
-            Ending::Broken => Attempt::Broken(Cause::Deadline),
+            AttemptError::NotSent => Attempt::NotSent(Cause::Deadline),
+            AttemptError::Broken => Attempt::Broken(Cause::Deadline),
         };
-        let mut step = under_way.retry_state.next_step(attempt, random);
-        if self.now >= under_way.deadline && matches!(step, Step::Retry { .. } | Step::NewSession) {
-            let (outcome, cause) = under_way.retry_state.at_deadline();
+        let mut step = in_flight.retry_state.next_step(attempt, random);
+        if self.now >= in_flight.deadline && matches!(step, Step::Retry { .. } | Step::NewSession) {
+            let (outcome, cause) = in_flight.retry_state.at_deadline();
             step = Step::Fail { outcome, cause };
         }
         match step {
@@ -334,17 +339,17 @@ impl World {
             Step::Retry { wait, endpoint } => {
                 match endpoint {
                     EndpointFault::Failed => {
-                        self.clients[client].endpoints.failed(&address_of(place), instant)
+                        self.clients[client].endpoints.failed(&address_of(slot), instant)
                     }
-                    EndpointFault::Declined => self.clients[client].endpoints.declined(&address_of(place)),
+                    EndpointFault::Declined => self.clients[client].endpoints.declined(&address_of(slot)),
                 }
                 self.report.saw("client retry");
                 let wait = wait.as_micros() as Micros;
                 let turn = self.clients[client].turn;
-                self.plan(wait.max(MILLI), Happening::Client { client, turn });
+                self.plan(wait.max(MILLI), SimEvent::Client { client, turn });
             }
             Step::NewSession => {
-                // Nothing was sent in the old session. The group opens a new one, and this write is given up.
+                // Nothing was applied in the old session. The group opens a new one, and this write is abandoned.
                 self.forget_session(client);
                 self.oracle.denied(operation, "session expired")?;
                 self.finished(client);
@@ -374,8 +379,8 @@ impl World {
 
     /// Forgets the session of a client's group, unless the group already has a new one.
     fn forget_session(&mut self, client: usize) {
-        let Some(under_way) = &self.clients[client].under_way else { return };
-        let gone = under_way.place_in_session.as_ref().map(|place| place.session());
+        let Some(in_flight) = &self.clients[client].in_flight else { return };
+        let gone = in_flight.session_ticket.as_ref().map(|ticket| ticket.session());
         if let Style::Session(group) = self.clients[client].style
             && self.sessions[group].as_ref().map(|session| session.number()) == gone
         {

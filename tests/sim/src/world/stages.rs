@@ -1,187 +1,183 @@
-//! The stages next to the engines: writing the log, applying, flushing.
+//! The stages around each engine: log writes, apply and flush.
 
 use super::*;
 
 impl World {
-    /// The engine gives its log a job.
-    pub(super) fn log_begins(&mut self, place: Place, job: LogJob) -> Result<(), Violation> {
-        let id = self.nodes[place].id;
+    /// Submits a job from the engine to its log.
+    pub(super) fn log_begins(&mut self, slot: Slot, job: LogJob) -> Result<(), Violation> {
+        let id = self.nodes[slot].id;
         self.oracle.log_begins(id, &job);
-        if let (LogJob::Persist { entries, .. }, Some(raft)) = (&job, self.nodes[place].raft()) {
+        if let (LogJob::Persist { entries, .. }, Some(raft)) = (&job, self.nodes[slot].raft()) {
             let before = entries.first().and_then(|first| raft.term_at(Index(first.index.0 - 1)));
-            let clock_ms = self.nodes[place].clock_ms(self.now);
+            let clock_ms = self.nodes[slot].clock_ms(self.now);
             self.oracle.logs.appends(id, clock_ms, before, entries)?;
-            self.oracle.logs.membership_is_right(raft)?;
+            self.oracle.logs.check_membership(raft)?;
         }
-        self.process(place).log_queue.push_back(job);
+        self.process(slot).log_queue.push_back(job);
         Ok(())
     }
 
-    pub(super) fn pump_log(&mut self, place: Place) {
-        let node = &mut self.nodes[place];
+    pub(super) fn pump_log(&mut self, slot: Slot) {
+        let node = &mut self.nodes[slot];
         let Some(process) = &mut node.process else { return };
         if process.log_running.is_empty() && !process.log_queue.is_empty() {
             process.log_running = std::mem::take(&mut process.log_queue);
             let (low, high) = node.disk_delay;
-            let (delay, life) = (self.random.between(low, high), node.life);
-            self.plan(delay, Happening::LogDone { place, life });
+            let (delay, incarnation) = (self.random.between(low, high), node.incarnation);
+            self.plan(delay, SimEvent::LogDone { slot, incarnation });
         }
     }
 
-    pub(super) fn log_done(&mut self, place: Place, life: u64) -> Result<(), Violation> {
-        if !self.is_current(place, life) {
+    pub(super) fn log_done(&mut self, slot: Slot, incarnation: u64) -> Result<(), Violation> {
+        if !self.is_current(slot, incarnation) {
             return Ok(());
         }
-        let Some(_) = self.postponed(place, Happening::LogDone { place, life }) else { return Ok(()) };
-        let doomed = self.nodes[place].doomed.take_if(|doom| doom.at == Moment::Write);
-        if let Some(doom) = doomed {
-            return self.trigger_doom(place, doom);
+        let Some(_) = self.postponed(slot, SimEvent::LogDone { slot, incarnation }) else { return Ok(()) };
+        let pending_crash = self.nodes[slot].pending_crash.take_if(|crash| crash.at == Moment::Write);
+        if let Some(crash) = pending_crash {
+            return self.trigger_crash(slot, crash);
         }
-        let process = self.process(place);
+        let process = self.process(slot);
         let mut jobs = std::mem::take(&mut process.log_running);
         if jobs.len() > 1 {
             self.report.saw("writes to the log in one");
         }
         let all = jobs.clone();
-        match self.process(place).log.run(&mut jobs) {
+        match self.process(slot).log.run(&mut jobs) {
             Ok(Progress { durable, full }) => {
-                let id = self.nodes[place].id;
+                let id = self.nodes[slot].id;
                 let done =
                     |job: &&LogJob| matches!(job, LogJob::Persist { token, .. } if Some(*token) <= durable);
                 all.iter().filter(done).for_each(|job| self.oracle.disks.ends(id, job));
-                self.trace.mark(self.now, 1 << 50 | place as u64);
+                self.trace.mark(self.now, 1 << 50 | slot as u64);
                 // In production, a separate thread creates the next segment, perhaps late or never.
-                if !full && let Err(error) = self.make_next_segment(place) {
-                    return self.disk_failed(place, &error);
+                if !full && let Err(error) = self.make_next_segment(slot) {
+                    return self.disk_failed(slot, &error);
                 }
                 if full {
                     self.report.saw("write waits for a full disk");
-                    self.process(place).log_running = jobs;
-                    self.plan(100 * MILLI, Happening::LogDone { place, life });
+                    self.process(slot).log_running = jobs;
+                    self.plan(100 * MILLI, SimEvent::LogDone { slot, incarnation });
                 } else if self.random.chance(20) {
-                    self.plan(100 * MILLI, Happening::Idle { place, life });
+                    self.plan(100 * MILLI, SimEvent::Idle { slot, incarnation });
                 }
                 match durable {
-                    Some(token) => self.give(place, Event::Persisted(token)),
-                    None => self.turn(place),
+                    Some(token) => self.give(slot, Event::Persisted(token)),
+                    None => self.turn(slot),
                 }
             }
-            Err(error) => self.disk_failed(place, &error),
+            Err(error) => self.disk_failed(slot, &error),
         }
     }
 
-    /// An error of a disk ends the process if a fault explains it. Otherwise, it is a violation.
-    pub(super) fn disk_failed(
-        &mut self,
-        place: Place,
-        error: &dyn std::fmt::Display,
-    ) -> Result<(), Violation> {
-        match self.stops_for_its_disk(place)? {
+    /// Handles a disk error: it ends the process if an injected fault explains it, and is a violation otherwise.
+    pub(super) fn disk_failed(&mut self, slot: Slot, error: &dyn std::fmt::Display) -> Result<(), Violation> {
+        match self.stops_for_its_disk(slot)? {
             true => Ok(()),
-            false => Err(Violation(format!("node {place}, on a working disk: {error}"))),
+            false => Err(Violation(format!("node {slot}, on a working disk: {error}"))),
         }
     }
 
-    fn make_next_segment(&mut self, place: Place) -> Result<(), LogError> {
-        if let Some(next) = self.process(place).log.next_segment()?
+    fn make_next_segment(&mut self, slot: Slot) -> Result<(), LogError> {
+        if let Some(next) = self.process(slot).log.next_segment()?
             && self.random.chance(500)
         {
             let _ = next.make(); // the log itself reports a failure
-            self.process(place).log.next_segment()?;
+            self.process(slot).log.next_segment()?;
         }
         Ok(())
     }
 
-    pub(super) fn log_idle(&mut self, place: Place, life: u64) -> Result<(), Violation> {
-        if self.is_current(place, life)
-            && self.process(place).log_running.is_empty()
-            && let Err(error) = self.process(place).log.idle()
+    pub(super) fn log_idle(&mut self, slot: Slot, incarnation: u64) -> Result<(), Violation> {
+        if self.is_current(slot, incarnation)
+            && self.process(slot).log_running.is_empty()
+            && let Err(error) = self.process(slot).log.idle()
         {
-            return self.disk_failed(place, &error);
+            return self.disk_failed(slot, &error);
         }
         Ok(())
     }
 
-    /// Entries are committed. What needs only memory is applied at once if nothing else is under way, as in production,
-    /// except where another thread happens to hold the store: that is said of every other index, without a random number.
+    /// Applies committed entries. As in production, work that needs only memory is applied inline if the writer is idle,
+    /// unless another thread holds the store. The simulator assumes such contention at every other index.
     pub(super) fn apply(
         &mut self,
-        place: Place,
+        slot: Slot,
         mut committed: VecDeque<Committed<Sim>>,
     ) -> Result<(), Violation> {
         let is_free = committed.front().is_some_and(|first| first.entry.index.0.is_multiple_of(2));
-        let process = self.process(place);
+        let process = self.process(slot);
         if is_free && !process.apply_running && process.apply_queue.is_empty() {
             match process.writer.apply_in_memory(&mut committed) {
                 Ok(Some(outcome)) => {
-                    self.follow(place, outcome)?;
+                    self.follow(slot, outcome)?;
                 }
                 Ok(None) => {}
-                Err(error) => return Err(Violation(format!("node {place}: {error}"))),
+                Err(error) => return Err(Violation(format!("node {slot}: {error}"))),
             }
         }
         if !committed.is_empty() {
-            self.process(place).apply_queue.push(ApplyJob::Apply(committed));
+            self.process(slot).apply_queue.push(ApplyJob::Apply(committed));
         }
         Ok(())
     }
 
-    pub(super) fn pump_apply(&mut self, place: Place) {
-        let node = &mut self.nodes[place];
+    pub(super) fn pump_apply(&mut self, slot: Slot) {
+        let node = &mut self.nodes[slot];
         let Some(process) = &mut node.process else { return };
         if !process.apply_running
             && let Some(job) = process.apply_queue.next(process.writer.store())
         {
             process.apply_running = true;
-            let (delay, life) = (self.random.between(5, 200), node.life);
-            self.plan(delay, Happening::ApplyDone { place, life, job });
+            let (delay, incarnation) = (self.random.between(5, 200), node.incarnation);
+            self.plan(delay, SimEvent::ApplyDone { slot, incarnation, job });
         }
     }
 
     pub(super) fn apply_done(
         &mut self,
-        place: Place,
-        life: u64,
+        slot: Slot,
+        incarnation: u64,
         job: ApplyJob<Sim>,
     ) -> Result<(), Violation> {
-        if !self.is_current(place, life) {
+        if !self.is_current(slot, incarnation) {
             return Ok(());
         }
-        let done = self.postponed(place, Happening::ApplyDone { place, life, job });
-        let Some(Happening::ApplyDone { job, .. }) = done else { return Ok(()) };
+        let done = self.postponed(slot, SimEvent::ApplyDone { slot, incarnation, job });
+        let Some(SimEvent::ApplyDone { job, .. }) = done else { return Ok(()) };
         let mut next = Some(job);
         while let Some(job) = next.take() {
             next = match job {
                 ApplyJob::Install { from, id, staged, meta } => {
-                    self.install(place, &meta.clone(), ApplyJob::Install { from, id, staged, meta })?
+                    self.install(slot, &meta.clone(), ApplyJob::Install { from, id, staged, meta })?
                 }
-                job => match self.run_job(place, job) {
-                    Ok(outcome) => self.follow(place, outcome)?,
+                job => match self.run_job(slot, job) {
+                    Ok(outcome) => self.follow(slot, outcome)?,
                     Err(error @ JobError::Apply(_)) => {
-                        return Err(Violation(format!("node {place}: {error}")));
+                        return Err(Violation(format!("node {slot}: {error}")));
                     }
-                    Err(error) => return self.disk_failed(place, &error),
+                    Err(error) => return self.disk_failed(slot, &error),
                 },
             };
-            if !self.is_current(place, life) {
+            if !self.is_current(slot, incarnation) {
                 return Ok(());
             }
         }
-        self.process(place).apply_running = false;
-        self.pump_apply(place);
+        self.process(slot).apply_running = false;
+        self.pump_apply(slot);
         Ok(())
     }
 
-    fn run_job(&mut self, place: Place, job: ApplyJob<Sim>) -> Result<Outcome<Sim>, JobError> {
+    fn run_job(&mut self, slot: Slot, job: ApplyJob<Sim>) -> Result<Outcome<Sim>, JobError> {
         let (now, mut cuts, mut id) = (self.now, self.cuts, 0);
         if let ApplyJob::BeginSnapshot { to } = &job {
             id = self.random.draw();
-            if !self.process(place).outgoing.contains_key(to) && std::mem::take(&mut self.cuts_next) {
+            if !self.process(slot).outgoing.contains_key(to) && std::mem::take(&mut self.cuts_next) {
                 self.report.faults[Fault::CutSnapshots.kind()] += 1;
                 cuts = cuts.wrapping_sub(1);
             }
         }
-        let Process { writer, outgoing, .. } = self.process(place);
+        let Process { writer, outgoing, .. } = self.process(slot);
         writer.carry_out(job, |store, to| {
             let begin =
                 || Sending { outgoing: Outgoing::new(id, store.begin_snapshot()), turn: 0, heard: now, cuts };
@@ -189,20 +185,20 @@ impl World {
         })
     }
 
-    /// Carries out what follows from a job, and returns the one that must run next.
-    fn follow(&mut self, place: Place, outcome: Outcome<Sim>) -> Result<Option<ApplyJob<Sim>>, Violation> {
-        let life = self.nodes[place].life;
+    /// Carries out the effects of a finished job, and returns the job that must run next.
+    fn follow(&mut self, slot: Slot, outcome: Outcome<Sim>) -> Result<Option<ApplyJob<Sim>>, Violation> {
+        let incarnation = self.nodes[slot].incarnation;
         if outcome.published.is_some() {
-            self.check_applied(place)?;
+            self.check_applied(slot)?;
         }
         for (ticket, answer) in outcome.answers {
             self.write_answered(ticket, answer)?;
         }
         for (to, message) in outcome.messages {
-            self.send(place, to, message)?;
+            self.send(slot, to, message)?;
         }
         if let Some(flush) = outcome.flush {
-            self.begin_flush(place, flush);
+            self.begin_flush(slot, flush);
         }
         match &outcome.event {
             Some(Event::Applied { hints, .. }) if hints.wants_compaction.is_some() => {
@@ -210,72 +206,73 @@ impl World {
             }
             Some(Event::SnapshotBegun { to, index }) => {
                 self.report.saw("snapshot begun");
-                self.trace.line(self.now, format_args!("node {place} begins a snapshot of {index} for {to}"));
+                self.trace.line(self.now, format_args!("node {slot} begins a snapshot of {index} for {to}"));
             }
             Some(Event::SnapshotInstalled { meta, .. }) => {
                 self.report.saw("snapshot installed");
-                self.trace
-                    .line(self.now, format_args!("node {place} installed a snapshot of {}", meta.index));
+                self.trace.line(self.now, format_args!("node {slot} installed a snapshot of {}", meta.index));
             }
             _ => {}
         }
         if let Some(event) = outcome.event {
-            self.give(place, event)?;
+            self.give(slot, event)?;
         }
         if outcome.refused.is_some() {
             self.report.saw("snapshot chunk not taken");
         }
-        if let Some((to, answer)) = outcome.receipt.filter(|_| self.is_current(place, life)) {
-            self.say(place, to, answer);
+        if let Some((to, answer)) = outcome.receipt.filter(|_| self.is_current(slot, incarnation)) {
+            self.say(slot, to, answer);
         }
         Ok(outcome.next)
     }
 
-    /// Puts a snapshot in place, unless the node goes down meanwhile.
+    /// Installs a snapshot, unless the node crashes meanwhile.
     fn install(
         &mut self,
-        place: Place,
+        slot: Slot,
         meta: &SnapshotMeta,
         job: ApplyJob<Sim>,
     ) -> Result<Option<ApplyJob<Sim>>, Violation> {
-        let stale = meta.index.0 <= self.process(place).writer.store().applied_index();
-        let id = self.nodes[place].id;
+        let stale = meta.index.0 <= self.process(slot).writer.store().applied_index();
+        let id = self.nodes[slot].id;
         if !stale {
             self.oracle.snapshot_begins(id, meta.index.0);
         }
-        let doomed = self.nodes[place].doomed.take_if(|doom| doom.at == Moment::Install && !stale);
-        if doomed.is_some() {
-            // Before its index is recorded, during that, or when the state is in place but the log has not been reset yet.
+        let pending_crash =
+            self.nodes[slot].pending_crash.take_if(|crash| crash.at == Moment::Install && !stale);
+        if pending_crash.is_some() {
+            // Crash before the snapshot's index is recorded, during that, or after the state is installed but before the log
+            // is reset.
             if self.random.chance(600) {
                 let nth = self.random.between(1, 22);
-                self.nodes[place].disk.halt_at(nth);
+                self.nodes[slot].disk.halt_at(nth);
             }
         }
-        let installed = self.run_job(place, job);
-        if let Some(doom) = doomed {
+        let installed = self.run_job(slot, job);
+        if let Some(crash) = pending_crash {
             self.report.saw("down in an installation");
-            self.trigger_doom(place, doom)?;
+            self.trigger_crash(slot, crash)?;
             return Ok(None);
         }
         match installed {
-            Ok(outcome) => return self.follow(place, outcome),
+            Ok(outcome) => return self.follow(slot, outcome),
             // The node stops, as it should.
-            Err(_) if self.nodes[place].disk_is_full => self.take_down(place, false, 5 * SECOND)?,
-            Err(error) => self.disk_failed(place, &error)?,
+            Err(_) if self.nodes[slot].disk_is_full => self.take_down(slot, false, 5 * SECOND)?,
+            Err(error) => self.disk_failed(slot, &error)?,
         }
         Ok(None)
     }
 
-    pub(super) fn check_applied(&mut self, place: Place) -> Result<(), Violation> {
-        let id = self.nodes[place].id;
-        let Some(process) = &self.nodes[place].process else { return Ok(()) };
+    pub(super) fn check_applied(&mut self, slot: Slot) -> Result<(), Violation> {
+        let id = self.nodes[slot].id;
+        let Some(process) = &self.nodes[slot].process else { return Ok(()) };
         let position = process.writer.store().position();
-        self.oracle.relations_hold(process.engine.raft(), process.writer.store())?;
+        self.oracle.check_indexes(process.engine.raft(), process.writer.store())?;
         self.oracle.applied(id, position.applied_index, position.digest)?;
         self.check_level(position.level())
     }
 
-    /// The feature level may only be raised once every member supports it.
+    /// Checks that the feature level is raised only once every member supports it.
     fn check_level(&mut self, level: u32) -> Result<(), Violation> {
         if level <= self.level {
             return Ok(());
@@ -293,34 +290,34 @@ impl World {
         }
     }
 
-    /// A flush begins, or replaces one that waits for room.
-    fn begin_flush(&mut self, place: Place, job: FlushJob) {
-        if self.process(place).flush.begin(job) {
-            let (low, high) = self.nodes[place].disk_delay;
+    /// Begins a flush, or replaces one that waits for free space.
+    fn begin_flush(&mut self, slot: Slot, job: FlushJob) {
+        if self.process(slot).flush.begin(job) {
+            let (low, high) = self.nodes[slot].disk_delay;
             let delay = self.random.between(MILLI, 80 * MILLI) + self.random.between(low, high);
-            let life = self.nodes[place].life;
-            self.plan(delay, Happening::FlushDone { place, life });
+            let incarnation = self.nodes[slot].incarnation;
+            self.plan(delay, SimEvent::FlushDone { slot, incarnation });
         }
     }
 
-    pub(super) fn flush_done(&mut self, place: Place, life: u64) -> Result<(), Violation> {
-        if !self.is_current(place, life) {
+    pub(super) fn flush_done(&mut self, slot: Slot, incarnation: u64) -> Result<(), Violation> {
+        if !self.is_current(slot, incarnation) {
             return Ok(());
         }
-        let Some(_) = self.postponed(place, Happening::FlushDone { place, life }) else { return Ok(()) };
-        match self.process(place).flush.run() {
+        let Some(_) = self.postponed(slot, SimEvent::FlushDone { slot, incarnation }) else { return Ok(()) };
+        match self.process(slot).flush.run() {
             Ok(Some(index)) => {
                 self.report.saw("flush");
-                self.process(place).apply_queue.push(ApplyJob::Flushed(index));
-                self.pump_apply(place);
+                self.process(slot).apply_queue.push(ApplyJob::Flushed(index));
+                self.pump_apply(slot);
                 Ok(())
             }
             Ok(None) => {
                 self.report.saw("flush waits for a full disk");
-                self.plan(FLUSH_RETRY_MS * MILLI, Happening::FlushDone { place, life });
+                self.plan(FLUSH_RETRY_MS * MILLI, SimEvent::FlushDone { slot, incarnation });
                 Ok(())
             }
-            Err(error) => self.disk_failed(place, &error),
+            Err(error) => self.disk_failed(slot, &error),
         }
     }
 }

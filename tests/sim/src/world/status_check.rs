@@ -54,12 +54,12 @@ pub struct Scenario {
 /// An action that status has declared safe.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Action {
-    /// Stop the nodes at these places; with none, writes must work as they are.
-    Stop(Vec<Place>),
+    /// Stop the nodes in these slots; with none, writes must work as they are.
+    Stop(Vec<Slot>),
     /// Replace a member's disk with an empty one.
-    ReplaceDisk(Place),
+    ReplaceDisk(Slot),
     /// Request the removal of a member. The leader may reject it, unless the dry run has approved it.
-    Remove { place: Place, is_approved: bool },
+    Remove { slot: Slot, is_approved: bool },
 }
 
 /// Runs a scenario, and returns the number of claims that were tested.
@@ -79,9 +79,9 @@ pub fn check_status(scenario: &Scenario) -> Result<usize, String> {
 /// A world whose faults have lasted for [`DETECTION`].
 struct Settled {
     world: World,
-    /// For each fault, the places that it affects. Status must name at least one of them.
-    faulty: Vec<Vec<Place>>,
-    /// The warnings that each place has logged.
+    /// For each fault, the slots that it affects. Status must name at least one of them.
+    faulty: Vec<Vec<Slot>>,
+    /// The warnings that each slot has logged.
     warnings: Vec<Vec<String>>,
 }
 
@@ -89,24 +89,24 @@ impl Settled {
     fn new(scenario: &Scenario) -> Result<Settled, Violation> {
         let mut world =
             World::new(scenario.seed, &Options { nodes: Some(scenario.nodes), ..Options::default() });
-        world.calm = true;
+        world.faults_ended = true;
         world.quiet = scenario.is_idle;
         world.begin_run()?;
         world.run_until(5 * SECOND)?;
         let leader = world.leader().ok_or_else(|| Violation("no leader was elected".to_owned()))?;
-        let place_of = |rank: usize| (leader + rank) % scenario.nodes;
+        let slot_of = |rank: usize| (leader + rank) % scenario.nodes;
         let mut faulty = Vec::new();
         for (rank, fault) in &scenario.faults {
-            faulty.push(world.inject(place_of(*rank), *fault, place_of)?);
+            faulty.push(world.inject(slot_of(*rank), *fault, slot_of)?);
         }
         let mut logs: Vec<FaultLog> = world.nodes.iter().map(|_| FaultLog::default()).collect();
         let mut warnings = vec![Vec::new(); logs.len()];
         for _ in 0..DETECTION / SECOND {
             world.run_until(world.now + SECOND)?;
-            for (place, status) in world.statuses() {
-                for line in logs[place].update(world.now / MILLI, &status) {
+            for (slot, status) in world.statuses() {
+                for line in logs[slot].update(world.now / MILLI, &status) {
                     if let Line::Warning(text) = line {
-                        warnings[place].push(text);
+                        warnings[slot].push(text);
                     }
                 }
             }
@@ -117,25 +117,25 @@ impl Settled {
     /// Checks that each node names every fault in its status and in exactly one warning. A node without a leader can only
     /// report that.
     fn must_show_faults(&self) -> Result<(), Violation> {
-        for (place, status) in self.world.statuses() {
+        for (slot, status) in self.world.statuses() {
             let (verdict, findings) =
                 verdict::assess(&answer(&status), &[], &diagnostics(&status), &verdict::Place::Machines);
-            let warnings = &self.warnings[place];
+            let warnings = &self.warnings[slot];
             let count = |start: &str| warnings.iter().filter(|line| line.starts_with(start)).count();
-            let is_shown = |place: &Place| {
-                findings.iter().any(|finding| finding.slots.contains(&(*place as u32)))
-                    && count(&format!("slot {place} ")) == 1
+            let is_shown = |slot: &Slot| {
+                findings.iter().any(|finding| finding.slots.contains(&(*slot as u32)))
+                    && count(&format!("slot {slot} ")) == 1
             };
             let is_right = if self.faulty.is_empty() {
                 verdict.tone == Tone::Good && warnings.is_empty()
             } else if status.leader.is_none() {
                 verdict.tone == Tone::Bad && count("no leader") == 1
             } else {
-                verdict.tone != Tone::Good && self.faulty.iter().all(|places| places.iter().any(is_shown))
+                verdict.tone != Tone::Good && self.faulty.iter().all(|slots| slots.iter().any(is_shown))
             };
             if !is_right {
                 return Err(Violation(format!(
-                    "with faults at {:?}, node {place} says {verdict:?}, finds {findings:?} and has logged {warnings:?}",
+                    "with faults at {:?}, node {slot} says {verdict:?}, finds {findings:?} and has logged {warnings:?}",
                     self.faulty
                 )));
             }
@@ -146,31 +146,31 @@ impl Settled {
     /// Collects the actions that any node declares safe, each with the claim.
     fn claims(&self) -> BTreeMap<Action, String> {
         let mut claims = BTreeMap::new();
-        let running: Vec<Place> = self.world.statuses().into_iter().map(|(place, _)| place).collect();
-        for (place, status) in self.world.statuses() {
+        let running: Vec<Slot> = self.world.statuses().into_iter().map(|(slot, _)| slot).collect();
+        for (slot, status) in self.world.statuses() {
             let seen = answer(&status);
             let (verdict, findings) =
                 verdict::assess(&seen, &[], &diagnostics(&status), &verdict::Place::Machines);
-            let mut claim = |action, text: &str| claims.insert(action, format!("node {place} says `{text}`"));
+            let mut claim = |action, text: &str| claims.insert(action, format!("node {slot} says `{text}`"));
             for finding in &findings {
                 if let Some(step) = finding.steps.iter().find(|step| step.text.contains("is safe")) {
-                    claim(Action::ReplaceDisk(finding.slots[0] as Place), &step.text);
+                    claim(Action::ReplaceDisk(finding.slots[0] as Slot), &step.text);
                 }
             }
             if seen.leader.is_some() && !is_needed(&seen) {
-                claim(Action::Stop(vec![place]), "pre-stop need not wait");
+                claim(Action::Stop(vec![slot]), "pre-stop need not wait");
             }
             if verdict.tone == Tone::Bad {
                 continue;
             }
-            for places in subsets(&running, tolerated_failures(&verdict)) {
-                claim(Action::Stop(places), &format!("{} {}", verdict.title, verdict.text));
+            for slots in subsets(&running, tolerated_failures(&verdict)) {
+                claim(Action::Stop(slots), &format!("{} {}", verdict.title, verdict.text));
             }
             if status.leader == status.node {
                 for member in &seen.members {
                     let dry_run = verdict::without_member(&seen, &member.id);
                     let is_approved = dry_run.tone != Tone::Bad;
-                    claim(Action::Remove { place: member.slot as Place, is_approved }, &dry_run.text);
+                    claim(Action::Remove { slot: member.slot as Slot, is_approved }, &dry_run.text);
                 }
             }
         }
@@ -180,54 +180,54 @@ impl Settled {
 
 impl World {
     /// Returns the status of each node that can serve a request.
-    fn statuses(&self) -> Vec<(Place, Status)> {
+    fn statuses(&self) -> Vec<(Slot, Status)> {
         let awake = self.nodes.iter().enumerate().filter(|(_, node)| node.paused_until <= self.now);
-        awake.filter_map(|(place, node)| Some((place, node.process.as_ref()?.engine.status()))).collect()
+        awake.filter_map(|(slot, node)| Some((slot, node.process.as_ref()?.engine.status()))).collect()
     }
 
-    /// Starts a fault, and returns the places that it affects.
+    /// Starts a fault, and returns the slots that it affects.
     fn inject(
         &mut self,
-        place: Place,
+        slot: Slot,
         fault: LastingFault,
-        place_of: impl Fn(usize) -> Place,
-    ) -> Result<Vec<Place>, Violation> {
-        let others = (0..self.nodes.len()).filter(|other| *other != place);
-        self.uneasy = true;
+        slot_of: impl Fn(usize) -> Slot,
+    ) -> Result<Vec<Slot>, Violation> {
+        let others = (0..self.nodes.len()).filter(|other| *other != slot);
+        self.connections_dirty = true;
         match fault {
-            LastingFault::Down => self.take_down(place, false, FOREVER)?,
-            LastingFault::Paused => self.nodes[place].paused_until = self.now + FOREVER,
+            LastingFault::Down => self.take_down(slot, false, FOREVER)?,
+            LastingFault::Paused => self.nodes[slot].paused_until = self.now + FOREVER,
             LastingFault::FullDisk => {
-                self.nodes[place].disk_is_full = true;
-                self.nodes[place].disk.set_capacity(Some(0));
-                self.nodes[place].state.set_full(true);
+                self.nodes[slot].disk_is_full = true;
+                self.nodes[slot].disk.set_capacity(Some(0));
+                self.nodes[slot].state.set_full(true);
             }
-            LastingFault::SlowDisk(ms) => self.nodes[place].disk_delay = (ms * MILLI, (ms + 1) * MILLI),
-            LastingFault::HungDisk => self.nodes[place].disk_delay = (FOREVER, FOREVER + SECOND),
-            LastingFault::Mute => others.for_each(|other| self.network.cut(place, other)),
-            LastingFault::Deaf => others.for_each(|other| self.network.cut(other, place)),
+            LastingFault::SlowDisk(ms) => self.nodes[slot].disk_delay = (ms * MILLI, (ms + 1) * MILLI),
+            LastingFault::HungDisk => self.nodes[slot].disk_delay = (FOREVER, FOREVER + SECOND),
+            LastingFault::Mute => others.for_each(|other| self.network.cut(slot, other)),
+            LastingFault::Deaf => others.for_each(|other| self.network.cut(other, slot)),
             LastingFault::CutFrom(rank) => {
-                let other = place_of(rank);
-                self.network.cut(place, other);
-                self.network.cut(other, place);
-                return Ok(vec![place, other]);
+                let other = slot_of(rank);
+                self.network.cut(slot, other);
+                self.network.cut(other, slot);
+                return Ok(vec![slot, other]);
             }
         }
-        Ok(vec![place])
+        Ok(vec![slot])
     }
 
     /// Performs an action, and requires that the cluster commits a write afterwards.
     fn must_survive(&mut self, action: &Action) -> Result<(), Violation> {
         match action {
-            Action::Stop(places) => {
-                places.iter().try_for_each(|place| self.take_down(*place, false, FOREVER))?;
+            Action::Stop(slots) => {
+                slots.iter().try_for_each(|slot| self.take_down(*slot, false, FOREVER))?;
             }
-            Action::ReplaceDisk(place) => self.replace(*place)?,
-            Action::Remove { place, is_approved } => {
+            Action::ReplaceDisk(slot) => self.replace(*slot)?,
+            Action::Remove { slot, is_approved } => {
                 // A suspended node may still consider itself the leader.
                 let leader = self.statuses().into_iter().find(|(_, status)| status.leader == status.node);
                 let (leader, _) = leader.ok_or_else(|| Violation("there is no leader".to_owned()))?;
-                let id = self.nodes[*place].id;
+                let id = self.nodes[*slot].id;
                 let deadline_ms = self.nodes[leader].clock_ms(self.now) + 5_000;
                 let request = AdminRequest::Remove { id };
                 self.give(leader, Event::Admin { ticket: TRANSFER_TICKET, request, deadline_ms })?;
@@ -258,8 +258,8 @@ fn tolerated_failures(verdict: &Verdict) -> usize {
     }
 }
 
-fn subsets(places: &[Place], size: usize) -> Vec<Vec<Place>> {
-    let masks = (0..1u32 << places.len()).filter(|mask| mask.count_ones() as usize == size);
-    let chosen = |mask: u32| (0..places.len()).filter(move |at| mask >> at & 1 == 1).map(|at| places[at]);
+fn subsets(slots: &[Slot], size: usize) -> Vec<Vec<Slot>> {
+    let masks = (0..1u32 << slots.len()).filter(|mask| mask.count_ones() as usize == size);
+    let chosen = |mask: u32| (0..slots.len()).filter(move |at| mask >> at & 1 == 1).map(|at| slots[at]);
     masks.map(|mask| chosen(mask).collect()).collect()
 }

@@ -1,53 +1,59 @@
-//! Snapshot transfers between stores. They are interrupted by cut links, absent receivers and damaged chunks, and must
-//! continue where they were.
+//! Snapshot transfers between stores. Cut links, absent receivers and corrupted chunks interrupt them, and they must resume
+//! where they stopped.
 
 use super::*;
 use balsa_engine::snapshot_frame::Answer;
 
-/// How long a receiver may be silent.
-const PATIENCE: Micros = 10 * SECOND;
-/// How many chunks in a thousand arrive damaged.
+/// The timeout for a receiver's response.
+const RECEIVER_TIMEOUT: Micros = 10 * SECOND;
+/// The share of chunks that arrive corrupted, in thousandths.
 const DAMAGED: u64 = 3;
 
 impl World {
     pub(super) fn stream(
         &mut self,
-        place: Place,
+        slot: Slot,
         to: NodeId,
         term: Term,
         meta: SnapshotMeta,
     ) -> Result<(), Violation> {
-        let Some(sending) = self.process(place).outgoing.get_mut(&to) else {
-            return self.give(place, Event::SnapshotSent { to, index: None });
+        let Some(sending) = self.process(slot).outgoing.get_mut(&to) else {
+            return self.give(slot, Event::SnapshotSent { to, index: None });
         };
         sending.outgoing.start(term, meta);
-        self.plan_sending(place, to, 0);
+        self.plan_sending(slot, to, 0);
         Ok(())
     }
 
-    /// Plans the sender's next step, replacing any that was planned before.
-    fn plan_sending(&mut self, from: Place, to: NodeId, after: Micros) {
+    /// Schedules the sender's next step, and cancels the previous one.
+    fn plan_sending(&mut self, from: Slot, to: NodeId, after: Micros) {
         let now = self.now;
-        let life = self.nodes[from].life;
+        let incarnation = self.nodes[from].incarnation;
         if let Some(sending) = self.process(from).outgoing.get_mut(&to) {
             sending.turn += 1;
             sending.heard = now;
             let turn = sending.turn;
-            self.plan(after, Happening::SendOn { from, life, to, turn });
+            self.plan(after, SimEvent::SendOn { from, incarnation, to, turn });
         }
     }
 
-    pub(super) fn send_on(&mut self, from: Place, life: u64, to: NodeId, turn: u64) -> Result<(), Violation> {
-        if !self.is_current(from, life) {
+    pub(super) fn send_on(
+        &mut self,
+        from: Slot,
+        incarnation: u64,
+        to: NodeId,
+        turn: u64,
+    ) -> Result<(), Violation> {
+        if !self.is_current(from, incarnation) {
             return Ok(());
         }
         let (now, cuts, chunk_bytes) = (self.now, self.cuts, self.settings.chunk_bytes);
-        let interval = if self.calm { 4 * MILLI } else { self.settings.chunk_interval };
+        let interval = if self.faults_ended { 4 * MILLI } else { self.settings.chunk_interval };
         let failed = |error| Violation(format!("cannot read a snapshot: {error}"));
         let Some(sending) = self.process(from).outgoing.get_mut(&to).filter(|s| s.turn == turn) else {
             return Ok(());
         };
-        if now - sending.heard > PATIENCE {
+        if now - sending.heard > RECEIVER_TIMEOUT {
             self.report.saw("snapshot given up");
             return self.sending_ended(from, to, false);
         }
@@ -55,11 +61,12 @@ impl World {
         let is_chunk = matches!(frame, SnapshotFrame::Chunk { .. });
         let cut = std::mem::replace(&mut sending.cuts, cuts) != cuts;
         // A clogged link delays the stream, and the sender waits as for any slow receiver.
-        let held_up = self.place_of(to).map_or(0, |to| self.network.leaves(from, to, now) - now);
+        let held_up = self.slot_of(to).map_or(0, |to| self.network.leaves(from, to, now) - now);
         let delay = held_up + self.random.between(MILLI, interval);
         let carried = !cut && self.carry_bulk(from, to, frame, delay);
         let Some(sending) = self.process(from).outgoing.get_mut(&to) else { return Ok(()) };
-        let mut wait = Micros::try_from(sending.outgoing.sent(carried).as_micros()).unwrap_or(PATIENCE);
+        let mut wait =
+            Micros::try_from(sending.outgoing.sent(carried).as_micros()).unwrap_or(RECEIVER_TIMEOUT);
         match (carried, is_chunk) {
             (true, true) => {
                 sending.heard = now;
@@ -68,13 +75,13 @@ impl World {
             (false, true) => self.report.saw("snapshot cut off"),
             (_, false) => {}
         }
-        self.plan(wait, Happening::SendOn { from, life, to, turn });
+        self.plan(wait, SimEvent::SendOn { from, incarnation, to, turn });
         Ok(())
     }
 
-    /// Whether the link accepted a frame. A cut link or a dead receiver breaks it.
-    fn carry_bulk(&mut self, from: Place, to: NodeId, mut frame: SnapshotFrame, delay: Micros) -> bool {
-        let Some(to) = self.place_of(to) else { return false };
+    /// Sends a frame, and returns whether the link accepted it. A cut link or a dead receiver breaks the transfer.
+    fn carry_bulk(&mut self, from: Slot, to: NodeId, mut frame: SnapshotFrame, delay: Micros) -> bool {
+        let Some(to) = self.slot_of(to) else { return false };
         let probe = PeerMessage::ReadIndexReply { id: 0, index: None };
         if self.network.send(from, to, &probe, self.now).is_none_or(|copies| copies.is_empty()) {
             return false;
@@ -87,18 +94,18 @@ impl World {
             bytes[at] ^= 1;
             *data = bytes.into();
         }
-        let (from, life) = (self.nodes[from].id, self.nodes[to].life);
-        self.plan(delay, Happening::Bulk { from, to, life, frame });
+        let (from, incarnation) = (self.nodes[from].id, self.nodes[to].incarnation);
+        self.plan(delay, SimEvent::Bulk { from, to, incarnation, frame });
         true
     }
 
-    /// A receiver answers the sender. The answer may be lost.
-    pub(super) fn say(&mut self, from: Place, to: NodeId, answer: Answer) {
+    /// Sends a receiver's response to the sender. The response may be lost.
+    pub(super) fn say(&mut self, from: Slot, to: NodeId, answer: Answer) {
         let delay = self.network.delay();
         self.carry_bulk(from, to, SnapshotFrame::Answer(answer), delay);
     }
 
-    fn sending_ended(&mut self, from: Place, to: NodeId, arrived: bool) -> Result<(), Violation> {
+    fn sending_ended(&mut self, from: Slot, to: NodeId, arrived: bool) -> Result<(), Violation> {
         let ended = self.process(from).outgoing.remove(&to);
         let index = ended.filter(|_| arrived).map(|sending| sending.outgoing.index());
         self.give(from, Event::SnapshotSent { to, index })
@@ -107,15 +114,15 @@ impl World {
     pub(super) fn bulk(
         &mut self,
         from: NodeId,
-        to: Place,
-        life: u64,
+        to: Slot,
+        incarnation: u64,
         frame: SnapshotFrame,
     ) -> Result<(), Violation> {
-        if !self.is_current(to, life) {
+        if !self.is_current(to, incarnation) {
             return Ok(());
         }
-        let Some(Happening::Bulk { frame, .. }) =
-            self.postponed(to, Happening::Bulk { from, to, life, frame })
+        let Some(SimEvent::Bulk { frame, .. }) =
+            self.postponed(to, SimEvent::Bulk { from, to, incarnation, frame })
         else {
             return Ok(());
         };
@@ -124,7 +131,7 @@ impl World {
             Err(error) => return Err(Violation(format!("cannot decode a snapshot frame: {error}"))),
         };
         match frame {
-            SnapshotFrame::Ask { term, offer } => {
+            SnapshotFrame::Request { term, offer } => {
                 self.give(to, Event::SnapshotOffered { from, term, offer })?;
             }
             SnapshotFrame::Chunk { id, sequence, data } => {
@@ -136,7 +143,7 @@ impl World {
         Ok(())
     }
 
-    fn answered(&mut self, sender: Place, receiver: NodeId, answer: Answer) -> Result<(), Violation> {
+    fn answered(&mut self, sender: Slot, receiver: NodeId, answer: Answer) -> Result<(), Violation> {
         let Some(sending) = self.process(sender).outgoing.get_mut(&receiver) else { return Ok(()) };
         let heard = sending.outgoing.handle(answer);
         match heard.map_err(|error| Violation(format!("cannot continue a snapshot: {error}")))? {

@@ -1,56 +1,56 @@
-//! Watchers: where they watch, when their connections break, and what they receive.
+//! Scheduling of watchers: their choice of node, lost connections, and delivery.
 
 use super::*;
 use balsa_check::watch::Wrong;
 use balsa_engine::request::ReadError;
 
-/// Why a watcher needs a confirmed read.
+/// The reason why a watcher needs a ReadIndex confirmation.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Proof {
-    /// It starts a watch.
+pub(super) enum ConfirmReason {
+    /// The watcher starts a watch.
     Begin,
-    /// It will be told that it has received everything.
+    /// The watcher is due a progress notification.
     Progress,
 }
 
 /// A confirmation in progress.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Proving {
+pub(super) struct PendingConfirm {
     watcher: usize,
-    proof: Proof,
-    /// The latest place of all operations that had ended when it began.
+    reason: ConfirmReason,
+    /// The latest linearization point of all operations that had ended when the confirmation began.
     floor: u64,
 }
 
 impl World {
-    /// A watcher's next turn.
+    /// Runs a watcher's next turn.
     pub(super) fn watcher_turn(&mut self, watcher: usize) -> Result<(), Violation> {
         let pause = self.watchers[watcher].random().between(50 * MILLI, 3 * SECOND);
-        self.plan(pause, Happening::Watcher { watcher });
-        let at = self.watchers[watcher].at.as_ref().map(|at| (at.place, at.life));
-        let Some((place, life)) = at else {
-            let places = self.nodes.len() as u64;
-            let place = self.watchers[watcher].random().below(places) as Place;
-            return self.prove(place, watcher, Proof::Begin);
+        self.plan(pause, SimEvent::Watcher { watcher });
+        let at = self.watchers[watcher].at.as_ref().map(|at| (at.slot, at.incarnation));
+        let Some((slot, incarnation)) = at else {
+            let slots = self.nodes.len() as u64;
+            let slot = self.watchers[watcher].random().below(slots) as Slot;
+            return self.confirm(slot, watcher, ConfirmReason::Begin);
         };
-        if !self.is_current(place, life) {
+        if !self.is_current(slot, incarnation) {
             self.watchers[watcher].end(None);
             return Ok(());
         }
-        if self.nodes[place].paused_until > self.now {
+        if self.nodes[slot].paused_until > self.now {
             return Ok(());
         }
-        self.with_stream(watcher, place, WatchStream::turn)?;
+        self.with_stream(watcher, slot, WatchStream::turn)?;
         match self.watchers[watcher].random().below(100) {
             0..3 => {
                 self.watch_ends(watcher);
                 Ok(())
             }
-            3..20 => self.prove(place, watcher, Proof::Progress),
+            3..20 => self.confirm(slot, watcher, ConfirmReason::Progress),
             dice => {
                 let steps = self.watchers[watcher].random().between(1, 40);
                 let World { nodes, watchers, oracle, .. } = self;
-                let Some(process) = &mut nodes[place].process else { return Ok(()) };
+                let Some(process) = &mut nodes[slot].process else { return Ok(()) };
                 let view = process.reader.view();
                 if dice < 80 {
                     process.hub.follow(&view);
@@ -61,49 +61,56 @@ impl World {
         }
     }
 
-    /// Lets a stream act at a node, if there is one of this number, and the node runs.
+    /// Runs an action of the stream with this number on a node, if the stream exists and the node is running.
     fn with_stream<T>(
         &mut self,
         number: usize,
-        place: Place,
-        act: fn(&mut WatchStream, &Sight<'_>, &mut Report) -> Result<T, Wrong>,
+        slot: Slot,
+        act: fn(&mut WatchStream, &TurnInput<'_>, &mut Report) -> Result<T, Wrong>,
     ) -> Result<Option<T>, Violation> {
-        let node = &self.nodes[place];
+        let node = &self.nodes[slot];
         let (Some(stream), Some(process)) = (self.streams.get_mut(number), &node.process) else {
             return Ok(None);
         };
-        let sight =
-            Sight { at: (place, node.life), view: &process.reader.view(), changes: self.oracle.changes() };
-        act(stream, &sight, &mut self.report)
+        let input = TurnInput {
+            at: (slot, node.incarnation),
+            view: &process.reader.view(),
+            changes: self.oracle.changes(),
+        };
+        act(stream, &input, &mut self.report)
             .map(Some)
             .map_err(|wrong| Violation(format!("stream {number}: {wrong}")))
     }
 
-    /// Asks a node's engine to confirm a read.
-    fn prove(&mut self, place: Place, watcher: usize, proof: Proof) -> Result<(), Violation> {
-        if self.nodes[place].process.is_none() || self.nodes[place].paused_until > self.now {
+    /// Requests a ReadIndex confirmation from a node's engine.
+    fn confirm(&mut self, slot: Slot, watcher: usize, reason: ConfirmReason) -> Result<(), Violation> {
+        if self.nodes[slot].process.is_none() || self.nodes[slot].paused_until > self.now {
             return Ok(());
         }
         self.next_ticket += 1;
         let (ticket, floor) = (self.next_ticket, self.oracle.floor());
-        self.proofs.insert(ticket, Proving { watcher, proof, floor });
-        let deadline_ms = self.nodes[place].clock_ms(self.now) + DEADLINE_MS;
-        self.give(place, Event::Read { ticket, deadline_ms })
+        self.confirmations.insert(ticket, PendingConfirm { watcher, reason, floor });
+        let deadline_ms = self.nodes[slot].clock_ms(self.now) + DEADLINE_MS;
+        self.give(slot, Event::Read { ticket, deadline_ms })
     }
 
-    /// The engine's answer. Returns whether it was for a watcher.
-    pub(super) fn proof_answered(
+    /// Handles the result of a ReadIndex request. Returns whether it belonged to a watcher.
+    pub(super) fn confirmation_finished(
         &mut self,
-        place: Place,
+        slot: Slot,
         ticket: u64,
         confirmed: &Result<(), ReadError>,
     ) -> Result<bool, Violation> {
-        let Some(Proving { watcher, proof, floor }) = self.proofs.remove(&ticket) else { return Ok(false) };
-        let life = self.nodes[place].life;
+        let Some(PendingConfirm { watcher, reason, floor }) = self.confirmations.remove(&ticket) else {
+            return Ok(false);
+        };
+        let incarnation = self.nodes[slot].incarnation;
         let stands = self.watchers[watcher].at.as_ref();
-        let is_for_it = match proof {
-            Proof::Begin => stands.is_none(),
-            Proof::Progress => stands.is_some_and(|at| (at.place, at.life) == (place, life)),
+        let is_for_it = match reason {
+            ConfirmReason::Begin => stands.is_none(),
+            ConfirmReason::Progress => {
+                stands.is_some_and(|at| (at.slot, at.incarnation) == (slot, incarnation))
+            }
         };
         if !is_for_it {
             return Ok(true);
@@ -114,7 +121,7 @@ impl World {
             return Ok(true);
         }
         let World { nodes, watchers, oracle, report, .. } = self;
-        let Some(process) = &mut nodes[place].process else { return Ok(true) };
+        let Some(process) = &mut nodes[slot].process else { return Ok(true) };
         let view = process.reader.view();
         if view.applied_index() < floor {
             let at = view.applied_index();
@@ -122,10 +129,10 @@ impl World {
                 "a watcher was told that {at} is the newest state, but {floor} had already been seen"
             )));
         }
-        match proof {
-            Proof::Begin => {
+        match reason {
+            ConfirmReason::Begin => {
                 let has_begun = watchers[watcher].has_begun;
-                let goes_on = watchers[watcher].begin(&mut process.hub, &view, place, life);
+                let goes_on = watchers[watcher].begin(&mut process.hub, &view, slot, incarnation);
                 match (has_begun, goes_on) {
                     (true, true) => report.saw("watch resumed"),
                     (true, false) => report.saw("watch compacted"),
@@ -133,7 +140,7 @@ impl World {
                 }
                 Ok(true)
             }
-            Proof::Progress => {
+            ConfirmReason::Progress => {
                 let walked = watchers[watcher].progress(&mut process.hub, &view, oracle.changes());
                 report.saw("watch progress proven");
                 self.walked(watcher, walked)?;
@@ -160,28 +167,28 @@ impl World {
     fn watch_ends(&mut self, watcher: usize) {
         let World { nodes, watchers, .. } = self;
         let hub = match &watchers[watcher].at {
-            Some(at) if nodes[at.place].life == at.life => {
-                nodes[at.place].process.as_mut().map(|process| &mut process.hub)
+            Some(at) if nodes[at.slot].incarnation == at.incarnation => {
+                nodes[at.slot].process.as_mut().map(|process| &mut process.hub)
             }
             _ => None,
         };
         watchers[watcher].end(hub);
     }
 
-    /// Once nothing happens any more, all watchers must reach the end.
+    /// Requires that all watchers of the idle cluster receive all changes.
     pub(super) fn watchers_must_agree(&mut self) -> Result<(), Violation> {
         for watcher in 0..self.watchers.len() {
             self.watch_ends(watcher);
             let running = self.nodes.iter().position(|node| node.process.is_some());
-            let Some(place) = running else { return Ok(()) };
-            if self.with_stream(watcher, place, WatchStream::catches_up)? == Some(false) {
+            let Some(slot) = running else { return Ok(()) };
+            if self.with_stream(watcher, slot, WatchStream::catches_up)? == Some(false) {
                 return Err(Violation(format!("stream {watcher} has asked for progress in vain")));
             }
             let World { nodes, watchers, oracle, .. } = self;
-            let life = nodes[place].life;
-            let Some(process) = &mut nodes[place].process else { return Ok(()) };
+            let incarnation = nodes[slot].incarnation;
+            let Some(process) = &mut nodes[slot].process else { return Ok(()) };
             let view = process.reader.view();
-            watchers[watcher].begin(&mut process.hub, &view, place, life);
+            watchers[watcher].begin(&mut process.hub, &view, slot, incarnation);
             let walked = watchers[watcher].progress(&mut process.hub, &view, oracle.changes());
             self.walked(watcher, walked)?;
         }

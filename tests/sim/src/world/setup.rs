@@ -1,4 +1,4 @@
-//! What a seed determines at the beginning: the cluster, its settings, its clients.
+//! Setup of a run: derives the cluster, its settings and its clients from the seed.
 
 use super::*;
 
@@ -9,7 +9,7 @@ impl World {
         let count = options.nodes.unwrap_or_else(|| *random.pick(&[3, 3, 3, 3, 5, 5, 1]));
         let settings = draw_settings(&mut random);
         let ids: Vec<NodeId> = (0..count).map(|_| NodeId(random.draw() | 1)).collect();
-        let mut nodes: Vec<SimNode> = (0..PLACES.max(count)).map(|_| SimNode::blank()).collect();
+        let mut nodes: Vec<SimNode> = (0..SLOTS.max(count)).map(|_| SimNode::blank()).collect();
         for (node, id) in nodes.iter_mut().zip(&ids) {
             node.put_disk(*id, Some(&ids), &settings);
             node.feature_level = *random.pick(&[FIRST_LEVEL, FEATURE_LEVEL]);
@@ -23,7 +23,7 @@ impl World {
             clients.iter_mut().for_each(Client::change_roles);
         }
         let mut oracle = Oracle::new(settings.store.clone(), random.fork());
-        oracle.founded(ids[0], node::first_membership(&ids));
+        oracle.bootstrapped(ids[0], node::first_membership(&ids));
         World {
             now: 0,
             planned: BinaryHeap::new(),
@@ -31,31 +31,31 @@ impl World {
             settings,
             nodes,
             network: Network::new(random.fork()),
-            uneasy: true,
+            connections_dirty: true,
             clients,
             sessions: vec![None; CLIENTS / 4 + 1],
             epoch: Instant::now(),
-            rush_until: 0,
-            patience: random.between(500, 8_000) * MILLI,
+            burst_until: 0,
+            attempt_timeout: random.between(500, 8_000) * MILLI,
             quiet: false,
             tickets: BTreeMap::new(),
             streams: (0..STREAMS).map(|number| WatchStream::new(Random::new(!seed ^ number << 32))).collect(),
             watchers: (0..WATCHERS).map(|_| Watcher::new(random.fork())).collect(),
-            proofs: BTreeMap::new(),
+            confirmations: BTreeMap::new(),
             next_operation: 1,
             next_ticket: 1,
-            climate: Climate::new(random.fork()),
+            fault_generator: FaultGenerator::new(random.fork()),
             operator: Operator::default(),
             failing: BTreeMap::new(),
-            rotten: BTreeSet::new(),
+            corrupted: BTreeSet::new(),
             cuts: 0,
             cuts_next: false,
-            all_doomed: None,
-            joint_doomed: None,
+            pending_crash_of_all: None,
+            pending_joint_crash: None,
             level: FIRST_LEVEL,
             absent: BTreeSet::new(),
-            calm: false,
-            got_on: GotOn::default(),
+            faults_ended: false,
+            liveness: Liveness::default(),
             oracle,
             trace: Trace::new(options.keep_lines),
             report: Report { seed, nodes: count, ..Report::default() },
@@ -64,7 +64,7 @@ impl World {
     }
 }
 
-/// Small logs, overlays and margins, so that an hour covers as much as months of a production cluster.
+/// Chooses small logs, overlays and margins, so that an hour covers as much as months of a production cluster.
 fn draw_settings(random: &mut Random) -> Settings {
     Settings {
         log: LogConfig {
