@@ -15,7 +15,7 @@ use balsa_store::command::{
     Rule, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest, TxnValue,
 };
 use balsa_store::command::{
-    Choice, Comparison, Grants as Compared, Relation, Select, Span, StepDelete, StepKind, StepPut, Steps,
+    Choice, Comparison, Given as Compared, Relation, Select, Span, StepDelete, StepKind, StepPut, Steps,
 };
 use balsa_store::command::{
     Clear, Command, Condition, ConditionKind, Delete, IdempotencyKey, Nothing, OpenSession, Operation, Put,
@@ -119,8 +119,8 @@ impl Client {
             1 => Style::Plain,
             _ => Style::Session(nth / 4),
         };
-        let grants = (0..slots).map(address_of).collect();
-        let endpoints = Endpoints::new(grants, random.below(slots as u64) as usize);
+        let addresses = (0..slots).map(address_of).collect();
+        let endpoints = Endpoints::new(addresses, random.below(slots as u64) as usize);
         Client {
             style,
             name: NAMES[nth / 4 % NAMES.len()], // a session belongs to one caller
@@ -182,7 +182,7 @@ impl Client {
         };
         let write = matches!(request, Request::Write(_));
         let session_ticket = session.filter(|_| write).map(Session::ticket);
-        let retry_state = RetryState::new(!write || self.style != Style::Plain, self.endpoints.grants());
+        let retry_state = RetryState::new(!write || self.style != Style::Plain, self.endpoints.given());
         InFlight {
             operation,
             request,
@@ -319,7 +319,7 @@ impl Client {
     /// Returns a general transaction, usually the compare-and-swap of Kubernetes: set the key if it is unchanged, or else
     /// read it.
     fn steps(&mut self, key: Bytes, other: Bytes, value: Bytes, lease: impl Fn(&mut Client) -> u64) -> Steps {
-        let grants = match self.random.below(3) {
+        let operand = match self.random.below(3) {
             0 => Compared::Revision(0),
             1 => Compared::Version(self.random.between(1, 4).cast_signed()),
             _ => Compared::Revision(self.random.below(2_000).cast_signed()),
@@ -327,7 +327,7 @@ impl Client {
         let relation =
             *self.random.pick(&[Relation::Equal, Relation::Equal, Relation::Greater, Relation::Less]);
         let comparison =
-            Comparison { span: Span::one(key.clone()), relation: relation as i32, grants: Some(grants) };
+            Comparison { span: Span::one(key.clone()), relation: relation as i32, given: Some(operand) };
         let lease = if self.random.chance(200) { lease(self) } else { 0 };
         let want_previous = self.random.chance(300);
         let put = StepPut { key: key.clone(), value, lease, want_previous, ..StepPut::default() };
@@ -345,9 +345,9 @@ impl Client {
     pub fn note(&mut self, operation: &Operation, answer: &Answer) {
         match (operation, answer) {
             (_, Answer::LeaseLasts(lasts)) => self.grants.leases.push(lasts.lease),
-            (Operation::AcquireLock(delivered), Answer::LockPlace(slot)) => {
-                self.grants.leases.push(slot.lease);
-                self.grants.locks.push((delivered.name.clone(), slot.token));
+            (Operation::AcquireLock(request), Answer::LockPlace(granted)) => {
+                self.grants.leases.push(granted.lease);
+                self.grants.locks.push((request.name.clone(), granted.token));
             }
             _ => {}
         }

@@ -131,7 +131,7 @@ impl World {
             Err(error) => return Err(Violation(format!("cannot decode a snapshot frame: {error}"))),
         };
         match frame {
-            SnapshotFrame::Request { term, offer } => {
+            SnapshotFrame::Ask { term, offer } => {
                 self.give(to, Event::SnapshotOffered { from, term, offer })?;
             }
             SnapshotFrame::Chunk { id, sequence, data } => {
