@@ -8,7 +8,7 @@
 //!                    balsa-peer
 //! ```
 //!
-//! Each module uses only those above it in this file (`tests/imports.rs`).
+//! Each module uses only those above it in this file (checked by `tests/imports`).
 
 pub mod routes;
 
