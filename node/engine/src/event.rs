@@ -4,7 +4,6 @@
 use super::message::PeerMessage;
 use super::request::{AdminError, AdminReply, AdminRequest, ReadError, WriteError};
 use super::snapshot_frame::Offer;
-use super::storage::Space;
 use balsa_log::LogStart;
 use balsa_raft::ready::{PersistToken, SnapshotMeta};
 use balsa_raft::{Entry, HardState, Index, NodeId, Term};
@@ -273,4 +272,17 @@ pub enum Origin<T: Tickets> {
         /// The peer's ID for the request.
         id: u64,
     },
+}
+
+/// Disk usage, which the shell measures about once a second.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct Space {
+    /// Free space on the disk, in bytes.
+    pub free_bytes: u64,
+    /// The size of the store on disk, in bytes.
+    pub store_bytes: u64,
+    /// The size of the log's batches on disk, in bytes.
+    pub log_bytes: u64,
+    /// Whether the store lacks the space to compact its files ([`balsa_store::row_store::RowStore::is_full`]).
+    pub is_store_full: bool,
 }

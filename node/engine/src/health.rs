@@ -12,6 +12,8 @@ use super::event::Tickets;
 use balsa_raft::{Index, NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+pub use super::status::{Impairment, SelfReport};
+
 /// How often the shell probes a disk that the log has not written to, in ms.
 pub const PROBE_INTERVAL_MS: u64 = 4_000;
 /// A disk is slow if its median sync takes this long, in ms. The alert `BalsaFsyncSlow` has the same limit.
@@ -22,37 +24,6 @@ const SYNC_SAMPLES: usize = 5;
 const SAMPLE_INTERVAL_MS: u64 = 3_000;
 /// How long a member may lack an entry or a connection before it counts as impaired, in ms.
 const GRACE_MS: u64 = 5_000;
-
-/// A fault of a member that still responds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Impairment {
-    /// Its disk has no space for log entries.
-    DiskFull,
-    /// Its syncs fail, or take too long for an election to finish.
-    DiskStalled,
-    /// It has not acknowledged entries that the leader appended several seconds ago.
-    Behind,
-    /// It reaches the leader, but not another voter. The two cannot elect a leader together.
-    Partitioned,
-    /// Its syncs are slow, but it can be part of a quorum.
-    DiskSlow,
-}
-
-impl Impairment {
-    /// Returns whether the member must be left out when counting how many others may fail.
-    pub fn is_disabling(self) -> bool {
-        self != Impairment::DiskSlow
-    }
-}
-
-/// A node's report about itself. The default reports no fault.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct SelfReport {
-    /// The fault of its disk.
-    pub disk: Option<Impairment>,
-    /// The members to which it has no connection.
-    pub disconnected: BTreeSet<NodeId>,
-}
 
 /// The observations from which impairments are derived.
 #[derive(Debug, Default)]

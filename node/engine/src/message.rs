@@ -7,9 +7,8 @@
 
 mod wire;
 
-use super::health::{Impairment, SelfReport};
 use super::request::{AdminReply, AdminRequest, MemberSeat};
-use super::status::ClusterId;
+use super::status::{ClusterId, Impairment, SelfReport};
 use balsa_raft::message::{Body, Message};
 use balsa_raft::{Entry, EntryKind, Index, NodeId, Term};
 use balsa_store::FEATURE_LEVEL;

@@ -1,8 +1,8 @@
 //! What the engine publishes about itself: read by listeners, metrics and tests, written only by the engine.
 
-use super::health::Impairment;
 use balsa_raft::{Index, NodeId, Term};
 use balsa_store::FIRST_LEVEL;
+use std::collections::BTreeSet;
 use std::fmt;
 
 /// A cluster's identity, created at founding. Never 0.
@@ -163,4 +163,35 @@ impl Status {
         let leader = self.leader?;
         self.members.iter().find(|m| m.id == leader).map(|m| m.client_address.as_str())
     }
+}
+
+/// A fault of a member that still responds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Impairment {
+    /// Its disk has no space for log entries.
+    DiskFull,
+    /// Its syncs fail, or take too long for an election to finish.
+    DiskStalled,
+    /// It has not acknowledged entries that the leader appended several seconds ago.
+    Behind,
+    /// It reaches the leader, but not another voter. The two cannot elect a leader together.
+    Partitioned,
+    /// Its syncs are slow, but it can be part of a quorum.
+    DiskSlow,
+}
+
+impl Impairment {
+    /// Returns whether the member must be left out when counting how many others may fail.
+    pub fn is_disabling(self) -> bool {
+        self != Impairment::DiskSlow
+    }
+}
+
+/// A node's report about itself. The default reports no fault.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct SelfReport {
+    /// The fault of its disk.
+    pub disk: Option<Impairment>,
+    /// The members to which it has no connection.
+    pub disconnected: BTreeSet<NodeId>,
 }

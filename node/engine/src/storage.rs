@@ -13,6 +13,8 @@ use balsa_raft::quorum::{VoteResult, joint_vote};
 use balsa_store::command;
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use super::event::Space;
+
 /// How many nodes that are not members are remembered at most.
 const STRANGERS_MAX: usize = 64;
 
@@ -26,19 +28,6 @@ const RELIEF_BEGINS_MS: u64 = 10_000;
 const REPORT_INTERVAL_MS: u64 = 10_000;
 /// How long a compaction has to make room before more history is given up.
 const RELIEF_INTERVAL_MS: u64 = 60_000;
-
-/// How much room there is. The shell checks this every second or so.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Space {
-    /// Free space on the disk, in bytes.
-    pub free_bytes: u64,
-    /// What the store takes on the disk, in bytes.
-    pub store_bytes: u64,
-    /// What the log's batches take on the disk, in bytes.
-    pub log_bytes: u64,
-    /// The store needs more room than there is to keep its files in order ([`balsa_store::row_store::RowStore::is_full`]).
-    pub is_store_full: bool,
-}
 
 /// What a node knows about the cluster's disk space.
 #[derive(Debug, Default)]

@@ -62,15 +62,6 @@ impl LogConfig {
     }
 }
 
-/// The owner of a log. It is in the header of each segment: a log does not open for another cluster or node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogIdentity {
-    /// The cluster's id.
-    pub cluster: u64,
-    /// The node's id.
-    pub node: u64,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

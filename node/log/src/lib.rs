@@ -60,10 +60,11 @@ mod segments;
 mod state;
 mod writer;
 
-pub use config::{LogConfig, LogIdentity, RECORD_BYTES_MAX};
+pub use config::{LogConfig, RECORD_BYTES_MAX};
 pub use error::{LogError, OpenError};
 pub use files::{Disk, DiskFile, Folder, RealDisk, SharedDisk, SimDisk};
 pub use log::{Log, LogWrite};
 pub use next_segment::NextSegment;
 pub use recovery::Recovered;
+pub use segment::LogIdentity;
 pub use state::LogStart;

@@ -1,13 +1,13 @@
 //! The log as its owner uses it. See the crate documentation for its invariants and how a write proceeds.
 
 use crate::batch;
-use crate::config::{LogConfig, LogIdentity};
+use crate::config::LogConfig;
 use crate::error::{Doing, LogError, OpenError};
 use crate::files::Folder;
 use crate::next_segment::NextSegment;
 use crate::record::{EntryRef, Record};
 use crate::recovery::{self, Recovered};
-use crate::segment;
+use crate::segment::{self, LogIdentity};
 use crate::segments::{Listing, Purpose, Segments};
 use crate::state::{LogStart, State};
 use crate::writer::{BATCH_OVERHEAD_BYTES, LAST_BATCH_OVERHEAD_BYTES, Writer};

@@ -10,12 +10,12 @@
 //! Memory use: one segment at a time, and the live entries.
 
 use crate::batch::{self, Position};
-use crate::config::{LogConfig, LogIdentity};
+use crate::config::LogConfig;
 use crate::error::{Doing, LogError, OpenError};
 use crate::files::{BLOCK_BYTES, Folder};
 use crate::record::{Record, Records};
 use crate::replay::Replay;
-use crate::segment::{self, SegmentHeader};
+use crate::segment::{self, LogIdentity, SegmentHeader};
 use crate::segments::{self, Listing, Segment, Segments};
 use crate::state::{LogStart, State};
 use balsa_raft::{Entry, HardState};

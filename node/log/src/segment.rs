@@ -2,13 +2,21 @@
 //!
 //! The header has a physical block to itself, so that no write of a batch ever touches it.
 
-use crate::config::LogIdentity;
 use crate::files::BLOCK_BYTES;
 
 /// Where batches begin, in bytes.
 pub(crate) const HEADER_BYTES: u64 = BLOCK_BYTES as u64;
 /// The format that this code writes and reads.
 pub(crate) const VERSION: u32 = 1;
+
+/// The owner of a log. It is in the header of each segment: a log does not open for another cluster or node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogIdentity {
+    /// The cluster's id.
+    pub cluster: u64,
+    /// The node's id.
+    pub node: u64,
+}
 
 const MAGIC: [u8; 8] = *b"BALSALOG";
 const ENCODED_BYTES: usize = 64;

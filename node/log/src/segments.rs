@@ -7,10 +7,10 @@
 //!   the live sequence numbers never have a gap.
 //! - A file with a live name is removed only if a durable record says that it is no longer needed.
 
-use crate::config::{LogConfig, LogIdentity};
+use crate::config::LogConfig;
 use crate::error::{Doing, LogError};
 use crate::files::{DiskFile, Folder};
-use crate::segment::{self, FileName, SegmentHeader};
+use crate::segment::{self, FileName, LogIdentity, SegmentHeader};
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

@@ -15,7 +15,7 @@ use crate::pace::Pace;
 use crate::persist::{After, Completed, Pipeline, fold};
 use crate::random::SplitMix;
 use crate::ready::{Persist, PersistToken, ReadConfirmed, ReadId, Ready, Resignation, SnapshotMeta};
-use crate::role::{Leader, RoleState};
+use crate::role::RoleState;
 use crate::status::{PeerStatus, Role, Status};
 use crate::types::{Entry, EntryKind, HardState, Index, NodeId, Term};
 use std::collections::BTreeSet;
@@ -377,14 +377,32 @@ impl Raft {
         self.config.id
     }
 
-    /// Its role.
-    pub fn role(&self) -> Role {
-        match self.role {
-            RoleState::Follower => Role::Follower,
-            RoleState::PreCandidate(_) => Role::PreCandidate,
-            RoleState::Candidate(_) => Role::Candidate,
-            RoleState::Leader(_) => Role::Leader,
-        }
+    /// On the leader: what is known of one peer.
+    pub fn peer_status(&self, id: NodeId) -> Option<PeerStatus> {
+        let peer = self.leading()?.peers.get(&id).filter(|peer| peer.departing.is_none())?;
+        let (matched, next, state, active) = (peer.matched, peer.next, peer.state(), peer.active);
+        Some(PeerStatus { id, matched, next, state, active })
+    }
+
+    /// On the leader: whether a peer has answered recently (within an election timeout at least). Its answers may arrive
+    /// even if it cannot be reached.
+    pub fn answers(&self, id: NodeId) -> bool {
+        self.leading().and_then(|leader| leader.peers.get(&id)).is_some_and(|peer| self.has_answered(peer))
+    }
+
+    /// On the leader: whether leadership is being handed over.
+    pub fn is_transferring(&self) -> bool {
+        self.leading().is_some_and(|leader| leader.transfer.is_some())
+    }
+
+    /// Whether a membership change is under way: uncommitted, or joint.
+    pub fn is_changing_membership(&self) -> bool {
+        self.log.membership().is_joint() || self.membership_index() > self.commit_index()
+    }
+
+    /// The last entry that [`crate::Ready::apply`] has handed out.
+    pub fn handed_out_index(&self) -> Index {
+        self.log.handed_out()
     }
 
     /// The effective membership: that of the newest membership entry in the log, committed or not.
@@ -481,13 +499,6 @@ impl Raft {
     /// Whether a write to the log has been in flight for at least `ticks` ticks.
     pub(crate) fn is_disk_stalled_for(&self, ticks: u32) -> bool {
         self.pipeline.oldest_since().is_some_and(|since| self.now - since >= u64::from(ticks))
-    }
-
-    pub(crate) fn leading(&self) -> Option<&Leader> {
-        match &self.role {
-            RoleState::Leader(leader) => Some(leader),
-            _ => None,
-        }
     }
 
     /// Asserts what must hold between inputs, in release builds too.

@@ -77,33 +77,3 @@ pub enum PeerState {
     /// Only heartbeats: it needs a snapshot, which the driver sends.
     Snapshot,
 }
-
-impl crate::Raft {
-    /// On the leader: what is known of one peer.
-    pub fn peer_status(&self, id: NodeId) -> Option<PeerStatus> {
-        let peer = self.leading()?.peers.get(&id).filter(|peer| peer.departing.is_none())?;
-        let (matched, next, state, active) = (peer.matched, peer.next, peer.state(), peer.active);
-        Some(PeerStatus { id, matched, next, state, active })
-    }
-
-    /// On the leader: whether a peer has answered recently (within an election timeout at least). Its answers may arrive
-    /// even if it cannot be reached.
-    pub fn answers(&self, id: NodeId) -> bool {
-        self.leading().and_then(|leader| leader.peers.get(&id)).is_some_and(|peer| self.has_answered(peer))
-    }
-
-    /// On the leader: whether leadership is being handed over.
-    pub fn is_transferring(&self) -> bool {
-        self.leading().is_some_and(|leader| leader.transfer.is_some())
-    }
-
-    /// Whether a membership change is under way: uncommitted, or joint.
-    pub fn is_changing_membership(&self) -> bool {
-        self.log.membership().is_joint() || self.membership_index() > self.commit_index()
-    }
-
-    /// The last entry that [`crate::Ready::apply`] has handed out.
-    pub fn handed_out_index(&self) -> Index {
-        self.log.handed_out()
-    }
-}

@@ -15,6 +15,9 @@ mod leader;
 mod propose;
 mod replicate;
 
+use crate::node::Raft;
+use crate::status::Role;
+
 pub(crate) use candidate::Candidacy;
 pub use follower::SnapshotDecision;
 pub(crate) use leader::Leader;
@@ -27,4 +30,24 @@ pub(crate) enum RoleState {
     PreCandidate(Candidacy),
     Candidate(Candidacy),
     Leader(Box<Leader>),
+}
+
+impl Raft {
+    /// Returns this node's role.
+    pub fn role(&self) -> Role {
+        match self.role {
+            RoleState::Follower => Role::Follower,
+            RoleState::PreCandidate(_) => Role::PreCandidate,
+            RoleState::Candidate(_) => Role::Candidate,
+            RoleState::Leader(_) => Role::Leader,
+        }
+    }
+
+    /// Returns the leader's state, if this node is the leader.
+    pub(crate) fn leading(&self) -> Option<&Leader> {
+        match &self.role {
+            RoleState::Leader(leader) => Some(leader),
+            _ => None,
+        }
+    }
 }
