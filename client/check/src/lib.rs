@@ -23,6 +23,8 @@ pub mod json_lines;
 #[cfg(feature = "testing")]
 pub mod foreign;
 
+pub mod verdict;
+
 pub mod model;
 
 pub mod origin;
@@ -32,8 +34,6 @@ pub mod search;
 pub mod by_key;
 
 pub mod replay;
-
-pub mod verdict;
 
 pub mod watch;
 
@@ -46,4 +46,16 @@ pub mod picture;
 pub mod generate;
 
 pub use history::{Condition, History, Kind, Operation, Outcome, Step, Txn};
-pub use verdict::{Verdict, Violation, check};
+pub use verdict::{Verdict, Violation};
+
+/// Checks a history. Uses a replay if every acknowledged write has a revision, and a search otherwise.
+pub fn check(history: &History) -> Verdict {
+    if !replay::is_possible(history) {
+        return by_key::check(history);
+    }
+    // With many unknown writes, a replay may give up before it reaches a value that was never written.
+    match origin::from_nowhere(history) {
+        Some(violation) => Verdict::Violation(Box::new(violation)),
+        None => replay::check(history),
+    }
+}

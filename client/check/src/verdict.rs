@@ -1,7 +1,6 @@
-//! The result of a check, and the choice between its two methods.
+//! The result of a check.
 
-use crate::history::{History, Text};
-use crate::{by_key, origin, replay};
+use crate::history::Text;
 
 /// The result for a history.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -31,7 +30,7 @@ pub enum How {
     },
 }
 
-/// The evidence that no valid order exists. Operations are indexes into [`History::operations`].
+/// The evidence that no valid order exists. Operations are indexes into [`History::operations`](crate::History::operations).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
     /// The reason in a sentence.
@@ -44,16 +43,4 @@ pub struct Violation {
     pub state: String,
     /// The operation that cannot be linearized.
     pub culprit: usize,
-}
-
-/// Checks a history. Uses a replay if every acknowledged write has a revision, and a search otherwise.
-pub fn check(history: &History) -> Verdict {
-    if !replay::is_possible(history) {
-        return by_key::check(history);
-    }
-    // With many unknown writes, a replay may give up before it reaches a value that was never written.
-    match origin::from_nowhere(history) {
-        Some(violation) => Verdict::Violation(Box::new(violation)),
-        None => replay::check(history),
-    }
 }
