@@ -1,7 +1,8 @@
-//! balsa-store: the keyspace and its persistence.
+//! The replicated state machine of Balsa: a multi-version keyspace with sessions, leases, locks and access control.
 //!
-//! The store turns log entries into replies and a readable state. It knows keys, revisions, replies and sessions, but not
-//! Raft: to it, an index is just a number that increases by one.
+//! The store turns log entries into replies and a readable state. It knows nothing about Raft: an index is just a number
+//! that increases by one. The main types are [`Store`], which one thread uses to apply entries, and [`View`], which any
+//! thread can read.
 //!
 //! ```text
 //! entry ──apply──▶ active overlay ──rotate──▶ frozen overlay ──flush job──▶ row store (on disk)
@@ -9,67 +10,82 @@
 //!                     └────────────── publish: a View over all three ─────────┘
 //! ```
 //!
-//! Modules in reading order: [`command`] defines entries and replies; [`model`] defines what they mean, in the simplest
-//! possible way; [`store`](Store) does the same fast; [`row_store`] is the storage below it.
+//! The store is deterministic. It never reads a clock, draws a random number or skips an entry, and no result depends on
+//! the order of a hash map.
 //!
-//! This crate never reads a clock, draws a random number, depends on the order of a hash map, answers from a state that
-//! was not published, or skips an entry.
+//! # Terms
+//!
+//! - The *revision* is a counter that increases with each entry that changes keys.
+//! - An *overlay* is a memtable: the sorted changes that have been applied but not flushed.
+//! - A *blind put* does not read the previous value. The key's version is computed later, by a reader or by the flush.
+//! - A *clear* deletes all keys with one marker, which hides every older change.
+//! - *Compaction* makes old revisions unreadable, and the *sweep* later removes their rows. The row store also compacts its
+//!   files, which is unrelated.
+//! - *Cluster time* is the timestamp that the leader puts on each entry. All expiry is based on it.
+//!
+//! # Modules
+//!
+//! Each module uses only those above it. For a top-down tour, read [`command`] and then `store`.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `level`, `position`, `config` | feature levels, the position of a state in the log, and settings |
+//! | [`command`] | the commands in the log, and their replies |
+//! | `error` | error types |
+//! | [`row_store`] | the storage interface, with an LSM tree on disk and a simulated disk in memory |
+//! | `format` | the schema of the rows |
+//! | `tables` | the system tables: recorded replies, sessions, leases and locks |
+//! | [`access`] | roles, tokens and authorization |
+//! | `mvcc` | the overlays, and lookups and scans through all layers |
+//! | `flush` | writing a frozen overlay to the row store, and the sweep |
+//! | `snapshot` | streaming the durable state to another node or a backup |
+//! | `read` | the read path: [`Reader`] and [`View`] |
+//! | `store` | the write path: [`Store`] and its operations |
+//! | `model` | a reference implementation for tests, behind the `model` feature |
+
+mod config;
+mod level;
+mod position;
 
 pub mod command;
-pub mod model;
+
+mod error;
+
+pub mod row_store;
+
+mod format;
+
+mod tables;
 
 pub mod access;
 
-mod ages;
-mod apply;
-mod batch;
-mod effects;
-mod steps;
-mod store;
-mod txn;
-
-mod config;
-mod error;
-mod leader_hints;
-mod position;
-
-mod counts;
-mod digest;
-mod layers;
-mod lease_table;
-mod leases;
-mod overlay;
-mod replies;
-mod rows;
-mod sessions;
-mod small_tables;
+mod mvcc;
 
 mod flush;
-mod history;
-mod hot_rows;
-mod reader;
 mod snapshot;
-mod succession;
-mod sweep;
-mod walk_back;
 
-mod disk_rows;
-mod memory_rows;
-pub mod row_store;
+mod read;
+
+mod store;
+
+#[cfg(feature = "model")]
+pub mod model;
 
 pub use access::{Access, Rights, Token};
 pub use config::StoreConfig;
-pub use disk_rows::DiskRows;
 pub use error::{ApplyError, RowStoreError, StoreError};
 pub use flush::FlushJob;
-pub use history::{Before, Change, Changed, Changes, Order, PastError, Scan};
-pub use layers::Values;
-pub use leader_hints::LeaderHints;
-pub use lease_table::{LeaseInfo, LeaseKind, LockInfo, LockStanding};
-pub use memory_rows::MemoryRows;
-pub use position::{EFFECTS_LEVEL, FEATURE_LEVEL, FIRST_LEVEL, Position};
-pub use reader::{Count, Page, Reader, Stats, View};
+pub use level::{EFFECTS_LEVEL, FEATURE_LEVEL, FIRST_LEVEL};
+pub use mvcc::layers::Values;
+pub use position::Position;
+pub use read::history::{Before, Change, Changed, Changes, Order, PastError, Scan};
+pub use read::leases::{LeaseInfo, LockInfo, LockStanding};
+pub use read::steps::StepsError;
+pub use read::view::{Count, Page, Reader, Stats, View};
+pub use row_store::disk::DiskRows;
+pub use row_store::memory::MemoryRows;
 pub use snapshot::{SnapshotSink, SnapshotSource, StagedSnapshot};
-pub use steps::StepsError;
 pub use store::Store;
-pub use succession::{SUCCESSION_STEP, Succession};
+pub use store::leader_hints::LeaderHints;
+pub use store::succession::{SUCCESSION_STEP, Succession};
+pub use tables::lease_table::LeaseKind;

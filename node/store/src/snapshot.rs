@@ -18,9 +18,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::access::Token;
 use crate::error::{RowStoreError, StoreError};
-use crate::position::{Durable, Position};
+use crate::format::durable::Durable;
+use crate::format::rows::{self, META_KEY, TABLE_TOKENS};
+use crate::position::Position;
 use crate::row_store::{Replacement, RowIter, RowSnapshot};
-use crate::rows::{self, META_KEY, TABLE_TOKENS};
 
 const FORMAT: u8 = 1;
 const KIND_ROWS: u8 = 0;

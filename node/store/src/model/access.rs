@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Model;
-use super::several::ModelPlace;
+use super::batch::ModelPlace;
 use crate::access::{ADMIN, ANONYMOUS, end_of_prefix};
 use crate::command::{
     AccessChanged, Answer, Caller, Can, Command, Forbidden, Operation, Role, Rule, Span, StepKind, TxnOpKind,
     TxnTest,
 };
-use crate::position::EFFECTS_LEVEL;
+use crate::level::EFFECTS_LEVEL;
 
 /// A token.
 #[derive(Debug, Clone, PartialEq)]

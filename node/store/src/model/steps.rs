@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Model;
-use super::several::{New, met, no_lease};
+use super::batch::{New, met, no_lease};
 use crate::command::{
     Answer, Chosen, Refused, Select, Selected, Span, Step, StepDeleted, StepKind, StepPut, StepPutDone,
     StepResult, StepResultKind, Steps, StepsDone, TXN_RESULT_BYTES_MAX, TxnItem, Unfit, Value,
 };
-use crate::steps::{Found, Gather, holds_for};
+use crate::read::steps::{Found, Gather, holds_for};
 
 /// The keys while steps run, and what they have changed.
 struct Now<'a> {
@@ -131,7 +131,7 @@ impl Now<'_> {
     }
 
     fn returns(&mut self, key: &[u8], value: &Value) -> Result<(), Answer> {
-        self.bytes += crate::steps::item_bytes(key, value);
+        self.bytes += crate::read::steps::item_bytes(key, value);
         if self.bytes > TXN_RESULT_BYTES_MAX { Err(unfit(Unfit::TooLarge)) } else { Ok(()) }
     }
 

@@ -1,0 +1,104 @@
+//! Authorization of indirect effects: keys and locks that an operation changes without naming them.
+//!
+//! From [`EFFECTS_LEVEL`] on, the store enforces these rules when it applies an entry:
+//!
+//! - Revoking a lease or releasing a lock needs `write` on every key that it deletes, and `lock` on every other caller's lock
+//!   that it releases.
+//! - A waiter gets a lock only while the token that it presented is valid.
+//! - `lock` alone is enough to grant a lease.
+//! - A caller holds at most half of the sessions that other callers leave free, and they close when its last token is revoked.
+//!
+//! Below that level, entries are applied exactly as older builds apply them. The node that receives a request then calls
+//! [`View::check_effects`] itself, and raises the level if [`View::needs_effects_level`] says that this is not enough.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{ALL, Access, Over, Rights};
+use crate::command::{Caller, Can, Forbidden, Operation, ReleaseLock};
+use crate::position::Position;
+use crate::tables::lease_table::{Place, Table};
+
+/// A caller and the state in which its operation takes effect.
+pub(crate) struct Effects<'a> {
+    table: &'a Table,
+    access: &'a Access,
+    last_clear: u64,
+    /// Empty for an anonymous caller.
+    pub(crate) name: &'a str,
+    pub(crate) rights: Arc<Rights>,
+}
+
+impl<'a> Effects<'a> {
+    pub(crate) fn new(
+        table: &'a Table,
+        access: &'a Access,
+        position: &Position,
+        caller: Option<&'a Caller>,
+    ) -> Self {
+        let name = caller.map_or("", |caller| &caller.name);
+        let rights = access.current_rights(caller, position.time_ms);
+        Effects { table, access, last_clear: position.last_clear, name, rights }
+    }
+
+    pub(crate) fn check(&self, operation: &Operation) -> Result<(), Forbidden> {
+        match operation {
+            _ if self.rights.is_admin() => Ok(()),
+            Operation::RevokeLease(revoke) => self.check_revoke(revoke.lease),
+            Operation::ReleaseLock(release) => self.check_release(release),
+            _ => Ok(()),
+        }
+    }
+
+    /// Passes a lease that the caller may not use: the store reports it as missing, and a 403 would reveal that it exists.
+    fn check_revoke(&self, number: u64) -> Result<(), Forbidden> {
+        let Some(lease) = self.table.lease(number).filter(|lease| !lease.ended) else { return Ok(()) };
+        let is_own = !lease.owner.is_empty() && lease.owner == self.name;
+        if is_own || self.access.rights_of(self.name).is_admin() {
+            self.check_deleted(self.table.keys_of(number, self.last_clear))?;
+        } else if !lease.owner.is_empty() {
+            return Ok(());
+        }
+        if is_own { Ok(()) } else { self.check_released(number) }
+    }
+
+    fn check_release(&self, release: &ReleaseLock) -> Result<(), Forbidden> {
+        let Some(place) = self.table.place(&release.name, release.token).filter(|place| place.held) else {
+            return Ok(());
+        };
+        if !place.owns_lease(release.token) {
+            return self.check_deleted(self.shown_key(place).into_iter());
+        }
+        self.check_deleted(self.table.keys_of(place.lease, self.last_clear))?;
+        if !place.owner.is_empty() && place.owner == self.name {
+            return Ok(());
+        }
+        self.check_released(place.lease)
+    }
+
+    /// Returns the key that shows the holder, unless it was overwritten or deleted since.
+    fn shown_key(&self, place: Place) -> Option<Bytes> {
+        let attached = self.table.attached(place.lease, &place.key)?;
+        (attached > self.last_clear).then_some(place.key)
+    }
+
+    fn check_deleted(&self, mut keys: impl Iterator<Item = Bytes>) -> Result<(), Forbidden> {
+        if self.rights.check(Can::Write, ALL).is_ok() {
+            return Ok(());
+        }
+        keys.try_for_each(|key| self.check_without_disclosure(Can::Write, &key))
+    }
+
+    fn check_released(&self, lease: u64) -> Result<(), Forbidden> {
+        self.table.places_of(lease).try_for_each(|(_, name)| self.check_without_disclosure(Can::Lock, &name))
+    }
+
+    /// The error names the key or lock only if the caller may read it.
+    fn check_without_disclosure(&self, can: Can, name: &[u8]) -> Result<(), Forbidden> {
+        self.rights.check(can, Over::One(name)).map_err(|missing| {
+            let may_read = self.rights.check(Can::Read, Over::One(name)).is_ok();
+            if may_read { missing } else { Forbidden::undisclosed(can) }
+        })
+    }
+}

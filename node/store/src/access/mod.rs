@@ -1,0 +1,713 @@
+//! Who may do what: roles, tokens, and the judge of all operations.
+//!
+//! A caller has a name. Each role lists names and what they may do with the keys of a prefix; rights add up, and everybody has
+//! those of the role `anonymous`. Until that role is changed, it allows everything.
+//!
+//! The judge is pure. A node asks it when a request arrives. If roles or tokens have changed by the time at which the command is
+//! applied, it is asked again, so that no write of a caller is applied after its rights were revoked.
+
+pub(crate) mod effects;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound;
+use std::sync::{Arc, LazyLock, OnceLock};
+
+use bytes::Bytes;
+
+use crate::command::{
+    AddToken, Caller, Can, Forbidden, Limit, Operation, PutRole, RevokeTokens, Role, Rule, Span, StepDelete,
+    StepKind, Steps, Txn, TxnOpKind, TxnTest,
+};
+use crate::error::StoreError;
+use crate::format::rows::{self, TABLE_ROLES, TABLE_TOKENS};
+use crate::level::EFFECTS_LEVEL;
+use crate::position::Position;
+use crate::row_store::RowSnapshot;
+use crate::tables::lease_table::Place;
+
+/// The role of everybody, also of callers without a name.
+pub const ANONYMOUS: &str = "anonymous";
+/// The role that may do everything.
+pub const ADMIN: &str = "admin";
+/// The names of callers that have proved to have the cluster key, or to be on the same machine: they may do everything.
+pub const ADMINISTRATORS: [&str; 2] = ["root", "local"];
+/// What the names of Kubernetes' service accounts begin with. `NAMESPACE/ACCOUNT` follows.
+pub const KUBERNETES: &str = "kubernetes:";
+
+/// The maximum number of roles.
+pub const ROLES_MAX: usize = 1_000;
+/// The maximum number of tokens.
+pub const TOKENS_MAX: usize = 10_000;
+/// How long a token is remembered after its end, in milliseconds of cluster time, so that its user can be told.
+const ENDED_FOR_MS: u64 = 7 * 86_400_000;
+
+/// A token. Its secret is not stored.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Token {
+    /// Whose it is.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// The SHA-256 of the token.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub digest: Bytes,
+    /// When it ends, in milliseconds of cluster time; 0: when it is revoked.
+    #[prost(uint64, tag = "3")]
+    pub ends_ms: u64,
+    /// The index of the entry that added it; 0 if that was below [`EFFECTS_LEVEL`].
+    #[prost(uint64, tag = "4")]
+    pub added_at: u64,
+}
+
+impl Token {
+    /// Whether it has ended by itself.
+    pub fn has_ended(&self, now_ms: u64) -> bool {
+        self.ends_ms != 0 && self.ends_ms <= now_ms
+    }
+}
+
+/// Roles and tokens at one moment.
+#[derive(Clone, Debug)]
+pub struct Access {
+    roles: BTreeMap<String, Role>,
+    tokens: BTreeMap<String, Token>,
+    /// All names and patterns that a role lists. Shared, so that a token change does not copy them.
+    members: Arc<HashMap<String, Member>>,
+    anonymous: Arc<Rights>,
+}
+
+/// A name, or a pattern of service accounts, that roles list.
+#[derive(Debug, Default)]
+struct Member {
+    roles: Vec<Arc<str>>,
+    /// Computed on first use, so that the cost of a role change does not depend on the number of rules.
+    rights: OnceLock<Arc<Rights>>,
+}
+
+static EVERYTHING: LazyLock<Arc<Rights>> = LazyLock::new(|| Arc::new(Rights::of([&everything()], None)));
+
+fn everything() -> Rule {
+    Rule { prefix: String::new(), can: vec![Can::Admin as i32] }
+}
+
+/// The roles that always exist, as they are at first.
+fn first_roles() -> BTreeMap<String, Role> {
+    let role = || Role { allow: vec![everything()], members: Vec::new() };
+    [(ANONYMOUS.to_owned(), role()), (ADMIN.to_owned(), role())].into()
+}
+
+impl Default for Access {
+    fn default() -> Access {
+        let mut access = Access {
+            roles: first_roles(),
+            tokens: BTreeMap::new(),
+            members: Arc::default(),
+            anonymous: Arc::clone(&EVERYTHING),
+        };
+        access.index_members();
+        access
+    }
+}
+
+impl Access {
+    /// Reads roles and tokens from the row store.
+    pub(crate) fn open(row_store: &dyn RowSnapshot) -> Result<Access, StoreError> {
+        let mut access = Access::default();
+        let scan = |table: u8| row_store.scan(Bound::Included(&[table]), Bound::Excluded(&[table + 1]));
+        let name = |key: &Bytes| String::from_utf8_lossy(&key[1..]).into_owned();
+        for row in scan(TABLE_ROLES) {
+            let (key, row) = row?;
+            access.roles.insert(name(&key), rows::decode(&key, row)?);
+        }
+        for row in scan(TABLE_TOKENS) {
+            let (key, row) = row?;
+            access.tokens.insert(name(&key), rows::decode(&key, row)?);
+        }
+        access.index_members();
+        Ok(access)
+    }
+
+    /// All roles by name.
+    pub fn roles(&self) -> &BTreeMap<String, Role> {
+        &self.roles
+    }
+
+    /// All tokens by ID.
+    pub fn tokens(&self) -> &BTreeMap<String, Token> {
+        &self.tokens
+    }
+
+    /// The rights of callers without a name, which everybody has.
+    pub fn anonymous(&self) -> &Arc<Rights> {
+        &self.anonymous
+    }
+
+    /// The rights of a caller.
+    pub fn rights_of(&self, name: &str) -> Arc<Rights> {
+        if ADMINISTRATORS.contains(&name) {
+            return Arc::clone(&EVERYTHING);
+        }
+        let cached =
+            |member: &Member| Arc::clone(member.rights.get_or_init(|| Arc::new(self.find_rights_of(name))));
+        let listed = self.members.get(name).map(cached);
+        listed.unwrap_or_else(|| match Account::of(name) {
+            Some(_) => Arc::new(self.find_rights_of(name)),
+            None => Arc::clone(&self.anonymous),
+        })
+    }
+
+    /// Rebuilds the index of members, in time linear in their number.
+    fn index_members(&mut self) {
+        let count = self.roles.values().map(|role| role.members.len()).sum();
+        let mut members: HashMap<String, Member> = HashMap::with_capacity(count);
+        for (name, role) in &self.roles {
+            let name = Arc::<str>::from(name.as_str());
+            for member in &role.members {
+                members.entry(member.clone()).or_default().roles.push(Arc::clone(&name));
+            }
+        }
+        self.members = Arc::new(members);
+        self.anonymous = Arc::new(self.find_rights_of(ANONYMOUS));
+    }
+
+    fn find_rights_of(&self, name: &str) -> Rights {
+        let account = Account::of(name);
+        let patterns: Vec<String> = account.iter().flat_map(Account::patterns).collect();
+        let members = patterns.iter().map(String::as_str).chain([name]).filter_map(|it| self.members.get(it));
+        let roles: BTreeSet<&str> =
+            members.flat_map(|member| &member.roles).map(|role| &**role).chain([ANONYMOUS]).collect();
+        let rules = roles.iter().filter_map(|role| self.roles.get(*role)).flat_map(|role| &role.allow);
+        let rights = Rights::of(rules, account.as_ref());
+        Rights { roles: roles.into_iter().map(str::to_owned).collect(), ..rights }
+    }
+
+    /// Returns the tokens of a name that have not expired, with their IDs.
+    pub(crate) fn valid_tokens<'a>(
+        &'a self,
+        name: &'a str,
+        now_ms: u64,
+    ) -> impl Iterator<Item = (&'a str, &'a Token)> {
+        let valid =
+            self.tokens.iter().filter(move |(_, token)| token.name == name && !token.has_ended(now_ms));
+        valid.map(|(id, token)| (id.as_str(), token))
+    }
+
+    /// Returns the rights of a caller, which are those of `anonymous` once its token is revoked or has expired.
+    pub(crate) fn current_rights(&self, caller: Option<&Caller>, now_ms: u64) -> Arc<Rights> {
+        match caller {
+            Some(caller) if !self.has_lost(caller, now_ms) => self.rights_of(&caller.name),
+            _ => Arc::clone(&self.anonymous),
+        }
+    }
+
+    /// What is missing for an operation that is about to be applied, if anything. Operations of the cluster itself, which come
+    /// without a caller, are always allowed.
+    pub(crate) fn refuses(
+        &self,
+        position: &Position,
+        caller: Option<&Caller>,
+        operation: &Operation,
+    ) -> Option<Forbidden> {
+        let rights = match caller {
+            None if self.anonymous.is_admin || operation.is_of_cluster() => return None,
+            Some(caller) if caller.judged_at == position.access => return None,
+            _ => self.current_rights(caller, position.time_ms),
+        };
+        match operation {
+            Operation::GrantLease(_) if position.level() < EFFECTS_LEVEL => {
+                rights.check(Can::Write, Over::Any).err()
+            }
+            _ => rights.judge(operation).err(),
+        }
+    }
+
+    /// Returns whether the waiter that was queued by the entry at `index` may still get the lock and write its key.
+    pub(crate) fn may_hold(&self, index: u64, place: &Place, now_ms: u64) -> bool {
+        let has_token = || match &place.token_id[..] {
+            // The waiter cannot have presented a token that was added after it was queued.
+            "" => self.valid_tokens(&place.owner, now_ms).any(|(_, token)| token.added_at < index),
+            id => self.is_valid(id, &place.owner, now_ms),
+        };
+        let needs_none = ADMINISTRATORS.contains(&&place.owner[..]) || place.owner.starts_with(KUBERNETES);
+        let rights = match self.anonymous.is_admin || needs_none || has_token() {
+            true => self.rights_of(&place.owner),
+            false => Arc::clone(&self.anonymous),
+        };
+        rights.check(Can::Lock, Over::One(&place.name)).is_ok()
+            && (place.key.is_empty() || rights.check(Can::Write, Over::One(&place.key)).is_ok())
+    }
+
+    /// Whether the caller's token was revoked or has ended.
+    fn has_lost(&self, caller: &Caller, now_ms: u64) -> bool {
+        !caller.token.is_empty() && !self.is_valid(&caller.token, &caller.name, now_ms)
+    }
+
+    fn is_valid(&self, id: &str, name: &str, now_ms: u64) -> bool {
+        self.tokens.get(id).is_some_and(|token| token.name == name && !token.has_ended(now_ms))
+    }
+
+    /// Sets or removes a role. Returns whether it existed, and what its row is now. Roles that always exist only lose what was
+    /// given to them: `anonymous` its rights, `admin` its members.
+    pub(crate) fn put_role(&mut self, put: &PutRole) -> Result<(bool, Option<Role>), Limit> {
+        let role = match (&put.role, &put.name[..]) {
+            (None, ANONYMOUS) => Some(Role::default()),
+            (role, ADMIN) => {
+                let members = role.as_ref().map(|role| role.members.clone()).unwrap_or_default();
+                Some(Role { allow: vec![everything()], members })
+            }
+            (role, _) => role.clone(),
+        };
+        let before = match &role {
+            Some(_) if !self.roles.contains_key(&put.name) && self.roles.len() >= ROLES_MAX => {
+                return Err(Limit::Roles);
+            }
+            Some(role) => self.roles.insert(put.name.clone(), role.clone()),
+            None => self.roles.remove(&put.name),
+        };
+        self.index_members();
+        Ok((before.is_some(), role))
+    }
+
+    /// Adds a token, and forgets those that ended long ago. Returns their IDs.
+    pub(crate) fn add_token(
+        &mut self,
+        add: &AddToken,
+        now_ms: u64,
+        added_at: Option<u64>,
+    ) -> Result<(Token, Vec<String>), Limit> {
+        let old = |token: &Token| token.has_ended(now_ms.saturating_sub(ENDED_FOR_MS));
+        let old = self.tokens.iter().filter(|(_, token)| old(token)).map(|(id, _)| id.clone());
+        let old: Vec<String> = old.collect();
+        if self.tokens.len() - old.len() >= TOKENS_MAX {
+            return Err(Limit::Tokens);
+        }
+        for id in &old {
+            self.tokens.remove(id);
+        }
+        let ends_ms = if add.ttl_ms == 0 { 0 } else { now_ms.saturating_add(add.ttl_ms) };
+        let (digest, added_at) = (Bytes::copy_from_slice(&add.digest), added_at.unwrap_or_default());
+        let token = Token { name: add.name.clone(), digest, ends_ms, added_at };
+        self.tokens.insert(add.id.clone(), token.clone());
+        Ok((token, old))
+    }
+
+    /// Revokes tokens, and returns them with their IDs.
+    pub(crate) fn revoke_tokens(&mut self, revoke: &RevokeTokens) -> Vec<(String, Token)> {
+        self.tokens.extract_if(.., |id, token| revoke.matches(id, &token.name)).collect()
+    }
+}
+
+/// A service account of Kubernetes.
+struct Account<'a> {
+    namespace: &'a str,
+    account: &'a str,
+}
+
+impl<'a> Account<'a> {
+    fn of(name: &'a str) -> Option<Account<'a>> {
+        let (namespace, account) = name.strip_prefix(KUBERNETES)?.split_once('/')?;
+        Some(Account { namespace, account })
+    }
+
+    /// Returns the role members with a `*` that match this account.
+    fn patterns(&self) -> [String; 3] {
+        [(self.namespace, "*"), ("*", self.account), ("*", "*")]
+            .map(|(namespace, account)| format!("{KUBERNETES}{namespace}/{account}"))
+    }
+}
+
+/// A rule as it is for this caller. In its prefix, `{namespace}` and `{account}` stand for those of a service account, and mean
+/// nothing for others.
+fn rule_for(rule: &Rule, account: Option<&Account<'_>>) -> Option<Rule> {
+    if !rule.prefix.contains("{namespace}") && !rule.prefix.contains("{account}") {
+        return Some(rule.clone());
+    }
+    let Account { namespace, account } = account?;
+    let prefix = rule.prefix.replace("{namespace}", namespace).replace("{account}", account);
+    Some(Rule { prefix, ..rule.clone() })
+}
+
+/// The first key after all keys with a prefix; `None`: no end.
+pub fn end_of_prefix(prefix: &[u8]) -> Option<Bytes> {
+    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+    Some(end.into())
+}
+
+/// What a caller may do.
+#[derive(Clone, Debug, PartialEq, Default)]
+pub struct Rights {
+    is_admin: bool,
+    roles: Vec<String>,
+    rules: Vec<Rule>,
+    read: Spans,
+    write: Spans,
+    lock: Spans,
+}
+
+/// Ranges of keys, in order; they neither overlap nor touch.
+#[derive(Clone, Debug, PartialEq, Default)]
+struct Spans(Vec<(Bytes, Option<Bytes>)>);
+
+impl Spans {
+    fn of(prefixes: impl Iterator<Item = String>) -> Spans {
+        let mut all: Vec<_> =
+            prefixes.map(|prefix| (end_of_prefix(prefix.as_bytes()), Bytes::from(prefix))).collect();
+        all.sort_by(|(_, one), (_, other)| one.cmp(other));
+        let mut spans: Vec<(Bytes, Option<Bytes>)> = Vec::new();
+        for (end, start) in all {
+            match spans.last_mut() {
+                Some((_, None)) => break,
+                Some((_, Some(last))) if start <= *last => {
+                    if end.as_ref().is_none_or(|end| end > last) {
+                        spans.last_mut().into_iter().for_each(|span| span.1 = end.clone());
+                    }
+                }
+                _ => spans.push((start, end)),
+            }
+        }
+        Spans(spans)
+    }
+
+    fn span_from(&self, start: &[u8]) -> Option<&(Bytes, Option<Bytes>)> {
+        let after = self.0.partition_point(|(first, _)| &first[..] <= start);
+        self.0.get(after.checked_sub(1)?).filter(|(_, end)| end.as_ref().is_none_or(|end| start < &end[..]))
+    }
+
+    fn have(&self, over: &Over<'_>) -> bool {
+        match over {
+            Over::Any => !self.0.is_empty(),
+            Over::One(key) => self.span_from(key).is_some(),
+            Over::Range(start, end) => self.span_from(start).is_some_and(|(_, last)| match (last, end) {
+                (None, _) => true,
+                (Some(_), None) => false,
+                (Some(last), Some(end)) => end <= &&last[..],
+            }),
+        }
+    }
+}
+
+/// What a right is needed for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Over<'a> {
+    /// Some key, whichever.
+    Any,
+    /// A key, or the name of a lock.
+    One(&'a [u8]),
+    /// All keys from the first to before the second.
+    Range(&'a [u8], Option<&'a [u8]>),
+}
+
+impl<'a> From<&'a Span> for Over<'a> {
+    fn from(span: &'a Span) -> Over<'a> {
+        match &span.end {
+            None => Over::One(&span.start),
+            Some(end) => Over::Range(&span.start, (!end.is_empty()).then_some(end)),
+        }
+    }
+}
+
+/// All keys.
+pub const ALL: Over<'static> = Over::Range(b"", None);
+
+impl Rights {
+    fn of<'a>(rules: impl IntoIterator<Item = &'a Rule>, account: Option<&Account<'_>>) -> Rights {
+        let rules: Vec<Rule> = rules.into_iter().filter_map(|rule| rule_for(rule, account)).collect();
+        let spans = |can: Can| {
+            let allows =
+                |rule: &&Rule| rule.can.iter().any(|it| *it == can as i32 || *it == Can::Admin as i32);
+            Spans::of(rules.iter().filter(allows).map(|rule| rule.prefix.clone()))
+        };
+        Rights {
+            is_admin: spans(Can::Admin).have(&ALL),
+            roles: Vec::new(),
+            read: spans(Can::Read),
+            write: spans(Can::Write),
+            lock: spans(Can::Lock),
+            rules,
+        }
+    }
+
+    /// Whether the caller may do everything.
+    pub fn is_admin(&self) -> bool {
+        self.is_admin
+    }
+
+    /// The roles that it has.
+    pub fn roles(&self) -> &[String] {
+        &self.roles
+    }
+
+    /// What these allow.
+    pub fn rules(&self) -> &[Rule] {
+        &self.rules
+    }
+
+    /// Whether the caller may do this with these keys.
+    pub fn check(&self, can: Can, over: Over<'_>) -> Result<(), Forbidden> {
+        let may = self.is_admin
+            || match can {
+                Can::Read => self.read.have(&over),
+                Can::Write => self.write.have(&over),
+                Can::Lock => self.lock.have(&over),
+                Can::Admin => false,
+                Can::Anything => {
+                    [&self.read, &self.write, &self.lock].iter().any(|spans| spans.have(&Over::Any))
+                }
+            };
+        if may { Ok(()) } else { Err(missing(can, over)) }
+    }
+
+    /// Whether the caller may ask for an operation. To whom leases and sessions belong shows when it is applied.
+    pub fn judge(&self, operation: &Operation) -> Result<(), Forbidden> {
+        if self.is_admin {
+            return Ok(());
+        }
+        let changes = |key: &[u8], and_reads: bool| {
+            self.check(Can::Write, Over::One(key))?;
+            if and_reads { self.check(Can::Read, Over::One(key)) } else { Ok(()) }
+        };
+        match operation {
+            Operation::Put(put) => changes(&put.key, put.want_previous),
+            Operation::Delete(delete) => changes(&delete.key, delete.want_previous),
+            Operation::Clear(_) => self.check(Can::Write, ALL),
+            Operation::DeleteRange(range) => {
+                self.check(Can::Write, Over::Range(&range.start, range.end.as_deref()))
+            }
+            Operation::Txn(txn) => self.judge_txn(txn),
+            Operation::Steps(steps) => self.judge_steps(steps),
+            Operation::GrantLease(_) => {
+                self.check(Can::Lock, Over::Any).or_else(|_| self.check(Can::Write, Over::Any))
+            }
+            Operation::OpenSession(_) | Operation::KeepLease(_) | Operation::RevokeLease(_) => {
+                self.check(Can::Anything, Over::Any)
+            }
+            Operation::AcquireLock(asked) => {
+                self.check(Can::Lock, Over::One(&asked.name))?;
+                if asked.key.is_empty() { Ok(()) } else { changes(&asked.key, false) }
+            }
+            Operation::ReleaseLock(release) => self.check(Can::Lock, Over::One(&release.name)),
+            Operation::Compact(_)
+            | Operation::SetFeatureLevel(_)
+            | Operation::Expire(_)
+            | Operation::PutRole(_)
+            | Operation::AddToken(_)
+            | Operation::RevokeTokens(_) => self.check(Can::Admin, ALL),
+        }
+    }
+
+    /// Steps that only read need the same rights without the log.
+    pub fn judge_steps(&self, steps: &Steps) -> Result<(), Forbidden> {
+        let mut judged = Ok(());
+        steps.each(&mut |step| {
+            if judged.is_ok()
+                && let Some(kind) = &step.kind
+            {
+                judged = self.judge_step(kind);
+            }
+        });
+        judged
+    }
+
+    fn judge_step(&self, step: &StepKind) -> Result<(), Forbidden> {
+        match step {
+            StepKind::Read(select) => self.check(Can::Read, (&select.span).into()),
+            StepKind::Put(put) => {
+                self.check(Can::Write, Over::One(&put.key))?;
+                if put.want_previous { self.check(Can::Read, Over::One(&put.key)) } else { Ok(()) }
+            }
+            StepKind::Delete(StepDelete { span, want_previous }) => {
+                self.check(Can::Write, span.into())?;
+                if *want_previous { self.check(Can::Read, span.into()) } else { Ok(()) }
+            }
+            StepKind::Choose(choice) => {
+                choice.comparisons.iter().try_for_each(|it| self.check(Can::Read, (&it.span).into()))
+            }
+        }
+    }
+
+    /// Both branches count, because the caller decides which one runs.
+    fn judge_txn(&self, txn: &Txn) -> Result<(), Forbidden> {
+        for condition in &txn.conditions {
+            let can = if matches!(condition.test, Some(TxnTest::Lock(_))) { Can::Lock } else { Can::Read };
+            self.check(can, Over::One(&condition.subject))?;
+        }
+        for op in txn.then.iter().chain(&txn.otherwise) {
+            match &op.kind {
+                None => {}
+                Some(TxnOpKind::Get(key)) => self.check(Can::Read, Over::One(key))?,
+                Some(TxnOpKind::Put(put)) => self.check(Can::Write, Over::One(&put.key))?,
+                Some(TxnOpKind::Delete(key)) => self.check(Can::Write, Over::One(key))?,
+                Some(TxnOpKind::Range(range)) => {
+                    self.check(Can::Read, Over::Range(&range.start, range.end.as_deref()))?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn missing(can: Can, over: Over<'_>) -> Forbidden {
+    let own = Bytes::copy_from_slice;
+    let (start, end) = match over {
+        Over::Any => (Bytes::new(), None),
+        Over::One(key) => (own(key), Some([key, &[0]].concat().into())),
+        Over::Range(start, end) => (own(start), end.map(own)),
+    };
+    Forbidden { can: can as i32, start, end }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rule(prefix: &str, can: &[Can]) -> Rule {
+        Rule { prefix: prefix.to_owned(), can: can.iter().map(|can| *can as i32).collect() }
+    }
+
+    fn role(allow: &[Rule], members: &[&str]) -> Role {
+        Role { allow: allow.to_vec(), members: members.iter().map(|name| (*name).to_owned()).collect() }
+    }
+
+    fn access(roles: &[(&str, Role)]) -> Access {
+        let mut access = Access::default();
+        for (name, role) in roles {
+            let put = PutRole { name: (*name).to_owned(), role: Some(role.clone()) };
+            access.put_role(&put).unwrap();
+        }
+        access
+    }
+
+    #[test]
+    fn spans_are_merged_where_they_overlap_or_touch() {
+        let spans = |prefixes: &[&str]| Spans::of(prefixes.iter().map(|prefix| (*prefix).to_owned())).0;
+        let span =
+            |start: &'static str, end: Option<&'static str>| (Bytes::from(start), end.map(Bytes::from));
+        assert_eq!(spans(&["b", "a", "ab", "d"]), [span("a", Some("c")), span("d", Some("e"))]);
+        assert_eq!(spans(&["a", "", "b"]), [span("", None)]);
+        assert_eq!(spans(&[]), []);
+        let all = Spans::of(["a".to_owned(), "b".to_owned()].into_iter());
+        for (start, end, held) in [
+            ("a", Some("c"), true),
+            ("a/x", Some("b/y"), true),
+            ("a", Some("c\0"), false),
+            ("a", None, false),
+            ("", Some("b"), false),
+            ("c", Some("d"), false),
+        ] {
+            assert_eq!(
+                all.have(&Over::Range(start.as_bytes(), end.map(str::as_bytes))),
+                held,
+                "{start} {end:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn anonymous_may_do_everything_until_its_role_is_changed_and_its_rights_are_everybodys() {
+        let mut open = Access::default();
+        assert!(open.rights_of("web").is_admin());
+        open.put_role(&PutRole { name: ANONYMOUS.into(), role: None }).unwrap();
+        for (name, may) in [(ANONYMOUS, false), ("web", false), ("root", true), ("local", true)] {
+            assert_eq!(open.rights_of(name).check(Can::Read, Over::One(b"a")).is_ok(), may, "{name}");
+        }
+        let some = access(&[
+            (ANONYMOUS, role(&[rule("public/", &[Can::Read])], &[])),
+            ("shop", role(&[rule("shop/", &[Can::Write])], &["web"])),
+            (ADMIN, role(&[], &["ops"])),
+        ]);
+        assert!(some.rights_of("ops").is_admin());
+        let web = some.rights_of("web");
+        assert_eq!(web.roles(), [ANONYMOUS, "shop"]);
+        assert!(web.check(Can::Read, Over::One(b"public/a")).is_ok());
+        assert!(web.check(Can::Write, Over::One(b"public/a")).is_err());
+        assert!(web.check(Can::Read, Over::One(b"shop/a")).is_err(), "who may write need not see");
+    }
+
+    #[test]
+    fn one_role_gives_each_namespace_its_own_keys() {
+        let access = access(&[
+            (ANONYMOUS, Role::default()),
+            ("own", role(&[rule("{namespace}/{account}/", &[Can::Read])], &["kubernetes:*/*", "plain"])),
+            ("ci", role(&[rule("builds/", &[Can::Read])], &["kubernetes:ci/*"])),
+        ]);
+        let reads = |name: &str, key: &str| {
+            access.rights_of(name).check(Can::Read, Over::One(key.as_bytes())).is_ok()
+        };
+        assert!(reads("kubernetes:shop/web", "shop/web/a") && !reads("kubernetes:shop/web", "shop/db/a"));
+        assert!(reads("kubernetes:ci/run", "builds/1") && !reads("kubernetes:shop/web", "builds/1"));
+        assert!(!reads("plain", "{namespace}/{account}/a"), "it has no namespace");
+    }
+
+    #[test]
+    fn a_role_change_with_ten_thousand_members_takes_at_most_50_ms_of_cpu_time() {
+        let cpu_time = || {
+            let now = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+            std::time::Duration::try_from(now).unwrap()
+        };
+        let mut before = access(&[(ANONYMOUS, Role::default())]);
+        for team in 0..100 {
+            let allow = (0..10).map(|nth| rule(&format!("{team}/{nth}/"), &[Can::Read])).collect();
+            let members = (0..100).map(|nth| format!("user-{team}-{nth}")).collect();
+            before.roles.insert(format!("team-{team}"), Role { allow, members });
+        }
+        for (id, name) in before.roles.values().flat_map(|role| &role.members).enumerate() {
+            before.tokens.insert(id.to_string(), Token { name: name.clone(), ..Token::default() });
+        }
+        before.index_members();
+        let put =
+            PutRole { name: "new".into(), role: Some(role(&[rule("new/", &[Can::Read])], &["user-7-7"])) };
+
+        let started = cpu_time();
+        let mut after = before.clone(); // readers keep the previous state
+        after.put_role(&put).unwrap();
+        drop(before);
+        let took = cpu_time() - started;
+
+        println!("a role change took {took:?} of CPU time");
+        assert!(took.as_millis() < 50, "{took:?}");
+        assert_eq!(after.rights_of("user-7-7").roles(), [ANONYMOUS, "new", "team-7"]);
+    }
+
+    #[test]
+    fn a_command_is_judged_again_only_if_something_has_changed_since() {
+        let mut access =
+            access(&[(ANONYMOUS, Role::default()), ("shop", role(&[rule("a", &[Can::Write])], &["web"]))]);
+        let add = AddToken { id: "1".into(), name: "web".into(), digest: Bytes::new(), ttl_ms: 0 };
+        access.add_token(&add, 5, None).unwrap();
+        let put = |key: &'static str| {
+            Operation::Put(crate::command::Put { key: key.into(), ..crate::command::Put::default() })
+        };
+        let caller = |judged_at| Caller { name: "web".into(), token: "1".into(), judged_at };
+        let position = Position { access: 7, time_ms: 9, ..Position::default() };
+        let refuses = |access: &Access, caller: Option<&Caller>, key| {
+            access.refuses(&position, caller, &put(key)).is_some()
+        };
+        assert!(!refuses(&access, Some(&caller(7)), "b"), "it was judged by these roles");
+        assert!(refuses(&access, Some(&caller(6)), "b") && !refuses(&access, Some(&caller(6)), "a"));
+        assert!(refuses(&access, None, "a"));
+        assert_eq!(access.revoke_tokens(&RevokeTokens { id: String::new(), name: "web".into() })[0].0, "1");
+        assert!(refuses(&access, Some(&caller(6)), "a"), "its token was revoked");
+        let expire = Operation::Expire(crate::command::Expire { limit: 1 });
+        assert_eq!(access.refuses(&position, None, &expire), None, "the cluster asks for this itself");
+    }
+
+    #[test]
+    fn tokens_end_are_remembered_for_a_while_and_are_limited_in_number() {
+        let mut access = Access::default();
+        let add = |id: usize, ttl_ms| AddToken {
+            id: id.to_string(),
+            name: "a".into(),
+            digest: Bytes::new(),
+            ttl_ms,
+        };
+        let (token, _) = access.add_token(&add(0, 10), 100, None).unwrap();
+        assert!(!token.has_ended(109) && token.has_ended(110));
+        for id in 1..TOKENS_MAX {
+            access.add_token(&add(id, 0), 100, None).unwrap();
+        }
+        assert_eq!(access.add_token(&add(TOKENS_MAX, 0), 110, None), Err(Limit::Tokens));
+        let (_, forgotten) = access.add_token(&add(TOKENS_MAX, 0), 110 + ENDED_FOR_MS, None).unwrap();
+        assert_eq!(forgotten, ["0"]);
+    }
+}

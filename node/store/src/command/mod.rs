@@ -1,0 +1,617 @@
+//! What the log contains for the store: commands, and the replies that result from applying them.
+//!
+//! An encoded command consists of a byte with the feature level that it needs ([`Operation::required_level`]), the
+//! cluster time in milliseconds (8 bytes, little endian, stamped by the leader when it proposes the command), and a
+//! protobuf message. A node that finds an unknown level or operation stops: it must never skip one, or a new part of one.
+//! Replies are kept in the reply tables, so their encoding is also part of the format on disk.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use prost::Message;
+
+use crate::level::{FEATURE_LEVEL, FIRST_LEVEL};
+
+mod access;
+mod leases;
+mod steps;
+mod txn;
+
+pub use access::*;
+pub use leases::*;
+pub use steps::*;
+pub use txn::*;
+
+/// The level and the time stamp.
+const HEADER_BYTES: usize = 9;
+
+/// Encodes a command for the log, with the time not yet stamped.
+pub fn encode(command: &Command) -> Bytes {
+    encode_at(command.required_level(), command)
+}
+
+/// Encodes a command that needs a feature level and does nothing else. Proposing it makes the leader raise the level once all
+/// members support it.
+pub fn encode_level_request(level: u32) -> Bytes {
+    encode_at(level, &Command::of(Operation::SetFeatureLevel(SetFeatureLevel { level })))
+}
+
+fn encode_at(level: u32, command: &Command) -> Bytes {
+    let mut buffer = BytesMut::with_capacity(HEADER_BYTES + command.encoded_len());
+    buffer.put_u8(u8::try_from(level).unwrap_or(u8::MAX));
+    buffer.put_u64_le(0);
+    command.encode_raw(&mut buffer);
+    buffer.freeze()
+}
+
+/// Stamps an encoded command with the cluster time, in milliseconds since founding. This time never runs backwards in the
+/// log. The bytes are changed in place unless they are shared.
+pub fn stamp(encoded: Bytes, time_ms: u64) -> Bytes {
+    let mut buffer = encoded.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
+    buffer[1..HEADER_BYTES].copy_from_slice(&time_ms.to_le_bytes());
+    buffer.freeze()
+}
+
+/// The cluster time stamped on an encoded command, in milliseconds; 0 if the bytes are not a command.
+pub fn stamp_of(encoded: &[u8]) -> u64 {
+    match encoded.get(1..HEADER_BYTES) {
+        Some(stamp) => u64::from_le_bytes(std::array::from_fn(|i| stamp[i])),
+        None => 0,
+    }
+}
+
+/// The feature level that an encoded command needs; 0 if the bytes are not a command.
+pub fn level_of(encoded: &[u8]) -> u32 {
+    encoded.first().copied().unwrap_or_default().into()
+}
+
+/// Whether an encoded command makes the store larger. Commands that delete, end or compact something do not, unless a
+/// recorded answer contains values. Neither do bytes that are not a command.
+pub fn needs_room(encoded: &[u8]) -> bool {
+    let command = encoded.get(HEADER_BYTES..).and_then(|command| Command::decode(command).ok());
+    let Some(Command { request, operation: Some(operation), .. }) = command else { return false };
+    operation.needs_room() || (request.is_some() && operation.answers_values())
+}
+
+/// Decodes what [`encode`] and [`stamp`] produced. The values share the memory of `encoded`.
+pub fn decode(encoded: &Bytes) -> Result<(u64, Command), DecodeError> {
+    if encoded.len() < HEADER_BYTES {
+        return Err(DecodeError::Short { len: encoded.len() });
+    }
+    let level = level_of(encoded);
+    if !(FIRST_LEVEL..=FEATURE_LEVEL).contains(&level) {
+        return Err(DecodeError::UnknownLevel { level, known: FEATURE_LEVEL });
+    }
+    let mut time = [0; 8];
+    time.copy_from_slice(&encoded[1..HEADER_BYTES]);
+    let command = Command::decode(encoded.slice(HEADER_BYTES..))?;
+    if command.operation.is_none() {
+        return Err(DecodeError::UnknownOperation);
+    }
+    Ok((u64::from_le_bytes(time), command))
+}
+
+/// Why bytes are not a command that this build can apply. The node must stop, because it must not skip what others apply.
+#[derive(Debug, thiserror::Error)]
+pub enum DecodeError {
+    /// The command is shorter than its header.
+    #[error("a command of {len} bytes is shorter than its header")]
+    Short {
+        /// Its length.
+        len: usize,
+    },
+    /// Written by a newer build.
+    #[error("the command needs feature level {level}, but this build supports {known}: upgrade this node")]
+    UnknownLevel {
+        /// The level found.
+        level: u32,
+        /// The highest level of this build.
+        known: u32,
+    },
+    /// Written by a newer build.
+    #[error("the command contains an operation that this build does not know: upgrade this node")]
+    UnknownOperation,
+    /// Not a command at all.
+    #[error("the command is malformed: {0}")]
+    Malformed(#[from] prost::DecodeError),
+}
+
+/// One write, as proposed. It contains everything that applying it depends on: no clock is read then.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Command {
+    /// Makes retries safe.
+    #[prost(oneof = "RequestId", tags = "2, 3")]
+    pub request: Option<RequestId>,
+    /// What to do. `None` after decoding: an operation that this build does not know.
+    #[prost(
+        oneof = "Operation",
+        tags = "10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31"
+    )]
+    pub operation: Option<Operation>,
+    /// Who asks.
+    #[prost(message, optional, tag = "4")]
+    pub caller: Option<Caller>,
+}
+
+impl Command {
+    /// An operation that nobody asks for again.
+    pub fn of(operation: Operation) -> Command {
+        Command { operation: Some(operation), ..Command::default() }
+    }
+
+    fn required_level(&self) -> u32 {
+        let level = self.operation.as_ref().map_or(FIRST_LEVEL, Operation::required_level);
+        if self.caller.is_some() { level.max(3) } else { level }
+    }
+}
+
+/// How a retry is recognised.
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum RequestId {
+    /// `Idempotency-Key`.
+    #[prost(message, tag = "2")]
+    Key(IdempotencyKey),
+    /// `Balsa-Session`.
+    #[prost(message, tag = "3")]
+    Session(SessionRequest),
+}
+
+/// An idempotency key and the request that first used it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct IdempotencyKey {
+    /// 1 to 255 bytes of visible ASCII.
+    #[prost(string, tag = "1")]
+    pub key: String,
+    /// A hash of the request (method, target, body, conditions). Another request with the same key is refused.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub fingerprint: Bytes,
+}
+
+/// A request within a session (thesis 6.3).
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SessionRequest {
+    /// The session's number, from [`Answer::SessionOpened`].
+    #[prost(uint64, tag = "1")]
+    pub session: u64,
+    /// The request's number within the session, from 1.
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+    /// All lower sequence numbers have been answered; their replies may be forgotten.
+    #[prost(uint64, tag = "3")]
+    pub lowest_unfinished: u64,
+    /// As in [`IdempotencyKey::fingerprint`].
+    #[prost(bytes = "bytes", tag = "4")]
+    pub fingerprint: Bytes,
+}
+
+/// The operations.
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum Operation {
+    /// Sets a key.
+    #[prost(message, tag = "10")]
+    Put(Put),
+    /// Deletes a key.
+    #[prost(message, tag = "11")]
+    Delete(Delete),
+    /// Deletes all keys (never sessions or replies).
+    #[prost(message, tag = "12")]
+    Clear(Clear),
+    /// Opens a session.
+    #[prost(message, tag = "13")]
+    OpenSession(OpenSession),
+    /// Discards history below a revision.
+    #[prost(message, tag = "14")]
+    Compact(Compact),
+    /// Raises the feature level.
+    #[prost(message, tag = "15")]
+    SetFeatureLevel(SetFeatureLevel),
+    /// Reads and writes several keys at once.
+    #[prost(message, tag = "20")]
+    Txn(Txn),
+    /// Deletes keys of a range.
+    #[prost(message, tag = "21")]
+    DeleteRange(DeleteRange),
+    /// Grants a lease.
+    #[prost(message, tag = "22")]
+    GrantLease(GrantLease),
+    /// Keeps a lease alive.
+    #[prost(message, tag = "23")]
+    KeepLease(KeepLease),
+    /// Ends a lease.
+    #[prost(message, tag = "24")]
+    RevokeLease(RevokeLease),
+    /// Ends leases and waits that are due.
+    #[prost(message, tag = "25")]
+    Expire(Expire),
+    /// Requests a lock.
+    #[prost(message, tag = "26")]
+    AcquireLock(AcquireLock),
+    /// Releases a lock.
+    #[prost(message, tag = "27")]
+    ReleaseLock(ReleaseLock),
+    /// Sets or removes a role.
+    #[prost(message, tag = "28")]
+    PutRole(PutRole),
+    /// Adds a token.
+    #[prost(message, tag = "29")]
+    AddToken(AddToken),
+    /// Revokes tokens.
+    #[prost(message, tag = "30")]
+    RevokeTokens(RevokeTokens),
+    /// Runs a general transaction.
+    #[prost(message, tag = "31")]
+    Steps(Steps),
+}
+
+impl Operation {
+    /// Whether the answer may contain values of keys; only for operations that do not need room anyway.
+    fn answers_values(&self) -> bool {
+        match self {
+            Operation::Delete(delete) => delete.want_previous,
+            Operation::Txn(txn) => txn.reads(),
+            Operation::Steps(steps) => steps.any(|kind| match kind {
+                StepKind::Read(_) => true,
+                StepKind::Delete(delete) => delete.want_previous,
+                StepKind::Put(_) | StepKind::Choose(_) => false,
+            }),
+            _ => false,
+        }
+    }
+
+    fn needs_room(&self) -> bool {
+        match self {
+            Operation::Put(_) | Operation::GrantLease(_) | Operation::AcquireLock(_) => true,
+            Operation::Txn(txn) => txn.puts(),
+            Operation::Steps(steps) => steps.any(|kind| matches!(kind, StepKind::Put(_))),
+            Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_) => false, // small, and limited in number
+            Operation::Delete(_)
+            | Operation::Clear(_)
+            | Operation::OpenSession(_) // small, limited in number, and deletes may need one
+            | Operation::Compact(_)
+            | Operation::SetFeatureLevel(_)
+            | Operation::DeleteRange(_)
+            | Operation::KeepLease(_)
+            | Operation::RevokeLease(_)
+            | Operation::Expire(_)
+            | Operation::ReleaseLock(_) => false,
+        }
+    }
+
+    /// Whether the cluster itself asks for this, and not only clients.
+    pub(crate) fn is_of_cluster(&self) -> bool {
+        matches!(self, Operation::Compact(_) | Operation::SetFeatureLevel(_) | Operation::Expire(_))
+    }
+
+    /// The lowest feature level at which a cluster may have this in its log. New fields of an old operation count too,
+    /// because an older build would ignore them, unless nothing depends on them ([`AcquireLock::holder`]).
+    pub fn required_level(&self) -> u32 {
+        match self {
+            Operation::Put(put) if put.keep_lease => 3,
+            Operation::Put(put) if put.lease != 0 || put.ttl_ms != 0 => 2,
+            Operation::GrantLease(grant) if grant.number != 0 => 3,
+            Operation::Txn(_)
+            | Operation::DeleteRange(_)
+            | Operation::GrantLease(_)
+            | Operation::KeepLease(_)
+            | Operation::RevokeLease(_)
+            | Operation::Expire(_)
+            | Operation::AcquireLock(_)
+            | Operation::ReleaseLock(_) => 2,
+            Operation::PutRole(_)
+            | Operation::AddToken(_)
+            | Operation::RevokeTokens(_)
+            | Operation::Steps(_) => 3,
+            Operation::Put(_)
+            | Operation::Delete(_)
+            | Operation::Clear(_)
+            | Operation::OpenSession(_)
+            | Operation::Compact(_)
+            | Operation::SetFeatureLevel(_) => FIRST_LEVEL,
+        }
+    }
+}
+
+/// Sets a key.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Put {
+    /// 1 to 4,096 bytes of UTF-8.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: Bytes,
+    /// The value, byte for byte.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: Bytes,
+    /// `None`: the value is JSON. Otherwise the content type that it was sent with.
+    #[prost(string, optional, tag = "3")]
+    pub content_type: Option<String>,
+    /// Set the key only if this holds.
+    #[prost(message, optional, tag = "4")]
+    pub condition: Option<Condition>,
+    /// The reply includes the previous value.
+    #[prost(bool, tag = "5")]
+    pub want_previous: bool,
+    /// The lease that the key ends with; 0: none, or its own.
+    #[prost(uint64, tag = "6")]
+    pub lease: u64,
+    /// If not 0, the key gets its own lease with this duration, in milliseconds of cluster time.
+    #[prost(uint64, tag = "7")]
+    pub ttl_ms: u64,
+    /// The key goes on to end with the lease that it has, if any.
+    #[prost(bool, tag = "8")]
+    pub keep_lease: bool,
+}
+
+/// Deletes a key.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Delete {
+    /// The key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: Bytes,
+    /// Delete the key only if this holds.
+    #[prost(message, optional, tag = "2")]
+    pub condition: Option<Condition>,
+    /// The reply includes the previous value.
+    #[prost(bool, tag = "3")]
+    pub want_previous: bool,
+}
+
+/// `If-Match` and `If-None-Match`. The revision is the one of the key's last change.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Condition {
+    /// `None` after decoding: a condition that this build does not know.
+    #[prost(oneof = "ConditionKind", tags = "1, 2, 3")]
+    pub kind: Option<ConditionKind>,
+}
+
+/// The kinds of condition.
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum ConditionKind {
+    /// The key exists with this revision.
+    #[prost(uint64, tag = "1")]
+    Revision(u64),
+    /// The key exists.
+    #[prost(message, tag = "2")]
+    Exists(Nothing),
+    /// The key does not exist.
+    #[prost(message, tag = "3")]
+    Absent(Nothing),
+}
+
+/// An empty message.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Nothing {}
+
+/// Deletes all keys.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Clear {}
+
+/// Opens a session.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct OpenSession {}
+
+/// Discards the history that is needed only to read revisions below `revision`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Compact {
+    /// The oldest revision that remains readable.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// Whoever asks does so again and again, and needs what is not compacted yet: for a while, only what is too old is compacted
+    /// besides. Nothing that is applied depends on it.
+    #[prost(bool, tag = "2")]
+    pub is_regular: bool,
+}
+
+impl Compact {
+    /// Once, up to this revision.
+    pub fn at(revision: u64) -> Compact {
+        Compact { revision, is_regular: false }
+    }
+}
+
+/// Raises the feature level.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SetFeatureLevel {
+    /// The new level. A node whose build does not support it stops.
+    #[prost(uint32, tag = "1")]
+    pub level: u32,
+}
+
+/// The result of applying a command.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Reply {
+    /// The answer. `None` after decoding: an answer that this build does not know.
+    #[prost(
+        oneof = "Answer",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34"
+    )]
+    pub answer: Option<Answer>,
+    /// This is the recorded answer to an earlier, identical request. Never stored.
+    #[prost(bool, tag = "15")]
+    pub replayed: bool,
+}
+
+/// The answers. They are recorded in the reply tables, except refusals ([`Answer::is_refusal`]), which are decided again
+/// on every attempt.
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum Answer {
+    /// The key was set.
+    #[prost(message, tag = "1")]
+    Put(PutDone),
+    /// The key does not exist (any more).
+    #[prost(message, tag = "2")]
+    Delete(DeleteDone),
+    /// All keys were deleted.
+    #[prost(message, tag = "3")]
+    Clear(ClearDone),
+    /// The condition was not met; nothing was changed.
+    #[prost(message, tag = "4")]
+    PreconditionFailed(PreconditionFailed),
+    /// A session was opened.
+    #[prost(message, tag = "5")]
+    SessionOpened(SessionOpened),
+    /// This session has expired, or this request of it was forgotten: refused, not applied.
+    #[prost(message, tag = "6")]
+    SessionExpired(Nothing),
+    /// The idempotency key (or sequence number) was already used for another request: refused.
+    #[prost(message, tag = "7")]
+    RequestMismatch(Nothing),
+    /// The reply table is full: refused. Nothing was evicted.
+    #[prost(message, tag = "8")]
+    ReplyTableFull(Nothing),
+    /// History is compacted up to this revision.
+    #[prost(message, tag = "9")]
+    Compacted(Compact),
+    /// The present feature level.
+    #[prost(message, tag = "10")]
+    FeatureLevel(SetFeatureLevel),
+    /// The transaction was executed, with either branch.
+    #[prost(message, tag = "20")]
+    Txn(TxnDone),
+    /// Keys of the range were deleted.
+    #[prost(message, tag = "21")]
+    RangeDeleted(RangeDeleted),
+    /// The lease is active.
+    #[prost(message, tag = "22")]
+    LeaseLasts(LeaseLasts),
+    /// The lease has ended.
+    #[prost(message, tag = "23")]
+    LeaseEnded(LeaseEnded),
+    /// The lease does not exist: refused.
+    #[prost(message, tag = "24")]
+    NoLease(NoLease),
+    /// Leases and waits that were due have ended.
+    #[prost(message, tag = "25")]
+    Expired(Expired),
+    /// A place in the lock's queue.
+    #[prost(message, tag = "26")]
+    LockPlace(LockPlace),
+    /// The lock is held by another: refused.
+    #[prost(message, tag = "27")]
+    LockBusy(LockBusy),
+    /// The lock, or the place in its queue, was released.
+    #[prost(message, tag = "28")]
+    LockReleased(LockReleased),
+    /// The transaction is invalid, or would read too much: refused.
+    #[prost(message, tag = "29")]
+    TxnRefused(TxnRefused),
+    /// A limit was reached: refused.
+    #[prost(message, tag = "30")]
+    LimitMet(LimitMet),
+    /// Roles or tokens were changed.
+    #[prost(message, tag = "31")]
+    AccessChanged(AccessChanged),
+    /// The caller may not do this: refused.
+    #[prost(message, tag = "32")]
+    Forbidden(Forbidden),
+    /// The steps were run.
+    #[prost(message, tag = "33")]
+    Steps(StepsDone),
+    /// The command does not fit the state: refused.
+    #[prost(message, tag = "34")]
+    Refused(Refused),
+}
+
+impl Answer {
+    /// Nothing was done, and a retry is decided again.
+    pub fn is_refusal(&self) -> bool {
+        match self {
+            Answer::SessionExpired(_)
+            | Answer::RequestMismatch(_)
+            | Answer::ReplyTableFull(_)
+            | Answer::NoLease(_)
+            | Answer::LockBusy(_)
+            | Answer::TxnRefused(_)
+            | Answer::LimitMet(_)
+            | Answer::Forbidden(_)
+            | Answer::Refused(_) => true,
+            Answer::Put(_)
+            | Answer::Delete(_)
+            | Answer::Clear(_)
+            | Answer::PreconditionFailed(_)
+            | Answer::SessionOpened(_)
+            | Answer::Compacted(_)
+            | Answer::FeatureLevel(_)
+            | Answer::Txn(_)
+            | Answer::RangeDeleted(_)
+            | Answer::LeaseLasts(_)
+            | Answer::LeaseEnded(_)
+            | Answer::Expired(_)
+            | Answer::LockPlace(_)
+            | Answer::LockReleased(_)
+            | Answer::AccessChanged(_)
+            | Answer::Steps(_) => false,
+        }
+    }
+}
+
+/// A key's value and its counters, in replies.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Value {
+    /// The value, byte for byte.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub value: Bytes,
+    /// `None`: the value is JSON. Otherwise its content type.
+    #[prost(string, optional, tag = "2")]
+    pub content_type: Option<String>,
+    /// The revision of its last change.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// The revision of its creation.
+    #[prost(uint64, tag = "4")]
+    pub create_revision: u64,
+    /// The number of changes since its creation, from 1.
+    #[prost(uint64, tag = "5")]
+    pub version: u64,
+    /// The lease that the key ends with; 0: none.
+    #[prost(uint64, tag = "6")]
+    pub lease: u64,
+}
+
+/// The key was set.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct PutDone {
+    /// The store's revision, which is also the key's.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The previous value, if requested and present.
+    #[prost(message, optional, tag = "2")]
+    pub previous: Option<Value>,
+}
+
+/// The key does not exist any more.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct DeleteDone {
+    /// Whether the key existed.
+    #[prost(bool, tag = "1")]
+    pub deleted: bool,
+    /// The store's revision.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// The previous value, if requested and present.
+    #[prost(message, optional, tag = "3")]
+    pub previous: Option<Value>,
+}
+
+/// All keys were deleted.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ClearDone {
+    /// The number of deleted keys.
+    #[prost(uint64, tag = "1")]
+    pub deleted: u64,
+    /// The store's revision.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+}
+
+/// The condition was not met.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct PreconditionFailed {
+    /// The key's revision; 0: the key does not exist.
+    #[prost(uint64, tag = "1")]
+    pub current_revision: u64,
+}
+
+/// A session was opened.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SessionOpened {
+    /// Its number.
+    #[prost(uint64, tag = "1")]
+    pub session: u64,
+}

@@ -1,0 +1,4 @@
+//! The format of the persistent state: the rows in the row store.
+
+pub(crate) mod durable;
+pub(crate) mod rows;

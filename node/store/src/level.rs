@@ -1,0 +1,12 @@
+//! Feature levels. The feature level is the version of the replicated state machine. A cluster raises it only when all
+//! members support the new level, which makes rolling upgrades safe.
+
+/// The feature level that every build supports. Clusters have it until it is first raised.
+pub const FIRST_LEVEL: u32 = 1;
+
+/// The highest feature level that this build supports. 2: transactions, leases, locks, and compaction by age.
+/// 3: callers, roles and tokens. 4: [`EFFECTS_LEVEL`].
+pub const FEATURE_LEVEL: u32 = 4;
+
+/// The feature level from which the store authorizes indirect effects through leases, locks and sessions.
+pub const EFFECTS_LEVEL: u32 = 4;

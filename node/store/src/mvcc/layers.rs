@@ -1,0 +1,335 @@
+//! Looks up a single key through the layers: active overlay, frozen overlay, row store.
+//!
+//! Invariant: any change in the active overlay is newer than all in the frozen one, which are newer than all in the
+//! row store. So the first layer that contains the key has its newest change.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::overlay::{Lineage, Overlay, OverlayRow};
+use super::row_cache::HotRows;
+use crate::command::Value;
+use crate::error::StoreError;
+use crate::format::durable::Durable;
+use crate::format::rows::{
+    self, ChangeAt, ChangeKind, HistoryRow, KeyRow, META_KEY, TABLE_HISTORY, TABLE_KEYS,
+};
+use crate::row_store::RowSnapshot;
+
+/// The layers of one state. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Layers {
+    pub(crate) active: Arc<Overlay>,
+    /// The overlay being flushed.
+    pub(crate) frozen: Option<Arc<Overlay>>,
+    pub(crate) row_store: Arc<HotRows>,
+}
+
+/// Whether values are wanted. Large values are stored apart from their rows, and the values of many keys would fill the
+/// memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Values {
+    /// Values are read.
+    #[default]
+    Wanted,
+    /// Values are not read; they are returned empty.
+    LeftOut,
+}
+
+/// A change of a key, with its counters computed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Resolved {
+    pub(crate) deleted: bool,
+    pub(crate) shared: bool,
+    pub(crate) lease: u64,
+    pub(crate) revision: u64,
+    pub(crate) create_revision: u64,
+    pub(crate) version: u64,
+    pub(crate) content_type: Option<String>,
+    pub(crate) value: Bytes,
+}
+
+impl Values {
+    /// Converts from a flag.
+    pub(crate) fn if_wanted(wanted: bool) -> Values {
+        if wanted { Values::Wanted } else { Values::LeftOut }
+    }
+
+    fn of(self, value: Bytes) -> Bytes {
+        match self {
+            Values::Wanted => value,
+            Values::LeftOut => Bytes::new(),
+        }
+    }
+}
+
+impl Resolved {
+    /// Whether the key exists after this change and the clear at `last_clear`.
+    pub(crate) fn is_live(&self, last_clear: u64) -> bool {
+        !self.deleted && self.revision > last_clear
+    }
+
+    /// Identifies this change.
+    pub(crate) fn at(&self) -> ChangeAt {
+        ChangeAt { revision: self.revision, shared: self.shared }
+    }
+
+    pub(crate) fn into_value(self) -> Value {
+        Value {
+            value: self.value,
+            content_type: self.content_type,
+            revision: self.revision,
+            create_revision: self.create_revision,
+            version: self.version,
+            lease: self.lease,
+        }
+    }
+}
+
+impl Layers {
+    /// The newest change of `key` at or below `revision`, which must be a revision of the overlays: from the row store, this
+    /// returns the newest change regardless of `revision`.
+    pub(crate) fn newest(
+        &self,
+        key: &[u8],
+        revision: u64,
+        values: Values,
+    ) -> Result<Option<Resolved>, StoreError> {
+        let flushed = || self.row_store.get_hot(key);
+        if let Some((revision, row)) = self.active.newest(key, revision) {
+            return resolve(revision, row, values, || self.newest_frozen_or(key, flushed)).map(Some);
+        }
+        if let Some((revision, row)) = self.frozen.as_ref().and_then(|frozen| frozen.newest(key, revision)) {
+            return resolve(revision, row, values, flushed).map(Some);
+        }
+        self.newest_flushed(key, values)
+    }
+
+    /// The newest flushed change of `key`.
+    pub(crate) fn newest_flushed(&self, key: &[u8], values: Values) -> Result<Option<Resolved>, StoreError> {
+        let Some(row) = self.row_store.get_hot(key)? else { return Ok(None) };
+        resolve_engine_row(&*self.row_store, key, row, values).map(Some)
+    }
+
+    /// The newest change of `key` at or below `revision`, which must not be compacted. `None` if there is none, or only a
+    /// deletion that has been removed.
+    pub(crate) fn at(
+        &self,
+        key: &[u8],
+        revision: u64,
+        values: Values,
+    ) -> Result<Option<Resolved>, StoreError> {
+        if let Some((revision, row)) = self.active.newest(key, revision) {
+            return resolve(revision, row, values, || self.newest_beneath(key)).map(Some);
+        }
+        if let Some((revision, row)) = self.frozen.as_ref().and_then(|frozen| frozen.newest(key, revision)) {
+            return resolve(revision, row, values, || newest_in_row_store(&*self.row_store, key)).map(Some);
+        }
+        match newest_in_row_store(&*self.row_store, key)? {
+            None => Ok(None),
+            Some(row) if row.revision <= revision => {
+                resolve_engine_row(&*self.row_store, key, row, values).map(Some)
+            }
+            Some(row) => change_before(&*self.row_store, key, row.at(), revision, values),
+        }
+    }
+
+    /// The newest clear at or below `revision`, which must not be compacted; 0: none. `last` is the newest clear of all.
+    pub(crate) fn clear_at(&self, last: u64, revision: u64) -> Result<u64, StoreError> {
+        let mut clear = last;
+        while clear > revision {
+            let in_overlay = self
+                .active
+                .clear_at(clear)
+                .or_else(|| self.frozen.as_ref().and_then(|frozen| frozen.clear_at(clear)));
+            clear = match in_overlay {
+                Some(change) => change.previous,
+                None => {
+                    history_row(&*self.row_store, clear)?
+                        .ok_or_else(|| {
+                            StoreError::corrupt(format!("the clear at revision {clear} is missing"))
+                        })?
+                        .previous
+                }
+            };
+        }
+        Ok(clear)
+    }
+
+    /// The newest change of `key` beneath the active overlay, possibly without its value.
+    pub(crate) fn newest_beneath(&self, key: &[u8]) -> Result<Option<KeyRow>, StoreError> {
+        self.newest_frozen_or(key, || newest_in_row_store(&*self.row_store, key))
+    }
+
+    /// The same, with the key's row in the row store as found by `flushed`.
+    fn newest_frozen_or(
+        &self,
+        key: &[u8],
+        flushed: impl FnOnce() -> Result<Option<KeyRow>, StoreError>,
+    ) -> Result<Option<KeyRow>, StoreError> {
+        match self.frozen.as_ref().and_then(|frozen| frozen.newest(key, u64::MAX)) {
+            Some((revision, row)) => {
+                let row = resolve(revision, row, Values::Wanted, flushed)?;
+                Ok(Some(KeyRow {
+                    revision: row.revision,
+                    create_revision: row.create_revision,
+                    version: row.version,
+                    deleted: row.deleted,
+                    content_type: row.content_type,
+                    value: Some(row.value),
+                    lease: row.lease,
+                    shared: row.shared,
+                }))
+            }
+            None => flushed(),
+        }
+    }
+}
+
+/// The row of a key in the row store, possibly without its value.
+pub(crate) fn newest_in_row_store(
+    row_store: &dyn RowSnapshot,
+    key: &[u8],
+) -> Result<Option<KeyRow>, StoreError> {
+    let row_key = rows::row_key(TABLE_KEYS, key);
+    row_store.get(&row_key)?.map(|row| rows::decode(&row_key, row)).transpose()
+}
+
+/// Adds the value if it is wanted and stored only in the history row.
+pub(crate) fn resolve_engine_row(
+    row_store: &dyn RowSnapshot,
+    key: &[u8],
+    row: KeyRow,
+    values: Values,
+) -> Result<Resolved, StoreError> {
+    let value = match row.value {
+        _ if row.deleted || values == Values::LeftOut => Bytes::new(),
+        Some(value) => value,
+        None => match change_row(row_store, row.at(), key)? {
+            Some(change) => change.value,
+            // The row store may have dropped the history before this row was removed ([`RowStore::abandon`]).
+            None if is_being_cleared(row_store, row.revision)? => Bytes::new(),
+            None => {
+                return Err(StoreError::corrupt(format!(
+                    "the value at revision {} is missing",
+                    row.revision
+                )));
+            }
+        },
+    };
+    Ok(Resolved {
+        deleted: row.deleted,
+        shared: row.shared,
+        lease: row.lease,
+        revision: row.revision,
+        create_revision: row.create_revision,
+        version: row.version,
+        content_type: row.content_type,
+        value,
+    })
+}
+
+/// Whether everything at this revision was killed by the clear whose dead rows are being removed.
+fn is_being_cleared(row_store: &dyn RowSnapshot, revision: u64) -> Result<bool, StoreError> {
+    let sweep = Durable::read(row_store.get(META_KEY)?)?.sweep;
+    Ok(sweep.clear.is_some_and(|(clear, _)| revision < clear))
+}
+
+/// The history row of a key's change.
+pub(crate) fn change_row(
+    row_store: &dyn RowSnapshot,
+    at: ChangeAt,
+    key: &[u8],
+) -> Result<Option<HistoryRow>, StoreError> {
+    let row_key = rows::history_key(at, key);
+    row_store.get(&row_key)?.map(|row| rows::decode(&row_key, row)).transpose()
+}
+
+/// The history row at a revision with only one change.
+pub(crate) fn history_row(
+    row_store: &dyn RowSnapshot,
+    revision: u64,
+) -> Result<Option<HistoryRow>, StoreError> {
+    let row_key = rows::number_key(TABLE_HISTORY, revision);
+    row_store.get(&row_key)?.map(|row| rows::decode(&row_key, row)).transpose()
+}
+
+/// The newest change of a key at or below `revision`, found by following the chain down from its change at `from`.
+fn change_before(
+    row_store: &dyn RowSnapshot,
+    key: &[u8],
+    mut from: ChangeAt,
+    revision: u64,
+    values: Values,
+) -> Result<Option<Resolved>, StoreError> {
+    while from.revision > revision {
+        // Only changes at or below the compacted revision are removed.
+        let row = change_row(row_store, from, key)?.ok_or_else(|| {
+            StoreError::corrupt(format!("the change at revision {} is missing", from.revision))
+        })?;
+        from = row.before();
+    }
+    change_at(row_store, key, from, values)
+}
+
+/// A change of a key; `None` if there is none, or it is compacted.
+pub(crate) fn change_at(
+    row_store: &dyn RowSnapshot,
+    key: &[u8],
+    at: ChangeAt,
+    values: Values,
+) -> Result<Option<Resolved>, StoreError> {
+    if at.revision == 0 {
+        return Ok(None);
+    }
+    Ok(change_row(row_store, at, key)?.map(|row| Resolved {
+        deleted: row.kind == ChangeKind::Delete as i32,
+        shared: at.shared,
+        lease: row.lease,
+        revision: at.revision,
+        create_revision: row.create_revision,
+        version: row.version,
+        content_type: row.content_type,
+        value: values.of(row.value),
+    }))
+}
+
+/// Computes the counters of a change.
+pub(crate) fn resolve(
+    revision: u64,
+    row: OverlayRow,
+    values: Values,
+    beneath: impl FnOnce() -> Result<Option<KeyRow>, StoreError>,
+) -> Result<Resolved, StoreError> {
+    let (create_revision, version) = match row.lineage {
+        Lineage::Known { create_revision, version } => (create_revision, version),
+        Lineage::Under { .. } => counters(row.lineage, beneath()?.as_ref()),
+    };
+    Ok(Resolved {
+        deleted: row.deleted,
+        shared: row.shared,
+        lease: row.lease,
+        revision,
+        create_revision,
+        version,
+        content_type: row.content_type,
+        value: values.of(row.value),
+    })
+}
+
+/// The `create_revision` and `version` of a change on top of `beneath`.
+pub(crate) fn counters(lineage: Lineage, beneath: Option<&KeyRow>) -> (u64, u64) {
+    match lineage {
+        Lineage::Known { create_revision, version } => (create_revision, version),
+        Lineage::Under { first, delta, floor, .. } => match beneath {
+            Some(base) if is_live(base, floor) => (base.create_revision, base.version + delta),
+            _ => (first, delta),
+        },
+    }
+}
+
+/// Whether the key exists after this change and the clear at `last_clear`.
+pub(crate) fn is_live(row: &KeyRow, last_clear: u64) -> bool {
+    !row.deleted && row.revision > last_clear
+}

@@ -1,0 +1,11 @@
+//! The multi-version keyspace: up to two overlays in memory, on top of a snapshot of the row store.
+//!
+//! [`layers`] looks up one key at a revision, and [`scan`] iterates over a range.
+
+pub(crate) mod overlay;
+pub(crate) mod row_cache;
+
+pub(crate) mod layers;
+
+pub(crate) mod count_cache;
+pub(crate) mod scan;

@@ -1,0 +1,51 @@
+//! Authorization of [indirect effects](crate::access::effects) by the node that receives a request.
+
+use super::view::View;
+use crate::access::effects::Effects;
+use crate::access::{ALL, Over};
+use crate::command::{Caller, Can, Forbidden, Operation};
+use crate::level::EFFECTS_LEVEL;
+
+impl View {
+    /// Checks the indirect effects that an operation would have in this state.
+    pub fn check_effects(&self, caller: Option<&Caller>, operation: &Operation) -> Result<(), Forbidden> {
+        Effects::new(&self.state.table, self.access(), &self.state.position, caller).check(operation)
+    }
+
+    /// Returns whether an operation that passed [`View::check_effects`] is authorized correctly only from [`EFFECTS_LEVEL`] on.
+    pub fn needs_effects_level(&self, caller: Option<&Caller>, operation: &Operation) -> bool {
+        let (table, access, position) = (&self.state.table, self.access(), &self.state.position);
+        if position.level() >= EFFECTS_LEVEL {
+            return false;
+        }
+        let effects = Effects::new(table, access, position, caller);
+        let may_write = |over| effects.rights.check(Can::Write, over).is_ok();
+        match operation {
+            // A queue entry below this level records only the name, which identifies the token as long as there is just one.
+            Operation::AcquireLock(asked) if asked.wait_ms > 0 && !access.anonymous().is_admin() => caller
+                .is_some_and(|caller| {
+                    let is_other = |id: &str| !caller.token.is_empty() && id != caller.token;
+                    access.valid_tokens(&caller.name, position.time_ms).any(|(id, _)| is_other(id))
+                }),
+            Operation::AddToken(add) if !access.anonymous().is_admin() => table.is_waiting(&add.name),
+            // Until the release is applied, the holder can attach keys, and a waiter can become the holder.
+            Operation::ReleaseLock(release) => {
+                table.place(&release.name, release.token).is_some_and(|place| {
+                    let may_delete_more = if place.owns_lease(release.token) {
+                        !may_write(ALL)
+                    } else {
+                        !place.key.is_empty()
+                            && effects.rights.check(Can::Write, Over::One(&place.key)).is_err()
+                    };
+                    place.owner != effects.name && may_delete_more
+                })
+            }
+            // An entry without a caller is always authorized again when it is applied.
+            Operation::GrantLease(_) => caller.is_none() && !may_write(Over::Any),
+            Operation::OpenSession(_) => {
+                !effects.rights.is_admin() && 2 * self.stats().sessions >= self.stats().session_limit
+            }
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! The read path. [`view`] defines the published state, and each of the other modules adds one kind of read to it.
+
+pub(crate) mod view;
+
+mod effects;
+pub(crate) mod history;
+pub(crate) mod leases;
+pub(crate) mod steps;

@@ -1,0 +1,703 @@
+//! General transactions: choices by the state before, then one step after another, then one write of all changes.
+//!
+//! A node also runs steps that only read on a published state, without the log ([`View::run`]).
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use super::history::{PastError, Scan};
+use super::view::View;
+use crate::command::{
+    Choice, Chosen, Comparison, Given, Relation, Select, Selected, SortBy, SortOrder, Span, Step, StepDelete,
+    StepDeleted, StepKind, StepPut, StepPutDone, StepResult, StepResultKind, Steps, StepsDone,
+    TXN_RESULT_BYTES_MAX, TxnItem, Unfit, Value, lease_id,
+};
+use crate::error::StoreError;
+use crate::mvcc::layers::Values;
+
+/// The most keys that are looked at together.
+const PAGE_KEYS: usize = 1_000;
+/// The approximate size of what is read together.
+const PAGE_BYTES: usize = 1 << 20;
+/// The most memory for the keys that steps write, or look at after a change. Every node needs it at once, and again after a restart.
+const HELD_BYTES_MAX: usize = 64 << 20;
+/// What such a key needs besides its bytes.
+const HELD_KEY_BYTES: usize = 256;
+/// Steps in the log begin no further range once their ranges had this many keys, about a second's work: all later entries wait for them.
+const RANGED_KEYS_MAX: u64 = 1_000_000;
+
+/// What an item adds to results, at most.
+pub(crate) fn item_bytes(key: &[u8], value: &Value) -> usize {
+    64 + key.len() + value.value.len() + value.content_type.as_ref().map_or(0, String::len)
+}
+
+/// The memory for a key that steps hold.
+fn held_bytes(key: &[u8], value: Option<&Value>) -> usize {
+    HELD_KEY_BYTES + key.len() + value.map_or(0, |value| value.value.len())
+}
+
+/// Why steps were not run.
+#[derive(Debug, thiserror::Error)]
+pub enum StepsError {
+    /// They do not fit the state.
+    #[error("the steps do not fit the state: {0:?}")]
+    Unfit(Unfit),
+    /// There is no such lease for this caller.
+    #[error("lease {0} cannot be used")]
+    NoLease(u64),
+    /// The state could not be read.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl From<PastError> for StepsError {
+    fn from(error: PastError) -> StepsError {
+        match error {
+            PastError::Compacted { .. } => StepsError::Unfit(Unfit::Compacted),
+            PastError::Future { .. } => StepsError::Unfit(Unfit::Future),
+            PastError::Store(error) => StepsError::Store(error),
+        }
+    }
+}
+
+/// A buffered write to one key.
+pub(crate) struct Write {
+    /// The number of the step that made the write.
+    pub(crate) step: u32,
+    /// The new value, or `None` for a deletion.
+    pub(crate) value: Option<Value>,
+}
+
+impl View {
+    /// Runs the steps of a log entry, and returns their results and their uncommitted writes. `has_lease` tells whether the
+    /// caller may attach keys to a lease.
+    pub(crate) fn run_logged(
+        &self,
+        steps: &[Step],
+        has_lease: &dyn Fn(u64) -> bool,
+    ) -> Result<(Vec<StepResult>, BTreeMap<Bytes, Write>), StepsError> {
+        let mut run = Run { keys_left: RANGED_KEYS_MAX, ..Run::new(self, TXN_RESULT_BYTES_MAX) };
+        let taken = run.take(steps, has_lease)?;
+        let results = run.steps(&taken)?;
+        Ok((results, run.written))
+    }
+
+    /// Runs steps that change nothing. Their results have `bytes_max` bytes at most: a page in order of keys ends early for that.
+    pub fn run(&self, steps: &Steps, bytes_max: usize) -> Result<StepsDone, StepsError> {
+        let mut run = Run { ends_pages_early: true, ..Run::new(self, bytes_max) };
+        let taken = run.take(&steps.steps, &|_| false)?;
+        Ok(StepsDone { revision: self.revision(), results: run.steps(&taken)? })
+    }
+
+    /// The oldest revision from which on changes can be watched.
+    pub fn first_revision(&self) -> u64 {
+        self.compacted_revision() + 1
+    }
+
+    /// Refuses a revision at which steps cannot read. 0 stands for the newest, which is always readable.
+    pub fn check_revision(&self, revision: u64) -> Result<(), Unfit> {
+        if revision > self.revision() {
+            return Err(Unfit::Future);
+        }
+        if revision != 0 && revision < self.first_revision().min(self.revision()) {
+            return Err(Unfit::Compacted);
+        }
+        Ok(())
+    }
+}
+
+/// A step that will run.
+enum Taken<'a> {
+    Read(&'a Select),
+    Put(&'a StepPut),
+    Delete(&'a StepDelete),
+    Choose(bool, Vec<Taken<'a>>),
+}
+
+/// Whether this relation is true between what a key has and what is given.
+pub(crate) fn holds_for(relation: Relation, given: &Given, value: Option<&Value>) -> bool {
+    let number = |of: fn(&Value) -> i64| value.map_or(0, of);
+    let order = match given {
+        Given::Version(given) => number(|value| value.version.cast_signed()).cmp(given),
+        Given::Created(given) => number(|value| value.create_revision.cast_signed()).cmp(given),
+        Given::Revision(given) => number(|value| value.revision.cast_signed()).cmp(given),
+        Given::Lease(given) => number(|value| lease_id(value.lease)).cmp(given),
+        Given::Value(given) => match value {
+            Some(value) => value.value.cmp(given),
+            None => return false,
+        },
+    };
+    match relation {
+        Relation::Equal => order.is_eq(),
+        Relation::Greater => order.is_gt(),
+        Relation::Less => order.is_lt(),
+        Relation::NotEqual => order.is_ne(),
+    }
+}
+
+/// The existing keys of a range at a revision, in order, page by page.
+struct Pages<'a> {
+    view: &'a View,
+    revision: u64,
+    /// What is left; `None` at the end.
+    left: Option<(Bound<Bytes>, Bound<&'a [u8]>)>,
+}
+
+impl<'a> Pages<'a> {
+    /// The next ones, at most `keys_max`; none at the end.
+    fn next(&mut self, values: Values, keys_max: usize) -> Result<Vec<(Bytes, Value)>, PastError> {
+        let Some((start, end)) = &self.left else { return Ok(Vec::new()) };
+        let scan = Scan { values, ..Scan::new(start.as_ref().map(|key| &key[..]), *end) };
+        let page = self.view.page_at(self.revision, scan, keys_max.min(PAGE_KEYS), PAGE_BYTES)?;
+        let last =
+            page.items.last().filter(|_| page.more).map(|(key, _)| (Bound::Excluded(key.clone()), *end));
+        self.left = last;
+        Ok(page.items)
+    }
+
+    /// How many are left.
+    fn count(self) -> Result<u64, PastError> {
+        let Some((start, end)) = &self.left else { return Ok(0) };
+        let scan = Scan::new(start.as_ref().map(|key| &key[..]), *end);
+        Ok(self.view.count_at(self.revision, scan, usize::MAX)?.keys as u64)
+    }
+}
+
+/// The bounds of a range; `None` if it cannot have any key.
+fn bounds(span: &Span) -> Option<(Bound<Bytes>, Bound<&[u8]>)> {
+    let start = Bound::Included(span.start.clone());
+    match &span.end {
+        None => Some((start, Bound::Included(&span.start))),
+        Some(end) if end.is_empty() => Some((start, Bound::Unbounded)),
+        Some(end) => (span.start < *end).then_some((start, Bound::Excluded(end))),
+    }
+}
+
+/// Steps that are running.
+struct Run<'a> {
+    before: &'a View,
+    /// By key: which step wrote it last, and what it has since; `None`: it does not exist.
+    written: BTreeMap<Bytes, Write>,
+    /// The memory for these, by [`held_bytes`].
+    held: usize,
+    has_changed: bool,
+    /// How many steps have begun.
+    steps: u32,
+    /// How many bytes the results may still have.
+    bytes_left: usize,
+    /// How many keys its ranges may still have. The last range may have any number.
+    keys_left: u64,
+    /// A page that needs more has fewer items than its limit, instead of being refused.
+    ends_pages_early: bool,
+}
+
+impl<'a> Run<'a> {
+    fn new(before: &'a View, bytes_left: usize) -> Run<'a> {
+        Run {
+            before,
+            written: BTreeMap::new(),
+            held: 0,
+            has_changed: false,
+            steps: 0,
+            bytes_left,
+            keys_left: u64::MAX,
+            ends_pages_early: false,
+        }
+    }
+
+    /// Makes all choices, and checks what depends on the state before, in the order of the steps.
+    fn take<'s>(
+        &mut self,
+        steps: &'s [Step],
+        has_lease: &dyn Fn(u64) -> bool,
+    ) -> Result<Vec<Taken<'s>>, StepsError> {
+        let kinds = steps.iter().filter_map(|step| step.kind.as_ref());
+        kinds.map(|kind| self.take_one(kind, has_lease)).collect()
+    }
+
+    fn take_one<'s>(
+        &mut self,
+        kind: &'s StepKind,
+        has_lease: &dyn Fn(u64) -> bool,
+    ) -> Result<Taken<'s>, StepsError> {
+        Ok(match kind {
+            StepKind::Read(select) => {
+                self.before.check_revision(select.revision).map_err(StepsError::Unfit)?;
+                Taken::Read(select)
+            }
+            StepKind::Put(put) => {
+                if (put.keep_value || put.keep_lease) && self.before.get(&put.key)?.is_none() {
+                    return Err(StepsError::Unfit(Unfit::NoKey));
+                }
+                if put.lease != 0 && !put.keep_lease && !has_lease(put.lease) {
+                    return Err(StepsError::NoLease(put.lease));
+                }
+                Taken::Put(put)
+            }
+            StepKind::Delete(delete) => Taken::Delete(delete),
+            StepKind::Choose(Choice { comparisons, then, otherwise }) => {
+                let mut held = true;
+                for comparison in comparisons {
+                    held = held && self.holds(comparison)?;
+                }
+                Taken::Choose(held, self.take(if held { then } else { otherwise }, has_lease)?)
+            }
+        })
+    }
+
+    /// Whether a comparison holds for every key in its range, or for an absent one if there are none.
+    fn holds(&mut self, comparison: &Comparison) -> Result<bool, StepsError> {
+        let Comparison { span, given, .. } = comparison;
+        let Some(given) = given else { return Ok(false) };
+        let compare = |value: Option<&Value>| holds_for(comparison.relation(), given, value);
+        if span.end.is_none() {
+            return Ok(compare(self.before.get(&span.start)?.as_ref()));
+        }
+        let values = Values::if_wanted(matches!(given, Given::Value(_)));
+        let mut pages = self.pages(self.before.revision(), span)?;
+        let mut page = pages.next(values, PAGE_KEYS)?;
+        if page.is_empty() {
+            return Ok(compare(None));
+        }
+        while !page.is_empty() {
+            self.passed(page.len() as u64);
+            if !page.iter().all(|(_, value)| compare(Some(value))) {
+                return Ok(false);
+            }
+            page = pages.next(values, PAGE_KEYS)?;
+        }
+        Ok(true)
+    }
+
+    /// Begins a range, unless earlier ones had too many keys.
+    fn pages<'s>(&self, revision: u64, span: &'s Span) -> Result<Pages<'s>, StepsError>
+    where
+        'a: 's,
+    {
+        if self.keys_left == 0 {
+            return Err(StepsError::Unfit(Unfit::TooLarge));
+        }
+        Ok(Pages { view: self.before, revision, left: bounds(span) })
+    }
+
+    /// Counts keys of a range. Every node must count the same, whatever it remembers or has flushed.
+    fn passed(&mut self, keys: u64) {
+        self.keys_left = self.keys_left.saturating_sub(keys);
+    }
+
+    /// Notes what the present step does to a key.
+    fn write(&mut self, key: Bytes, value: Option<Value>) -> Result<(), StepsError> {
+        self.held += held_bytes(&key, value.as_ref());
+        match self.written.insert(key, Write { step: self.steps, value }) {
+            Some(_) => Err(StepsError::Unfit(Unfit::Twice)),
+            None if self.held > HELD_BYTES_MAX => Err(StepsError::Unfit(Unfit::TooLarge)),
+            None => Ok(()),
+        }
+    }
+
+    /// What steps have written within a range.
+    fn written_in<'s>(&'s self, span: &'s Span) -> impl Iterator<Item = (&'s Bytes, &'s Option<Value>)> {
+        let from = self.written.range::<Bytes, _>(&span.start..);
+        from.take_while(|(key, _)| span.contains(key)).map(|(key, write)| (key, &write.value))
+    }
+
+    fn steps(&mut self, taken: &[Taken<'_>]) -> Result<Vec<StepResult>, StepsError> {
+        let mut results = Vec::with_capacity(taken.len());
+        for step in taken {
+            self.steps += 1;
+            let kind = match step {
+                Taken::Read(select) => StepResultKind::Read(self.read(select)?),
+                Taken::Put(put) => StepResultKind::Put(self.put(put)?),
+                Taken::Delete(delete) => StepResultKind::Delete(self.delete(delete)?),
+                Taken::Choose(held, steps) => {
+                    StepResultKind::Choose(Chosen { held: *held, results: self.steps(steps)? })
+                }
+            };
+            let revision = if matches!(step, Taken::Choose(..)) { 0 } else { self.revision() };
+            results.push(StepResult { revision, kind: Some(kind) });
+        }
+        Ok(results)
+    }
+
+    /// The revision by now.
+    fn revision(&self) -> u64 {
+        self.before.revision() + u64::from(self.has_changed)
+    }
+
+    fn value_of(&self, key: &Bytes) -> Result<Option<Value>, StepsError> {
+        match self.written.get(key) {
+            Some(write) => Ok(write.value.clone()),
+            None => Ok(self.before.get(key)?),
+        }
+    }
+
+    /// An item of a result. Copies what is a part of the command, which would otherwise stay in memory with it.
+    fn item(&mut self, key: &[u8], mut value: Value) -> Result<TxnItem, StepsError> {
+        let left = self.bytes_left.checked_sub(item_bytes(key, &value));
+        self.bytes_left = left.ok_or(StepsError::Unfit(Unfit::TooLarge))?;
+        if value.revision > self.before.revision() {
+            value.value = Bytes::copy_from_slice(&value.value);
+        }
+        Ok(TxnItem { key: Bytes::copy_from_slice(key), value: Some(value) })
+    }
+
+    fn put(&mut self, put: &StepPut) -> Result<StepPutDone, StepsError> {
+        let before = self.before.get(&put.key)?;
+        self.has_changed = true;
+        let revision = self.revision();
+        let (value, content_type) = match &before {
+            Some(before) if put.keep_value => (before.value.clone(), before.content_type.clone()),
+            _ => (put.value.clone(), Some(String::new())),
+        };
+        let lease = if put.keep_lease { before.as_ref().map_or(0, |before| before.lease) } else { put.lease };
+        let (create_revision, version) =
+            before.as_ref().map_or((revision, 1), |before| (before.create_revision, before.version + 1));
+        let new = Value { value, content_type, revision, create_revision, version, lease };
+        self.write(put.key.clone(), Some(new))?;
+        let previous = before.filter(|_| put.want_previous).map(|previous| self.item(&put.key, previous));
+        Ok(StepPutDone { previous: previous.transpose()? })
+    }
+
+    fn delete(&mut self, delete: &StepDelete) -> Result<StepDeleted, StepsError> {
+        let gone = match &delete.span.end {
+            None => {
+                let value = self.value_of(&delete.span.start)?;
+                value.map(|value| (delete.span.start.clone(), value)).into_iter().collect()
+            }
+            Some(_) => self.keys_in(&delete.span, Values::if_wanted(delete.want_previous))?,
+        };
+        let deleted = gone.len() as u64;
+        self.has_changed |= deleted > 0;
+        let mut previous = Vec::new();
+        for (key, value) in gone {
+            self.write(key.clone(), None)?;
+            if delete.want_previous {
+                previous.push(self.item(&key, value)?);
+            }
+        }
+        Ok(StepDeleted { deleted, previous })
+    }
+
+    /// The keys of a range as they are by now.
+    fn keys_in(&mut self, span: &Span, values: Values) -> Result<BTreeMap<Bytes, Value>, StepsError> {
+        let mut found = BTreeMap::new();
+        let mut bytes = self.held;
+        let mut pages = self.pages(self.before.revision(), span)?;
+        loop {
+            let page = pages.next(values, PAGE_KEYS)?;
+            if page.is_empty() {
+                break;
+            }
+            self.passed(page.len() as u64);
+            bytes += page.iter().map(|(key, value)| held_bytes(key, Some(value))).sum::<usize>();
+            if bytes > HELD_BYTES_MAX {
+                return Err(StepsError::Unfit(Unfit::TooLarge));
+            }
+            found.extend(page);
+        }
+        for (key, value) in self.written_in(span) {
+            match value {
+                Some(value) => drop(found.insert(key.clone(), value.clone())),
+                None => drop(found.remove(key)),
+            }
+        }
+        Ok(found)
+    }
+
+    /// The number of keys in a range, of which `seen` have been seen, and `rest` are left.
+    fn count(&self, span: &Span, revision: u64, seen: u64, rest: Pages<'_>) -> Result<u64, StepsError> {
+        if rest.left.is_none() {
+            return Ok(seen);
+        }
+        let count = match self.before.state.counts.get(&self.before.state.layers, span, revision) {
+            Some(known) => known,
+            None => seen + rest.count()?,
+        };
+        self.before.state.counts.insert(span.clone(), revision, count);
+        Ok(count)
+    }
+
+    /// Reads a range that these steps have not changed, page by page.
+    fn read_unchanged(&mut self, select: &Select) -> Result<Found, StepsError> {
+        let revision = if select.revision == 0 { self.before.revision() } else { select.revision };
+        let mut gather = Gather::new(select);
+        let mut pages = self.pages(revision, &select.span)?;
+        while gather.wants() > 0 {
+            let page =
+                pages.next(gather.values(), if has_filter(select) { PAGE_KEYS } else { gather.wants() })?;
+            if page.is_empty() {
+                break;
+            }
+            page.into_iter().for_each(|(key, value)| gather.see(key, value));
+            gather.drop_hopeless();
+            if self.ends_pages_early && select.limit > 0 && is_by_key(select) {
+                gather.end_within(self.bytes_left);
+            } else if gather.bytes > self.bytes_left.max(HELD_BYTES_MAX) {
+                return Err(StepsError::Unfit(Unfit::TooLarge));
+            }
+        }
+        gather.count = self.count(&select.span, revision, gather.count, pages)?;
+        self.passed(gather.count);
+        if let Some((last, _)) = gather.last_of_page() {
+            // The next page is likely to begin there.
+            let next = Span { start: [last, &b"\0"[..]].concat().into(), end: select.span.end.clone() };
+            self.before.state.counts.insert(next, revision, gather.count - gather.limit as u64);
+        }
+        Ok(gather.finish())
+    }
+
+    fn read(&mut self, select: &Select) -> Result<Selected, StepsError> {
+        let (span, gather) = (&select.span, Gather::new(select));
+        let Found { items, count, more } = match (select.revision, &span.end) {
+            (0, None) => gather.of(self.value_of(&span.start)?.map(|value| (span.start.clone(), value))),
+            (0, _) if self.written_in(span).next().is_some() => {
+                let found = self.keys_in(span, gather.values())?;
+                gather.of(found)
+            }
+            _ => self.read_unchanged(select)?,
+        };
+        let items = items.into_iter().map(|(key, value)| {
+            let value = if select.keys_only { Value { value: Bytes::new(), ..value } } else { value };
+            self.item(&key, value)
+        });
+        Ok(Selected { items: items.collect::<Result<_, _>>()?, count, more })
+    }
+}
+
+/// The keys that a read has found.
+pub(crate) struct Found {
+    pub(crate) items: Vec<(Bytes, Value)>,
+    pub(crate) count: u64,
+    pub(crate) more: bool,
+}
+
+/// Items that are read: filtered as they come, then sorted and limited.
+pub(crate) struct Gather<'a> {
+    select: &'a Select,
+    /// How many items are wanted before they are sorted.
+    first: usize,
+    /// How many are returned after that.
+    limit: usize,
+    /// In order of keys.
+    items: Vec<(Bytes, Value)>,
+    /// Of these, by [`item_bytes`].
+    bytes: usize,
+    count: u64,
+}
+
+impl<'a> Gather<'a> {
+    pub(crate) fn new(select: &'a Select) -> Gather<'a> {
+        let limit = usize::try_from(select.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        let is_sorted_later =
+            !is_by_key(select) && (select.order() != SortOrder::Unsaid || has_filter(select));
+        // One more than the limit shows whether there are more.
+        let first = if is_sorted_later { usize::MAX } else { limit.saturating_add(1) };
+        Gather {
+            select,
+            first: if select.count_only { 0 } else { first },
+            limit,
+            items: Vec::new(),
+            bytes: 0,
+            count: 0,
+        }
+    }
+
+    /// How many more items it takes.
+    fn wants(&self) -> usize {
+        self.first.saturating_sub(self.items.len())
+    }
+
+    /// The last item of a page by key that the limit has cut off.
+    fn last_of_page(&self) -> Option<&(Bytes, Value)> {
+        let is_cut = is_by_key(self.select) && self.items.len() > self.limit && !has_filter(self.select);
+        is_cut.then(|| &self.items[self.limit - 1])
+    }
+
+    fn values(&self) -> Values {
+        Values::if_wanted(
+            self.first > 0 && (!self.select.keys_only || self.select.sort_by() == SortBy::Value),
+        )
+    }
+
+    fn see(&mut self, key: Bytes, value: Value) {
+        self.count += 1;
+        if self.wants() > 0 && passes(self.select, &value) {
+            self.bytes += item_bytes(&key, &value);
+            self.items.push((key, value));
+        }
+    }
+
+    /// Forgets the items that cannot be among the first, once they are the majority.
+    fn drop_hopeless(&mut self) {
+        if self.items.len() / 2 > self.limit {
+            self.sort();
+            self.items.truncate(self.limit + 1);
+            self.items.sort_by(|(one, _), (other, _)| one.cmp(other));
+            self.bytes = self.items.iter().map(|(key, value)| item_bytes(key, value)).sum();
+        }
+    }
+
+    /// Lowers the limit to the items that fit into `bytes_max`, if there are more; one stays in any case.
+    fn end_within(&mut self, bytes_max: usize) {
+        let mut bytes = self.bytes;
+        for (at, (key, value)) in self.items.iter().enumerate().skip(1).rev() {
+            if bytes <= bytes_max {
+                break;
+            }
+            bytes -= item_bytes(key, value);
+            (self.limit, self.first) = (at, at + 1);
+        }
+    }
+
+    pub(crate) fn of(mut self, found: impl IntoIterator<Item = (Bytes, Value)>) -> Found {
+        for (key, value) in found {
+            self.see(key, value);
+        }
+        self.finish()
+    }
+
+    fn sort(&mut self) {
+        let Gather { select, items, .. } = self;
+        match select.sort_by() {
+            SortBy::Key => {}
+            SortBy::Version => items.sort_by_key(|(_, value)| value.version),
+            SortBy::Created => items.sort_by_key(|(_, value)| value.create_revision),
+            SortBy::Revision => items.sort_by_key(|(_, value)| value.revision),
+            SortBy::Value => items.sort_by(|(_, one), (_, other)| one.value.cmp(&other.value)),
+        }
+        if select.order() == SortOrder::Descending {
+            reverse(items, select.sort_by());
+        }
+    }
+
+    fn finish(mut self) -> Found {
+        self.sort();
+        let Gather { mut items, limit, count, .. } = self;
+        let more = items.len() > limit;
+        items.truncate(limit);
+        Found { items, count, more }
+    }
+}
+
+/// From the highest to the lowest. What is equal stays in order of key.
+fn reverse(items: &mut [(Bytes, Value)], by: SortBy) {
+    items.reverse();
+    let is_equal = |one: &(Bytes, Value), other: &(Bytes, Value)| match by {
+        SortBy::Key => false,
+        SortBy::Version => one.1.version == other.1.version,
+        SortBy::Created => one.1.create_revision == other.1.create_revision,
+        SortBy::Revision => one.1.revision == other.1.revision,
+        SortBy::Value => one.1.value == other.1.value,
+    };
+    items.chunk_by_mut(is_equal).for_each(<[_]>::reverse);
+}
+
+/// Whether items are wanted in the order in which they are stored.
+fn is_by_key(select: &Select) -> bool {
+    select.sort_by() == SortBy::Key && select.order() != SortOrder::Descending
+}
+
+fn has_filter(select: &Select) -> bool {
+    [select.revision_from, select.revision_to, select.created_from, select.created_to]
+        .iter()
+        .any(|at| *at != 0)
+}
+
+fn passes(select: &Select, value: &Value) -> bool {
+    let (revision, created) = (value.revision.cast_signed(), value.create_revision.cast_signed());
+    (select.revision_from == 0 || revision >= select.revision_from)
+        && (select.revision_to == 0 || revision <= select.revision_to)
+        && (select.created_from == 0 || created >= select.created_from)
+        && (select.created_to == 0 || created <= select.created_to)
+}
+
+/// The model uses the same comparisons and the same sorting, so it would not notice a mistake in them.
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{lease_of_id, may_be_chosen};
+
+    fn value(text: &'static str, revision: u64, create_revision: u64, version: u64) -> Value {
+        Value { value: text.into(), revision, create_revision, version, lease: 7, ..Value::default() }
+    }
+
+    #[test]
+    fn a_relation_holds_where_it_says_so_and_nowhere_else() {
+        let there = value("b", 5, 3, 2);
+        let own = lease_id(7);
+        // Each given thing, and how what a key has, and what an absent key has, compare with it.
+        let table = [
+            (Given::Version(2), Some(0), Some(-1)),
+            (Given::Version(-1), Some(1), Some(1)),
+            (Given::Created(3), Some(0), Some(-1)),
+            (Given::Created(4), Some(-1), Some(-1)),
+            (Given::Revision(5), Some(0), Some(-1)),
+            (Given::Revision(0), Some(1), Some(0)),
+            (Given::Lease(own), Some(0), Some(1)), // small numbers have negative IDs
+            (Given::Lease(0), Some(-1), Some(0)),
+            (Given::Value("b".into()), Some(0), None),
+            (Given::Value("a".into()), Some(1), None),
+            (Given::Value("bb".into()), Some(-1), None),
+        ];
+        for (given, there_is, absent_is) in table {
+            for (value, order) in [(Some(&there), there_is), (None, absent_is)] {
+                let held = [Relation::Equal, Relation::Greater, Relation::Less, Relation::NotEqual]
+                    .map(|relation| holds_for(relation, &given, value));
+                let wanted = order.map_or([false; 4], |order| [order == 0, order > 0, order < 0, order != 0]);
+                assert_eq!(held, wanted, "{given:?} {value:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn chosen_ids_and_the_indexes_of_entries_never_meet() {
+        for (lease, id) in [(0, 0), (7, i64::MIN + 7), (1 << 53, 1 << 53), (1 << 62, 1 << 62), (u64::MAX, -1)]
+        {
+            assert_eq!((lease_id(lease), lease_of_id(id)), (id, lease));
+        }
+        for id in [1, 7, 1 << 53, i64::MAX, -5, i64::MIN] {
+            assert!(may_be_chosen(lease_of_id(id)), "{id}");
+        }
+        assert!(!may_be_chosen(lease_of_id(i64::MIN + 7)), "that is entry 7");
+    }
+
+    #[test]
+    fn items_are_filtered_then_sorted_then_limited() {
+        let keys = || {
+            let items = [("a", "3", 9, 1, 2), ("b", "1", 8, 4, 1), ("c", "2", 7, 2, 2), ("d", "1", 6, 6, 1)];
+            items.map(|(key, text, revision, created, version)| {
+                (Bytes::from(key), value(text, revision, created, version))
+            })
+        };
+        let select = |sort_by: SortBy, order: SortOrder, limit| Select {
+            sort_by: sort_by as i32,
+            order: order as i32,
+            limit,
+            ..Select::default()
+        };
+        let (unsaid, up, down) = (SortOrder::Unsaid, SortOrder::Ascending, SortOrder::Descending);
+        let cases = [
+            (select(SortBy::Key, unsaid, 0), "abcd", false),
+            (select(SortBy::Key, unsaid, 2), "ab", true),
+            (select(SortBy::Key, down, 3), "dcb", true),
+            (select(SortBy::Version, up, 0), "bdac", false),
+            (select(SortBy::Version, down, 0), "acbd", false),
+            (select(SortBy::Created, up, 1), "a", true),
+            (select(SortBy::Created, down, 4), "dbca", false),
+            (select(SortBy::Revision, up, 2), "dc", true),
+            (select(SortBy::Value, up, 0), "bdca", false),
+            // Without an order, only the first keys are sorted: one more than the limit.
+            (select(SortBy::Revision, unsaid, 1), "b", true),
+            (Select { revision_from: 7, revision_to: 8, ..select(SortBy::Key, unsaid, 1) }, "b", true),
+            (Select { created_from: 2, created_to: 4, ..Select::default() }, "bc", false),
+            (Select { count_only: true, ..Select::default() }, "", false),
+        ];
+        for (select, wanted, more) in cases {
+            let found = Gather::new(&select).of(keys());
+            let names: Vec<u8> = found.items.iter().flat_map(|(key, _)| key.to_vec()).collect();
+            assert_eq!((&names[..], found.more, found.count), (wanted.as_bytes(), more, 4), "{select:?}");
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! The row store's directory, which has the layout of a fjall database.
+//!
+//! ```text
+//! lock, version, 0.jnl    fjall's own files; the journal holds the value of the pointer
+//! keyspaces/0             the catalog, which maps each keyspace ID to a name
+//! keyspaces/1             the keyspace `pointer`, which holds the number N
+//! keyspaces/ID            the keyspace `rows-N`, which holds the rows
+//! ```
+//!
+//! Released builds install each snapshot into a new keyspace and then change the pointer. This build stays in one keyspace. It
+//! uses fjall only at startup, to create the layout or to find that keyspace.
+//!
+//! fjall deletes every keyspace that has no name in the catalog, and released builds can lose the name of the current rows
+//! (see [`catalog`](super::catalog)). So unnamed keyspaces are quarantined before fjall sees the directory, and are deleted only
+//! after the current rows have been found.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fjall::config::{
+    BlockSizePolicy, BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PinningPolicy,
+};
+use fjall::{Database, KeyspaceCreateOptions, PersistMode};
+use lsm_tree::compaction::Leveled;
+
+use super::catalog::{Catalog, KeyspaceId};
+use super::pointer::{self, POINTER_FILE, sync_directory};
+
+pub(super) const KEYSPACES: &str = "keyspaces";
+pub(super) const POINTER_KEYSPACE: &str = "pointer";
+pub(super) const POINTER_KEY: &str = "current";
+const ROWS_PREFIX: &str = "rows-";
+const CATALOG_ID: KeyspaceId = 0;
+const LOCK_FILE: &str = "lock";
+/// The prefix of a keyspace directory that has been moved out of [`KEYSPACES`].
+const QUARANTINE_PREFIX: &str = "quarantined-";
+/// Marks a directory that is being initialised. fjall cannot open a half-initialised directory, which never contains data.
+const INITIALISING_MARKER: &str = "being-made";
+/// File systems create this in their root directory.
+const LOST_AND_FOUND: &str = "lost+found";
+const MEMTABLE_BYTES: u64 = 1 << 20;
+const JOURNAL_BYTES: u64 = 64 << 20;
+
+/// The keyspace with the current rows. No other process can open the row store while this exists.
+pub(super) struct LockedKeyspace {
+    pub(super) path: PathBuf,
+    _lock: Lock,
+}
+
+/// Finds the keyspace with the current rows, and deletes all other rows. Initialises a missing or empty directory.
+pub(super) fn open(directory: &Path) -> fjall::Result<LockedKeyspace> {
+    if begin_initialisation(directory)? {
+        let database = open_database(directory)?;
+        database.keyspace(POINTER_KEYSPACE, keyspace_options)?.insert(POINTER_KEY, 0u64.to_be_bytes())?;
+        database.keyspace(&rows_name(0), keyspace_options)?;
+        database.persist(PersistMode::SyncAll)?;
+        end_initialisation(directory, sync_directory)?;
+    }
+    quarantine_unnamed(directory)?;
+    let mut found = read_pointer(directory)?;
+    if let Some(number) = found.dangling_pointer
+        && restore_hidden(directory, number, found.pointer_id)?
+    {
+        found = read_pointer(directory)?;
+    }
+    let current =
+        found.current.ok_or_else(|| io::Error::other("the keyspace with the current rows is missing"))?;
+
+    let lock = Lock::acquire(directory)?;
+    // Renaming first makes the deletion atomic.
+    for id in found.other_rows {
+        quarantine(directory, id)?;
+    }
+    for id in ids_in(directory, QUARANTINE_PREFIX)? {
+        sync_directory(&directory.join(KEYSPACES))?;
+        fs::remove_dir_all(quarantine_path(directory, id))?;
+    }
+    Ok(LockedKeyspace { path: keyspace_path(directory, current), _lock: lock })
+}
+
+/// The keyspaces that fjall finds.
+struct Keyspaces {
+    pointer_id: KeyspaceId,
+    /// The pointer's value, if no keyspace has that number.
+    dangling_pointer: Option<u64>,
+    current: Option<KeyspaceId>,
+    other_rows: Vec<KeyspaceId>,
+}
+
+fn read_pointer(directory: &Path) -> fjall::Result<Keyspaces> {
+    let database = open_database(directory)?;
+    let pointer = database.keyspace(POINTER_KEYSPACE, keyspace_options)?;
+    let number = pointer.get(POINTER_KEY)?.map(|value| parse_pointer(&value)).transpose()?;
+    let numbers: BTreeSet<u64> =
+        database.list_keyspace_names().iter().filter_map(|name| rows_number(name)).collect();
+    // A power failure can tear the journal block with the pointer's latest values, leaving an older value or none. Numbers
+    // only grow, and old rows are deleted only after the pointer has changed, so the next number holds the current rows.
+    let current = numbers.range(number.unwrap_or(0)..).next().copied();
+    let id = |number: u64| database.keyspace(&rows_name(number), keyspace_options).map(|rows| rows.id());
+    Ok(Keyspaces {
+        pointer_id: pointer.id(),
+        dangling_pointer: number.filter(|number| !numbers.contains(number)),
+        current: current.map(id).transpose()?,
+        other_rows: numbers
+            .iter()
+            .copied()
+            .filter(|&other| Some(other) != current)
+            .map(id)
+            .collect::<Result<_, _>>()?,
+    })
+}
+
+/// Verifies the named keyspaces, and quarantines the others.
+fn quarantine_unnamed(directory: &Path) -> fjall::Result<()> {
+    let _lock = Lock::acquire(directory)?;
+    let catalog = Catalog::open(&keyspace_path(directory, CATALOG_ID))?;
+    for id in ids_in(&directory.join(KEYSPACES), "")?.into_iter().filter(|&id| id != CATALOG_ID) {
+        let path = keyspace_path(directory, id);
+        if catalog.is_named(id)? && path.join(POINTER_FILE).try_exists()? {
+            pointer::verify(&path)?;
+        } else {
+            quarantine(directory, id)?;
+        }
+    }
+    Ok(())
+}
+
+/// Looks for the rows with this number among the quarantined keyspaces, and restores them if they are there.
+fn restore_hidden(directory: &Path, number: u64, pointer_id: KeyspaceId) -> fjall::Result<bool> {
+    let _lock = Lock::acquire(directory)?;
+    let catalog = Catalog::open(&keyspace_path(directory, CATALOG_ID))?;
+    let mut candidates = Vec::new();
+    for id in ids_in(directory, QUARANTINE_PREFIX)? {
+        let numbers: Vec<u64> = catalog.names_ever(id)?.iter().filter_map(|name| rows_number(name)).collect();
+        // Only a reused ID can lose its name.
+        if numbers.len() > 1 && numbers.contains(&number) {
+            candidates.push((numbers.iter().all(|&other| other <= number), id));
+        }
+    }
+    // An ID that also had a higher number probably holds a later, unfinished snapshot. Among the rest, the highest ID is the
+    // newest.
+    let Some((_, id)) = candidates.into_iter().max() else { return Ok(false) };
+    pointer::verify(&quarantine_path(directory, id))?;
+    catalog.restore(id, &rows_name(number), pointer_id)?;
+    fs::rename(quarantine_path(directory, id), keyspace_path(directory, id))?;
+    sync_directory(&directory.join(KEYSPACES))?;
+    sync_directory(directory)?;
+    Ok(true)
+}
+
+fn quarantine(directory: &Path, id: KeyspaceId) -> io::Result<()> {
+    let target = quarantine_path(directory, id);
+    if target.try_exists()? {
+        // An interrupted start left this behind, and a released build has reused the ID since.
+        fs::remove_dir_all(&target)?;
+    }
+    fs::rename(keyspace_path(directory, id), target)
+}
+
+/// Returns whether the directory must be initialised. Removes the remains of an interrupted initialisation.
+fn begin_initialisation(directory: &Path) -> io::Result<bool> {
+    fs::create_dir_all(directory)?;
+    let mut entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
+    entries.retain(|entry| entry.file_name() != LOST_AND_FOUND);
+    if !entries.is_empty() && !entries.iter().any(|entry| entry.file_name() == INITIALISING_MARKER) {
+        return Ok(false);
+    }
+    File::create(directory.join(INITIALISING_MARKER))?.sync_all()?;
+    sync_directory(directory)?;
+    for entry in entries.iter().filter(|entry| entry.file_name() != INITIALISING_MARKER) {
+        if entry.path().is_dir() { fs::remove_dir_all(entry.path())? } else { fs::remove_file(entry.path())? }
+    }
+    Ok(true)
+}
+
+/// Removes the marker durably. If it came back after a power failure, the next start would delete all data.
+fn end_initialisation(directory: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+    sync(&directory.join(KEYSPACES))?;
+    fs::remove_file(directory.join(INITIALISING_MARKER))?;
+    sync(directory)
+}
+
+/// Opens the database without workers, so that fjall never changes a keyspace on its own.
+pub(super) fn open_database(directory: &Path) -> fjall::Result<Database> {
+    Database::builder(directory).max_journaling_size(JOURNAL_BYTES).worker_threads_unchecked(0).open()
+}
+
+/// Returns the options that a released build reads from the catalog after a rollback.
+pub(super) fn keyspace_options() -> KeyspaceCreateOptions {
+    // Released builds compact on their own thread, so this strategy leaves fjall's workers almost nothing to do.
+    let strategy = Leveled::default().with_l0_threshold(u8::MAX).with_table_target_size(1 << 40);
+    KeyspaceCreateOptions::default()
+        .max_memtable_size(MEMTABLE_BYTES)
+        .compaction_strategy(Arc::new(strategy))
+        .data_block_size_policy(BlockSizePolicy::all(4 << 10))
+        .filter_policy(FilterPolicy::all(FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0))))
+        .filter_block_pinning_policy(PinningPolicy::all(false))
+        .index_block_pinning_policy(PinningPolicy::all(false))
+        .filter_block_partitioning_policy(PinningPolicy::all(true))
+        .index_block_partitioning_policy(PinningPolicy::all(true))
+}
+
+pub(super) fn rows_name(number: u64) -> String {
+    format!("{ROWS_PREFIX}{number}")
+}
+
+pub(super) fn rows_number(name: &str) -> Option<u64> {
+    name.strip_prefix(ROWS_PREFIX)?.parse().ok()
+}
+
+fn parse_pointer(value: &[u8]) -> io::Result<u64> {
+    let damaged =
+        || io::Error::other(format!("the pointer to the current rows is damaged: {}", value.escape_ascii()));
+    Ok(u64::from_be_bytes(value.try_into().map_err(|_| damaged())?))
+}
+
+fn keyspace_path(directory: &Path, id: KeyspaceId) -> PathBuf {
+    directory.join(KEYSPACES).join(id.to_string())
+}
+
+fn quarantine_path(directory: &Path, id: KeyspaceId) -> PathBuf {
+    directory.join(format!("{QUARANTINE_PREFIX}{id}"))
+}
+
+/// Returns the IDs of the entries whose name consists of `prefix` and a number.
+fn ids_in(directory: &Path, prefix: &str) -> io::Result<Vec<KeyspaceId>> {
+    let entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
+    Ok(entries
+        .iter()
+        .filter_map(|entry| entry.file_name().to_str()?.strip_prefix(prefix)?.parse().ok())
+        .collect())
+}
+
+/// An exclusive lock on the file that fjall also locks.
+struct Lock(File);
+
+impl Lock {
+    fn acquire(directory: &Path) -> io::Result<Self> {
+        let path = directory.join(LOCK_FILE);
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .open(&path)
+            .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
+        match file.try_lock() {
+            Ok(()) => Ok(Self(file)),
+            Err(TryLockError::Error(error)) => Err(error),
+            Err(TryLockError::WouldBlock) => Err(io::Error::new(
+                ErrorKind::WouldBlock,
+                format!("{} is already in use", directory.display()),
+            )),
+        }
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing is not enough while a child process that is being spawned shares the file.
+        let _ = self.0.unlock();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_marker_is_removed_after_the_keyspaces_are_durable_and_its_removal_is_synced() {
+        let directory = tempfile::tempdir().unwrap();
+        let marker = directory.path().join(INITIALISING_MARKER);
+        File::create(&marker).unwrap();
+        let synced = std::cell::RefCell::new(Vec::new());
+        let sync = |path: &Path| {
+            synced.borrow_mut().push((path.to_owned(), marker.exists()));
+            Ok(())
+        };
+        end_initialisation(directory.path(), sync).unwrap();
+        let expected = [(directory.path().join(KEYSPACES), true), (directory.path().to_owned(), false)];
+        assert_eq!(synced.into_inner(), expected);
+    }
+}

@@ -1,0 +1,112 @@
+//! The manifest: the file that lists the tables of each level.
+//!
+//! The format is that of `lsm-tree` 3, which reads the manifest at each start. A keyspace has a manifest `vN` and a
+//! [pointer file](super::pointer). Renaming a new pointer over the old one is the commit point of every change.
+
+use std::fs::{self, File};
+use std::io::{self, Cursor, Write};
+use std::path::PathBuf;
+
+use super::pointer::{self, CHECKSUM_XXH3, POINTER_FILE, manifest_path, sync_directory};
+use super::table_writer::TableFiles;
+use super::version::{LAST_LEVEL, Run, Version};
+
+const FORMAT_VERSION: u8 = 3;
+const TREE_TYPE_STANDARD: u8 = 0;
+const LEVEL_COUNT: u8 = LAST_LEVEL as u8 + 1;
+
+/// A manifest and its pointer that are written, but not committed. Dropping it removes both files.
+pub(super) struct PendingManifest {
+    id: u64,
+    keyspace: PathBuf,
+    /// The manifest and the pointer, until they are committed.
+    files: Vec<File>,
+}
+
+impl PendingManifest {
+    /// Writes the manifest of a version. This takes all the disk space that the commit needs.
+    pub(super) fn write(version: &Version) -> io::Result<Self> {
+        let id = version.files().next_manifest_id();
+        let manifest = encode(version)?;
+        let pointer = pointer::encode(id, &manifest);
+        let mut pending = Self { id, keyspace: version.files().keyspace().to_owned(), files: Vec::new() };
+        for (path, content) in pending.paths().into_iter().zip([manifest, pointer]) {
+            let mut file = File::create(path)?;
+            let written = file.write_all(&content);
+            pending.files.push(file);
+            written?;
+        }
+        Ok(pending)
+    }
+
+    /// Makes this the current manifest, durably, and returns its ID.
+    ///
+    /// `on_visible` runs as soon as a restart may find the new manifest. An error after that point is never reported as a full
+    /// disk, because the caller must not assume that nothing has changed.
+    pub(super) fn commit(mut self, on_visible: impl FnOnce()) -> io::Result<u64> {
+        self.files.iter().try_for_each(File::sync_all)?;
+        sync_directory(&self.keyspace)?;
+        let [_, pointer] = self.paths();
+        fs::rename(pointer, self.keyspace.join(POINTER_FILE))?;
+        self.files.clear();
+        on_visible();
+        sync_directory(&self.keyspace).map_err(io::Error::other)?;
+        Ok(self.id)
+    }
+
+    /// Both names start with `v`, so `lsm-tree` removes them at the next start if the process is killed.
+    fn paths(&self) -> [PathBuf; 2] {
+        let manifest = manifest_path(&self.keyspace, self.id);
+        [manifest.clone(), manifest.with_extension(POINTER_FILE)]
+    }
+}
+
+impl Drop for PendingManifest {
+    fn drop(&mut self) {
+        for path in self.paths().iter().take(self.files.len()) {
+            let _ = fs::remove_file(path); // Otherwise removed at the next start.
+        }
+    }
+}
+
+/// Removes a manifest that has been replaced.
+pub(super) fn remove(files: &TableFiles, id: u64) {
+    let _ = fs::remove_file(manifest_path(files.keyspace(), id)); // Otherwise removed at the next start.
+}
+
+fn encode(version: &Version) -> io::Result<Vec<u8>> {
+    let mut tables = vec![LEVEL_COUNT];
+    encode_level(&mut tables, version.level_0());
+    for run in version.deeper() {
+        encode_level(&mut tables, if run.is_empty() { &[] } else { std::slice::from_ref(run) });
+    }
+    let none = 0u32.to_le_bytes();
+    let sections: [(&str, &[u8]); 7] = [
+        ("format_version", &[FORMAT_VERSION]),
+        ("tree_type", &[TREE_TYPE_STANDARD]),
+        ("level_count", &[LEVEL_COUNT]),
+        ("filter_hash_type", &[CHECKSUM_XXH3]),
+        ("tables", &tables),
+        ("blob_files", &none),
+        ("blob_gc_stats", &none),
+    ];
+    let mut archive = sfa::Writer::from_writer(Cursor::new(Vec::new()));
+    for (name, content) in sections {
+        archive.start(name)?;
+        archive.write_all(content)?;
+    }
+    Ok(archive.into_inner().map_err(io::Error::other)?.into_inner())
+}
+
+fn encode_level(out: &mut Vec<u8>, runs: &[Run]) {
+    out.push(u8::try_from(runs.len()).expect("ingestion limits the runs of level 0"));
+    for run in runs {
+        out.extend(u32::try_from(run.len()).expect("a run has fewer than 2^32 tables").to_le_bytes());
+        for table in run {
+            out.extend(table.id().to_le_bytes());
+            out.push(CHECKSUM_XXH3);
+            out.extend(table.checksum().into_u128().to_le_bytes());
+            out.extend(table.global_seqno().to_le_bytes());
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! The production [`RowStore`]: a leveled LSM tree without a memtable or a journal.
+//!
+//! The `lsm-tree` crate writes and reads the tables (SSTables). This module decides which tables exist, and records them in a
+//! manifest. Every change, whether a flush, a compaction or a snapshot, writes new tables and then replaces the manifest
+//! atomically. A change that fails, for example on a full disk, deletes its tables and can be retried.
+//!
+//! The directory is also a valid fjall database, so released builds can open it after a rollback.
+//! `docs/decisions/0001-state-engine.md` explains the design.
+
+mod tree;
+mod version;
+
+mod manifest;
+mod table_writer;
+
+mod compactor;
+mod garbage;
+mod planner;
+mod pointer;
+mod skipped;
+mod step;
+
+mod catalog;
+mod directory;
+
+#[cfg(test)]
+mod tests;
+
+use std::io::{self, ErrorKind};
+use std::ops::{Bound, Range};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use lsm_tree::{InternalValue, Slice, ValueType};
+
+use super::{Change, Replacement, RowIter, RowSnapshot, RowStore};
+use crate::error::RowStoreError;
+use compactor::{Compactor, FreeBytes};
+use manifest::PendingManifest;
+use table_writer::TableWriter;
+use tree::Tree;
+use version::{Run, Version};
+
+/// The default size of a table.
+const TABLE_BYTES: u64 = 16 << 20;
+/// With this many runs in level 0, a flush waits for compaction, because every read checks each run.
+const LEVEL_0_RUNS_SLOW: usize = 20;
+/// The longest that a flush waits at [`LEVEL_0_RUNS_SLOW`].
+const SLOWDOWN_MAX: Duration = Duration::from_secs(1);
+/// With this many runs in level 0 and no space to compact them, the store counts as full.
+const LEVEL_0_RUNS_FULL: usize = 100;
+/// The maximum number of runs in level 0. The manifest stores the number in one byte.
+const LEVEL_0_RUNS_MAX: usize = 200;
+const COMPACTION_POLL: Duration = Duration::from_millis(5);
+/// A value of this size fills its own block.
+const LARGE_VALUE_BYTES: usize = 4 << 10;
+
+/// The production [`RowStore`].
+pub struct DiskRows {
+    tree: Arc<Tree>,
+    compactor: Compactor,
+    free_bytes: FreeBytes,
+    slowdown_max: Duration,
+}
+
+impl DiskRows {
+    /// Opens the row store in `directory`, and creates it if the directory is missing or empty.
+    ///
+    /// The directory stays locked until the row store and all its snapshots have been dropped.
+    pub fn open(directory: &Path) -> Result<Self, RowStoreError> {
+        Self::open_with_table_bytes(directory, TABLE_BYTES)
+    }
+
+    /// Opens the row store with another table size, which also scales every threshold of compaction. With small tables, a
+    /// test reaches all levels of the tree with little data.
+    pub fn open_with_table_bytes(directory: &Path, table_bytes: u64) -> Result<Self, RowStoreError> {
+        let disk = directory.to_owned();
+        Self::open_on(directory, table_bytes, Arc::new(move || free_bytes(&disk)))
+    }
+
+    fn open_on(directory: &Path, table_bytes: u64, free_bytes: FreeBytes) -> Result<Self, RowStoreError> {
+        let tree = Arc::new(Tree::open(directory, table_bytes).map_err(failed("open"))?);
+        let compactor =
+            Compactor::start(Arc::clone(&tree), Arc::clone(&free_bytes)).map_err(failed("open"))?;
+        Ok(Self { tree, compactor, free_bytes, slowdown_max: SLOWDOWN_MAX })
+    }
+
+    /// Sets the size limit in bytes. Near the limit, compaction reclaims space more eagerly. Default: no limit.
+    pub fn set_quota(&self, bytes: u64) {
+        self.compactor.set_quota(bytes);
+    }
+
+    fn level_0_runs(&self) -> usize {
+        self.tree.current().level_0().len()
+    }
+
+    /// Returns whether level 0 has at least this many runs and the disk has no space to compact them.
+    fn is_stalled_at(&self, runs: usize) -> bool {
+        self.compactor.lacks_space() && self.level_0_runs() >= runs
+    }
+}
+
+impl RowStore for DiskRows {
+    fn snapshot(&self) -> Arc<dyn RowSnapshot> {
+        Arc::new(DiskSnapshot(self.tree.current()))
+    }
+
+    fn ingest(&self, rows: &mut dyn Iterator<Item = Change>) -> Result<(), RowStoreError> {
+        while self.level_0_runs() >= LEVEL_0_RUNS_MAX {
+            self.compactor.check()?;
+            if self.compactor.lacks_space() {
+                let message = format!("the disk has no space to compact the last {LEVEL_0_RUNS_MAX} flushes");
+                return Err(RowStoreError { call: "ingest", message, no_room: true });
+            }
+            std::thread::sleep(COMPACTION_POLL);
+        }
+        self.tree.ingest(rows).map_err(failed("ingest"))?;
+        self.compactor.notify_flush();
+        let deadline = Instant::now() + self.slowdown_max;
+        while self.level_0_runs() >= LEVEL_0_RUNS_SLOW && Instant::now() < deadline {
+            std::thread::sleep(COMPACTION_POLL);
+        }
+        Ok(())
+    }
+
+    /// An ingestion is durable on return, so this only reports a failure of the compaction thread.
+    fn persist(&self) -> Result<(), RowStoreError> {
+        self.compactor.check()
+    }
+
+    fn abandon(&self, rows: Range<Bytes>) {
+        self.compactor.abandon(rows);
+    }
+
+    fn begin_replace(&self) -> Result<Box<dyn Replacement>, RowStoreError> {
+        let image = self.tree.current().with_only(Run::new());
+        let manifest = PendingManifest::write(&image).map_err(failed("begin to replace"))?;
+        Ok(Box::new(DiskReplacement { tree: Arc::clone(&self.tree), image, manifest }))
+    }
+
+    fn size_bytes(&self) -> u64 {
+        version::total_bytes(self.tree.current().tables())
+    }
+
+    fn free_bytes(&self) -> Result<u64, RowStoreError> {
+        if self.is_stalled_at(LEVEL_0_RUNS_MAX) { Ok(0) } else { (self.free_bytes)() }
+    }
+
+    fn is_full(&self) -> bool {
+        self.is_stalled_at(LEVEL_0_RUNS_FULL)
+    }
+}
+
+struct DiskSnapshot(Arc<Version>);
+
+impl RowSnapshot for DiskSnapshot {
+    fn is_outdated(&self) -> bool {
+        self.0.has_obsolete_tables()
+    }
+
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowStoreError> {
+        let row = version::newest_row(self.0.runs(), key).map_err(failed("get"))?;
+        Ok(row.filter(|row| !row.is_tombstone()).map(|row| detach(row.value)))
+    }
+
+    fn scan(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RowIter {
+        Box::new(self.0.range(start, end).map(detach_row))
+    }
+
+    fn scan_back(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RowIter {
+        Box::new(self.0.range(start, end).rev().map(detach_row))
+    }
+}
+
+fn detach_row(row: lsm_tree::Result<InternalValue>) -> Result<(Bytes, Bytes), RowStoreError> {
+    let row = row.map_err(failed("scan"))?;
+    Ok((Bytes::copy_from_slice(&row.key.user_key), detach(row.value)))
+}
+
+/// Copies a small value out of its block. A slice would keep the whole block in memory, which may end with a large value.
+fn detach(value: Slice) -> Bytes {
+    if value.len() < LARGE_VALUE_BYTES { Bytes::copy_from_slice(&value) } else { value.into() }
+}
+
+/// A staged image. Its manifest is written along with its tables, so that finishing needs no free disk space.
+struct DiskReplacement {
+    // Dropped in this order, so that the files are removed while the directory is still locked.
+    manifest: PendingManifest,
+    image: Version,
+    tree: Arc<Tree>,
+}
+
+impl DiskReplacement {
+    fn stage(&mut self, rows: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> lsm_tree::Result<()> {
+        let seqno = self.tree.next_seqno();
+        let mut writer = TableWriter::new(self.image.files());
+        for (key, value) in rows {
+            writer.write(InternalValue::from_components(key, value, seqno, ValueType::Value))?;
+        }
+        let tables = self.image.tables().cloned().chain(writer.finish()?).collect();
+        let image = self.image.with_only(tables);
+        self.manifest = PendingManifest::write(&image)?;
+        self.image = image;
+        Ok(())
+    }
+}
+
+impl Replacement for DiskReplacement {
+    fn add(&mut self, rows: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), RowStoreError> {
+        self.stage(rows).map_err(failed("ingest"))
+    }
+
+    fn finish(self: Box<Self>) -> Result<(), RowStoreError> {
+        self.tree.replace(self.image, self.manifest).map_err(failed("replace"))
+    }
+}
+
+/// Returns the free space on the disk of a directory, in bytes.
+fn free_bytes(directory: &Path) -> Result<u64, RowStoreError> {
+    let stat = rustix::fs::statvfs(directory).map_err(io::Error::from);
+    let stat = stat.map_err(failed("determine the free disk space"))?;
+    Ok(stat.f_bavail * stat.f_frsize)
+}
+
+/// Returns a function that converts the error of the operation `call`.
+fn failed<E: Into<fjall::Error>>(call: &'static str) -> impl Fn(E) -> RowStoreError {
+    move |error| match error.into() {
+        fjall::Error::Io(error) | fjall::Error::Storage(lsm_tree::Error::Io(error)) => {
+            let no_room = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+            RowStoreError { call, message: error.to_string(), no_room }
+        }
+        error => RowStoreError { call, message: error.to_string(), no_room: false },
+    }
+}

@@ -1,0 +1,339 @@
+//! A [`RowStore`] in memory, for the simulator and for tests.
+//!
+//! It keeps two images: what readers see, and what a disk would contain. [`MemoryRows::crash`] reverts to the latter,
+//! so anything ingested but not persisted is lost. Images share their leaves, copy on write. So an ingestion copies only
+//! what it changes, even while a snapshot or a persisted image is held.
+
+use std::collections::BTreeMap;
+use std::ops::{Bound, Range};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use bytes::Bytes;
+
+use super::{Change, Replacement, RowIter, RowSnapshot, RowStore};
+use crate::error::RowStoreError;
+
+/// Leaves with more rows than this are split.
+const LEAF_ROWS_MAX: usize = 64;
+
+type Leaf = BTreeMap<Bytes, Bytes>;
+
+/// Rows in leaves, which images share until one of them writes. The name of a leaf is a key that is not above its first
+/// row, but above all rows of the previous leaf. There is always a leaf with an empty name.
+#[derive(Clone)]
+struct Image {
+    leaves: BTreeMap<Bytes, Arc<Leaf>>,
+    /// The total size of keys and values.
+    bytes: u64,
+}
+
+fn up_to(key: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
+    (Bound::Unbounded, Bound::Included(key))
+}
+
+impl Default for Image {
+    fn default() -> Self {
+        Image { leaves: BTreeMap::from([(Bytes::new(), Arc::default())]), bytes: 0 }
+    }
+}
+
+impl Image {
+    fn get(&self, key: &[u8]) -> Option<&Bytes> {
+        let (_, leaf) = self.leaves.range::<[u8], _>(up_to(key)).next_back()?;
+        leaf.get(key)
+    }
+
+    fn put(&mut self, key: Bytes, value: Option<Bytes>) {
+        let Some((_, leaf)) = self.leaves.range_mut::<[u8], _>(up_to(&key)).next_back() else { return };
+        let leaf = Arc::make_mut(leaf);
+        let key_bytes = key.len() as u64;
+        let before = match value {
+            Some(value) => {
+                self.bytes += key_bytes + value.len() as u64;
+                leaf.insert(key, value)
+            }
+            None => leaf.remove(&key),
+        };
+        self.bytes -= before.map_or(0, |before| key_bytes + before.len() as u64);
+        if leaf.len() > LEAF_ROWS_MAX
+            && let Some(middle) = leaf.keys().nth(LEAF_ROWS_MAX / 2).cloned()
+        {
+            let upper = leaf.split_off(&middle);
+            self.leaves.insert(middle, Arc::new(upper));
+        }
+    }
+
+    /// Removes empty leaves.
+    fn trim(&mut self) {
+        self.leaves.retain(|name, leaf| name.is_empty() || !leaf.is_empty());
+    }
+
+    /// The first row within these bounds, which must not cross.
+    fn first(&self, start: &Bound<Bytes>, end: &Bound<Bytes>) -> Option<(Bytes, Bytes)> {
+        let from = match start {
+            Bound::Included(key) | Bound::Excluded(key) => key.as_ref(),
+            Bound::Unbounded => &[],
+        };
+        let (name, _) = self.leaves.range::<[u8], _>(up_to(from)).next_back()?;
+        let bounds = (start.as_ref(), end.as_ref());
+        let mut leaves = self.leaves.range::<Bytes, _>(name..).map(|(_, leaf)| leaf);
+        leaves.find_map(|leaf| leaf.range::<Bytes, _>(bounds).next()).map(|(k, v)| (k.clone(), v.clone()))
+    }
+
+    /// The last row within these bounds, which must not cross.
+    fn last(&self, start: &Bound<Bytes>, end: &Bound<Bytes>) -> Option<(Bytes, Bytes)> {
+        let bounds = (start.as_ref(), end.as_ref());
+        let upper = match end {
+            Bound::Included(key) | Bound::Excluded(key) => Bound::Included(key),
+            Bound::Unbounded => Bound::Unbounded,
+        };
+        let leaves = self.leaves.range::<Bytes, _>((Bound::Unbounded, upper)).rev().map(|(_, leaf)| leaf);
+        for leaf in leaves {
+            if let Some((key, value)) = leaf.range::<Bytes, _>(bounds).next_back() {
+                return Some((key.clone(), value.clone()));
+            }
+        }
+        None
+    }
+}
+
+/// A [`RowStore`] in memory with a simulated disk. Clones share the same disk.
+#[derive(Clone, Default)]
+pub struct MemoryRows {
+    images: Arc<Mutex<Images>>,
+}
+
+#[derive(Default)]
+struct Images {
+    /// What readers see.
+    visible: Arc<Image>,
+    /// What remains after a crash.
+    durable: Arc<Image>,
+    /// Stands for the files on the disk, which snapshots keep.
+    files: Arc<()>,
+    /// The number of calls of `ingest`, `persist` and `finish` that succeed before they start to fail; `None`: all
+    /// succeed.
+    calls_before_failure: Option<u64>,
+    /// The simulated disk is full.
+    is_full: bool,
+}
+
+impl MemoryRows {
+    /// An empty row store.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Loses everything that was not persisted, as a power failure would. Also cancels a planned failure.
+    pub fn crash(&self) {
+        let mut images = self.lock();
+        images.visible = images.durable.clone();
+        images.calls_before_failure = None;
+    }
+
+    /// Lets this many writing calls succeed, and all later ones fail until [`MemoryRows::crash`].
+    pub fn fail_after(&self, calls: u64) {
+        self.lock().calls_before_failure = Some(calls);
+    }
+
+    /// Makes the simulated disk full, or frees it again.
+    pub fn set_full(&self, is_full: bool) {
+        self.lock().is_full = is_full;
+    }
+
+    /// Replaces the files on the simulated disk by others with the same rows, as a compaction does. The result shows whether
+    /// the old ones still exist.
+    pub fn compact(&self) -> Weak<()> {
+        Arc::downgrade(&std::mem::take(&mut self.lock().files))
+    }
+
+    /// Cancels a planned failure.
+    pub fn heal(&self) {
+        self.lock().calls_before_failure = None;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Images> {
+        // Images are always replaced as a whole, so they are valid even after a panic under the lock.
+        self.images.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Images {
+    fn charge(&mut self, call: &'static str) -> Result<(), RowStoreError> {
+        match &mut self.calls_before_failure {
+            None => Ok(()),
+            Some(0) => Err(RowStoreError { call, message: "injected failure".into(), no_room: false }),
+            Some(left) => {
+                *left -= 1;
+                Ok(())
+            }
+        }
+    }
+
+    fn take_room(&self, call: &'static str) -> Result<(), RowStoreError> {
+        if self.is_full {
+            return Err(RowStoreError { call, message: "the disk is full".into(), no_room: true });
+        }
+        Ok(())
+    }
+}
+
+impl RowStore for MemoryRows {
+    fn snapshot(&self) -> Arc<dyn RowSnapshot> {
+        let images = self.lock();
+        let (image, files) = (images.visible.clone(), images.files.clone());
+        Arc::new(MemorySnapshot { image, files, row_store: self.clone() })
+    }
+
+    fn ingest(&self, rows: &mut dyn Iterator<Item = Change>) -> Result<(), RowStoreError> {
+        // Collect the rows before taking the lock, because the iterator may read a snapshot.
+        let rows: Vec<Change> = rows.collect();
+        if let Some(pair) = rows.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
+            panic!("ingested rows are not in ascending order: {:?} before {:?}", pair[0].0, pair[1].0);
+        }
+        let mut images = self.lock();
+        images.charge("ingest")?;
+        images.take_room("ingest")?;
+        let image = Arc::make_mut(&mut images.visible);
+        for (key, value) in rows {
+            image.put(key, value);
+        }
+        image.trim();
+        Ok(())
+    }
+
+    fn persist(&self) -> Result<(), RowStoreError> {
+        let mut images = self.lock();
+        images.charge("persist")?;
+        images.durable = images.visible.clone();
+        Ok(())
+    }
+
+    /// Drops all of them at once.
+    fn abandon(&self, rows: Range<Bytes>) {
+        let mut images = self.lock();
+        let image = Arc::make_mut(&mut images.visible);
+        while let Some((key, _)) =
+            image.first(&Bound::Included(rows.start.clone()), &Bound::Excluded(rows.end.clone()))
+        {
+            image.put(key, None);
+        }
+    }
+
+    fn begin_replace(&self) -> Result<Box<dyn Replacement>, RowStoreError> {
+        self.lock().take_room("begin to replace")?;
+        Ok(Box::new(MemoryReplacement { row_store: self.clone(), staged: BTreeMap::new() }))
+    }
+
+    fn size_bytes(&self) -> u64 {
+        self.lock().visible.bytes
+    }
+
+    /// Unlimited: callers find out that the disk is full by trying ([`MemoryRows::set_full`]).
+    fn free_bytes(&self) -> Result<u64, RowStoreError> {
+        Ok(u64::MAX)
+    }
+
+    fn is_full(&self) -> bool {
+        false
+    }
+}
+
+struct MemorySnapshot {
+    image: Arc<Image>,
+    files: Arc<()>,
+    row_store: MemoryRows,
+}
+
+impl RowSnapshot for MemorySnapshot {
+    fn is_outdated(&self) -> bool {
+        !Arc::ptr_eq(&self.files, &self.row_store.lock().files)
+    }
+
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowStoreError> {
+        Ok(self.image.get(key).cloned())
+    }
+
+    fn scan(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RowIter {
+        Box::new(MemoryScan::new(self.image.clone(), start, end, false))
+    }
+
+    fn scan_back(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RowIter {
+        Box::new(MemoryScan::new(self.image.clone(), start, end, true))
+    }
+}
+
+/// A scan that owns its image. So it looks up each row, starting from the previous one.
+struct MemoryScan {
+    image: Arc<Image>,
+    start: Bound<Bytes>,
+    end: Bound<Bytes>,
+    backwards: bool,
+}
+
+impl MemoryScan {
+    fn new(image: Arc<Image>, start: Bound<&[u8]>, end: Bound<&[u8]>, backwards: bool) -> Self {
+        Self {
+            image,
+            start: start.map(Bytes::copy_from_slice),
+            end: end.map(Bytes::copy_from_slice),
+            backwards,
+        }
+    }
+
+    /// `BTreeMap::range` panics on bounds that cross. Here they mean an empty scan.
+    fn is_empty(&self) -> bool {
+        match (&self.start, &self.end) {
+            (Bound::Included(start), Bound::Included(end)) => start > end,
+            (
+                Bound::Included(start) | Bound::Excluded(start),
+                Bound::Included(end) | Bound::Excluded(end),
+            ) => start >= end,
+            _ => false,
+        }
+    }
+}
+
+impl Iterator for MemoryScan {
+    type Item = Result<(Bytes, Bytes), RowStoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.is_empty() {
+            return None;
+        }
+        let row = match self.backwards {
+            true => self.image.last(&self.start, &self.end)?,
+            false => self.image.first(&self.start, &self.end)?,
+        };
+        if self.backwards {
+            self.end = Bound::Excluded(row.0.clone());
+        } else {
+            self.start = Bound::Excluded(row.0.clone());
+        }
+        Some(Ok(row))
+    }
+}
+
+struct MemoryReplacement {
+    row_store: MemoryRows,
+    staged: BTreeMap<Bytes, Bytes>,
+}
+
+impl Replacement for MemoryReplacement {
+    fn add(&mut self, rows: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), RowStoreError> {
+        self.staged.extend(rows);
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>) -> Result<(), RowStoreError> {
+        let mut images = self.row_store.lock();
+        images.charge("replace")?;
+        let mut image = Image::default();
+        for (key, value) in self.staged {
+            image.put(key, Some(value));
+        }
+        images.visible = Arc::new(image);
+        images.durable = images.visible.clone();
+        Ok(())
+    }
+}

@@ -1,0 +1,51 @@
+//! Applies general transactions: runs their steps on the applied state, and commits the buffered writes as one batch.
+
+use bytes::Bytes;
+
+use super::Store;
+use super::batch::{Staged, met};
+use crate::command::{Answer, NoLease, Step, Steps, StepsDone, Value};
+use crate::error::StoreError;
+use crate::mvcc::overlay::Lineage;
+use crate::read::steps::{StepsError, Write};
+use crate::read::view::View;
+
+impl Store {
+    pub(crate) fn run_steps(&mut self, steps: &Steps, by: &str) -> Result<Answer, StoreError> {
+        self.position.revision = self.position.revision.max(steps.revision_min);
+        let before = self.now();
+        match self.run_on(&before, &steps.steps, by) {
+            Ok(answer) => Ok(answer),
+            Err(StepsError::Unfit(why)) => Ok(Answer::Refused(why.into())),
+            Err(StepsError::NoLease(lease)) => Ok(Answer::NoLease(NoLease { lease, path: String::new() })),
+            Err(StepsError::Store(error)) => Err(error),
+        }
+    }
+
+    /// Whether the active overlay knows everything that these steps look at.
+    pub(crate) fn has_in_memory(&self, steps: &Steps) -> bool {
+        let is_known = |key: &Bytes| {
+            let newest = self.layers.active.newest(key, u64::MAX);
+            newest.is_some_and(|(_, row)| matches!(row.lineage, Lineage::Known { .. }))
+        };
+        steps.few_keys().is_some_and(|keys| keys.into_iter().all(is_known))
+    }
+
+    fn run_on(&mut self, before: &View, steps: &[Step], by: &str) -> Result<Answer, StepsError> {
+        let (results, written) = before.run_logged(steps, &|lease| self.usable_lease(lease, by).is_some())?;
+        let leased =
+            written.values().filter_map(|write| write.value.as_ref()).filter(|value| value.lease != 0);
+        if let Err(limit) = self.leases.room_for_keys(leased.count()) {
+            return Ok(met(limit));
+        }
+        let staged = written.into_iter().map(|(key, Write { step, value })| {
+            let change = match value {
+                Some(Value { value, content_type, lease, .. }) => Staged::Put { value, content_type, lease },
+                None => Staged::Delete,
+            };
+            (key, change, step)
+        });
+        self.write_in_order(staged.collect())?;
+        Ok(Answer::Steps(StepsDone { revision: self.position.revision, results }))
+    }
+}
