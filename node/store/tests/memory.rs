@@ -2,17 +2,14 @@
 //!
 //! The only test in its process, because it counts what the process allocates.
 
-mod common;
-
 use std::alloc::System;
 use std::sync::Arc;
 
 use balsa_store::command::{
-    self, AcquireLock, Answer, Compact, Expire, GrantLease, Operation, Put, ReleaseLock, RevokeLease,
+    self, AcquireLock, Answer, Command, Compact, Expire, GrantLease, Operation, Put, ReleaseLock, RevokeLease,
 };
 use balsa_store::{MemoryRows, Store, StoreConfig};
 use bytes::Bytes;
-use common::{command, text};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
 #[global_allocator]
@@ -35,7 +32,7 @@ struct Bench {
 
 impl Bench {
     fn apply(&mut self, operation: Operation) -> Answer {
-        let entry = command::stamp(command::encode(&command(operation)), self.now_ms);
+        let entry = command::stamp(command::encode(&Command::of(operation)), self.now_ms);
         let reply = self.store.apply(self.store.applied_index() + 1, &entry).unwrap();
         self.store.publish();
         reply.answer.unwrap()
@@ -43,7 +40,7 @@ impl Bench {
 
     fn put(&mut self, number: u64, lease: u64, ttl_ms: u64) {
         let key = Bytes::from(format!("{ttl_ms}/{number:06}"));
-        self.apply(Operation::Put(Put { key, value: text("1"), lease, ttl_ms, ..Put::default() }));
+        self.apply(Operation::Put(Put { key, value: Bytes::from("1"), lease, ttl_ms, ..Put::default() }));
     }
 
     /// Everything that can end begins, is read, and ends. The same keys each time, so that the state stays the same.
@@ -56,7 +53,7 @@ impl Bench {
         for number in 0..KEYS {
             self.put(number, 0, TTL_MS);
             self.put(number, shared.lease, 0);
-            let name = text("lock");
+            let name = Bytes::from("lock");
             let asked = AcquireLock { name, ttl_ms: TTL_MS, wait_ms: TTL_MS, ..AcquireLock::default() };
             self.apply(Operation::AcquireLock(asked));
         }
@@ -66,8 +63,8 @@ impl Bench {
         let places: Vec<u64> = view.lock(b"lock").map(|place| place.token).collect();
         assert_eq!(places.len() as u64, KEYS);
         for token in &places[..places.len() / 2] {
-            view.lock_standing(&text("lock"), *token);
-            self.apply(Operation::ReleaseLock(ReleaseLock { name: text("lock"), token: *token }));
+            view.lock_standing(&Bytes::from("lock"), *token);
+            self.apply(Operation::ReleaseLock(ReleaseLock { name: Bytes::from("lock"), token: *token }));
         }
         drop(view);
         self.apply(Operation::RevokeLease(RevokeLease { lease: shared.lease, keys_max: 10 }));

@@ -6,8 +6,6 @@
 //! keep reading the old one. Only a new field on which no answer depends, and which older builds ignore, is no new format.
 //! `BALSA_BLESS=1` rewrites the file.
 
-mod common;
-
 use std::fmt::Write;
 use std::ops::Bound;
 use std::path::Path;
@@ -20,7 +18,8 @@ use balsa_store::command::{
 };
 use balsa_store::row_store::RowStore;
 use balsa_store::{MemoryRows, Store, StoreConfig};
-use common::{clear, command, compact, delete, put, text, with_key, with_session};
+
+use crate::common::{clear, command, compact, delete, put, text, with_key, with_session};
 
 /// Contains each operation, and results in each kind of row.
 fn history() -> Vec<Command> {
@@ -144,7 +143,7 @@ fn format() -> String {
 
 #[test]
 fn the_log_and_the_disk_hold_what_they_always_held() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/format.txt");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/store/format.txt");
     let format = format();
     if std::env::var_os("BALSA_BLESS").is_some() {
         std::fs::write(&path, &format).unwrap();

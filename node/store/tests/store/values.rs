@@ -1,8 +1,6 @@
 //! Requests without values do not read any: many large values would fill the memory of a node, and when they are deleted,
 //! that of all nodes at once.
 
-mod common;
-
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,8 +13,9 @@ use balsa_store::command::{
 };
 use balsa_store::{Order, Scan, Store, StoreConfig, Values, command};
 use bytes::Bytes;
-use common::probe::Probe;
-use common::{command, put, text, with_key};
+
+use crate::common::probe::Probe;
+use crate::common::{command, put, text, with_key};
 
 const VALUE_BYTES: usize = 10_000;
 

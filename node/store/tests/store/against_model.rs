@@ -1,16 +1,15 @@
 //! Compares the store with the model, through random histories of entries, flushes, crashes and transfers.
 
-mod common;
-
 use std::cell::Cell;
 
 use balsa_store::MemoryRows;
-use common::histories::{Step, any_step};
-use common::real_disk::RealDisk;
-use common::rig::{MemoryDisk, Rig};
-use common::small_config;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
+
+use crate::common::histories::{Step, any_step};
+use crate::common::real_disk::RealDisk;
+use crate::common::rig::{MemoryDisk, Rig};
+use crate::common::small_config;
 
 /// `BALSA_MODEL_CASES` sets how many histories are tried. Prints how many entries they contained.
 #[test]

@@ -3,17 +3,16 @@
 //! `tests/acceptance/store-life` runs the long form: `BALSA_LIFE_DEPTH` is the length of the exhaustive sequences, and
 //! `BALSA_LIFE_CASES` the number of random ones.
 
-mod common;
-
 use std::cell::Cell;
 
 use balsa_store::command::{Operation, Put};
-use common::histories::{Step, any_step};
-use common::real_disk::RealDisk;
-use common::rig::Rig;
-use common::{command, compact, delete, put, small_config, text};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
+
+use crate::common::histories::{Step, any_step};
+use crate::common::real_disk::RealDisk;
+use crate::common::rig::Rig;
+use crate::common::{command, compact, delete, put, small_config, text};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Event {

@@ -1,7 +1,5 @@
 //! What the tests of the store share. Here: short ways to write commands.
 
-#![allow(dead_code)] // Each test file uses its part.
-
 pub(crate) mod compare;
 pub(crate) mod histories;
 pub(crate) mod probe;

@@ -1,7 +1,5 @@
 //! A disk that cannot be read: every read reports it. A row that could not be read is never mistaken for a missing one.
 
-mod common;
-
 use std::error::Error;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -9,8 +7,9 @@ use std::sync::atomic::Ordering;
 
 use balsa_store::command::{self, DeleteRange, OpenSession, Operation};
 use balsa_store::{MemoryRows, Order, Scan, Store};
-use common::probe::Probe;
-use common::{clear, command, compact, delete, put, small_config, text, with_key, with_session};
+
+use crate::common::probe::Probe;
+use crate::common::{clear, command, compact, delete, put, small_config, text, with_key, with_session};
 
 type Asked = Result<(), Box<dyn Error>>;
 type Question = (&'static str, fn(&mut Store) -> Asked);

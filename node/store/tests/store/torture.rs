@@ -5,8 +5,6 @@
 //! `BALSA_TORTURE_STRIDE` is the number of bytes between two flips: 1 flips every byte. With the default, this takes
 //! seconds.
 
-mod common;
-
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::ops::Bound;
@@ -19,7 +17,8 @@ use balsa_store::command::{self, Operation, Value};
 use balsa_store::row_store::RowStore;
 use balsa_store::{DiskRows, MemoryRows, Position, Store, StoreConfig, StoreError};
 use bytes::Bytes;
-use common::{clear, command, compact, delete, put, text, with_key};
+
+use crate::common::{clear, command, compact, delete, put, text, with_key};
 
 fn config() -> StoreConfig {
     StoreConfig { history_revisions: 100, reply_limit: 50, ..StoreConfig::default() }
@@ -225,7 +224,7 @@ fn damage_is_never_silent() {
     while next < cases {
         // The row store may panic on unexpected data, which ends a node. So this needs its own process, as in production.
         let mut process = Process::new(env::current_exe().unwrap())
-            .args(["--exact", "damage_is_never_silent", "--nocapture"])
+            .args(["--exact", "torture::damage_is_never_silent", "--nocapture"])
             .env(FOLDER, folder.path())
             .env(FROM, next.to_string())
             .stdout(Stdio::piped())

@@ -1,14 +1,13 @@
 //! A full disk: a flush waits for space, and nothing is lost, either in memory or on the disk (hazard 43).
 
-mod common;
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use balsa_store::command::{self, Command, Operation, Put};
 use balsa_store::{FlushJob, MemoryRows, Store, StoreConfig};
 use bytes::Bytes;
-use common::probe::Probe;
+
+use crate::common::probe::Probe;
 
 fn put(store: &mut Store, key: &str, value: &str) {
     let put =

@@ -1,7 +1,5 @@
 //! Readers on their own threads, in parallel with a writer and with a thread that flushes into the production row store.
 
-mod common;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
@@ -9,7 +7,8 @@ use std::thread;
 
 use balsa_store::command::{self, Operation};
 use balsa_store::{DiskRows, FlushJob, Reader, Store, StoreConfig};
-use common::{clear, command, compact, delete, put};
+
+use crate::common::{clear, command, compact, delete, put};
 
 const ROUNDS: u64 = 1_500;
 

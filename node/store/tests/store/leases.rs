@@ -1,7 +1,5 @@
 //! Leases, locks and transactions as intended: a few histories written by hand.
 
-mod common;
-
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,7 +14,8 @@ use balsa_store::command::{
 };
 use balsa_store::{LockStanding, MemoryRows, Store, StoreConfig};
 use bytes::Bytes;
-use common::{command, put, text};
+
+use crate::common::{command, put, text};
 
 struct Bench {
     row_store: MemoryRows,

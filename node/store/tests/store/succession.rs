@@ -1,12 +1,11 @@
 //! A state that continues as that of another cluster: nothing is lost, and all new numbers are higher.
 
-mod common;
-
 use balsa_store::command::{Answer, OpenSession, Operation, encode, stamp};
 use balsa_store::{MemoryRows, SUCCESSION_STEP, Store, Succession};
 use bytes::Bytes;
-use common::{clear, command, put, small_config, text, with_key, with_session};
 use std::sync::Arc;
+
+use crate::common::{clear, command, put, small_config, text, with_key, with_session};
 
 fn entry(command: &balsa_store::command::Command, time_ms: u64) -> Bytes {
     stamp(encode(command), time_ms)

@@ -1,7 +1,5 @@
 //! The production row store, in a process that is killed while it works.
 
-mod common;
-
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command as Process, Stdio};
@@ -12,7 +10,8 @@ use std::thread;
 use balsa_store::command::{self, Operation, Put};
 use balsa_store::{DiskRows, FlushJob, MemoryRows, Store, StoreConfig};
 use bytes::Bytes;
-use common::{clear, command, compact, delete, put, with_key};
+
+use crate::common::{clear, command, compact, delete, put, with_key};
 
 /// Tells the test that it is the process to be killed, and which folder to use.
 const FOLDER: &str = "BALSA_STORE_KILL_FOLDER";
@@ -28,7 +27,7 @@ fn entry(index: u64) -> Bytes {
         10 => command(delete(&key)),
         20 => with_key(&format!("id{}", index % 350), "f", put(&key, &index.to_string())),
         30 => command(Operation::Put(Put {
-            key: common::text(&key),
+            key: crate::common::text(&key),
             value: vec![index as u8; 3000].into(),
             want_previous: true,
             ..Put::default()
@@ -71,7 +70,7 @@ fn what_was_said_to_be_durable_is_there_after_a_kill() {
     let mut reference = Store::open(Arc::new(MemoryRows::new()), config()).unwrap();
     for round in 1..=5 {
         let mut process = Process::new(std::env::current_exe().unwrap())
-            .args(["--exact", "what_was_said_to_be_durable_is_there_after_a_kill", "--nocapture"])
+            .args(["--exact", "kill::what_was_said_to_be_durable_is_there_after_a_kill", "--nocapture"])
             .env(FOLDER, folder.path())
             .stdout(Stdio::piped())
             .spawn()

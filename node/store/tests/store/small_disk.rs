@@ -2,8 +2,6 @@
 //!
 //! The disk is a small file system in memory that only this test sees. Without the right to mount one, the tests say so and end.
 
-#![cfg(target_os = "linux")]
-
 use balsa_store::row_store::RowStore;
 use balsa_store::{DiskRows, RowStoreError};
 use bytes::Bytes;

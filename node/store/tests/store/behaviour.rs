@@ -1,7 +1,5 @@
 //! Single rules of the store, one per test.
 
-mod common;
-
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -14,7 +12,8 @@ use balsa_store::command::{
 use balsa_store::row_store::RowStore;
 use balsa_store::{ApplyError, FEATURE_LEVEL, MemoryRows, Scan, Store, StoreConfig, StoreError};
 use bytes::Bytes;
-use common::{clear, command, compact, delete, put, small_config, text, with_key, with_session};
+
+use crate::common::{clear, command, compact, delete, put, small_config, text, with_key, with_session};
 
 struct Bench {
     row_store: MemoryRows,

@@ -1,0 +1,19 @@
+//! The store's integration tests. They share one binary, so that they are linked only once.
+
+mod common;
+
+mod against_model;
+mod behaviour;
+mod concurrency;
+mod format;
+mod full_disk;
+mod kill;
+mod leases;
+mod life;
+mod row_stores;
+#[cfg(target_os = "linux")]
+mod small_disk;
+mod succession;
+mod torture;
+mod unreadable;
+mod values;
