@@ -193,7 +193,7 @@ fn key(number: u64, keys: u64) -> Bytes {
     Bytes::from(format!("bench/key/{mixed:012}"))
 }
 
-/// The CPU time of the process, in milliseconds.
+/// Returns the CPU time of the process, in milliseconds.
 fn cpu_ms() -> u64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let after_name = stat.rsplit(')').next().unwrap_or_default();
@@ -202,7 +202,7 @@ fn cpu_ms() -> u64 {
     ticks * 10
 }
 
-/// A value from the process's status, in MiB.
+/// Returns a value from the process's status, in MiB.
 fn status_mib(name: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with(name)).unwrap_or_default();

@@ -12,36 +12,35 @@ pub struct StoreConfig {
     /// The number of entries after which the overlay is flushed even if it is not full. Some entries add nothing to it,
     /// but until a flush the log must keep them and a restart must apply them again. Default 200,000.
     pub overlay_entries: u64,
-    /// The number of published batches after which the overlay is flushed even if it is not full. Each has cost the log a
-    /// sync, and so at least 4 KiB on the disk, however small its entries are. All of that must fit into the room that a low
-    /// disk keeps for entries that free space. Default 25,000 (100 MiB).
+    /// The number of published batches after which the overlay is flushed even if it is not full. Each batch costs the
+    /// log an fsync, and so at least 4 KiB of disk space. The total must fit into the space that a nearly full disk
+    /// reserves for deletions. Default 25,000 (100 MiB).
     pub overlay_batches: u64,
     /// The number of revisions of history to keep. The leader proposes compaction of older ones. Default 100,000.
     pub history_revisions: u64,
-    /// How long to keep history, in milliseconds of log time. The leader proposes compaction of older revisions. 0 (the
+    /// How long to keep history, in milliseconds of cluster time. The leader proposes compaction of older revisions. 0 (the
     /// default): no limit.
     pub history_age_ms: u64,
-    /// The minimum number of rows that one flush checks, to remove those that compaction has made unreadable. Default
-    /// 10,000.
+    /// The minimum number of rows that each flush sweeps for garbage. Default 10,000.
     pub sweep_rows: usize,
-    /// *Replicated.* How long the reply to an idempotency key is kept, in milliseconds of log time. Default 600,000.
+    /// *Replicated.* How long the reply to an idempotency key is kept, in milliseconds of cluster time. Default 600,000.
     pub reply_ttl_ms: u64,
-    /// *Replicated.* Maximum number of live idempotency keys; new ones beyond it are refused. Default 100,000.
+    /// *Replicated.* Maximum number of live idempotency keys; further ones are rejected. Default 100,000.
     pub reply_limit: usize,
-    /// *Replicated.* How long a session may be idle, in milliseconds of log time. Default 600,000.
+    /// *Replicated.* How long a session may be idle, in milliseconds of cluster time. Default 600,000.
     pub session_ttl_ms: u64,
     /// *Replicated.* Maximum number of open sessions. Default 10,000.
     pub session_limit: usize,
-    /// *Replicated.* Maximum number of recorded replies in all sessions together; new requests beyond it are refused.
+    /// *Replicated.* Maximum number of recorded replies in all sessions together; further requests are rejected.
     /// Default 100,000.
     pub session_reply_limit: usize,
     /// *Replicated.* Maximum number of leases. Default 2,000,000.
     pub lease_limit: usize,
     /// *Replicated.* Maximum number of keys with a lease. Default 1,000,000.
     pub leased_key_limit: usize,
-    /// *Replicated.* Maximum number of places in the queues of all locks together. Default 100,000.
+    /// *Replicated.* Maximum number of requests in all lock queues together. Default 100,000.
     pub lock_limit: usize,
-    /// *Replicated.* Maximum total size of the names, keys and values of these places, in bytes. Default 64 MiB.
+    /// *Replicated.* Maximum total size of the names, keys and values of lock requests, in bytes. Default 64 MiB.
     pub lock_bytes_limit: usize,
 }
 

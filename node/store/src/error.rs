@@ -3,8 +3,8 @@
 
 use crate::command::DecodeError;
 
-/// A call of the embedded row store failed. It is never retried, because the row store may have lost what it had not synced.
-/// The exception is a full disk: the whole operation is then undone, and can be repeated from the start.
+/// A failed call to the row store. It is never retried, because the row store may have lost unsynced data. The
+/// exception is a full disk: the whole operation is then rolled back, and can be repeated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the row store failed to {call}: {message}")]
 pub struct RowStoreError {
@@ -12,20 +12,20 @@ pub struct RowStoreError {
     pub call: &'static str,
     /// The row store's message.
     pub message: String,
-    /// The disk is full. Nothing has changed.
+    /// Whether the disk is full. If so, nothing has changed.
     pub no_room: bool,
 }
 
-/// Why the state could not be read, written or replaced.
+/// An error from reading, writing or replacing the state.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The embedded row store failed.
     #[error(transparent)]
     Engine(#[from] RowStoreError),
-    /// A row of the row store has contents that no build would have written there.
+    /// A row is corrupt or missing.
     #[error("the state is damaged: {what}")]
     Corrupt {
-        /// Which row, and what is wrong with it.
+        /// A description of the row and its defect.
         what: String,
     },
     /// The state on disk was written by a build with another format.
@@ -52,7 +52,7 @@ pub enum StoreError {
         /// The applied index of the store.
         applied: u64,
     },
-    /// Not fatal: the chunk was refused, but the installation can continue with the right one.
+    /// Not fatal: the chunk was rejected, and the transfer can continue with the expected chunk.
     #[error("a snapshot chunk was refused: {reason}")]
     BadChunk {
         /// The check that failed.
@@ -61,32 +61,32 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Not fatal: the disk is full, and nothing has changed. The call can be repeated once there is room.
+    /// Returns whether the disk is full. This is not fatal: nothing has changed, and the call can be retried later.
     pub fn is_no_room(&self) -> bool {
         matches!(self, StoreError::Engine(RowStoreError { no_room: true, .. }))
     }
 
-    /// A row cannot be decoded, or a required row is missing.
+    /// Reports a row that cannot be decoded, or a required row that is missing.
     pub(crate) fn corrupt(what: impl Into<String>) -> Self {
         StoreError::Corrupt { what: what.into() }
     }
 }
 
-/// Why an entry could not be applied. Always fatal to the node: it must not skip what the other nodes apply.
+/// An error from applying an entry. It is always fatal, because a node cannot skip an entry that other nodes apply.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     /// The entry is not a command that this build can decode.
     #[error("entry {index} cannot be applied: {source}")]
     Undecodable {
-        /// The entry.
+        /// The entry's index.
         index: u64,
-        /// What is wrong with it.
+        /// The cause.
         source: DecodeError,
     },
     /// The command contains a condition or a request id that this build does not know.
     #[error("entry {index} contains {what} that this build does not know: upgrade this node")]
     Unknown {
-        /// The entry.
+        /// The entry's index.
         index: u64,
         /// The unknown part.
         what: &'static str,
@@ -96,7 +96,7 @@ pub enum ApplyError {
         "entry {index} raises the feature level to {level}, but this build supports {known}: upgrade this node"
     )]
     FeatureLevel {
-        /// The entry.
+        /// The entry's index.
         index: u64,
         /// The new level.
         level: u32,
@@ -106,7 +106,7 @@ pub enum ApplyError {
     /// The state could not be read.
     #[error("entry {index} cannot be applied: {source}")]
     Store {
-        /// The entry.
+        /// The entry's index.
         index: u64,
         /// The cause.
         source: StoreError,

@@ -1,12 +1,11 @@
-//! The position of a state in the log, and other data about the state as a whole.
+//! The position of a state in the log.
 //!
-//! `swept <= compacted <= revision` and `last_clear <= revision`. Revisions never exceed what the entries up to
-//! `applied_index` produced, except after a succession, where both leap ahead. The durable state is never ahead of the
-//! applied one: `durable.applied_index <= applied_index`.
+//! Invariants: `compacted <= revision` and `last_clear <= revision`. The revision is the one that the entries up to
+//! `applied_index` produced, except after a succession, which advances both numbers.
 
 use crate::level::FIRST_LEVEL;
 
-/// The position of a state in the log, and other data about the state as a whole.
+/// The log index of a state, with the counters that describe the state as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Position {
     /// The last applied entry; 0 before the first.
@@ -15,22 +14,23 @@ pub struct Position {
     pub revision: u64,
     /// The digest of everything applied. It is equal on all nodes at the same index.
     pub digest: u128,
-    /// The cluster time in milliseconds: the newest stamp applied.
+    /// The cluster time in milliseconds, which is the newest timestamp applied.
     pub time_ms: u64,
-    /// The oldest readable revision; 0: all are.
+    /// The oldest readable revision, or 0 if nothing has been compacted.
     pub compacted: u64,
-    /// The revision of the last clear, which kills all earlier changes; 0: none.
+    /// The revision of the last clear, which hides all earlier changes, or 0 if there was none.
     pub last_clear: u64,
     /// The feature level that was set; 0 if it was never raised.
     pub feature_level: u32,
-    /// The last entry that changed roles or tokens; 0: none.
+    /// The index of the last entry that changed roles or tokens, or 0 if there was none.
     pub access: u64,
-    /// Until when compaction by count is left to a client that compacts regularly, in milliseconds of cluster time.
+    /// The cluster time in milliseconds until which compaction by revision count is left to a client that compacts
+    /// periodically.
     pub client_compacts_until_ms: u64,
 }
 
 impl Position {
-    /// The feature level of the cluster.
+    /// Returns the feature level of the cluster.
     pub fn level(&self) -> u32 {
         self.feature_level.max(FIRST_LEVEL)
     }

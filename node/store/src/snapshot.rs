@@ -29,7 +29,7 @@ const KIND_LAST: u8 = 1;
 const HEADER_BYTES: usize = 14;
 const TOTALS_BYTES: usize = 32;
 
-/// Received rows are passed to the row store in portions of about this size.
+/// Received rows are passed to the row store in batches of about this size.
 const STAGE_BYTES: usize = 16 << 20;
 
 /// The totals of a snapshot, which both sides compute.
@@ -86,27 +86,27 @@ impl SnapshotSource {
         }
     }
 
-    /// The last applied entry in the snapshot.
+    /// Returns the index of the last entry in the snapshot.
     pub fn index(&self) -> u64 {
         self.position.applied_index
     }
 
-    /// The sequence number of the next chunk, from 0.
+    /// Returns the sequence number of the next chunk, from 0.
     pub fn next_sequence(&self) -> u32 {
         self.starts.len() as u32
     }
 
-    /// The position of the state in the snapshot.
+    /// Returns the position of the state in the snapshot.
     pub fn position(&self) -> Position {
         self.position
     }
 
-    /// The number of keys in the snapshot.
+    /// Returns the number of keys in the snapshot.
     pub fn live_keys(&self) -> u64 {
         self.live_keys
     }
 
-    /// The next chunk, of at most `bytes_max` bytes unless a single row is larger; `None` after the last.
+    /// Returns the next chunk, or `None` after the last. A chunk exceeds `bytes_max` only if a single row does.
     pub fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Bytes>, StoreError> {
         if self.is_done {
             return Ok(None);
@@ -148,13 +148,13 @@ impl SnapshotSource {
         Ok(Some(self.seal(KIND_LAST, sequence, &payload)))
     }
 
-    /// Goes back to an earlier chunk, so that the receiver can continue from where it is
-    /// ([`SnapshotSink::wanted_sequence`]). Refused if that chunk was never created.
+    /// Rewinds to an earlier chunk, so that the receiver can resume a transfer ([`SnapshotSink::wanted_sequence`]).
+    /// Fails if the stream has not reached that chunk.
     pub fn resume_at(&mut self, sequence: u32) -> Result<(), StoreError> {
         let made = self.starts.len();
         let index = sequence as usize;
         if index > made {
-            return Err(refused(format!("chunk {sequence} was requested, but only {made} exist")));
+            return Err(bad_chunk(format!("chunk {sequence} was requested, but only {made} exist")));
         }
         if let Some((first, totals)) = self.starts.get(index).cloned() {
             let rows: RowIter = match first {
@@ -192,7 +192,7 @@ pub struct SnapshotSink {
     pending: Vec<(Bytes, Bytes)>,
     pending_bytes: usize,
     meta: Option<Bytes>,
-    /// Whose tokens have arrived.
+    /// The owner of each token received so far.
     token_owners: Vec<String>,
     drops_tokens: bool,
     /// The index from the last chunk.
@@ -214,27 +214,27 @@ impl SnapshotSink {
         }
     }
 
-    /// Leaves out all tokens.
+    /// Makes the sink discard all access tokens.
     pub fn without_tokens(self) -> Self {
         Self { drops_tokens: true, ..self }
     }
 
-    /// The names for which there are tokens in what has arrived, one for each.
+    /// Returns the owner's name for each token received so far.
     pub fn token_owners(&self) -> &[String] {
         &self.token_owners
     }
 
-    /// A sink that checks chunks like any other, but discards them.
+    /// Creates a sink that verifies chunks, but discards their rows.
     pub fn checking() -> Self {
         Self::new(Box::new(Discarded))
     }
 
-    /// The sequence number of the chunk to send next, from 0.
+    /// Returns the sequence number of the chunk to send next, from 0.
     pub fn wanted_sequence(&self) -> u32 {
         self.sequence
     }
 
-    /// The position of the received state and its number of keys; `None` until the last chunk has arrived.
+    /// Returns the position of the received state and its number of keys; `None` until the last chunk has arrived.
     pub fn arrived(&self) -> Result<Option<(Position, u64)>, StoreError> {
         if !self.is_complete() {
             return Ok(None);
@@ -243,13 +243,13 @@ impl SnapshotSink {
         Ok(Some((durable.position, durable.live_keys)))
     }
 
-    /// Whether the last chunk has arrived.
+    /// Returns whether the last chunk has arrived.
     pub fn is_complete(&self) -> bool {
         self.index.is_some()
     }
 
-    /// Takes the next chunk. A damaged, repeated or premature chunk is refused with [`StoreError::BadChunk`] and changes
-    /// nothing.
+    /// Adds the next chunk. A corrupt, duplicate or out-of-order chunk is rejected with [`StoreError::BadChunk`] and
+    /// has no effect.
     pub fn add_chunk(&mut self, chunk: &Bytes) -> Result<(), StoreError> {
         let (checksum, kind, payload) = self.check(chunk)?;
         match kind {
@@ -275,7 +275,7 @@ impl SnapshotSink {
                 }
             }
             KIND_LAST => self.index = Some(self.read_last(payload)?),
-            kind => return Err(refused(format!("its kind {kind} is unknown"))),
+            kind => return Err(bad_chunk(format!("its kind {kind} is unknown"))),
         }
         self.totals.add_chunk(checksum);
         self.sequence += 1;
@@ -284,37 +284,37 @@ impl SnapshotSink {
 
     fn check(&self, chunk: &Bytes) -> Result<(u64, u8, Bytes), StoreError> {
         if chunk.len() < HEADER_BYTES {
-            return Err(refused(format!("its {} bytes are shorter than a header", chunk.len())));
+            return Err(bad_chunk(format!("its {} bytes are shorter than a header", chunk.len())));
         }
         let mut header = chunk.slice(..HEADER_BYTES);
         let checksum = header.get_u64_le();
         if checksum != xxh3_64(&chunk[8..]) {
-            return Err(refused("its checksum does not match".into()));
+            return Err(bad_chunk("its checksum does not match".into()));
         }
         let (format, kind, sequence) = (header.get_u8(), header.get_u8(), header.get_u32_le());
         if format != FORMAT {
             return Err(StoreError::UnknownFormat { found: u32::from(format), known: u32::from(FORMAT) });
         }
         if sequence != self.sequence || self.is_complete() {
-            return Err(refused(format!("expected chunk {}, got {sequence}", self.sequence)));
+            return Err(bad_chunk(format!("expected chunk {}, got {sequence}", self.sequence)));
         }
         Ok((checksum, kind, chunk.slice(HEADER_BYTES..)))
     }
 
     fn read_last(&self, mut payload: Bytes) -> Result<u64, StoreError> {
         if payload.len() != TOTALS_BYTES {
-            return Err(refused(format!("its totals have {} bytes", payload.len())));
+            return Err(bad_chunk(format!("its totals have {} bytes", payload.len())));
         }
         let index = payload.get_u64_le();
         let totals =
             Totals { rows: payload.get_u64_le(), bytes: payload.get_u64_le(), chain: payload.get_u64_le() };
         if totals != self.totals {
-            return Err(refused(format!("received {:?}, but {totals:?} were sent", self.totals)));
+            return Err(bad_chunk(format!("received {:?}, but {totals:?} were sent", self.totals)));
         }
         // Check the image's format and feature level now, before it can replace a good state.
         let applied = Durable::read(self.meta.clone())?.position.applied_index;
         if applied != index {
-            return Err(refused(format!("a snapshot at index {index} has rows at index {applied}")));
+            return Err(bad_chunk(format!("a snapshot at index {index} has rows at index {applied}")));
         }
         Ok(index)
     }
@@ -326,13 +326,13 @@ impl SnapshotSink {
 
     /// Finishes the staging, once all chunks have arrived.
     pub fn stage(mut self) -> Result<StagedSnapshot, StoreError> {
-        let index = self.index.ok_or_else(|| refused("the last chunk has not arrived".into()))?;
+        let index = self.index.ok_or_else(|| bad_chunk("the last chunk has not arrived".into()))?;
         self.stage_pending()?;
         Ok(StagedSnapshot { replacement: self.replacement, index })
     }
 }
 
-/// Discards an image.
+/// A replacement that discards its rows.
 struct Discarded;
 
 impl Replacement for Discarded {
@@ -350,7 +350,7 @@ impl Replacement for Discarded {
 fn read_rows(mut payload: Bytes, totals: &mut Totals) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
     let mut rows = Vec::new();
     while payload.has_remaining() {
-        let short = || refused("a row is cut off".into());
+        let short = || bad_chunk("a row is cut off".into());
         if payload.len() < 8 {
             return Err(short());
         }
@@ -365,7 +365,7 @@ fn read_rows(mut payload: Bytes, totals: &mut Totals) -> Result<Vec<(Bytes, Byte
     Ok(rows)
 }
 
-fn refused(reason: String) -> StoreError {
+fn bad_chunk(reason: String) -> StoreError {
     StoreError::BadChunk { reason }
 }
 
@@ -376,7 +376,7 @@ pub struct StagedSnapshot {
 }
 
 impl StagedSnapshot {
-    /// The last applied entry in the snapshot.
+    /// Returns the index of the last entry in the snapshot.
     pub fn index(&self) -> u64 {
         self.index
     }

@@ -1,6 +1,6 @@
-//! What ends leaves no memory behind: keys with their leases, leases, and places in the queues of locks.
+//! Checks that expired keys, leases and lock requests leak no memory.
 //!
-//! The only test in its process, because it counts what the process allocates.
+//! This test has its own binary, because it counts all allocations of the process.
 
 use std::alloc::System;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// How many keys end in a round with their own lease, how many with a shared one, and how many places in a queue.
+/// The number of keys with their own lease, of keys with a shared lease, and of lock requests in each round.
 const KEYS: u64 = 2_000;
 const TTL_MS: u64 = 1_000;
 
-/// How many pieces of memory are in use.
+/// Returns the number of live allocations.
 fn pieces() -> i64 {
     let stats = ALLOCATOR.stats();
     stats.allocations as i64 - stats.deallocations as i64
@@ -43,7 +43,7 @@ impl Bench {
         self.apply(Operation::Put(Put { key, value: Bytes::from("1"), lease, ttl_ms, ..Put::default() }));
     }
 
-    /// Everything that can end begins, is read, and ends. The same keys each time, so that the state stays the same.
+    /// Creates, reads and expires leases, keys and locks. Every round uses the same keys, so the state does not grow.
     fn round(&mut self) {
         let Answer::LeaseLasts(shared) =
             self.apply(Operation::GrantLease(GrantLease { ttl_ms: TTL_MS, number: 0 }))
@@ -85,7 +85,7 @@ impl Bench {
 }
 
 #[test]
-fn what_has_ended_leaves_no_memory_behind() {
+fn expired_leases_and_locks_leak_no_memory() {
     let store = Store::open(Arc::new(MemoryRows::new()), StoreConfig::default()).unwrap();
     let mut bench = Bench { store, now_ms: 0 };
     let mut after = [0; 4];
@@ -93,7 +93,7 @@ fn what_has_ended_leaves_no_memory_behind() {
         bench.round();
         *in_use = pieces();
     }
-    // Maps without locks free memory a little later.
+    // Lock-free maps free memory with a delay.
     let grown = after[3] - after[1];
     assert!(grown < KEYS as i64 / 10, "{grown} more pieces of memory after two rounds: {after:?}");
 }

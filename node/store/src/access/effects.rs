@@ -18,11 +18,11 @@ use bytes::Bytes;
 use super::{ALL, Access, Over, Rights};
 use crate::command::{Caller, Can, Forbidden, Operation, ReleaseLock};
 use crate::position::Position;
-use crate::tables::lease_table::{Place, Table};
+use crate::tables::lease_table::{LeaseTable, LockRequest};
 
 /// A caller and the state in which its operation takes effect.
 pub(crate) struct Effects<'a> {
-    table: &'a Table,
+    table: &'a LeaseTable,
     access: &'a Access,
     last_clear: u64,
     /// Empty for an anonymous caller.
@@ -32,7 +32,7 @@ pub(crate) struct Effects<'a> {
 
 impl<'a> Effects<'a> {
     pub(crate) fn new(
-        table: &'a Table,
+        table: &'a LeaseTable,
         access: &'a Access,
         position: &Position,
         caller: Option<&'a Caller>,
@@ -64,23 +64,24 @@ impl<'a> Effects<'a> {
     }
 
     fn check_release(&self, release: &ReleaseLock) -> Result<(), Forbidden> {
-        let Some(place) = self.table.place(&release.name, release.token).filter(|place| place.held) else {
+        let Some(request) = self.table.request(&release.name, release.token).filter(|request| request.held)
+        else {
             return Ok(());
         };
-        if !place.owns_lease(release.token) {
-            return self.check_deleted(self.shown_key(place).into_iter());
+        if !request.owns_lease(release.token) {
+            return self.check_deleted(self.holder_key(request).into_iter());
         }
-        self.check_deleted(self.table.keys_of(place.lease, self.last_clear))?;
-        if !place.owner.is_empty() && place.owner == self.name {
+        self.check_deleted(self.table.keys_of(request.lease, self.last_clear))?;
+        if !request.owner.is_empty() && request.owner == self.name {
             return Ok(());
         }
-        self.check_released(place.lease)
+        self.check_released(request.lease)
     }
 
-    /// Returns the key that shows the holder, unless it was overwritten or deleted since.
-    fn shown_key(&self, place: Place) -> Option<Bytes> {
-        let attached = self.table.attached(place.lease, &place.key)?;
-        (attached > self.last_clear).then_some(place.key)
+    /// Returns the request's holder key, unless it has been overwritten or deleted.
+    fn holder_key(&self, request: LockRequest) -> Option<Bytes> {
+        let attached = self.table.attached(request.lease, &request.key)?;
+        (attached > self.last_clear).then_some(request.key)
     }
 
     fn check_deleted(&self, mut keys: impl Iterator<Item = Bytes>) -> Result<(), Forbidden> {
@@ -91,10 +92,12 @@ impl<'a> Effects<'a> {
     }
 
     fn check_released(&self, lease: u64) -> Result<(), Forbidden> {
-        self.table.places_of(lease).try_for_each(|(_, name)| self.check_without_disclosure(Can::Lock, &name))
+        self.table
+            .requests_of(lease)
+            .try_for_each(|(_, name)| self.check_without_disclosure(Can::Lock, &name))
     }
 
-    /// The error names the key or lock only if the caller may read it.
+    /// Checks a permission. The error names the key or lock only if the caller may read it.
     fn check_without_disclosure(&self, can: Can, name: &[u8]) -> Result<(), Forbidden> {
         self.rights.check(can, Over::One(name)).map_err(|missing| {
             let may_read = self.rights.check(Can::Read, Over::One(name)).is_ok();

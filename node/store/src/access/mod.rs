@@ -1,10 +1,11 @@
-//! Who may do what: roles, tokens, and the judge of all operations.
+//! Role-based access control (RBAC): roles, tokens and the authorization of operations.
 //!
-//! A caller has a name. Each role lists names and what they may do with the keys of a prefix; rights add up, and everybody has
-//! those of the role `anonymous`. Until that role is changed, it allows everything.
+//! A caller is identified by a name. A role lists names and grants them permissions on key prefixes. Permissions are
+//! additive, and every caller has those of the role `anonymous`. That role allows everything until it is changed.
 //!
-//! The judge is pure. A node asks it when a request arrives. If roles or tokens have changed by the time at which the command is
-//! applied, it is asked again, so that no write of a caller is applied after its rights were revoked.
+//! Authorization is a pure function of the state. A node authorizes a request when it arrives. If roles or tokens
+//! change before the command is applied, the store authorizes it again, so a write never takes effect after its
+//! permission was revoked.
 
 pub(crate) mod effects;
 
@@ -23,34 +24,35 @@ use crate::format::rows::{self, TABLE_ROLES, TABLE_TOKENS};
 use crate::level::EFFECTS_LEVEL;
 use crate::position::Position;
 use crate::row_store::RowSnapshot;
-use crate::tables::lease_table::Place;
+use crate::tables::lease_table::LockRequest;
 
-/// The role of everybody, also of callers without a name.
+/// The role that every caller has, including unauthenticated ones.
 pub const ANONYMOUS: &str = "anonymous";
-/// The role that may do everything.
+/// The role with all permissions.
 pub const ADMIN: &str = "admin";
-/// The names of callers that have proved to have the cluster key, or to be on the same machine: they may do everything.
+/// The built-in administrators: `root` has presented the cluster key, and `local` is on the same machine.
 pub const ADMINISTRATORS: [&str; 2] = ["root", "local"];
-/// What the names of Kubernetes' service accounts begin with. `NAMESPACE/ACCOUNT` follows.
+/// The prefix of the names of Kubernetes service accounts, which continue with `NAMESPACE/ACCOUNT`.
 pub const KUBERNETES: &str = "kubernetes:";
 
 /// The maximum number of roles.
 pub const ROLES_MAX: usize = 1_000;
 /// The maximum number of tokens.
 pub const TOKENS_MAX: usize = 10_000;
-/// How long a token is remembered after its end, in milliseconds of cluster time, so that its user can be told.
-const ENDED_FOR_MS: u64 = 7 * 86_400_000;
+/// How long an expired token is kept, in milliseconds of cluster time, so that its user can be told that it has
+/// expired.
+const EXPIRED_TOKEN_RETENTION_MS: u64 = 7 * 86_400_000;
 
-/// A token. Its secret is not stored.
+/// An access token. Its secret is not stored.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Token {
-    /// Whose it is.
+    /// The name that the token authenticates.
     #[prost(string, tag = "1")]
     pub name: String,
     /// The SHA-256 of the token.
     #[prost(bytes = "bytes", tag = "2")]
     pub digest: Bytes,
-    /// When it ends, in milliseconds of cluster time; 0: when it is revoked.
+    /// The expiry time in milliseconds of cluster time, or 0 if the token does not expire.
     #[prost(uint64, tag = "3")]
     pub ends_ms: u64,
     /// The index of the entry that added it; 0 if that was below [`EFFECTS_LEVEL`].
@@ -59,7 +61,7 @@ pub struct Token {
 }
 
 impl Token {
-    /// Whether it has ended by itself.
+    /// Returns whether the token has expired.
     pub fn has_ended(&self, now_ms: u64) -> bool {
         self.ends_ms != 0 && self.ends_ms <= now_ms
     }
@@ -89,8 +91,8 @@ fn everything() -> Rule {
     Rule { prefix: String::new(), can: vec![Can::Admin as i32] }
 }
 
-/// The roles that always exist, as they are at first.
-fn first_roles() -> BTreeMap<String, Role> {
+/// Returns the built-in roles in their initial state.
+fn built_in_roles() -> BTreeMap<String, Role> {
     let role = || Role { allow: vec![everything()], members: Vec::new() };
     [(ANONYMOUS.to_owned(), role()), (ADMIN.to_owned(), role())].into()
 }
@@ -98,7 +100,7 @@ fn first_roles() -> BTreeMap<String, Role> {
 impl Default for Access {
     fn default() -> Access {
         let mut access = Access {
-            roles: first_roles(),
+            roles: built_in_roles(),
             tokens: BTreeMap::new(),
             members: Arc::default(),
             anonymous: Arc::clone(&EVERYTHING),
@@ -126,22 +128,22 @@ impl Access {
         Ok(access)
     }
 
-    /// All roles by name.
+    /// Returns all roles by name.
     pub fn roles(&self) -> &BTreeMap<String, Role> {
         &self.roles
     }
 
-    /// All tokens by ID.
+    /// Returns all tokens by ID.
     pub fn tokens(&self) -> &BTreeMap<String, Token> {
         &self.tokens
     }
 
-    /// The rights of callers without a name, which everybody has.
+    /// Returns the permissions of unauthenticated callers, which every other caller also has.
     pub fn anonymous(&self) -> &Arc<Rights> {
         &self.anonymous
     }
 
-    /// The rights of a caller.
+    /// Returns the permissions of a caller.
     pub fn rights_of(&self, name: &str) -> Arc<Rights> {
         if ADMINISTRATORS.contains(&name) {
             return Arc::clone(&EVERYTHING);
@@ -194,21 +196,21 @@ impl Access {
     /// Returns the rights of a caller, which are those of `anonymous` once its token is revoked or has expired.
     pub(crate) fn current_rights(&self, caller: Option<&Caller>, now_ms: u64) -> Arc<Rights> {
         match caller {
-            Some(caller) if !self.has_lost(caller, now_ms) => self.rights_of(&caller.name),
+            Some(caller) if !self.has_invalid_token(caller, now_ms) => self.rights_of(&caller.name),
             _ => Arc::clone(&self.anonymous),
         }
     }
 
-    /// What is missing for an operation that is about to be applied, if anything. Operations of the cluster itself, which come
-    /// without a caller, are always allowed.
-    pub(crate) fn refuses(
+    /// Returns the permission that the caller lacks for an operation that is about to be applied, if any. The cluster's
+    /// own operations have no caller and are always allowed.
+    pub(crate) fn missing_permission(
         &self,
         position: &Position,
         caller: Option<&Caller>,
         operation: &Operation,
     ) -> Option<Forbidden> {
         let rights = match caller {
-            None if self.anonymous.is_admin || operation.is_of_cluster() => return None,
+            None if self.anonymous.is_admin || operation.is_internal() => return None,
             Some(caller) if caller.judged_at == position.access => return None,
             _ => self.current_rights(caller, position.time_ms),
         };
@@ -221,23 +223,25 @@ impl Access {
     }
 
     /// Returns whether the waiter that was queued by the entry at `index` may still get the lock and write its key.
-    pub(crate) fn may_hold(&self, index: u64, place: &Place, now_ms: u64) -> bool {
-        let has_token = || match &place.token_id[..] {
+    pub(crate) fn may_hold(&self, index: u64, request: &LockRequest, now_ms: u64) -> bool {
+        let has_token = || match &request.token_id[..] {
             // The waiter cannot have presented a token that was added after it was queued.
-            "" => self.valid_tokens(&place.owner, now_ms).any(|(_, token)| token.added_at < index),
-            id => self.is_valid(id, &place.owner, now_ms),
+            "" => self.valid_tokens(&request.owner, now_ms).any(|(_, token)| token.added_at < index),
+            id => self.is_valid(id, &request.owner, now_ms),
         };
-        let needs_none = ADMINISTRATORS.contains(&&place.owner[..]) || place.owner.starts_with(KUBERNETES);
-        let rights = match self.anonymous.is_admin || needs_none || has_token() {
-            true => self.rights_of(&place.owner),
-            false => Arc::clone(&self.anonymous),
+        let needs_no_token =
+            ADMINISTRATORS.contains(&&request.owner[..]) || request.owner.starts_with(KUBERNETES);
+        let rights = if self.anonymous.is_admin || needs_no_token || has_token() {
+            self.rights_of(&request.owner)
+        } else {
+            Arc::clone(&self.anonymous)
         };
-        rights.check(Can::Lock, Over::One(&place.name)).is_ok()
-            && (place.key.is_empty() || rights.check(Can::Write, Over::One(&place.key)).is_ok())
+        rights.check(Can::Lock, Over::One(&request.name)).is_ok()
+            && (request.key.is_empty() || rights.check(Can::Write, Over::One(&request.key)).is_ok())
     }
 
-    /// Whether the caller's token was revoked or has ended.
-    fn has_lost(&self, caller: &Caller, now_ms: u64) -> bool {
+    /// Returns whether the caller's token has been revoked or has expired.
+    fn has_invalid_token(&self, caller: &Caller, now_ms: u64) -> bool {
         !caller.token.is_empty() && !self.is_valid(&caller.token, &caller.name, now_ms)
     }
 
@@ -245,8 +249,8 @@ impl Access {
         self.tokens.get(id).is_some_and(|token| token.name == name && !token.has_ended(now_ms))
     }
 
-    /// Sets or removes a role. Returns whether it existed, and what its row is now. Roles that always exist only lose what was
-    /// given to them: `anonymous` its rights, `admin` its members.
+    /// Sets or removes a role. Returns whether it existed, and its new row. Removing a built-in role only resets it:
+    /// `anonymous` loses its rules, and `admin` loses its members.
     pub(crate) fn put_role(&mut self, put: &PutRole) -> Result<(bool, Option<Role>), Limit> {
         let role = match (&put.role, &put.name[..]) {
             (None, ANONYMOUS) => Some(Role::default()),
@@ -267,14 +271,14 @@ impl Access {
         Ok((before.is_some(), role))
     }
 
-    /// Adds a token, and forgets those that ended long ago. Returns their IDs.
+    /// Adds a token and removes those that expired long ago. Returns the new token and the IDs of the removed ones.
     pub(crate) fn add_token(
         &mut self,
         add: &AddToken,
         now_ms: u64,
         added_at: Option<u64>,
     ) -> Result<(Token, Vec<String>), Limit> {
-        let old = |token: &Token| token.has_ended(now_ms.saturating_sub(ENDED_FOR_MS));
+        let old = |token: &Token| token.has_ended(now_ms.saturating_sub(EXPIRED_TOKEN_RETENTION_MS));
         let old = self.tokens.iter().filter(|(_, token)| old(token)).map(|(id, _)| id.clone());
         let old: Vec<String> = old.collect();
         if self.tokens.len() - old.len() >= TOKENS_MAX {
@@ -296,7 +300,7 @@ impl Access {
     }
 }
 
-/// A service account of Kubernetes.
+/// A Kubernetes service account.
 struct Account<'a> {
     namespace: &'a str,
     account: &'a str,
@@ -315,8 +319,8 @@ impl<'a> Account<'a> {
     }
 }
 
-/// A rule as it is for this caller. In its prefix, `{namespace}` and `{account}` stand for those of a service account, and mean
-/// nothing for others.
+/// Expands `{namespace}` and `{account}` in a rule's prefix. Returns `None` if the rule has a placeholder but the
+/// caller is not a service account.
 fn rule_for(rule: &Rule, account: Option<&Account<'_>>) -> Option<Rule> {
     if !rule.prefix.contains("{namespace}") && !rule.prefix.contains("{account}") {
         return Some(rule.clone());
@@ -326,7 +330,7 @@ fn rule_for(rule: &Rule, account: Option<&Account<'_>>) -> Option<Rule> {
     Some(Rule { prefix, ..rule.clone() })
 }
 
-/// The first key after all keys with a prefix; `None`: no end.
+/// Returns the first key after all keys with this prefix, or `None` if there is no such key.
 pub fn end_of_prefix(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
     let mut end = prefix[..=last].to_vec();
@@ -334,7 +338,7 @@ pub fn end_of_prefix(prefix: &[u8]) -> Option<Bytes> {
     Some(end.into())
 }
 
-/// What a caller may do.
+/// The permissions of one caller.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct Rights {
     is_admin: bool,
@@ -345,7 +349,7 @@ pub struct Rights {
     lock: Spans,
 }
 
-/// Ranges of keys, in order; they neither overlap nor touch.
+/// Sorted key ranges that neither overlap nor touch.
 #[derive(Clone, Debug, PartialEq, Default)]
 struct Spans(Vec<(Bytes, Option<Bytes>)>);
 
@@ -387,14 +391,14 @@ impl Spans {
     }
 }
 
-/// What a right is needed for.
+/// The keys on which a permission is required.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Over<'a> {
-    /// Some key, whichever.
+    /// At least one key, no matter which.
     Any,
     /// A key, or the name of a lock.
     One(&'a [u8]),
-    /// All keys from the first to before the second.
+    /// All keys in a half-open range. `None` means no upper bound.
     Range(&'a [u8], Option<&'a [u8]>),
 }
 
@@ -428,22 +432,22 @@ impl Rights {
         }
     }
 
-    /// Whether the caller may do everything.
+    /// Returns whether the caller has all permissions.
     pub fn is_admin(&self) -> bool {
         self.is_admin
     }
 
-    /// The roles that it has.
+    /// Returns the names of the caller's roles.
     pub fn roles(&self) -> &[String] {
         &self.roles
     }
 
-    /// What these allow.
+    /// Returns the rules of the caller's roles.
     pub fn rules(&self) -> &[Rule] {
         &self.rules
     }
 
-    /// Whether the caller may do this with these keys.
+    /// Checks that the caller has a permission on these keys.
     pub fn check(&self, can: Can, over: Over<'_>) -> Result<(), Forbidden> {
         let may = self.is_admin
             || match can {
@@ -458,7 +462,7 @@ impl Rights {
         if may { Ok(()) } else { Err(missing(can, over)) }
     }
 
-    /// Whether the caller may ask for an operation. To whom leases and sessions belong shows when it is applied.
+    /// Authorizes an operation. The ownership of leases and sessions is checked later, when the operation is applied.
     pub fn judge(&self, operation: &Operation) -> Result<(), Forbidden> {
         if self.is_admin {
             return Ok(());
@@ -474,7 +478,7 @@ impl Rights {
             Operation::DeleteRange(range) => {
                 self.check(Can::Write, Over::Range(&range.start, range.end.as_deref()))
             }
-            Operation::Txn(txn) => self.judge_txn(txn),
+            Operation::Txn(txn) => self.authorize_txn(txn),
             Operation::Steps(steps) => self.judge_steps(steps),
             Operation::GrantLease(_) => {
                 self.check(Can::Lock, Over::Any).or_else(|_| self.check(Can::Write, Over::Any))
@@ -482,9 +486,9 @@ impl Rights {
             Operation::OpenSession(_) | Operation::KeepLease(_) | Operation::RevokeLease(_) => {
                 self.check(Can::Anything, Over::Any)
             }
-            Operation::AcquireLock(asked) => {
-                self.check(Can::Lock, Over::One(&asked.name))?;
-                if asked.key.is_empty() { Ok(()) } else { changes(&asked.key, false) }
+            Operation::AcquireLock(acquire) => {
+                self.check(Can::Lock, Over::One(&acquire.name))?;
+                if acquire.key.is_empty() { Ok(()) } else { changes(&acquire.key, false) }
             }
             Operation::ReleaseLock(release) => self.check(Can::Lock, Over::One(&release.name)),
             Operation::Compact(_)
@@ -496,20 +500,20 @@ impl Rights {
         }
     }
 
-    /// Steps that only read need the same rights without the log.
+    /// Authorizes steps. Read-only steps need the same permissions, although they bypass the log.
     pub fn judge_steps(&self, steps: &Steps) -> Result<(), Forbidden> {
-        let mut judged = Ok(());
+        let mut result = Ok(());
         steps.each(&mut |step| {
-            if judged.is_ok()
+            if result.is_ok()
                 && let Some(kind) = &step.kind
             {
-                judged = self.judge_step(kind);
+                result = self.authorize_step(kind);
             }
         });
-        judged
+        result
     }
 
-    fn judge_step(&self, step: &StepKind) -> Result<(), Forbidden> {
+    fn authorize_step(&self, step: &StepKind) -> Result<(), Forbidden> {
         match step {
             StepKind::Read(select) => self.check(Can::Read, (&select.span).into()),
             StepKind::Put(put) => {
@@ -526,8 +530,8 @@ impl Rights {
         }
     }
 
-    /// Both branches count, because the caller decides which one runs.
-    fn judge_txn(&self, txn: &Txn) -> Result<(), Forbidden> {
+    /// Authorizes both branches, because the caller controls which one runs.
+    fn authorize_txn(&self, txn: &Txn) -> Result<(), Forbidden> {
         for condition in &txn.conditions {
             let can = if matches!(condition.test, Some(TxnTest::Lock(_))) { Can::Lock } else { Can::Read };
             self.check(can, Over::One(&condition.subject))?;
@@ -604,7 +608,7 @@ mod tests {
     }
 
     #[test]
-    fn anonymous_may_do_everything_until_its_role_is_changed_and_its_rights_are_everybodys() {
+    fn the_anonymous_role_starts_unrestricted_and_applies_to_every_caller() {
         let mut open = Access::default();
         assert!(open.rights_of("web").is_admin());
         open.put_role(&PutRole { name: ANONYMOUS.into(), role: None }).unwrap();
@@ -659,7 +663,7 @@ mod tests {
             PutRole { name: "new".into(), role: Some(role(&[rule("new/", &[Can::Read])], &["user-7-7"])) };
 
         let started = cpu_time();
-        let mut after = before.clone(); // readers keep the previous state
+        let mut after = before.clone(); // Readers keep the previous state.
         after.put_role(&put).unwrap();
         drop(before);
         let took = cpu_time() - started;
@@ -670,7 +674,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_judged_again_only_if_something_has_changed_since() {
+    fn a_command_is_authorized_again_only_after_an_access_change() {
         let mut access =
             access(&[(ANONYMOUS, Role::default()), ("shop", role(&[rule("a", &[Can::Write])], &["web"]))]);
         let add = AddToken { id: "1".into(), name: "web".into(), digest: Bytes::new(), ttl_ms: 0 };
@@ -680,20 +684,27 @@ mod tests {
         };
         let caller = |judged_at| Caller { name: "web".into(), token: "1".into(), judged_at };
         let position = Position { access: 7, time_ms: 9, ..Position::default() };
-        let refuses = |access: &Access, caller: Option<&Caller>, key| {
-            access.refuses(&position, caller, &put(key)).is_some()
+        let missing_permission = |access: &Access, caller: Option<&Caller>, key| {
+            access.missing_permission(&position, caller, &put(key)).is_some()
         };
-        assert!(!refuses(&access, Some(&caller(7)), "b"), "it was judged by these roles");
-        assert!(refuses(&access, Some(&caller(6)), "b") && !refuses(&access, Some(&caller(6)), "a"));
-        assert!(refuses(&access, None, "a"));
+        assert!(!missing_permission(&access, Some(&caller(7)), "b"), "it was judged by these roles");
+        assert!(
+            missing_permission(&access, Some(&caller(6)), "b")
+                && !missing_permission(&access, Some(&caller(6)), "a")
+        );
+        assert!(missing_permission(&access, None, "a"));
         assert_eq!(access.revoke_tokens(&RevokeTokens { id: String::new(), name: "web".into() })[0].0, "1");
-        assert!(refuses(&access, Some(&caller(6)), "a"), "its token was revoked");
+        assert!(missing_permission(&access, Some(&caller(6)), "a"), "its token was revoked");
         let expire = Operation::Expire(crate::command::Expire { limit: 1 });
-        assert_eq!(access.refuses(&position, None, &expire), None, "the cluster asks for this itself");
+        assert_eq!(
+            access.missing_permission(&position, None, &expire),
+            None,
+            "the cluster asks for this itself"
+        );
     }
 
     #[test]
-    fn tokens_end_are_remembered_for_a_while_and_are_limited_in_number() {
+    fn expired_tokens_count_towards_the_limit_until_their_retention_ends() {
         let mut access = Access::default();
         let add = |id: usize, ttl_ms| AddToken {
             id: id.to_string(),
@@ -707,7 +718,8 @@ mod tests {
             access.add_token(&add(id, 0), 100, None).unwrap();
         }
         assert_eq!(access.add_token(&add(TOKENS_MAX, 0), 110, None), Err(Limit::Tokens));
-        let (_, forgotten) = access.add_token(&add(TOKENS_MAX, 0), 110 + ENDED_FOR_MS, None).unwrap();
+        let (_, forgotten) =
+            access.add_token(&add(TOKENS_MAX, 0), 110 + EXPIRED_TOKEN_RETENTION_MS, None).unwrap();
         assert_eq!(forgotten, ["0"]);
     }
 }

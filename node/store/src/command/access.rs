@@ -1,22 +1,22 @@
-//! Who asks for a command, and who may do what.
+//! Callers, and the commands that change roles and tokens.
 
 use bytes::Bytes;
 
-/// Who asked for a command. It is absent if that was nobody with a name, or the cluster itself.
+/// The authenticated caller of a command. Anonymous commands and the cluster's own commands have none.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Caller {
-    /// Its name.
+    /// The caller's name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The ID of the token that proved the name; empty: something else did.
+    /// The ID of the token that authenticated the caller, or empty for any other method.
     #[prost(string, tag = "2")]
     pub token: String,
-    /// By which roles and tokens the command was judged: [`crate::Position::access`] at that time.
+    /// The value of [`crate::Position::access`] when the command was authorized.
     #[prost(uint64, tag = "3")]
     pub judged_at: u64,
 }
 
-/// What a role can allow.
+/// A permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum Can {
@@ -28,28 +28,28 @@ pub enum Can {
     Lock = 2,
     /// Everything, including changes of members, roles and tokens.
     Admin = 3,
-    /// Anything at all. No role allows this by itself; whoever has any other right has this one.
+    /// Any permission. Roles do not grant this directly: it is implied by each of the others.
     Anything = 4,
 }
 
-/// A role: what its members may do.
+/// A set of rules, and the callers that they apply to.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Role {
-    /// Rights add up.
+    /// The role's rules. Their permissions are additive.
     #[prost(message, repeated, tag = "1")]
     pub allow: Vec<Rule>,
-    /// The names of its members.
+    /// The names of the role's members.
     #[prost(string, repeated, tag = "2")]
     pub members: Vec<String>,
 }
 
-/// What a role allows with the keys, or locks, of a prefix.
+/// A grant of permissions on the keys and locks with a prefix.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Rule {
-    /// The prefix; empty: everything.
+    /// The prefix. An empty prefix matches everything.
     #[prost(string, tag = "1")]
     pub prefix: String,
-    /// What it allows.
+    /// The granted permissions.
     #[prost(enumeration = "Can", repeated, tag = "2")]
     pub can: Vec<i32>,
 }
@@ -57,10 +57,10 @@ pub struct Rule {
 /// Sets or removes a role.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutRole {
-    /// Its name.
+    /// The role's name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// `None`: remove it.
+    /// The new role, or `None` to remove it.
     #[prost(message, optional, tag = "2")]
     pub role: Option<Role>,
 }
@@ -68,16 +68,16 @@ pub struct PutRole {
 /// Adds a token.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AddToken {
-    /// Its ID, which is not secret.
+    /// The token's ID, which is not secret.
     #[prost(string, tag = "1")]
     pub id: String,
-    /// Whose token it is.
+    /// The name that the token authenticates.
     #[prost(string, tag = "2")]
     pub name: String,
     /// The SHA-256 of the token.
     #[prost(bytes = "bytes", tag = "3")]
     pub digest: Bytes,
-    /// How long it lasts, in milliseconds of cluster time; 0: until it is revoked.
+    /// The time to live in milliseconds of cluster time, or 0 if the token does not expire.
     #[prost(uint64, tag = "4")]
     pub ttl_ms: u64,
 }
@@ -85,7 +85,7 @@ pub struct AddToken {
 /// Revokes tokens.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RevokeTokens {
-    /// The one with this ID; empty: all of a name.
+    /// The ID of the token to revoke. If empty, all tokens of `name` are revoked.
     #[prost(string, tag = "1")]
     pub id: String,
     /// The name, if there is no ID.
@@ -103,21 +103,21 @@ impl RevokeTokens {
 /// Roles or tokens were set or removed.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AccessChanged {
-    /// How many existed before.
+    /// The number of affected roles or tokens that existed before.
     #[prost(uint64, tag = "1")]
     pub existed: u64,
 }
 
-/// The caller may not do this; nothing was done.
+/// The caller lacks a permission. The command had no effect.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct Forbidden {
-    /// The right that is missing.
+    /// The missing permission.
     #[prost(enumeration = "Can", tag = "1")]
     pub can: i32,
-    /// The first key, or name of a lock, for which it is needed.
+    /// The first key or lock name on which the permission is needed.
     #[prost(bytes = "bytes", tag = "2")]
     pub start: Bytes,
-    /// The first one after the range; `None`: no end.
+    /// The exclusive end of that range, or `None` if it is unbounded.
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub end: Option<Bytes>,
 }

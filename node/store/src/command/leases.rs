@@ -1,30 +1,30 @@
-//! Leases and locks: things that end by themselves.
+//! Commands and replies for leases and locks.
 
 use bytes::Bytes;
 
 /// Grants a lease.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct GrantLease {
-    /// How long it lasts unless it is kept alive, in milliseconds of cluster time.
+    /// The time to live, in milliseconds of cluster time.
     #[prost(uint64, tag = "1")]
     pub ttl_ms: u64,
-    /// Its number, if [`super::may_be_chosen`]; 0: the entry's index.
+    /// The lease's number, which must satisfy [`super::may_be_chosen`], or 0 to use the entry's index.
     #[prost(uint64, tag = "2")]
     pub number: u64,
 }
 
-/// Keeps a lease alive: it lasts for its full duration from now.
+/// Renews a lease for its full time to live.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct KeepLease {
-    /// Its number.
+    /// The lease's number.
     #[prost(uint64, tag = "1")]
     pub lease: u64,
 }
 
-/// Ends a lease, with its keys and locks.
+/// Revokes a lease, which deletes its keys and releases its locks.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RevokeLease {
-    /// Its number.
+    /// The lease's number.
     #[prost(uint64, tag = "1")]
     pub lease: u64,
     /// Delete at most this many keys now. The next [`Expire`] deletes the rest.
@@ -32,44 +32,44 @@ pub struct RevokeLease {
     pub keys_max: u32,
 }
 
-/// Ends everything that is due at the time of the entry. A lease that was kept alive earlier in the log lasts, however
-/// late that was.
+/// Expires everything that is due at the entry's timestamp. A lease that was renewed earlier in the log survives, even
+/// if the renewal came after its deadline.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Expire {
-    /// The maximum number of leases and waits to end, and of keys to delete.
+    /// The maximum number of leases and waiting requests to expire, and of keys to delete.
     #[prost(uint32, tag = "1")]
     pub limit: u32,
 }
 
-/// Requests a lock. Whoever asks first gets it. The token is the entry's index.
+/// Requests a lock. Requests are granted in FIFO order, and the fencing token is the entry's index.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AcquireLock {
     /// The lock's name.
     #[prost(bytes = "bytes", tag = "1")]
     pub name: Bytes,
-    /// The lease that the place ends with. 0: its own, which has the token as its number and begins when the lock is
-    /// held.
+    /// The lease to attach the request to. If 0, the request gets its own lease, which has the token as its number and
+    /// starts when the lock is granted.
     #[prost(uint64, tag = "2")]
     pub lease: u64,
-    /// The duration of its own lease, in milliseconds of cluster time.
+    /// The time to live of the request's own lease, in milliseconds of cluster time.
     #[prost(uint64, tag = "3")]
     pub ttl_ms: u64,
-    /// How long it may wait in the queue, in milliseconds of cluster time. 0: the request is refused unless the lock is
+    /// The maximum time in the queue, in milliseconds of cluster time. If 0, the request is rejected unless the lock is
     /// free.
     #[prost(uint64, tag = "4")]
     pub wait_ms: u64,
-    /// A key that shows who holds the lock; empty: none.
+    /// The holder key, which is set while the request holds the lock. Empty if there is none.
     #[prost(bytes = "bytes", tag = "5")]
     pub key: Bytes,
-    /// The value of that key, JSON.
+    /// The JSON value of the holder key.
     #[prost(bytes = "bytes", tag = "6")]
     pub value: Bytes,
-    /// Who asks, for people; empty: nobody said. Members with an older build do not keep it, so no digest has it.
+    /// An optional, human-readable description of the holder. Older builds do not store it, so the digest excludes it.
     #[prost(string, tag = "7")]
     pub holder: String,
 }
 
-/// Releases a lock, or gives up a place in its queue.
+/// Releases a lock, or withdraws a waiting request.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ReleaseLock {
     /// The lock's name.
@@ -80,21 +80,21 @@ pub struct ReleaseLock {
     pub token: u64,
 }
 
-/// A lease is active.
+/// A lease was granted or renewed.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseLasts {
-    /// Its number.
+    /// The lease's number.
     #[prost(uint64, tag = "1")]
     pub lease: u64,
-    /// How long it lasts from now unless it is kept alive, in milliseconds of cluster time.
+    /// The time to live from now, in milliseconds of cluster time.
     #[prost(uint64, tag = "2")]
     pub ttl_ms: u64,
 }
 
-/// A lease has ended.
+/// A lease was revoked.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseEnded {
-    /// Its number.
+    /// The lease's number.
     #[prost(uint64, tag = "1")]
     pub lease: u64,
     /// The number of keys deleted with it so far.
@@ -105,21 +105,21 @@ pub struct LeaseEnded {
     pub revision: u64,
 }
 
-/// The lease does not exist: it has ended, or never existed.
+/// The lease has expired, was revoked or never existed.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct NoLease {
-    /// Its number.
+    /// The lease's number.
     #[prost(uint64, tag = "1")]
     pub lease: u64,
-    /// In a transaction: the part that names the lease, as a path into the request. Otherwise empty.
+    /// In a transaction, the path of the request field that names the lease. Otherwise empty.
     #[prost(string, tag = "2")]
     pub path: String,
 }
 
-/// Leases and waits that were due have ended.
+/// The leases and waiting lock requests that were due have expired.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Expired {
-    /// The number of leases and waits that ended.
+    /// The number of leases and requests that expired.
     #[prost(uint64, tag = "1")]
     pub ended: u64,
     /// The number of keys deleted with them.
@@ -130,19 +130,19 @@ pub struct Expired {
     pub revision: u64,
 }
 
-/// A place in a lock's queue. The first place holds the lock.
+/// A lock request was added to the lock's queue. The first request in the queue holds the lock.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LockPlace {
-    /// The token.
+    /// The fencing token.
     #[prost(uint64, tag = "1")]
     pub token: u64,
-    /// The lease that it ends with.
+    /// The lease that the request is attached to.
     #[prost(uint64, tag = "2")]
     pub lease: u64,
-    /// The duration of that lease, in milliseconds of cluster time.
+    /// The time to live of that lease, in milliseconds of cluster time.
     #[prost(uint64, tag = "3")]
     pub ttl_ms: u64,
-    /// The number of places ahead of it; 0: it holds the lock.
+    /// The number of requests ahead of this one. If 0, this request holds the lock.
     #[prost(uint64, tag = "4")]
     pub ahead: u64,
     /// The store's revision.
@@ -150,7 +150,7 @@ pub struct LockPlace {
     pub revision: u64,
 }
 
-/// The lock is held, and the request was not willing to wait.
+/// The lock is held, and the request did not allow waiting.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LockBusy {
     /// The holder's token.
@@ -158,13 +158,13 @@ pub struct LockBusy {
     pub token: u64,
 }
 
-/// A lock was released, or a place in its queue given up.
+/// A lock was released, or a waiting request was withdrawn.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LockReleased {
-    /// Whether the place existed.
+    /// Whether the request existed.
     #[prost(bool, tag = "1")]
     pub released: bool,
-    /// Whether it held the lock.
+    /// Whether the request held the lock.
     #[prost(bool, tag = "2")]
     pub held: bool,
     /// The store's revision.
@@ -172,15 +172,15 @@ pub struct LockReleased {
     pub revision: u64,
 }
 
-/// A limit was reached; nothing was done.
+/// A limit was reached. The command had no effect.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LimitMet {
-    /// Which limit.
+    /// The limit that was reached.
     #[prost(enumeration = "Limit", tag = "1")]
     pub limit: i32,
 }
 
-/// Limits on how many there may be.
+/// The resources that are limited in number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum Limit {
@@ -188,7 +188,7 @@ pub enum Limit {
     Leases = 0,
     /// Keys with a lease.
     LeasedKeys = 1,
-    /// Places in the queues of all locks together.
+    /// Requests in all lock queues together.
     Locks = 2,
     /// Roles.
     Roles = 3,

@@ -1,9 +1,10 @@
-//! What the log contains for the store: commands, and the replies that result from applying them.
+//! Commands, which are the store's log entries, and the replies that result from applying them.
 //!
-//! An encoded command consists of a byte with the feature level that it needs ([`Operation::required_level`]), the
-//! cluster time in milliseconds (8 bytes, little endian, stamped by the leader when it proposes the command), and a
-//! protobuf message. A node that finds an unknown level or operation stops: it must never skip one, or a new part of one.
-//! Replies are kept in the reply tables, so their encoding is also part of the format on disk.
+//! An encoded command consists of one byte with its required feature level ([`Operation::required_level`]), the cluster
+//! time in milliseconds (8 bytes, little endian, stamped by the leader), and a protobuf message. A node that finds an
+//! unknown level, operation or variant stops, because skipping it would make the replicas diverge.
+//!
+//! Replies are recorded for retries, so their encoding is also part of the format on disk.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -20,7 +21,7 @@ pub use leases::*;
 pub use steps::*;
 pub use txn::*;
 
-/// The level and the time stamp.
+/// The size of the feature level and the timestamp.
 const HEADER_BYTES: usize = 9;
 
 /// Encodes a command for the log, with the time not yet stamped.
@@ -42,15 +43,15 @@ fn encode_at(level: u32, command: &Command) -> Bytes {
     buffer.freeze()
 }
 
-/// Stamps an encoded command with the cluster time, in milliseconds since founding. This time never runs backwards in the
-/// log. The bytes are changed in place unless they are shared.
+/// Stamps an encoded command with the cluster time, in milliseconds since bootstrap. This time never runs backwards in
+/// the log. The bytes are changed in place unless they are shared.
 pub fn stamp(encoded: Bytes, time_ms: u64) -> Bytes {
     let mut buffer = encoded.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
     buffer[1..HEADER_BYTES].copy_from_slice(&time_ms.to_le_bytes());
     buffer.freeze()
 }
 
-/// The cluster time stamped on an encoded command, in milliseconds; 0 if the bytes are not a command.
+/// Returns the cluster time stamped on an encoded command, in milliseconds; 0 if the bytes are not a command.
 pub fn stamp_of(encoded: &[u8]) -> u64 {
     match encoded.get(1..HEADER_BYTES) {
         Some(stamp) => u64::from_le_bytes(std::array::from_fn(|i| stamp[i])),
@@ -58,20 +59,21 @@ pub fn stamp_of(encoded: &[u8]) -> u64 {
     }
 }
 
-/// The feature level that an encoded command needs; 0 if the bytes are not a command.
+/// Returns the feature level that an encoded command needs; 0 if the bytes are not a command.
 pub fn level_of(encoded: &[u8]) -> u32 {
     encoded.first().copied().unwrap_or_default().into()
 }
 
-/// Whether an encoded command makes the store larger. Commands that delete, end or compact something do not, unless a
-/// recorded answer contains values. Neither do bytes that are not a command.
+/// Returns whether an encoded command needs disk space. Deletions, expiry and compaction do not, unless their recorded
+/// reply contains values. Returns `false` for bytes that are not a command.
 pub fn needs_room(encoded: &[u8]) -> bool {
     let command = encoded.get(HEADER_BYTES..).and_then(|command| Command::decode(command).ok());
     let Some(Command { request, operation: Some(operation), .. }) = command else { return false };
-    operation.needs_room() || (request.is_some() && operation.answers_values())
+    operation.needs_room() || (request.is_some() && operation.returns_values())
 }
 
-/// Decodes what [`encode`] and [`stamp`] produced. The values share the memory of `encoded`.
+/// Decodes the output of [`encode`] and [`stamp`] into the timestamp and the command. Values share the memory of
+/// `encoded`.
 pub fn decode(encoded: &Bytes) -> Result<(u64, Command), DecodeError> {
     if encoded.len() < HEADER_BYTES {
         return Err(DecodeError::Short { len: encoded.len() });
@@ -89,16 +91,16 @@ pub fn decode(encoded: &Bytes) -> Result<(u64, Command), DecodeError> {
     Ok((u64::from_le_bytes(time), command))
 }
 
-/// Why bytes are not a command that this build can apply. The node must stop, because it must not skip what others apply.
+/// An error from decoding a command. The node must stop, because it cannot skip an entry that other nodes apply.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     /// The command is shorter than its header.
     #[error("a command of {len} bytes is shorter than its header")]
     Short {
-        /// Its length.
+        /// The command's length.
         len: usize,
     },
-    /// Written by a newer build.
+    /// The command was written by a newer build.
     #[error("the command needs feature level {level}, but this build supports {known}: upgrade this node")]
     UnknownLevel {
         /// The level found.
@@ -106,33 +108,33 @@ pub enum DecodeError {
         /// The highest level of this build.
         known: u32,
     },
-    /// Written by a newer build.
+    /// The operation was added in a newer build.
     #[error("the command contains an operation that this build does not know: upgrade this node")]
     UnknownOperation,
-    /// Not a command at all.
+    /// The bytes are not a valid protobuf message.
     #[error("the command is malformed: {0}")]
     Malformed(#[from] prost::DecodeError),
 }
 
-/// One write, as proposed. It contains everything that applying it depends on: no clock is read then.
+/// A proposed write. Its effect depends only on its content, its timestamp and the state.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Command {
-    /// Makes retries safe.
+    /// The ID that deduplicates retries.
     #[prost(oneof = "RequestId", tags = "2, 3")]
     pub request: Option<RequestId>,
-    /// What to do. `None` after decoding: an operation that this build does not know.
+    /// The operation. After decoding, `None` means that this build does not know it.
     #[prost(
         oneof = "Operation",
         tags = "10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31"
     )]
     pub operation: Option<Operation>,
-    /// Who asks.
+    /// The authenticated caller, if any.
     #[prost(message, optional, tag = "4")]
     pub caller: Option<Caller>,
 }
 
 impl Command {
-    /// An operation that nobody asks for again.
+    /// Creates a command without a request ID or a caller.
     pub fn of(operation: Operation) -> Command {
         Command { operation: Some(operation), ..Command::default() }
     }
@@ -143,13 +145,13 @@ impl Command {
     }
 }
 
-/// How a retry is recognised.
+/// An ID that identifies the retries of a request.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum RequestId {
-    /// `Idempotency-Key`.
+    /// From the `Idempotency-Key` header.
     #[prost(message, tag = "2")]
     Key(IdempotencyKey),
-    /// `Balsa-Session`.
+    /// From the `Balsa-Session` header.
     #[prost(message, tag = "3")]
     Session(SessionRequest),
 }
@@ -160,12 +162,12 @@ pub struct IdempotencyKey {
     /// 1 to 255 bytes of visible ASCII.
     #[prost(string, tag = "1")]
     pub key: String,
-    /// A hash of the request (method, target, body, conditions). Another request with the same key is refused.
+    /// A hash of the request (method, target, body, conditions). A different request with the same key is rejected.
     #[prost(bytes = "bytes", tag = "2")]
     pub fingerprint: Bytes,
 }
 
-/// A request within a session (thesis 6.3).
+/// A request within a session (Raft thesis 6.3).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SessionRequest {
     /// The session's number, from [`Answer::SessionOpened`].
@@ -174,10 +176,10 @@ pub struct SessionRequest {
     /// The request's number within the session, from 1.
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
-    /// All lower sequence numbers have been answered; their replies may be forgotten.
+    /// The client has received the replies to all lower sequence numbers, so they can be dropped.
     #[prost(uint64, tag = "3")]
     pub lowest_unfinished: u64,
-    /// As in [`IdempotencyKey::fingerprint`].
+    /// A hash of the request, like [`IdempotencyKey::fingerprint`].
     #[prost(bytes = "bytes", tag = "4")]
     pub fingerprint: Bytes,
 }
@@ -215,10 +217,10 @@ pub enum Operation {
     /// Keeps a lease alive.
     #[prost(message, tag = "23")]
     KeepLease(KeepLease),
-    /// Ends a lease.
+    /// Revokes a lease.
     #[prost(message, tag = "24")]
     RevokeLease(RevokeLease),
-    /// Ends leases and waits that are due.
+    /// Expires the leases and waiting lock requests that are due.
     #[prost(message, tag = "25")]
     Expire(Expire),
     /// Requests a lock.
@@ -242,8 +244,8 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Whether the answer may contain values of keys; only for operations that do not need room anyway.
-    fn answers_values(&self) -> bool {
+    /// Returns whether the reply may contain values. Covers only operations that may need no disk space otherwise.
+    fn returns_values(&self) -> bool {
         match self {
             Operation::Delete(delete) => delete.want_previous,
             Operation::Txn(txn) => txn.reads(),
@@ -261,10 +263,10 @@ impl Operation {
             Operation::Put(_) | Operation::GrantLease(_) | Operation::AcquireLock(_) => true,
             Operation::Txn(txn) => txn.puts(),
             Operation::Steps(steps) => steps.any(|kind| matches!(kind, StepKind::Put(_))),
-            Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_) => false, // small, and limited in number
+            Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_) => false, // Small and limited in number.
             Operation::Delete(_)
             | Operation::Clear(_)
-            | Operation::OpenSession(_) // small, limited in number, and deletes may need one
+            | Operation::OpenSession(_) // Small, limited in number, and a deletion may need one.
             | Operation::Compact(_)
             | Operation::SetFeatureLevel(_)
             | Operation::DeleteRange(_)
@@ -275,13 +277,14 @@ impl Operation {
         }
     }
 
-    /// Whether the cluster itself asks for this, and not only clients.
-    pub(crate) fn is_of_cluster(&self) -> bool {
+    /// Returns whether the cluster proposes this operation itself.
+    pub(crate) fn is_internal(&self) -> bool {
         matches!(self, Operation::Compact(_) | Operation::SetFeatureLevel(_) | Operation::Expire(_))
     }
 
-    /// The lowest feature level at which a cluster may have this in its log. New fields of an old operation count too,
-    /// because an older build would ignore them, unless nothing depends on them ([`AcquireLock::holder`]).
+    /// Returns the lowest feature level at which this operation may enter the log. A new field of an old operation
+    /// raises the level too, because an older build would ignore it, unless no result depends on it
+    /// ([`AcquireLock::holder`]).
     pub fn required_level(&self) -> u32 {
         match self {
             Operation::Put(put) if put.keep_lease => 3,
@@ -318,22 +321,22 @@ pub struct Put {
     /// The value, byte for byte.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
-    /// `None`: the value is JSON. Otherwise the content type that it was sent with.
+    /// The content type of a raw value, or `None` for JSON.
     #[prost(string, optional, tag = "3")]
     pub content_type: Option<String>,
     /// Set the key only if this holds.
     #[prost(message, optional, tag = "4")]
     pub condition: Option<Condition>,
-    /// The reply includes the previous value.
+    /// Whether the reply includes the previous value.
     #[prost(bool, tag = "5")]
     pub want_previous: bool,
-    /// The lease that the key ends with; 0: none, or its own.
+    /// The lease to attach the key to, or 0 for none.
     #[prost(uint64, tag = "6")]
     pub lease: u64,
-    /// If not 0, the key gets its own lease with this duration, in milliseconds of cluster time.
+    /// If not 0, the key gets its own lease with this TTL, in milliseconds of cluster time.
     #[prost(uint64, tag = "7")]
     pub ttl_ms: u64,
-    /// The key goes on to end with the lease that it has, if any.
+    /// Whether the key stays attached to its current lease.
     #[prost(bool, tag = "8")]
     pub keep_lease: bool,
 }
@@ -347,15 +350,15 @@ pub struct Delete {
     /// Delete the key only if this holds.
     #[prost(message, optional, tag = "2")]
     pub condition: Option<Condition>,
-    /// The reply includes the previous value.
+    /// Whether the reply includes the previous value.
     #[prost(bool, tag = "3")]
     pub want_previous: bool,
 }
 
-/// `If-Match` and `If-None-Match`. The revision is the one of the key's last change.
+/// A precondition, from `If-Match` or `If-None-Match`. It compares the revision of the key's last change.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Condition {
-    /// `None` after decoding: a condition that this build does not know.
+    /// The kind of condition. After decoding, `None` means that this build does not know it.
     #[prost(oneof = "ConditionKind", tags = "1, 2, 3")]
     pub kind: Option<ConditionKind>,
 }
@@ -392,14 +395,14 @@ pub struct Compact {
     /// The oldest revision that remains readable.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// Whoever asks does so again and again, and needs what is not compacted yet: for a while, only what is too old is compacted
-    /// besides. Nothing that is applied depends on it.
+    /// Whether the client compacts periodically and relies on the remaining history. If so, the cluster compacts only
+    /// by age for a while. This affects only which compactions the leader proposes.
     #[prost(bool, tag = "2")]
     pub is_regular: bool,
 }
 
 impl Compact {
-    /// Once, up to this revision.
+    /// Creates a one-time compaction up to a revision.
     pub fn at(revision: u64) -> Compact {
         Compact { revision, is_regular: false }
     }
@@ -416,25 +419,24 @@ pub struct SetFeatureLevel {
 /// The result of applying a command.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Reply {
-    /// The answer. `None` after decoding: an answer that this build does not know.
+    /// The outcome. After decoding, `None` means that this build does not know it.
     #[prost(
         oneof = "Answer",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34"
     )]
     pub answer: Option<Answer>,
-    /// This is the recorded answer to an earlier, identical request. Never stored.
+    /// Whether this is the recorded reply to an earlier, identical request. Always `false` on disk.
     #[prost(bool, tag = "15")]
     pub replayed: bool,
 }
 
-/// The answers. They are recorded in the reply tables, except refusals ([`Answer::is_refusal`]), which are decided again
-/// on every attempt.
+/// The outcome of a command. It is recorded for retries, unless it is a rejection ([`Answer::is_refusal`]).
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Answer {
     /// The key was set.
     #[prost(message, tag = "1")]
     Put(PutDone),
-    /// The key does not exist (any more).
+    /// The key was deleted, or did not exist.
     #[prost(message, tag = "2")]
     Delete(DeleteDone),
     /// All keys were deleted.
@@ -446,19 +448,19 @@ pub enum Answer {
     /// A session was opened.
     #[prost(message, tag = "5")]
     SessionOpened(SessionOpened),
-    /// This session has expired, or this request of it was forgotten: refused, not applied.
+    /// Rejected: the session has expired, or has already dropped the reply to this request.
     #[prost(message, tag = "6")]
     SessionExpired(Nothing),
-    /// The idempotency key (or sequence number) was already used for another request: refused.
+    /// Rejected: the idempotency key or sequence number was already used for another request.
     #[prost(message, tag = "7")]
     RequestMismatch(Nothing),
-    /// The reply table is full: refused. Nothing was evicted.
+    /// Rejected: the reply table is full. Nothing was evicted.
     #[prost(message, tag = "8")]
     ReplyTableFull(Nothing),
     /// History is compacted up to this revision.
     #[prost(message, tag = "9")]
     Compacted(Compact),
-    /// The present feature level.
+    /// The current feature level.
     #[prost(message, tag = "10")]
     FeatureLevel(SetFeatureLevel),
     /// The transaction was executed, with either branch.
@@ -467,49 +469,49 @@ pub enum Answer {
     /// Keys of the range were deleted.
     #[prost(message, tag = "21")]
     RangeDeleted(RangeDeleted),
-    /// The lease is active.
+    /// The lease was granted or renewed.
     #[prost(message, tag = "22")]
     LeaseLasts(LeaseLasts),
-    /// The lease has ended.
+    /// The lease was revoked.
     #[prost(message, tag = "23")]
     LeaseEnded(LeaseEnded),
-    /// The lease does not exist: refused.
+    /// Rejected: the lease does not exist.
     #[prost(message, tag = "24")]
     NoLease(NoLease),
-    /// Leases and waits that were due have ended.
+    /// The leases and waiting lock requests that were due have expired.
     #[prost(message, tag = "25")]
     Expired(Expired),
-    /// A place in the lock's queue.
+    /// The lock request was granted or queued.
     #[prost(message, tag = "26")]
     LockPlace(LockPlace),
-    /// The lock is held by another: refused.
+    /// Rejected: the lock is already held.
     #[prost(message, tag = "27")]
     LockBusy(LockBusy),
-    /// The lock, or the place in its queue, was released.
+    /// The lock was released, or the waiting request was withdrawn.
     #[prost(message, tag = "28")]
     LockReleased(LockReleased),
-    /// The transaction is invalid, or would read too much: refused.
+    /// Rejected: the transaction is invalid, or would read too much.
     #[prost(message, tag = "29")]
     TxnRefused(TxnRefused),
-    /// A limit was reached: refused.
+    /// Rejected: a limit was reached.
     #[prost(message, tag = "30")]
     LimitMet(LimitMet),
     /// Roles or tokens were changed.
     #[prost(message, tag = "31")]
     AccessChanged(AccessChanged),
-    /// The caller may not do this: refused.
+    /// Rejected: the caller lacks a permission.
     #[prost(message, tag = "32")]
     Forbidden(Forbidden),
     /// The steps were run.
     #[prost(message, tag = "33")]
     Steps(StepsDone),
-    /// The command does not fit the state: refused.
+    /// Rejected: the command is not valid in the current state.
     #[prost(message, tag = "34")]
     Refused(Refused),
 }
 
 impl Answer {
-    /// Nothing was done, and a retry is decided again.
+    /// Returns whether the command was rejected. A rejected command has no effect, and its retry is evaluated again.
     pub fn is_refusal(&self) -> bool {
         match self {
             Answer::SessionExpired(_)
@@ -547,19 +549,19 @@ pub struct Value {
     /// The value, byte for byte.
     #[prost(bytes = "bytes", tag = "1")]
     pub value: Bytes,
-    /// `None`: the value is JSON. Otherwise its content type.
+    /// The content type of a raw value, or `None` for JSON.
     #[prost(string, optional, tag = "2")]
     pub content_type: Option<String>,
-    /// The revision of its last change.
+    /// The revision of the key's last change.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
-    /// The revision of its creation.
+    /// The revision at which the key was created.
     #[prost(uint64, tag = "4")]
     pub create_revision: u64,
-    /// The number of changes since its creation, from 1.
+    /// The number of changes since the key was created, starting at 1.
     #[prost(uint64, tag = "5")]
     pub version: u64,
-    /// The lease that the key ends with; 0: none.
+    /// The lease that the key is attached to, or 0 for none.
     #[prost(uint64, tag = "6")]
     pub lease: u64,
 }
@@ -575,7 +577,7 @@ pub struct PutDone {
     pub previous: Option<Value>,
 }
 
-/// The key does not exist any more.
+/// The key was deleted, or did not exist.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DeleteDone {
     /// Whether the key existed.
@@ -603,7 +605,7 @@ pub struct ClearDone {
 /// The condition was not met.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PreconditionFailed {
-    /// The key's revision; 0: the key does not exist.
+    /// The key's revision, or 0 if the key does not exist.
     #[prost(uint64, tag = "1")]
     pub current_revision: u64,
 }
@@ -611,7 +613,7 @@ pub struct PreconditionFailed {
 /// A session was opened.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SessionOpened {
-    /// Its number.
+    /// The session's number.
     #[prost(uint64, tag = "1")]
     pub session: u64,
 }

@@ -1,18 +1,20 @@
-//! General transactions: steps that run in order at one revision. Each sees what those before it wrote.
+//! General transactions, which implement etcd's API. Steps run in order at one revision, and each sees the writes of
+//! earlier steps.
 
 use bytes::Bytes;
 
 use super::TxnItem;
 
-/// A general transaction. Single writes are transactions of one step.
+/// A general transaction. A single write is a transaction with one step.
 ///
-/// All comparisons see the state before the transaction. A revision of the past does, too.
+/// Comparisons and reads at an explicit revision see the state before the transaction.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Steps {
-    /// What to do, in order.
+    /// The steps, in order.
     #[prost(message, repeated, tag = "1")]
     pub steps: Vec<Step>,
-    /// The store's revision is at least this before the steps run. For clients that take the revision 0 for "unknown".
+    /// The store's revision is raised to at least this value first. This serves clients that treat revision 0 as
+    /// "unknown".
     #[prost(uint64, tag = "2")]
     pub revision_min: u64,
 }
@@ -20,7 +22,7 @@ pub struct Steps {
 /// A step.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Step {
-    /// The kind. `None` after decoding: a step that this build does not know.
+    /// The kind of step. After decoding, `None` means that this build does not know it.
     #[prost(oneof = "StepKind", tags = "1, 2, 3, 4")]
     pub kind: Option<StepKind>,
 }
@@ -37,7 +39,7 @@ pub enum StepKind {
     /// Deletes keys.
     #[prost(message, tag = "3")]
     Delete(StepDelete),
-    /// Goes on with one of two lists of steps.
+    /// Runs one of two branches.
     #[prost(message, tag = "4")]
     Choose(Choice),
 }
@@ -48,18 +50,18 @@ pub struct Span {
     /// The first key.
     #[prost(bytes = "bytes", tag = "1")]
     pub start: Bytes,
-    /// The first key after the range. Empty: no end. `None`: there is only the first key.
+    /// The exclusive end of the range. Empty means unbounded, and `None` means the single key `start`.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub end: Option<Bytes>,
 }
 
 impl Span {
-    /// A single key.
+    /// Creates a span of one key.
     pub fn one(key: Bytes) -> Span {
         Span { start: key, end: None }
     }
 
-    /// Whether a key is in the range.
+    /// Returns whether a key is in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
             None => self.start == key,
@@ -68,16 +70,16 @@ impl Span {
     }
 }
 
-/// Reads keys: those of a range, filtered, then sorted, then limited.
+/// A range read. Keys are filtered, then sorted, then limited.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Select {
-    /// Which keys.
+    /// The keys to read.
     #[prost(message, required, tag = "1")]
     pub span: Span,
-    /// As they were at this revision; 0: as they are.
+    /// The revision to read at, or 0 for the current state.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
-    /// The maximum number of items; 0: no limit.
+    /// The maximum number of items, or 0 for no limit.
     #[prost(uint64, tag = "3")]
     pub limit: u64,
     /// Return no values.
@@ -86,10 +88,10 @@ pub struct Select {
     /// Return no items, only their number.
     #[prost(bool, tag = "5")]
     pub count_only: bool,
-    /// What to sort by.
+    /// The field to sort by.
     #[prost(enumeration = "SortBy", tag = "6")]
     pub sort_by: i32,
-    /// In which order.
+    /// The sort order.
     #[prost(enumeration = "SortOrder", tag = "7")]
     pub order: i32,
     /// Only keys whose last change was at this revision or later; 0: all.
@@ -106,17 +108,17 @@ pub struct Select {
     pub created_to: i64,
 }
 
-/// What items are sorted by.
+/// The fields that items can be sorted by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum SortBy {
     /// The key.
     Key = 0,
-    /// The number of changes since its creation.
+    /// The key's version.
     Version = 1,
-    /// The revision of its creation.
+    /// The revision at which the key was created.
     Created = 2,
-    /// The revision of its last change.
+    /// The revision of the key's last change.
     Revision = 3,
     /// The value.
     Value = 4,
@@ -126,11 +128,11 @@ pub enum SortBy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum SortOrder {
-    /// By key, and limited so; only then sorted, from the lowest.
+    /// No order was requested. Without a filter, only the first `limit + 1` keys are sorted, in ascending order.
     Unsaid = 0,
-    /// From the lowest.
+    /// Lowest first.
     Ascending = 1,
-    /// From the highest.
+    /// Highest first.
     Descending = 2,
 }
 
@@ -143,7 +145,7 @@ pub struct StepPut {
     /// The value, byte for byte.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
-    /// The lease that the key ends with; 0: none.
+    /// The lease to attach the key to, or 0 for none.
     #[prost(uint64, tag = "3")]
     pub lease: u64,
     /// The key, which must exist, keeps its value.
@@ -160,7 +162,7 @@ pub struct StepPut {
 /// Deletes keys.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StepDelete {
-    /// Which keys.
+    /// The keys to delete.
     #[prost(message, required, tag = "1")]
     pub span: Span,
     /// The result includes the previous values.
@@ -168,91 +170,91 @@ pub struct StepDelete {
     pub want_previous: bool,
 }
 
-/// Goes on with `then` if all comparisons hold, and with `otherwise` if not.
+/// Runs `then` if all comparisons hold, and `otherwise` if not.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Choice {
-    /// All of them must hold.
+    /// The comparisons, all of which must hold.
     #[prost(message, repeated, tag = "1")]
     pub comparisons: Vec<Comparison>,
-    /// The steps if they do.
+    /// The steps to run if all comparisons hold.
     #[prost(message, repeated, tag = "2")]
     pub then: Vec<Step>,
-    /// The steps if they do not.
+    /// The steps to run if any comparison fails.
     #[prost(message, repeated, tag = "3")]
     pub otherwise: Vec<Step>,
 }
 
-/// Compares something of each key in a range with a given value. In a range without keys, numbers are 0, and no comparison of
-/// values holds.
+/// Compares a field of each key in a range with an operand. In an empty range, numeric fields are 0, and every
+/// comparison of values fails.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Comparison {
-    /// Which keys.
+    /// The keys to compare.
     #[prost(message, required, tag = "1")]
     pub span: Span,
-    /// How what the key has must compare with what is given.
+    /// The operator, with the key's field on the left.
     #[prost(enumeration = "Relation", tag = "2")]
     pub relation: i32,
-    /// What is given. `None` after decoding: something that this build does not know.
+    /// The field and its operand. After decoding, `None` means that this build does not know the field.
     #[prost(oneof = "Given", tags = "3, 4, 5, 6, 7")]
     pub given: Option<Given>,
 }
 
-/// How two things compare.
+/// A comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum Relation {
-    /// They are equal.
+    /// The field equals the operand.
     Equal = 0,
-    /// The key has more.
+    /// The field is greater than the operand.
     Greater = 1,
-    /// The key has less.
+    /// The field is less than the operand.
     Less = 2,
-    /// They are not equal.
+    /// The field differs from the operand.
     NotEqual = 3,
 }
 
-/// What a key is compared with.
+/// The field to compare, with its operand.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Given {
-    /// A number of changes since its creation.
+    /// The key's version.
     #[prost(int64, tag = "3")]
     Version(i64),
-    /// A revision of its creation.
+    /// The revision at which the key was created.
     #[prost(int64, tag = "4")]
     Created(i64),
-    /// A revision of its last change.
+    /// The revision of the key's last change.
     #[prost(int64, tag = "5")]
     Revision(i64),
-    /// A value.
+    /// The key's value.
     #[prost(bytes = "bytes", tag = "6")]
     Value(Bytes),
-    /// The ID of the lease that it ends with ([`lease_id`]).
+    /// The ID of the key's lease ([`lease_id`]).
     #[prost(int64, tag = "7")]
     Lease(i64),
 }
 
-/// Leases below this number have the index of an entry as their number. As JSON numbers, they are exact.
-const INDEXES: u64 = 1 << 53;
+/// Lease numbers below this limit are log indexes. They are exact as JSON numbers.
+const INDEX_LIMIT: u64 = 1 << 53;
 const TOP_BIT: u64 = 1 << 63;
 
-/// The signed ID of a lease, for clients that choose IDs themselves. Small IDs and the indexes of entries are kept apart by the top
-/// bit, so that what a client chooses never meets a lease that was numbered here.
+/// Converts a lease number to the signed ID of etcd's API. Flipping the top bit of small numbers separates them from
+/// log indexes, so that an ID chosen by a client never collides with a number that the store assigns.
 pub fn lease_id(number: u64) -> i64 {
-    swapped(number).cast_signed()
+    flip_top_bit(number).cast_signed()
 }
 
-/// The lease with this ID.
+/// Converts a signed ID to a lease number. This is the inverse of [`lease_id`].
 pub fn lease_of_id(id: i64) -> u64 {
-    swapped(id.cast_unsigned())
+    flip_top_bit(id.cast_unsigned())
 }
 
-fn swapped(number: u64) -> u64 {
-    if (1..INDEXES).contains(&(number & !TOP_BIT)) { number ^ TOP_BIT } else { number }
+fn flip_top_bit(number: u64) -> u64 {
+    if (1..INDEX_LIMIT).contains(&(number & !TOP_BIT)) { number ^ TOP_BIT } else { number }
 }
 
-/// Whether a client may choose this number for a lease: it can be no entry's index.
+/// Returns whether a client may choose this lease number, which is the case if it cannot be a log index.
 pub fn may_be_chosen(lease: u64) -> bool {
-    lease >= INDEXES
+    lease >= INDEX_LIMIT
 }
 
 /// All steps were run.
@@ -272,7 +274,7 @@ pub struct StepResult {
     /// The store's revision after this step; 0 for choices.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// The kind. `None` after decoding: a result that this build does not know.
+    /// The kind of result. After decoding, `None` means that this build does not know it.
     #[prost(oneof = "StepResultKind", tags = "2, 3, 4, 5")]
     pub kind: Option<StepResultKind>,
 }
@@ -280,7 +282,7 @@ pub struct StepResult {
 /// The kinds of result.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum StepResultKind {
-    /// What was read.
+    /// The result of a read.
     #[prost(message, tag = "2")]
     Read(Selected),
     /// The key was set.
@@ -289,7 +291,7 @@ pub enum StepResultKind {
     /// The keys were deleted.
     #[prost(message, tag = "4")]
     Delete(StepDeleted),
-    /// These steps were run.
+    /// The results of the chosen branch.
     #[prost(message, tag = "5")]
     Choose(Chosen),
 }
@@ -303,7 +305,7 @@ pub struct Selected {
     /// The number of keys in the range, before any filter or limit.
     #[prost(uint64, tag = "2")]
     pub count: u64,
-    /// The limit has left some out.
+    /// Whether the limit excluded any items.
     #[prost(bool, tag = "3")]
     pub more: bool,
 }
@@ -319,10 +321,10 @@ pub struct StepPutDone {
 /// The keys were deleted.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StepDeleted {
-    /// How many existed.
+    /// The number of keys that existed.
     #[prost(uint64, tag = "1")]
     pub deleted: u64,
-    /// What they had, if requested.
+    /// The previous values, if requested.
     #[prost(message, repeated, tag = "2")]
     pub previous: Vec<TxnItem>,
 }
@@ -338,7 +340,7 @@ pub struct Chosen {
     pub results: Vec<StepResult>,
 }
 
-/// Steps, or the grant of a lease, were refused. Nothing was done.
+/// Steps or a lease grant were rejected. The command had no effect.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Refused {
     /// The reason.
@@ -346,11 +348,11 @@ pub struct Refused {
     pub why: i32,
 }
 
-/// Why steps, or the grant of a lease, do not fit the state.
+/// The reasons why steps or a lease grant can be invalid in the current state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum Unfit {
-    /// A key that is to keep something does not exist.
+    /// A put keeps the value or lease of a key that does not exist.
     NoKey = 0,
     /// A revision has been compacted.
     Compacted = 1,
@@ -358,7 +360,7 @@ pub enum Unfit {
     Future = 2,
     /// The result would be larger than [`super::TXN_RESULT_BYTES_MAX`].
     TooLarge = 3,
-    /// There is a lease with this number.
+    /// A lease with this number already exists.
     LeaseExists = 4,
     /// A step writes a key that an earlier one has written.
     Twice = 5,
@@ -371,29 +373,30 @@ impl From<Unfit> for Refused {
 }
 
 impl Steps {
-    /// These steps, without anything else.
+    /// Creates a transaction from a list of steps.
     pub fn of(steps: impl IntoIterator<Item = StepKind>) -> Steps {
         Steps { steps: steps.into_iter().map(Step::from).collect(), revision_min: 0 }
     }
 
-    /// Calls `see` for every step, also for those that may not be run.
-    pub fn each<'a>(&'a self, see: &mut dyn FnMut(&'a Step)) {
-        each(&self.steps, see);
+    /// Calls `visit` for every step, including those in both branches of each choice.
+    pub fn each<'a>(&'a self, visit: &mut dyn FnMut(&'a Step)) {
+        each(&self.steps, visit);
     }
 
-    /// Whether a step fulfils this.
-    pub(crate) fn any(&self, is: impl Fn(&StepKind) -> bool) -> bool {
+    /// Returns whether any step, in any branch, matches the predicate.
+    pub(crate) fn any(&self, predicate: impl Fn(&StepKind) -> bool) -> bool {
         let mut found = false;
-        self.each(&mut |step| found |= step.kind.as_ref().is_some_and(&is));
+        self.each(&mut |step| found |= step.kind.as_ref().is_some_and(&predicate));
         found
     }
 
-    /// Whether any step may change keys.
+    /// Returns whether any step may change keys.
     pub fn changes(&self) -> bool {
         self.any(|kind| matches!(kind, StepKind::Put(_) | StepKind::Delete(_)))
     }
 
-    /// The keys that they look at, if these are only a few single ones as they are now. Such steps are quick.
+    /// Returns the keys that the steps access, if they are a few single keys at the current revision. Such steps are
+    /// cheap.
     pub fn few_keys(&self) -> Option<Vec<&Bytes>> {
         const KEYS_MAX: usize = 8;
         fn single(span: &Span) -> Option<&Bytes> {
@@ -412,7 +415,7 @@ impl Steps {
         if keys.len() <= KEYS_MAX { keys.into_iter().collect() } else { None }
     }
 
-    /// Whether this build knows every part of it.
+    /// Returns whether this build knows every step and comparison.
     pub(crate) fn is_known(&self) -> bool {
         let mut known = true;
         self.each(&mut |step| {
@@ -426,12 +429,12 @@ impl Steps {
     }
 }
 
-fn each<'a>(steps: &'a [Step], see: &mut dyn FnMut(&'a Step)) {
+fn each<'a>(steps: &'a [Step], visit: &mut dyn FnMut(&'a Step)) {
     for step in steps {
-        see(step);
+        visit(step);
         if let Some(StepKind::Choose(choice)) = &step.kind {
-            each(&choice.then, see);
-            each(&choice.otherwise, see);
+            each(&choice.then, visit);
+            each(&choice.otherwise, visit);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Transactions and range deletions: several writes under one revision.
+//! Commands and replies for the HTTP API's transactions and range deletions, which change several keys at one revision.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,8 @@ use super::{Nothing, Value};
 /// The maximum number of conditions, and of operations in each branch.
 pub const TXN_OPS_MAX: usize = 128;
 
-/// The approximate maximum size of all keys and values read by one transaction, in bytes. Its answer is kept for retries.
+/// The approximate maximum size of all keys and values read by one transaction, in bytes. The reply is kept for
+/// retries.
 pub const TXN_RESULT_BYTES_MAX: usize = 2 << 20;
 
 /// The maximum number of items that one read of a range returns.
@@ -20,34 +21,34 @@ pub const TXN_RANGE_ITEMS_MAX: u32 = 1000;
 /// Conditions and reads see the state before the transaction, so no read depends on a write of the same transaction.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Txn {
-    /// All of them must hold. Without conditions, `then` is executed.
+    /// The conditions, all of which must hold. Without conditions, `then` is executed.
     #[prost(message, repeated, tag = "1")]
     pub conditions: Vec<TxnCondition>,
     /// Executed if the conditions hold.
     #[prost(message, repeated, tag = "2")]
     pub then: Vec<TxnOp>,
-    /// Executed if they do not.
+    /// Executed if any condition fails.
     #[prost(message, repeated, tag = "3")]
     pub otherwise: Vec<TxnOp>,
 }
 
 impl Txn {
-    /// The operations of both branches.
+    /// Returns the operations of both branches.
     fn ops(&self) -> impl Iterator<Item = &TxnOp> {
         self.then.iter().chain(&self.otherwise)
     }
 
-    /// Whether either branch changes anything.
+    /// Returns whether either branch changes anything.
     pub fn changes(&self) -> bool {
         self.ops().any(|op| !op.reads())
     }
 
-    /// Whether either branch reads keys.
+    /// Returns whether either branch reads keys.
     pub(super) fn reads(&self) -> bool {
         self.ops().any(TxnOp::reads)
     }
 
-    /// Whether either branch sets a key.
+    /// Returns whether either branch sets a key.
     pub(super) fn puts(&self) -> bool {
         self.ops().any(|op| matches!(op.kind, Some(TxnOpKind::Put(_))))
     }
@@ -65,7 +66,7 @@ pub struct TxnCondition {
     /// A key, or the name of a lock.
     #[prost(bytes = "bytes", tag = "1")]
     pub subject: Bytes,
-    /// The test. `None` after decoding: a test that this build does not know.
+    /// The test. After decoding, `None` means that this build does not know it.
     #[prost(oneof = "TxnTest", tags = "2, 3, 4, 5, 6")]
     pub test: Option<TxnTest>,
 }
@@ -73,10 +74,10 @@ pub struct TxnCondition {
 /// The tests of a condition.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum TxnTest {
-    /// The key has this revision; 0: the key does not exist.
+    /// The key has this revision. 0 means that the key does not exist.
     #[prost(uint64, tag = "2")]
     Revision(u64),
-    /// The key has changed this many times since its creation, including it; 0: it does not exist.
+    /// The key has this version. 0 means that the key does not exist.
     #[prost(uint64, tag = "3")]
     Version(u64),
     /// The key has this value, byte for byte.
@@ -93,7 +94,7 @@ pub enum TxnTest {
 /// A value to compare with.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnValue {
-    /// Its bytes.
+    /// The expected bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub value: Bytes,
     /// `true`: only a JSON value matches. `false`: only a raw value matches, of any content type.
@@ -104,7 +105,7 @@ pub struct TxnValue {
 /// An operation of a transaction.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnOp {
-    /// The kind. `None` after decoding: an operation that this build does not know.
+    /// The kind of operation. After decoding, `None` means that this build does not know it.
     #[prost(oneof = "TxnOpKind", tags = "1, 2, 3, 4")]
     pub kind: Option<TxnOpKind>,
 }
@@ -135,10 +136,10 @@ pub struct TxnPut {
     /// The value, byte for byte.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
-    /// As in `Put`.
+    /// The content type of a raw value, or `None` for JSON.
     #[prost(string, optional, tag = "3")]
     pub content_type: Option<String>,
-    /// The lease that the key ends with; 0: none.
+    /// The lease to attach the key to, or 0 for none.
     #[prost(uint64, tag = "4")]
     pub lease: u64,
 }
@@ -149,7 +150,7 @@ pub struct TxnRange {
     /// The first key.
     #[prost(bytes = "bytes", tag = "1")]
     pub start: Bytes,
-    /// The first key after the range; `None`: no end.
+    /// The exclusive end of the range, or `None` if it is unbounded.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub end: Option<Bytes>,
     /// The maximum number of items, 1 to [`TXN_RANGE_ITEMS_MAX`].
@@ -163,7 +164,7 @@ pub struct DeleteRange {
     /// The first key.
     #[prost(bytes = "bytes", tag = "1")]
     pub start: Bytes,
-    /// The first key after the range; `None`: no end.
+    /// The exclusive end of the range, or `None` if it is unbounded.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub end: Option<Bytes>,
     /// The maximum number of keys.
@@ -202,7 +203,7 @@ pub struct TxnDone {
 /// The result of one operation.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnResult {
-    /// The kind. `None` after decoding: a result that this build does not know.
+    /// The kind of result. After decoding, `None` means that this build does not know it.
     #[prost(oneof = "TxnResultKind", tags = "1, 2, 3, 4")]
     pub kind: Option<TxnResultKind>,
 }
@@ -227,7 +228,7 @@ pub enum TxnResultKind {
 /// The result of reading a key.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnGot {
-    /// `None`: the key does not exist.
+    /// The value, or `None` if the key does not exist.
     #[prost(message, optional, tag = "1")]
     pub value: Option<Value>,
 }
@@ -235,10 +236,10 @@ pub struct TxnGot {
 /// The result of reading a range.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnItems {
-    /// In ascending order.
+    /// The items, in ascending key order.
     #[prost(message, repeated, tag = "1")]
     pub items: Vec<TxnItem>,
-    /// Whether there are more.
+    /// Whether the range has more items.
     #[prost(bool, tag = "2")]
     pub more: bool,
 }
@@ -254,44 +255,45 @@ pub struct TxnItem {
     pub value: Option<Value>,
 }
 
-/// A transaction that was refused.
+/// A transaction was rejected.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnRefused {
-    /// The part that is wrong, as a path into the request: `/then/2/put/key`.
+    /// The path of the invalid field in the request, such as `/then/2/put/key`.
     #[prost(string, tag = "1")]
     pub path: String,
-    /// What is wrong with it.
+    /// The reason.
     #[prost(string, tag = "2")]
     pub why: String,
 }
 
 impl Txn {
-    /// Finds mistakes that do not depend on the state: too many parts, a key written twice, an unknown part.
-    /// The texts are part of the reply, and so of the digest: nodes with different texts would diverge.
+    /// Rejects a transaction that is invalid in any state: it is too long, writes a key twice or has an unknown part.
+    ///
+    /// The messages are part of the reply, and so of the digest. Changing them would make nodes diverge.
     pub fn check(&self) -> Result<(), TxnRefused> {
-        let refused = |path: String, why: &str| Err(TxnRefused { path, why: why.to_owned() });
+        let reject = |path: String, why: &str| Err(TxnRefused { path, why: why.to_owned() });
         if self.conditions.len() > TXN_OPS_MAX {
-            return refused("/if".into(), "there are more than 128 conditions");
+            return reject("/if".into(), "there are more than 128 conditions");
         }
         if let Some(at) = self.conditions.iter().position(|condition| condition.test.is_none()) {
-            return refused(format!("/if/{at}"), "the condition asks nothing that is known here");
+            return reject(format!("/if/{at}"), "the condition asks nothing that is known here");
         }
         for (branch, ops) in [("then", &self.then), ("else", &self.otherwise)] {
             if ops.len() > TXN_OPS_MAX {
-                return refused(format!("/{branch}"), "there are more than 128 operations");
+                return reject(format!("/{branch}"), "there are more than 128 operations");
             }
             let mut written = BTreeSet::new();
             for (at, op) in ops.iter().enumerate() {
                 let key = match &op.kind {
                     None => {
-                        return refused(format!("/{branch}/{at}"), "the operation is not known here");
+                        return reject(format!("/{branch}/{at}"), "the operation is not known here");
                     }
                     Some(TxnOpKind::Put(put)) => &put.key,
                     Some(TxnOpKind::Delete(key)) => key,
                     Some(TxnOpKind::Get(_) | TxnOpKind::Range(_)) => continue,
                 };
                 if !written.insert(key) {
-                    return refused(format!("/{branch}/{at}"), "it writes a key that is written before");
+                    return reject(format!("/{branch}/{at}"), "it writes a key that is written before");
                 }
             }
         }

@@ -14,50 +14,50 @@ use crate::mvcc::layers;
 use crate::mvcc::overlay::{ClearChange, NewestIndex, Overlay};
 use crate::position::Position;
 use crate::row_store::RowSnapshot;
-use crate::tables::system_rows::SmallTables;
+use crate::tables::system_rows::SystemRows;
 
-/// An overlay that accepts no more changes, and what belongs to it.
+/// An immutable overlay that is being flushed, with the writer's data about it.
 pub(crate) struct Frozen {
     pub(crate) overlay: Arc<Overlay>,
-    pub(crate) small: SmallTables,
-    /// For the writer only.
+    pub(crate) system: SystemRows,
+    /// Used only by the writer.
     pub(crate) index: NewestIndex,
-    /// Keys that were counted as new without checking.
+    /// Keys that were counted as new without a lookup.
     pub(crate) guesses: Vec<Bytes>,
     pub(crate) clears: Vec<ClearChange>,
-    pub(crate) tally: LiveTally,
-    /// The position of the state that it ends with.
+    pub(crate) key_count: KeyCountDelta,
+    /// The position of the state after the overlay's last entry.
     pub(crate) position: Position,
-    /// The approximate memory that it takes.
+    /// The approximate memory usage, in bytes.
     pub(crate) bytes: usize,
-    /// The number of changes in it.
+    /// The number of changes in the overlay.
     pub(crate) changes: usize,
-    /// The progress of its flush.
+    /// The progress of the overlay's flush.
     pub(crate) progress: Progress,
 }
 
-/// How an overlay changes the number of keys.
+/// The effect of an overlay on the number of keys.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct LiveTally {
-    /// Keys created minus keys deleted. Keys that a plain PUT set without checking count as new.
+pub(crate) struct KeyCountDelta {
+    /// Keys created minus keys deleted. A blind put to an unknown key counts as a creation.
     pub(crate) delta: i64,
-    restarted: bool,
+    has_clear: bool,
 }
 
-impl LiveTally {
-    /// All keys are deleted, here and beneath.
-    pub(crate) fn restart(&mut self) {
-        *self = LiveTally { delta: 0, restarted: true };
+impl KeyCountDelta {
+    /// Records a clear, which deletes the keys of this overlay and of all lower layers.
+    pub(crate) fn record_clear(&mut self) {
+        *self = KeyCountDelta { delta: 0, has_clear: true };
     }
 
-    /// Whether the keys beneath no longer count.
-    pub(crate) fn is_restarted(self) -> bool {
-        self.restarted
+    /// Returns whether the overlay contains a clear.
+    pub(crate) fn has_clear(self) -> bool {
+        self.has_clear
     }
 
-    /// The number of keys after the overlay, given the number beneath it and the number of wrong guesses.
+    /// Returns the number of keys after the overlay, given the number beneath it and the number of wrong guesses.
     pub(crate) fn apply_to(self, beneath: u64, wrong_guesses: u64) -> u64 {
-        let (beneath, wrong) = if self.restarted { (0, 0) } else { (beneath, wrong_guesses) };
+        let (beneath, wrong) = if self.has_clear { (0, 0) } else { (beneath, wrong_guesses) };
         let count = i128::from(beneath) + i128::from(self.delta) - i128::from(wrong);
         // Guesses can only be too high, so a negative result means that a count is wrong.
         u64::try_from(count)
@@ -66,22 +66,23 @@ impl LiveTally {
 }
 
 impl Frozen {
-    /// The exact number of keys after this overlay. `floor` is the last clear, which must not be in the overlay.
+    /// Returns the exact number of keys after this overlay. `floor` is the last clear, which must not be in the
+    /// overlay.
     pub(crate) fn count_live_keys(
         &self,
         row_store: &dyn RowSnapshot,
         beneath: u64,
         floor: u64,
     ) -> Result<u64, StoreError> {
-        if self.tally.is_restarted() {
-            return Ok(self.tally.apply_to(0, 0));
+        if self.key_count.has_clear() {
+            return Ok(self.key_count.apply_to(0, 0));
         }
         let wrong = wrong_guesses(&self.guesses, floor, |key| layers::newest_in_row_store(row_store, key))?;
-        Ok(self.tally.apply_to(beneath, wrong))
+        Ok(self.key_count.apply_to(beneath, wrong))
     }
 }
 
-/// How many of the keys that were counted as new already existed.
+/// Counts the keys that were assumed to be new, but already existed.
 pub(crate) fn wrong_guesses(
     guesses: &[Bytes],
     floor: u64,

@@ -1,9 +1,10 @@
 //! The flush: writes a frozen overlay to the row store in one sorted ingestion.
 //!
-//! It runs on its own thread, in parallel with the writer and the readers. It computes the counters that plain PUTs left
-//! open, makes the count of keys exact, and removes some of the rows that compaction has made unreadable. Everything is
-//! written atomically, including the applied index. So after a crash, the row store is at one index or the other, and
-//! applying the log from there gives the same result.
+//! It runs on its own thread, in parallel with the writer and the readers. It computes the counters that blind puts
+//! deferred, makes the key count exact, and [sweeps](sweep) some of the rows that compaction has made unreadable.
+//!
+//! Everything is written atomically, including the applied index. After a crash, the row store is therefore at the old
+//! or the new index, and replaying the log from either gives the same result.
 
 pub(crate) mod frozen;
 pub(crate) mod progress;
@@ -19,7 +20,7 @@ use prost::Message;
 
 use self::frozen::Frozen;
 use self::progress::Stage;
-use self::sweep::Slice;
+use self::sweep::Budget;
 use crate::error::{RowStoreError, StoreError};
 use crate::format::durable::Durable;
 use crate::format::rows::{
@@ -27,41 +28,41 @@ use crate::format::rows::{
     TABLE_KEYS,
 };
 use crate::mvcc::layers;
-use crate::mvcc::overlay::{ClearChange, Lineage, OverlayRow};
-use crate::mvcc::row_cache::Remembered;
+use crate::mvcc::overlay::{ClearChange, Counters, OverlayRow};
+use crate::mvcc::row_cache::RowCache;
 use crate::row_store::{Change, RowSnapshot, RowStore};
 
-/// Each flush checks up to this many bytes of rows that compaction made unreadable, or twice as many as it adds.
+/// Each flush sweeps up to this many bytes, or twice as many as it adds if that is more.
 const SWEEP_BYTES: usize = 64 << 20;
 /// The disk space that a flush needs in addition to its rows.
-const ROOM_BYTES_LEAST: u64 = 1 << 20;
+const FLUSH_HEADROOM_BYTES: u64 = 1 << 20;
 
-/// A flushed overlay, and the rows remembered from the row store beneath it.
-pub(crate) type Retired = (Arc<Frozen>, Remembered);
+/// A flushed overlay and the row cache of the snapshot beneath it, both waiting to be freed.
+pub(crate) type Retired = (Arc<Frozen>, RowCache);
 
 /// A flush, to be run on another thread. Only one may run at a time.
 pub struct FlushJob {
     pub(crate) row_store: Arc<dyn RowStore>,
-    /// What the row store contains before the flush.
+    /// The state of the row store before the flush.
     pub(crate) durable: Durable,
     pub(crate) frozen: Arc<Frozen>,
-    /// What the previous flush left to be freed.
+    /// Memory from the previous flush, which this job frees.
     pub(crate) retired: Cell<Option<Retired>>,
     /// The minimum number of rows to check for removal.
     pub(crate) sweep_rows: usize,
 }
 
 impl FlushJob {
-    /// The last entry that is durable after the flush.
+    /// Returns the index of the last entry that this flush makes durable.
     pub fn index(&self) -> u64 {
         self.frozen.position.applied_index
     }
 
-    /// Writes the overlay durably, and returns the row store's new applied index. Does nothing if a snapshot was installed
-    /// in the meantime, because the overlay's state no longer exists.
+    /// Writes the overlay durably, and returns the row store's new applied index. Does nothing if a snapshot has
+    /// replaced the overlay's state in the meantime.
     ///
-    /// If the disk is full ([`StoreError::is_no_room`]), nothing was written: the overlay is kept, and the job must be
-    /// run again later. Any other failure is fatal to the node and is not retried.
+    /// If the disk is full ([`StoreError::is_no_room`]), nothing is written, and the job must be run again later. Any
+    /// other failure is fatal to the node and is not retried.
     pub fn run(&self) -> Result<u64, StoreError> {
         drop(self.retired.take());
         if let Some(mut run) = self.frozen.progress.begin() {
@@ -78,11 +79,11 @@ impl FlushJob {
         Ok(self.index())
     }
 
-    /// Checks that the disk has room for everything, so that an attempt does not take the last space from the log.
-    fn has_room(&self) -> Result<(), RowStoreError> {
+    /// Checks for free space first, so that a failing attempt does not take the last free space from the log.
+    fn check_free_space(&self) -> Result<(), RowStoreError> {
         let free = self.row_store.free_bytes()?;
         // Small values are written twice: with their keys and in history.
-        let needed = 2 * self.frozen.bytes as u64 + ROOM_BYTES_LEAST;
+        let needed = 2 * self.frozen.bytes as u64 + FLUSH_HEADROOM_BYTES;
         if free >= needed {
             return Ok(());
         }
@@ -91,29 +92,29 @@ impl FlushJob {
     }
 
     fn write(&self) -> Result<Durable, StoreError> {
-        self.has_room()?;
-        // Not earlier: a flush that waits for room must not keep replaced files on the disk.
+        self.check_free_space()?;
+        // Take the snapshot only now: a flush that waits for space must not pin obsolete files.
         let beneath = &*self.row_store.snapshot();
         let changes = self.resolve(beneath)?;
         // Remove rows at least as fast as new ones arrive, or history would grow.
-        let slice = Slice {
+        let budget = Budget {
             rows: self.sweep_rows.max(2 * self.frozen.changes),
             bytes: SWEEP_BYTES.max(2 * self.frozen.bytes),
         };
-        let sweep = sweep::plan(beneath, &self.durable, self.frozen.position.compacted, slice)?;
+        let sweep = sweep::plan(beneath, &self.durable, self.frozen.position.compacted, budget)?;
 
         let durable =
             Durable { position: self.frozen.position, live_keys: changes.live_keys, sweep: sweep.done };
-        let mut small: BTreeMap<Bytes, Option<Bytes>> =
+        let mut system: BTreeMap<Bytes, Option<Bytes>> =
             sweep.removed.into_iter().map(|key| (key, None)).collect();
-        small.extend(self.frozen.small.iter().map(|(key, value)| (key.clone(), value.clone())));
-        small.insert(Bytes::from_static(META_KEY), Some(Bytes::from(durable.to_row().encode_to_vec())));
+        system.extend(self.frozen.system.iter().map(|(key, value)| (key.clone(), value.clone())));
+        system.insert(Bytes::from_static(META_KEY), Some(Bytes::from(durable.to_row().encode_to_vec())));
 
-        let large =
-            changes.keys.iter().map(KeyChange::row).chain(changes.history.iter().map(PastChange::row));
-        let mut rows = Merge { large: large.peekable(), small: small.into_iter().peekable() };
+        let keyspace =
+            changes.keys.iter().map(KeyChange::row).chain(changes.history.iter().map(HistoryChange::row));
+        let mut rows = Merge { keyspace: keyspace.peekable(), system: system.into_iter().peekable() };
         self.row_store.ingest(&mut rows)?;
-        // The rows are there now, so this must not be tried again.
+        // The rows have been ingested, so a failure from here on must not be retried.
         self.row_store.persist().map_err(|error| RowStoreError { no_room: false, ..error })?;
         if let Some((clear, _)) = &durable.sweep.clear {
             self.row_store
@@ -129,13 +130,14 @@ impl FlushJob {
         for (key, rows) in self.frozen.overlay.iter() {
             let mut beneath: Option<Option<KeyRow>> = None;
             for (newer, (revision, row)) in rows.enumerate() {
-                let asks = row.previous.is_none() || matches!(row.lineage, Lineage::Under { .. });
-                if asks && beneath.is_none() {
+                let needs_lookup =
+                    row.previous.is_none() || matches!(row.counters, Counters::Deferred { .. });
+                if needs_lookup && beneath.is_none() {
                     beneath = Some(layers::newest_in_row_store(row_store, &key)?);
                 }
                 let base = beneath.as_ref().and_then(Option::as_ref);
-                let (create_revision, version) = layers::counters(row.lineage, base);
-                if is_wrong_guess(row.lineage, || Ok(base.cloned()))? {
+                let (create_revision, version) = layers::resolve_counters(row.counters, base);
+                if is_wrong_guess(row.counters, || Ok(base.cloned()))? {
                     wrong_guesses += 1;
                 }
                 let previous = row.previous.unwrap_or_else(|| base.map(KeyRow::at).unwrap_or_default());
@@ -143,12 +145,12 @@ impl FlushJob {
                 if newer == 0 {
                     changes.keys.push(change.clone());
                 }
-                changes.history.push(PastChange::Key { change, previous });
+                changes.history.push(HistoryChange::Key { change, previous });
             }
         }
-        changes.history.extend(self.frozen.clears.iter().copied().map(PastChange::Clear));
-        changes.history.sort_unstable_by(|one, other| one.place().cmp(&other.place()));
-        changes.live_keys = self.frozen.tally.apply_to(self.durable.live_keys, wrong_guesses);
+        changes.history.extend(self.frozen.clears.iter().copied().map(HistoryChange::Clear));
+        changes.history.sort_unstable_by(|one, other| one.sort_key().cmp(&other.sort_key()));
+        changes.live_keys = self.frozen.key_count.apply_to(self.durable.live_keys, wrong_guesses);
         Ok(changes)
     }
 }
@@ -159,7 +161,7 @@ struct Changes<'a> {
     /// The newest change of each key, in order of keys.
     keys: Vec<KeyChange<'a>>,
     /// All changes, in order of revision.
-    history: Vec<PastChange<'a>>,
+    history: Vec<HistoryChange<'a>>,
     live_keys: u64,
 }
 
@@ -189,23 +191,23 @@ impl KeyChange<'_> {
     }
 }
 
-enum PastChange<'a> {
+enum HistoryChange<'a> {
     Key { change: KeyChange<'a>, previous: ChangeAt },
     Clear(ClearChange),
 }
 
-impl PastChange<'_> {
-    /// The order of the rows.
-    fn place(&self) -> (u64, &[u8]) {
+impl HistoryChange<'_> {
+    /// Returns the sort key of the history row.
+    fn sort_key(&self) -> (u64, &[u8]) {
         match self {
-            PastChange::Key { change, .. } => (change.revision, &change.key),
-            PastChange::Clear(clear) => (clear.revision, &[]),
+            HistoryChange::Key { change, .. } => (change.revision, &change.key),
+            HistoryChange::Clear(clear) => (clear.revision, &[]),
         }
     }
 
     fn row(&self) -> Change {
         let row = match self {
-            PastChange::Key { change, previous } => HistoryRow {
+            HistoryChange::Key { change, previous } => HistoryRow {
                 kind: if change.row.deleted { ChangeKind::Delete } else { ChangeKind::Put } as i32,
                 key: change.key.clone(),
                 create_revision: change.create_revision,
@@ -217,7 +219,7 @@ impl PastChange<'_> {
                 value: change.row.value.clone(),
                 nth: change.row.nth,
             },
-            PastChange::Clear(clear) => HistoryRow {
+            HistoryChange::Clear(clear) => HistoryRow {
                 kind: ChangeKind::Clear as i32,
                 create_revision: clear.deleted,
                 previous: clear.previous,
@@ -225,45 +227,45 @@ impl PastChange<'_> {
             },
         };
         let key = match self {
-            PastChange::Key { change, .. } => {
+            HistoryChange::Key { change, .. } => {
                 let at = ChangeAt { revision: change.revision, shared: change.row.shared };
                 rows::history_key(at, &change.key)
             }
-            PastChange::Clear(clear) => rows::number_key(TABLE_HISTORY, clear.revision),
+            HistoryChange::Clear(clear) => rows::number_key(TABLE_HISTORY, clear.revision),
         };
         (key, Some(Bytes::from(row.encode_to_vec())))
     }
 }
 
-/// Merges two sorted streams. If both have a key, the large one wins, so that a row that is being rewritten is not
-/// removed.
+/// Merges two sorted streams. For equal keys, `keyspace` wins, so that the sweep cannot delete a row that is being
+/// rewritten.
 struct Merge<L: Iterator<Item = Change>, S: Iterator<Item = Change>> {
-    large: Peekable<L>,
-    small: Peekable<S>,
+    keyspace: Peekable<L>,
+    system: Peekable<S>,
 }
 
 impl<L: Iterator<Item = Change>, S: Iterator<Item = Change>> Iterator for Merge<L, S> {
     type Item = Change;
 
     fn next(&mut self) -> Option<Change> {
-        match (self.large.peek(), self.small.peek()) {
-            (Some((large, _)), Some((small, _))) if small < large => self.small.next(),
-            (Some((large, _)), Some((small, _))) if small == large => {
-                self.small.next();
-                self.large.next()
+        match (self.keyspace.peek(), self.system.peek()) {
+            (Some((keyspace, _)), Some((system, _))) if system < keyspace => self.system.next(),
+            (Some((keyspace, _)), Some((system, _))) if system == keyspace => {
+                self.system.next();
+                self.keyspace.next()
             }
-            (Some(_), _) => self.large.next(),
-            (None, _) => self.small.next(),
+            (Some(_), _) => self.keyspace.next(),
+            (None, _) => self.system.next(),
         }
     }
 }
 
 fn is_wrong_guess(
-    lineage: Lineage,
+    counters: Counters,
     beneath: impl FnOnce() -> Result<Option<KeyRow>, StoreError>,
 ) -> Result<bool, StoreError> {
-    match lineage {
-        Lineage::Under { guessed_new: true, floor, .. } => {
+    match counters {
+        Counters::Deferred { guessed_new: true, floor, .. } => {
             Ok(beneath()?.is_some_and(|row| layers::is_live(&row, floor)))
         }
         _ => Ok(false),

@@ -16,10 +16,10 @@ pub(super) enum Stage {
     #[default]
     Waiting,
     Running,
-    /// What the row store contains since then; `None` if the flush failed. This is not read back from the row store, because
-    /// that may have to wait for a file to be synced, and the writer must not wait.
+    /// Holds the new durable state, or `None` if the flush failed. The writer does not read this state back from the
+    /// row store, because that could block on an fsync.
     Ended(Option<Durable>),
-    /// The flush must not run any more, because its state is being replaced.
+    /// The flush must not run, because a snapshot is replacing the state.
     Abandoned,
 }
 
@@ -29,25 +29,25 @@ impl Progress {
         self.stage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns `None` if the job must not run. The run ends when the returned value is dropped.
-    pub(super) fn begin(&self) -> Option<Run<'_>> {
+    /// Marks the flush as running until the guard is dropped. Returns `None` if the flush was cancelled.
+    pub(super) fn begin(&self) -> Option<RunGuard<'_>> {
         let mut stage = self.lock();
         match *stage {
             Stage::Waiting => *stage = Stage::Running,
             Stage::Abandoned => return None,
             Stage::Running | Stage::Ended(_) => panic!("an overlay is flushed twice"),
         }
-        Some(Run { progress: self, ended: Stage::Ended(None) })
+        Some(RunGuard { progress: self, ended: Stage::Ended(None) })
     }
 
-    /// Calls `look` if the flush does not run, and has not run yet, except for attempts without room. It will not begin in
-    /// the meantime.
-    pub(crate) fn if_waiting<T>(&self, look: impl FnOnce() -> T) -> Option<T> {
+    /// Calls `action` if the flush has not started, or is waiting for disk space. The flush cannot start during the
+    /// call.
+    pub(crate) fn if_waiting<T>(&self, action: impl FnOnce() -> T) -> Option<T> {
         let stage = self.lock();
-        matches!(*stage, Stage::Waiting).then(look)
+        matches!(*stage, Stage::Waiting).then(action)
     }
 
-    /// What the row store contains since the flush, if that has ended successfully.
+    /// Returns the new durable state if the flush has succeeded.
     pub(crate) fn outcome(&self) -> Option<Durable> {
         match &*self.lock() {
             Stage::Ended(outcome) => outcome.clone(),
@@ -55,7 +55,7 @@ impl Progress {
         }
     }
 
-    /// Makes sure that the job will not touch the row store any more. Waits for it if it is running.
+    /// Cancels the flush, or waits for it if it is running. Afterwards, the job no longer accesses the row store.
     pub(crate) fn abandon(&self) {
         let mut stage = self.lock();
         while matches!(*stage, Stage::Running) {
@@ -67,13 +67,13 @@ impl Progress {
     }
 }
 
-/// A run of a job. It counts as failed unless another result was set, even if it panics.
-pub(super) struct Run<'a> {
+/// A guard for a running flush. The flush counts as failed unless another result is set, so a panic is a failure too.
+pub(super) struct RunGuard<'a> {
     progress: &'a Progress,
     pub(super) ended: Stage,
 }
 
-impl Drop for Run<'_> {
+impl Drop for RunGuard<'_> {
     fn drop(&mut self) {
         *self.progress.lock() = std::mem::take(&mut self.ended);
         self.progress.ended.notify_all();
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flush_that_runs_is_waited_for_and_one_that_does_not_is_called_off() {
+    fn abandon_waits_for_a_running_flush_and_cancels_a_pending_one() {
         let progress = Progress::default();
         let has_ended = AtomicBool::new(false);
         let (started, is_started) = channel();

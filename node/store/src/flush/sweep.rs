@@ -1,13 +1,13 @@
-//! Removes the rows that compaction has made unreadable, in slices.
+//! The sweep: incremental garbage collection of the rows that compaction has made unreadable.
 //!
-//! After compaction to `C`, any revision from `C` on can be read. So for each key, all changes above `C` must stay, and
-//! also its newest change at or below `C` if the key exists then. The rest can be removed:
+//! After a compaction to `C`, every revision from `C` on is readable. So for each key, all changes above `C` must stay,
+//! as must its newest change at or below `C` if the key exists at `C`. The rest can be removed:
 //! - A change at `r <= C` makes the key's previous change unreadable, and also itself if it is a deletion.
 //! - A clear at `r <= C` makes all older changes unreadable.
 //!
-//! The first kind is found by walking history in order of revision. The second is found by walking all keys once for the
-//! newest clear at or below `C`. The meta row records how far both walks are. They cover only rows of the row store: the
-//! changes in the overlay reach history with this flush, and are walked by a later one.
+//! The first kind is found by scanning history in revision order. The second is found by scanning all keys once for the
+//! newest clear at or below `C`. The meta row records the progress of both scans. They cover only the row store: the
+//! frozen overlay's changes are swept by a later flush.
 
 use std::ops::Bound;
 
@@ -19,22 +19,22 @@ use crate::format::rows::{self, ChangeKind, HistoryRow, KeyRow, TABLE_HISTORY, T
 use crate::mvcc::layers;
 use crate::row_store::RowSnapshot;
 
-/// What to remove, and the progress after that.
+/// The rows to remove in one flush, and the sweep's progress afterwards.
 pub(crate) struct Plan {
     pub(crate) done: Sweep,
     /// Keys of rows, unsorted. Some may be duplicates or already removed.
     pub(crate) removed: Vec<Bytes>,
 }
 
-/// How much to check in one go: about this many rows, and this many bytes.
+/// The approximate number of rows and bytes that one flush may scan.
 #[derive(Clone, Copy)]
-pub(crate) struct Slice {
+pub(crate) struct Budget {
     pub(crate) rows: usize,
     pub(crate) bytes: usize,
 }
 
-impl Slice {
-    /// Subtracts a row.
+impl Budget {
+    /// Charges one row to the budget.
     fn spend(&mut self, row: &[u8]) {
         self.rows = self.rows.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(row.len());
@@ -45,34 +45,34 @@ impl Slice {
     }
 }
 
-/// Plans the removal for one slice.
+/// Plans the part of the sweep that fits into the budget.
 pub(crate) fn plan(
     row_store: &dyn RowSnapshot,
     durable: &Durable,
     compacted: u64,
-    mut slice: Slice,
+    mut budget: Budget,
 ) -> Result<Plan, StoreError> {
     let mut plan = Plan { done: durable.sweep.clone(), removed: Vec::new() };
-    // History beyond the row store's revision cannot be walked yet.
+    // History beyond the row store's revision cannot be scanned yet.
     let reachable = compacted.min(durable.position.revision);
     if plan.done.swept < reachable {
-        plan.walk_history(row_store, reachable, &mut slice)?;
+        plan.scan_history(row_store, reachable, &mut budget)?;
     }
     plan.choose_clear(row_store, durable.position.last_clear, reachable)?;
     if let Some((clear, cursor)) = plan.done.clear.take() {
-        plan.walk_keys(row_store, clear, cursor, slice)?;
-        // There may be a newer clear by now. If so, the progress must show that there is more to do.
+        plan.scan_keys(row_store, clear, cursor, budget)?;
+        // A newer clear may be compacted by now. If so, the progress must show that work remains.
         plan.choose_clear(row_store, durable.position.last_clear, reachable)?;
     }
     Ok(plan)
 }
 
-/// The newest clear at or below `revision`; 0: none.
+/// Returns the newest clear at or below `revision`, or 0 if there is none.
 fn newest_clear(row_store: &dyn RowSnapshot, last_clear: u64, revision: u64) -> Result<u64, StoreError> {
     let mut clear = last_clear;
     while clear > revision {
-        // Clears above the compacted revision all exist, because only a later clear at or below that revision removes
-        // one.
+        // Every clear above the compacted revision still exists, because a clear is removed only by a later one that
+        // has been compacted.
         clear = layers::history_row(row_store, clear)?
             .ok_or_else(|| StoreError::corrupt(format!("the clear at revision {clear} is missing")))?
             .previous;
@@ -81,8 +81,8 @@ fn newest_clear(row_store: &dyn RowSnapshot, last_clear: u64, revision: u64) -> 
 }
 
 impl Plan {
-    /// Starts to remove what the newest clear at or below `reachable` killed, but only after all history up to there has
-    /// been walked: a removed change can no longer name the one before it.
+    /// Starts to sweep the newest clear at or below `reachable`. History up to there must have been swept first,
+    /// because removing a change loses the link to its predecessor.
     fn choose_clear(
         &mut self,
         row_store: &dyn RowSnapshot,
@@ -98,22 +98,22 @@ impl Plan {
         Ok(())
     }
 
-    fn walk_history(
+    fn scan_history(
         &mut self,
         row_store: &dyn RowSnapshot,
         up_to: u64,
-        slice: &mut Slice,
+        budget: &mut Budget,
     ) -> Result<(), StoreError> {
         let start = rows::number_key(TABLE_HISTORY, self.done.swept + 1);
         let end = rows::number_key(TABLE_HISTORY, up_to + 1);
         for row in row_store.scan(Bound::Included(&start), Bound::Excluded(&end)) {
             let (row_key, row) = row?;
             let revision = rows::read_number(&row_key[1..])?;
-            // If several keys share a revision, all of them are walked.
-            if slice.is_spent() && revision > self.done.swept {
+            // Never stop within a revision.
+            if budget.is_spent() && revision > self.done.swept {
                 return Ok(());
             }
-            slice.spend(&row);
+            budget.spend(&row);
             let row: HistoryRow = rows::decode(&row_key, row)?;
             if row.previous > 0 {
                 self.removed.push(rows::history_key(row.before(), &row.key));
@@ -131,22 +131,22 @@ impl Plan {
         Ok(())
     }
 
-    fn walk_keys(
+    fn scan_keys(
         &mut self,
         row_store: &dyn RowSnapshot,
         clear: u64,
         cursor: Bytes,
-        mut slice: Slice,
+        mut budget: Budget,
     ) -> Result<(), StoreError> {
         let start = rows::row_key(TABLE_KEYS, &cursor);
         let end = [TABLE_KEYS + 1];
-        for (walked, row) in row_store.scan(Bound::Included(&start), Bound::Excluded(&end)).enumerate() {
+        for (scanned, row) in row_store.scan(Bound::Included(&start), Bound::Excluded(&end)).enumerate() {
             let (row_key, row) = row?;
-            if slice.is_spent() && walked > 0 {
+            if budget.is_spent() && scanned > 0 {
                 self.done.clear = Some((clear, row_key.slice(1..)));
                 return Ok(());
             }
-            slice.spend(&row);
+            budget.spend(&row);
             let row: KeyRow = rows::decode(&row_key, row)?;
             if row.revision < clear {
                 self.removed.push(rows::history_key(row.at(), &row_key[1..]));
@@ -198,7 +198,7 @@ mod tests {
 
     /// All changes ever made, as the history rows should contain them.
     #[derive(Default)]
-    struct Past {
+    struct History {
         rows: BTreeMap<(u64, Bytes), HistoryRow>,
         shared: BTreeSet<u64>,
         newest: BTreeMap<u8, u64>,
@@ -206,7 +206,7 @@ mod tests {
         clear: u64,
     }
 
-    impl Past {
+    impl History {
         fn put(&mut self, revision: u64, key: u8, value: &Bytes) {
             let (create_revision, version) = self.live.get(&key).copied().unwrap_or((revision, 0));
             self.live.insert(key, (create_revision, version + 1));
@@ -255,7 +255,7 @@ mod tests {
             self.insert(revision, row);
         }
 
-        /// The revisions that a read at `compacted` or later may need.
+        /// Returns the revisions that a read at `compacted` or later may need.
         fn readable(&self, compacted: u64) -> BTreeSet<(u64, Bytes)> {
             let clear = self.clears().filter(|clear| *clear <= compacted).max().unwrap_or(0);
             let mut newest: BTreeMap<&[u8], u64> = BTreeMap::new();
@@ -285,7 +285,7 @@ mod tests {
     }
 
     /// Checks that the row store's rows are correct, and that exactly the readable ones exist.
-    fn check(row_store: &MemoryRows, past: &Past, compacted: u64) {
+    fn check(row_store: &MemoryRows, history: &History, compacted: u64) {
         let snapshot = row_store.snapshot();
         let (start, end) = ([TABLE_HISTORY], [TABLE_HISTORY + 1]);
         let mut found = BTreeSet::new();
@@ -293,21 +293,21 @@ mod tests {
             let (row_key, row) = row.unwrap();
             let revision = rows::read_number(&row_key[1..]).unwrap();
             let row: HistoryRow = rows::decode(&row_key, row).unwrap();
-            // If a deletion was removed from both tables, the next change does not know it.
+            // A change has no link to a previous deletion that was swept from both tables.
             let at = (revision, row.key.clone());
-            assert_eq!(row_key.len() > 9, past.shared.contains(&revision));
-            let mut wanted = past.rows[&at].clone();
+            assert_eq!(row_key.len() > 9, history.shared.contains(&revision));
+            let mut wanted = history.rows[&at].clone();
             if row.previous == 0 && wanted.previous <= compacted {
                 (wanted.previous, wanted.previous_shared) = (0, false);
             }
             assert_eq!(row, wanted, "revision {revision}");
             found.insert(at);
         }
-        let readable = past.readable(compacted);
-        // If a key was killed by a clear, and was set again above the compacted revision before the walk over the keys
-        // reached it, its dead change stays until the new one is walked.
+        let readable = history.readable(compacted);
+        // If a cleared key is set again above the compacted revision before the key scan reaches it, its old change
+        // stays until the new one is swept.
         let mut late = readable.clone();
-        let above = past.rows.range((compacted + 1, Bytes::new())..);
+        let above = history.rows.range((compacted + 1, Bytes::new())..);
         late.extend(above.map(|(_, row)| (row.previous, row.key.clone())));
         assert!(found.is_superset(&readable) && found.is_subset(&late), "{found:?}, wanted are {readable:?}");
 
@@ -323,37 +323,37 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn what_is_readable_stays_and_the_rest_goes(steps in prop::collection::vec(any_step(), 1..120)) {
+        fn the_sweep_removes_exactly_the_unreadable_rows(steps in prop::collection::vec(any_step(), 1..120)) {
             let row_store = MemoryRows::new();
             let config = StoreConfig { sweep_rows: 2, ..StoreConfig::default() };
             let mut store = Store::open(Arc::new(row_store.clone()), config).unwrap();
-            let mut past = Past::default();
+            let mut history = History::default();
             for step in steps {
                 let revision = store.position().revision;
                 let operation = match step {
                     Step::Put(key, large) => {
                         let value = Bytes::from(vec![key; if large { 3000 } else { 3 }]);
-                        past.put(revision + 1, key, &value);
+                        history.put(revision + 1, key, &value);
                         Operation::Put(Put { key: Bytes::from(vec![key]), value, ..Put::default() })
                     }
                     Step::Both(key, other) => {
                         let value = Bytes::from(vec![key; 3]);
-                        past.shared.insert(revision + 1);
+                        history.shared.insert(revision + 1);
                         let put = |key: u8| {
                             let put = TxnPut { key: Bytes::from(vec![key]), value: value.clone(), ..TxnPut::default() };
                             TxnOp { kind: Some(TxnOpKind::Put(put)) }
                         };
                         let then = vec![put(key), put(other)];
-                        past.put(revision + 1, key, &value);
-                        past.put(revision + 1, other, &value);
+                        history.put(revision + 1, key, &value);
+                        history.put(revision + 1, other, &value);
                         Operation::Txn(Txn { then, ..Txn::default() })
                     }
                     Step::Delete(key) => {
-                        past.delete(revision + 1, key);
+                        history.delete(revision + 1, key);
                         Operation::Delete(Delete { key: Bytes::from(vec![key]), ..Delete::default() })
                     }
                     Step::Clear => {
-                        past.clear(revision + 1);
+                        history.clear(revision + 1);
                         Operation::Clear(Clear {})
                     }
                     Step::Compact(percent) => {
@@ -368,12 +368,12 @@ mod tests {
                 store.apply(store.applied_index() + 1, &entry).unwrap();
             }
             while flush(&mut store) {}
-            check(&row_store, &past, store.position().compacted);
+            check(&row_store, &history, store.position().compacted);
             let all = Operation::Compact(Compact::at(u64::MAX));
             let entry = command::encode(&Command::of(all));
             store.apply(store.applied_index() + 1, &entry).unwrap();
             while flush(&mut store) {}
-            check(&row_store, &past, store.position().compacted);
+            check(&row_store, &history, store.position().compacted);
         }
     }
 }

@@ -9,18 +9,18 @@ use crate::error::StoreError;
 use crate::level::FEATURE_LEVEL;
 use crate::position::Position;
 
-/// The progress of removing unreadable rows. Local to a node, and not part of any digest.
+/// The progress of the sweep. It is local to a node, and not part of the digest.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Sweep {
     /// Everything superseded by changes up to this revision has been removed.
     pub(crate) swept: u64,
-    /// The rows killed by the clear at this revision, and by earlier ones, have been removed.
+    /// The rows hidden by the clear at this revision, and by earlier clears, have been removed.
     pub(crate) clear_swept: u64,
-    /// The clear whose dead rows are being removed, and the key at which to continue.
+    /// The clear that is being swept, and the key at which to continue.
     pub(crate) clear: Option<(u64, Bytes)>,
 }
 
-/// What the row store contains.
+/// A summary of the state in the row store.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Durable {
     pub(crate) position: Position,
@@ -30,7 +30,7 @@ pub(crate) struct Durable {
 }
 
 impl Durable {
-    /// Whether rows remain to be removed after the last flush.
+    /// Returns whether rows remain to be removed after the last flush.
     pub(crate) fn sweep_is_behind(&self) -> bool {
         self.sweep.clear.is_some() || self.sweep.swept < self.position.compacted
     }
@@ -56,7 +56,7 @@ impl Durable {
         }
     }
 
-    /// Reads the meta row. Without one, the row store is empty.
+    /// Decodes the meta row. Without that row, the row store is empty.
     pub(crate) fn read(row: Option<Bytes>) -> Result<Durable, StoreError> {
         let Some(row) = row else { return Ok(Durable::default()) };
         let row: MetaRow = rows::decode(META_KEY, row)?;
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read_to_the_last_number() {
+    fn the_meta_row_round_trips() {
         let no_clear = Durable { sweep: Sweep { clear: None, ..durable().sweep }, ..durable() };
         for durable in [durable(), no_clear, Durable::default()] {
             assert_eq!(read(&durable.to_row()).unwrap(), durable);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_build_wrote_is_refused() {
+    fn a_meta_row_from_a_newer_build_is_rejected() {
         let row = MetaRow { format: FORMAT + 1, ..durable().to_row() };
         assert!(matches!(read(&row), Err(StoreError::UnknownFormat { found, .. }) if found == FORMAT + 1));
         let row = MetaRow { feature_level: FEATURE_LEVEL + 1, ..durable().to_row() };
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn removal_is_behind_until_it_has_come_to_what_is_compacted_and_has_walked_the_keys() {
+    fn the_sweep_is_behind_until_both_scans_are_complete() {
         let durable = |compacted, swept, clear: Option<u64>| Durable {
             position: Position { compacted, ..Position::default() },
             sweep: Sweep { swept, clear: clear.map(|at| (at, Bytes::new())), ..Sweep::default() },

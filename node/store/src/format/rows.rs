@@ -1,28 +1,28 @@
-//! Defines the rows that the store keeps in its row store, but not when they are written.
+//! The schema of the rows in the row store.
 //!
 //! One ordered map holds all tables, distinguished by the first byte of the key, so that one ingestion changes all of
 //! them atomically. In order:
 //!
 //! | key | row | meaning |
 //! | --- | --- | --- |
-//! | `d` key | [`KeyRow`] | the newest change of a key, including deletions until compaction |
-//! | `h` revision | [`HistoryRow`] | a change, ordered by revision, for watches and reads of the past |
-//! | `h` revision, key | [`HistoryRow`] | the same, if several keys changed at one revision |
+//! | `d` key | [`KeyRow`] | the newest change of a key; a tombstone stays until compaction |
+//! | `h` revision | [`HistoryRow`] | a change, ordered by revision, for watches and historical reads |
+//! | `h` revision, key | [`HistoryRow`] | one of several changes at the same revision |
 //! | `i` key | [`ReplyRow`] | a recorded reply, by idempotency key |
-//! | `j` key | `Reply` | its body, if it is large |
-//! | `k` lease, key | revision | a key that ends with a lease, and the change that attached it |
+//! | `j` key | `Reply` | the body of a large reply in table `i` |
+//! | `k` lease, key | revision | the attachment of a key to a lease |
 //! | `l` lease | `Lease` | a lease |
-//! | `m` | [`MetaRow`] | the position in the log that all rows correspond to |
-//! | `o` token | `Place` | a place in the queue of a lock |
+//! | `m` | [`MetaRow`] | the log position that all rows correspond to |
+//! | `o` token | `LockRequest` | a request in the queue of a lock |
 //! | `r` name | `Role` | a role |
 //! | `s` session | [`SessionRow`] | an open session |
 //! | `t` session, sequence | [`ReplyRow`] | a recorded reply of a session |
-//! | `u` session, sequence | `Reply` | its body, if it is large |
-//! | `v` ID | [`Token`](crate::Token) | a token |
+//! | `u` session, sequence | `Reply` | the body of a large reply in table `t` |
+//! | `v` ID | [`Token`](crate::Token) | an access token |
 //!
-//! The newest row is stored under the plain key instead of key and revision. So reads and the merge during a flush are
-//! point lookups, and a bloom filter answers them for absent keys. The past of a key is a chain: each change contains the
-//! revision of the one before it ([`HistoryRow::previous`]).
+//! The newest change is stored under the plain key instead of key and revision. Reads and flushes therefore need only
+//! point lookups, and a Bloom filter rules out absent keys. A key's history is a version chain: each change contains
+//! the revision of its predecessor ([`HistoryRow::previous`]).
 //!
 //! Numbers in keys are big endian, so that they sort correctly.
 
@@ -49,19 +49,19 @@ pub(crate) const TABLE_KEYS: u8 = b'd';
 pub(crate) const TABLE_HISTORY: u8 = b'h';
 /// Replies by idempotency key.
 pub(crate) const TABLE_REPLIES: u8 = b'i';
-/// The bodies of these replies.
+/// The bodies of large replies in [`TABLE_REPLIES`].
 pub(crate) const TABLE_REPLY_BODIES: u8 = b'j';
 /// Leases.
 pub(crate) const TABLE_LEASES: u8 = b'l';
 /// Keys by lease.
 pub(crate) const TABLE_LEASE_KEYS: u8 = b'k';
-/// Places in the queues of locks, by token.
+/// Lock requests by token.
 pub(crate) const TABLE_LOCKS: u8 = b'o';
 /// Sessions.
 pub(crate) const TABLE_SESSIONS: u8 = b's';
 /// Replies by session and sequence number.
 pub(crate) const TABLE_SESSION_REPLIES: u8 = b't';
-/// The bodies of these replies.
+/// The bodies of large replies in [`TABLE_SESSION_REPLIES`].
 pub(crate) const TABLE_SESSION_BODIES: u8 = b'u';
 /// Roles by name.
 pub(crate) const TABLE_ROLES: u8 = b'r';
@@ -70,12 +70,12 @@ pub(crate) const TABLE_TOKENS: u8 = b'v';
 /// The key of the meta row.
 pub(crate) const META_KEY: &[u8] = b"m";
 
-/// The table with the bodies of the replies in `table`.
+/// Returns the table with the bodies of the replies in `table`.
 pub(crate) const fn body_table(table: u8) -> u8 {
     if table == TABLE_REPLIES { TABLE_REPLY_BODIES } else { TABLE_SESSION_BODIES }
 }
 
-/// The row key of `key` in `table`.
+/// Returns the row key of `key` in `table`.
 pub(crate) fn row_key(table: u8, key: &[u8]) -> Bytes {
     let mut row = BytesMut::with_capacity(1 + key.len());
     row.put_u8(table);
@@ -83,7 +83,7 @@ pub(crate) fn row_key(table: u8, key: &[u8]) -> Bytes {
     row.freeze()
 }
 
-/// The rows of a table with keys from `start` to `end`.
+/// Converts a range of keys to a range of row keys in `table`.
 pub(crate) fn range_of(table: u8, start: Bound<&[u8]>, end: Bound<&[u8]>) -> (Bound<Bytes>, Bound<Bytes>) {
     let row = |bound: Bound<&[u8]>| bound.map(|key| row_key(table, key));
     let start = match start {
@@ -97,12 +97,13 @@ pub(crate) fn range_of(table: u8, start: Bound<&[u8]>, end: Bound<&[u8]>) -> (Bo
     (start, end)
 }
 
-/// The row key of a number in `table`.
+/// Returns the row key of a number in `table`.
 pub(crate) fn number_key(table: u8, number: u64) -> Bytes {
     row_key(table, &number.to_be_bytes())
 }
 
-/// The history row of a key's change. If several keys changed at one revision, each has its own row.
+/// Returns the row key of a change in the history table. It includes the key only if several keys changed at that
+/// revision.
 pub(crate) fn history_key(at: ChangeAt, key: &[u8]) -> Bytes {
     let mut row = BytesMut::with_capacity(9 + key.len());
     row.put_u8(TABLE_HISTORY);
@@ -113,7 +114,7 @@ pub(crate) fn history_key(at: ChangeAt, key: &[u8]) -> Bytes {
     row.freeze()
 }
 
-/// A lease and a key that ends with it, without the table prefix.
+/// Returns the row key of an attachment, without the table prefix.
 pub(crate) fn lease_key(lease: u64, key: &[u8]) -> Bytes {
     let mut row = BytesMut::with_capacity(8 + key.len());
     row.put_u64(lease);
@@ -124,18 +125,18 @@ pub(crate) fn lease_key(lease: u64, key: &[u8]) -> Bytes {
 /// Identifies a change of a given key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ChangeAt {
-    /// Its revision.
+    /// The revision of the change.
     pub(crate) revision: u64,
-    /// Other keys changed at the same revision.
+    /// Whether other keys changed at the same revision.
     pub(crate) shared: bool,
 }
 
-/// A session and a sequence number, without the table prefix.
+/// Returns the row key of a session's reply, without the table prefix.
 pub(crate) fn session_key(session: u64, sequence: u64) -> [u8; 16] {
     ((u128::from(session) << 64) | u128::from(sequence)).to_be_bytes()
 }
 
-/// The number at the start of `bytes`.
+/// Reads the big-endian number at the start of `bytes`.
 pub(crate) fn read_number(bytes: &[u8]) -> Result<u64, StoreError> {
     let head = bytes.first_chunk::<8>().ok_or_else(|| StoreError::corrupt("a row key is too short"))?;
     Ok(u64::from_be_bytes(*head))
@@ -156,16 +157,16 @@ pub(crate) struct KeyRow {
     /// Whether the change is a deletion.
     #[prost(bool, tag = "4")]
     pub(crate) deleted: bool,
-    /// As in `command::Value`.
+    /// The content type of a raw value, or `None` for JSON.
     #[prost(string, optional, tag = "5")]
     pub(crate) content_type: Option<String>,
     /// The value; absent if it is stored only in the history row.
     #[prost(bytes = "bytes", optional, tag = "6")]
     pub(crate) value: Option<Bytes>,
-    /// The lease that the key ends with; 0: none.
+    /// The lease that the key is attached to, or 0 for none.
     #[prost(uint64, tag = "7")]
     pub(crate) lease: u64,
-    /// As in [`ChangeAt`].
+    /// Whether other keys changed at the same revision.
     #[prost(bool, tag = "8")]
     pub(crate) shared: bool,
 }
@@ -185,35 +186,35 @@ pub(crate) enum ChangeKind {
 /// A change.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct HistoryRow {
-    /// Its kind.
+    /// The kind of change.
     #[prost(enumeration = "ChangeKind", tag = "1")]
     pub(crate) kind: i32,
     /// The key; empty for a clear.
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) key: Bytes,
-    /// As in [`KeyRow`]. For a clear: the number of keys that existed.
+    /// The revision of the key's creation. For a clear, the number of deleted keys.
     #[prost(uint64, tag = "3")]
     pub(crate) create_revision: u64,
-    /// As in [`KeyRow`].
+    /// The number of changes since the key's creation.
     #[prost(uint64, tag = "4")]
     pub(crate) version: u64,
     /// The revision of the key's previous change, even if that was a deletion or was cleared since. For a clear: the
     /// revision of the previous clear. 0: none. The row of that change may have been compacted away.
     #[prost(uint64, tag = "5")]
     pub(crate) previous: u64,
-    /// As in `command::Value`.
+    /// The content type of a raw value, or `None` for JSON.
     #[prost(string, optional, tag = "6")]
     pub(crate) content_type: Option<String>,
     /// The value.
     #[prost(bytes = "bytes", tag = "7")]
     pub(crate) value: Bytes,
-    /// As in [`KeyRow`].
+    /// The lease that the key is attached to, or 0 for none.
     #[prost(uint64, tag = "8")]
     pub(crate) lease: u64,
     /// Other keys changed at revision [`HistoryRow::previous`] too.
     #[prost(bool, tag = "9")]
     pub(crate) previous_shared: bool,
-    /// As in [`crate::Change`].
+    /// The number of the step that made the change ([`crate::Change::nth`]).
     #[prost(uint32, tag = "10")]
     pub(crate) nth: u32,
 }
@@ -226,7 +227,7 @@ impl KeyRow {
 }
 
 impl HistoryRow {
-    /// The key's previous change; revision 0: none.
+    /// Returns the key's previous change. Its revision is 0 if there is none.
     pub(crate) fn before(&self) -> ChangeAt {
         ChangeAt { revision: self.previous, shared: self.previous_shared }
     }
@@ -238,7 +239,7 @@ pub(crate) struct ReplyRow {
     /// The fingerprint of the request.
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) fingerprint: Bytes,
-    /// The cluster time of the entry that was answered, in milliseconds.
+    /// The cluster time at which the reply was recorded, in milliseconds.
     #[prost(uint64, tag = "2")]
     pub(crate) recorded_ms: u64,
     /// The reply; absent if it has its own row.
@@ -249,21 +250,21 @@ pub(crate) struct ReplyRow {
 /// An open session.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct SessionRow {
-    /// The cluster time of its last request, in milliseconds.
+    /// The cluster time of the session's last request, in milliseconds.
     #[prost(uint64, tag = "1")]
     pub(crate) used_ms: u64,
     /// The highest `lowest_unfinished` so far.
     #[prost(uint64, tag = "2")]
     pub(crate) lowest_unfinished: u64,
-    /// The name that opened it; empty: none.
+    /// The name of the caller that opened the session, or empty if it was anonymous.
     #[prost(string, tag = "3")]
     pub(crate) owner: String,
 }
 
-/// The position in the log that the rows correspond to, and other data about all of them.
+/// The log position that all rows correspond to, and the progress of the sweep.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct MetaRow {
-    /// [`FORMAT`].
+    /// The [`FORMAT`] of the build that wrote the rows.
     #[prost(uint32, tag = "1")]
     pub(crate) format: u32,
     /// The last entry that the rows include.
@@ -281,7 +282,7 @@ pub(crate) struct MetaRow {
     /// The oldest readable revision.
     #[prost(uint64, tag = "6")]
     pub(crate) compacted: u64,
-    /// The revision of the last clear. Older rows are dead.
+    /// The revision of the last clear, which hides all older rows.
     #[prost(uint64, tag = "7")]
     pub(crate) last_clear: u64,
     /// The feature level.
@@ -293,10 +294,10 @@ pub(crate) struct MetaRow {
     /// The revision up to which history has been swept.
     #[prost(uint64, tag = "10")]
     pub(crate) swept: u64,
-    /// The rows killed by this clear, and by earlier ones, have been removed.
+    /// The rows hidden by this clear, and by earlier ones, have been removed.
     #[prost(uint64, tag = "11")]
     pub(crate) clear_swept: u64,
-    /// The clear whose dead rows are being removed; 0: none.
+    /// The clear that is being swept, or 0 for none.
     #[prost(uint64, tag = "12")]
     pub(crate) clear_target: u64,
     /// The next key row to check.
@@ -305,7 +306,7 @@ pub(crate) struct MetaRow {
     /// The last entry that changed roles or tokens.
     #[prost(uint64, tag = "14")]
     pub(crate) access: u64,
-    /// Until when compaction by count is left to a client, in milliseconds.
+    /// The cluster time in milliseconds until which compaction by revision count is left to a client.
     #[prost(uint64, tag = "15")]
     pub(crate) client_compacts_until_ms: u64,
 }

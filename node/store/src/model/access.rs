@@ -1,4 +1,4 @@
-//! Who may do what, by trying every rule for every key.
+//! The model of authorization, which tries every rule for every key.
 
 use std::collections::BTreeMap;
 
@@ -13,22 +13,22 @@ use crate::command::{
 };
 use crate::level::EFFECTS_LEVEL;
 
-/// A token.
+/// An access token.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ModelToken {
-    /// Whose it is.
+    /// The name that the token authenticates.
     pub name: String,
-    /// When it ends; 0: never.
+    /// The expiry time in milliseconds of cluster time, or 0 if the token does not expire.
     pub ends_ms: u64,
     /// The index of the entry that added it; 0: unknown.
     pub added_at: u64,
 }
 
-/// A right, and the range for which it is needed; without a range, some key is enough.
+/// A permission and the range on which it is required. Without a range, any key is enough.
 type Need = (Can, Option<(Bytes, Option<Bytes>)>);
 
-/// The roles that always exist.
-pub(super) fn first_roles() -> BTreeMap<String, Role> {
+/// Returns the built-in roles.
+pub(super) fn built_in_roles() -> BTreeMap<String, Role> {
     let all = Rule { prefix: String::new(), can: vec![Can::Admin as i32] };
     [ANONYMOUS, ADMIN]
         .map(|name| (name.to_owned(), Role { allow: vec![all.clone()], members: Vec::new() }))
@@ -36,8 +36,8 @@ pub(super) fn first_roles() -> BTreeMap<String, Role> {
 }
 
 impl Model {
-    /// The first right that the caller of a command lacks.
-    pub(super) fn lacks(&self, command: &Command) -> Option<Forbidden> {
+    /// Returns the first permission that the caller of a command lacks.
+    pub(super) fn missing_permission(&self, command: &Command) -> Option<Forbidden> {
         let operation = command.operation.as_ref()?;
         let mut name = ANONYMOUS;
         if let Some(caller) = &command.caller {
@@ -77,49 +77,50 @@ impl Model {
     }
 
     /// Returns the first permission that the caller lacks on the keys and locks that would end with a lease or lock.
-    pub(super) fn lacks_for_effects(&self, command: &Command) -> Option<Forbidden> {
-        let by = command.caller.as_ref().map_or("", |caller| &caller.name);
+    pub(super) fn missing_for_effects(&self, command: &Command) -> Option<Forbidden> {
+        let caller_name = command.caller.as_ref().map_or("", |caller| &caller.name);
         let name = command.caller.as_ref().map_or(ANONYMOUS, |caller| self.authenticated(caller));
         let keys_of = |lease: u64| {
             let attached = self.leases.get(&lease).into_iter().flat_map(|lease| &lease.keys);
             attached.filter(|(_, revision)| **revision > self.cleared).map(|(key, _)| (Can::Write, key))
         };
         let locks_of = |lease: u64, owner: &str| {
-            let is_foreign = owner.is_empty() || owner != by;
+            let is_foreign = owner.is_empty() || owner != caller_name;
             let mut locks = BTreeMap::new();
             for (lock, queue) in &self.locks {
-                let places = queue.iter().filter(|(_, place)| is_foreign && place.lease == lease);
-                locks.extend(places.map(|(token, _)| (*token, (Can::Lock, lock))));
+                let requests = queue.iter().filter(|(_, request)| is_foreign && request.lease == lease);
+                locks.extend(requests.map(|(token, _)| (*token, (Can::Lock, lock))));
             }
             locks.into_values()
         };
         let needs: Vec<(Can, &Bytes)> = match command.operation.as_ref().filter(|_| self.checks_effects())? {
             Operation::RevokeLease(revoke) => {
                 let owner = &self.leases.get(&revoke.lease).filter(|lease| !lease.ended)?.owner;
-                if (!owner.is_empty() && owner == by) || self.is_admin(by) {
+                if (!owner.is_empty() && owner == caller_name) || self.is_admin(caller_name) {
                     keys_of(revoke.lease).chain(locks_of(revoke.lease, owner)).collect()
                 } else {
                     locks_of(revoke.lease, owner).filter(|_| owner.is_empty()).collect()
                 }
             }
             Operation::ReleaseLock(release) => {
-                let place = self.locks.get(&release.name)?.get(&release.token).filter(|place| place.held)?;
-                if place.lease == release.token {
-                    keys_of(place.lease).chain(locks_of(place.lease, &place.owner)).collect()
+                let request =
+                    self.locks.get(&release.name)?.get(&release.token).filter(|request| request.held)?;
+                if request.lease == release.token {
+                    keys_of(request.lease).chain(locks_of(request.lease, &request.owner)).collect()
                 } else {
-                    keys_of(place.lease).filter(|(_, key)| **key == place.key).collect()
+                    keys_of(request.lease).filter(|(_, key)| **key == request.key).collect()
                 }
             }
             _ => return None,
         };
-        let (can, key) = needs.into_iter().find(|(can, key)| !self.may_with_one(name, *can, key))?;
-        if !self.may_with_one(name, Can::Read, key) {
+        let (can, key) = needs.into_iter().find(|(can, key)| !self.may_access_key(name, *can, key))?;
+        if !self.may_access_key(name, Can::Read, key) {
             return Some(Forbidden::undisclosed(can));
         }
         Some(Forbidden { can: can as i32, start: key.clone(), end: Some([key, &b"\0"[..]].concat().into()) })
     }
 
-    /// The prefixes with which a name can do something.
+    /// Returns the prefixes on which a name has a permission.
     fn prefixes(&self, name: &str, can: Can) -> Vec<&[u8]> {
         let is_member = |role: &Role| role.members.iter().any(|member| member == name);
         let roles = self.roles.iter().filter(|(role, content)| *role == ANONYMOUS || is_member(content));
@@ -133,21 +134,21 @@ impl Model {
         matches!(name, "root" | "local") || self.prefixes(name, Can::Admin).contains(&&b""[..])
     }
 
-    pub(super) fn may_with_one(&self, name: &str, can: Can, key: &Bytes) -> bool {
+    pub(super) fn may_access_key(&self, name: &str, can: Can, key: &Bytes) -> bool {
         self.may(name, can, &Some((key.clone(), Some([key, &b"\0"[..]].concat().into()))))
     }
 
-    /// Whether whoever waits for a lock may still have it.
-    pub(super) fn may_hold(&self, name: &Bytes, index: u64, place: &ModelPlace) -> bool {
-        let mut valid = self.tokens.iter().filter(|(_, token)| self.is_valid(token, &place.owner));
+    /// Returns whether a waiter is still authorized to hold the lock.
+    pub(super) fn may_hold(&self, name: &Bytes, index: u64, request: &ModelPlace) -> bool {
+        let mut valid = self.tokens.iter().filter(|(_, token)| self.is_valid(token, &request.owner));
         let has_token = valid.any(|(id, token)| {
-            *id == place.token_id || (place.token_id.is_empty() && token.added_at < index)
+            *id == request.token_id || (request.token_id.is_empty() && token.added_at < index)
         });
-        let needs_none =
-            matches!(&place.owner[..], "root" | "local") || place.owner.starts_with("kubernetes:");
-        let who = if has_token || needs_none { &place.owner } else { ANONYMOUS };
-        self.may_with_one(who, Can::Lock, name)
-            && (place.key.is_empty() || self.may_with_one(who, Can::Write, &place.key))
+        let needs_no_token =
+            matches!(&request.owner[..], "root" | "local") || request.owner.starts_with("kubernetes:");
+        let principal = if has_token || needs_no_token { &request.owner } else { ANONYMOUS };
+        self.may_access_key(principal, Can::Lock, name)
+            && (request.key.is_empty() || self.may_access_key(principal, Can::Write, &request.key))
     }
 
     fn may(&self, name: &str, can: Can, range: &Option<(Bytes, Option<Bytes>)>) -> bool {
@@ -184,7 +185,7 @@ impl Model {
                     (ANONYMOUS, None) => Some(Role::default()),
                     (ADMIN, role) => Some(Role {
                         members: role.unwrap_or_default().members,
-                        ..first_roles()[ADMIN].clone()
+                        ..built_in_roles()[ADMIN].clone()
                     }),
                     (_, role) => role,
                 };
@@ -234,9 +235,9 @@ fn needs(operation: &Operation) -> Vec<Need> {
         Operation::OpenSession(_) | Operation::KeepLease(_) | Operation::RevokeLease(_) => {
             vec![(Can::Anything, None)]
         }
-        Operation::AcquireLock(asked) => {
-            let mut needs = vec![one(Can::Lock, &asked.name)];
-            needs.extend((!asked.key.is_empty()).then(|| one(Can::Write, &asked.key)));
+        Operation::AcquireLock(acquire) => {
+            let mut needs = vec![one(Can::Lock, &acquire.name)];
+            needs.extend((!acquire.key.is_empty()).then(|| one(Can::Write, &acquire.key)));
             needs
         }
         Operation::ReleaseLock(release) => vec![one(Can::Lock, &release.name)],

@@ -1,5 +1,4 @@
-//! Operations that change several keys at once (transactions, range deletions, ends of leases), and leases and locks
-//! themselves.
+//! The model of leases, locks, and operations that change several keys at one revision.
 
 use std::collections::BTreeMap;
 
@@ -11,54 +10,54 @@ use crate::command::{
     LockReleased, NoLease, Operation, RangeDeleted, TXN_RESULT_BYTES_MAX, Txn, TxnDone, TxnGot, TxnItem,
     TxnItems, TxnOpKind, TxnRefused, TxnResultKind, TxnTest, Unfit, Value,
 };
-use crate::store::txn::{results, value_holds};
+use crate::store::txn::{results, value_matches};
 
 /// A lease.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ModelLease {
-    /// Its duration, in milliseconds of cluster time.
+    /// The time to live, in milliseconds of cluster time.
     pub ttl_ms: u64,
-    /// When it is due, in milliseconds of cluster time.
+    /// The expiry time, in milliseconds of cluster time.
     pub deadline_ms: u64,
-    /// It ends with its last key.
+    /// Whether the lease is removed with its last key.
     pub of_key: bool,
-    /// It has ended, but some keys are left.
+    /// Whether the lease has expired or been revoked, but still has keys.
     pub ended: bool,
-    /// The name that it belongs to; empty: none yet.
+    /// The name of the owner, or empty if the lease has no owner yet.
     pub owner: String,
-    /// The keys with the revisions at which they were attached. A later clear makes an attachment void.
+    /// The keys with the revisions at which they were attached. A later clear makes an attachment stale.
     pub keys: BTreeMap<Bytes, u64>,
 }
 
-/// A place in a lock's queue.
+/// A request in a lock's queue.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ModelPlace {
-    /// The lease that it ends with.
+    /// The lease that the request is attached to.
     pub lease: u64,
-    /// The duration of that lease.
+    /// The time to live of that lease.
     pub ttl_ms: u64,
-    /// When it leaves the queue.
+    /// The time at which a waiting request times out.
     pub wait_until_ms: u64,
-    /// The key that shows the holder.
+    /// The holder key.
     pub key: Bytes,
-    /// The value of that key.
+    /// The value of the holder key.
     pub value: Bytes,
-    /// It is first in the queue, and holds the lock.
+    /// Whether the request holds the lock.
     pub held: bool,
-    /// The name that asked for it.
+    /// The name of the caller.
     pub owner: String,
     /// The ID of the access token that the owner presented; empty: unknown.
     pub token_id: String,
 }
 
-/// The new value, content type and lease of a key; `None`: it is deleted.
-pub(super) type New = Option<(Bytes, Option<String>, u64)>;
+/// The new value, content type and lease of a key, or `None` for a deletion.
+pub(super) type Write = Option<(Bytes, Option<String>, u64)>;
 
 impl Model {
-    pub(super) fn operate_several(&mut self, index: u64, operation: &Operation, by: &str) -> Answer {
+    pub(super) fn operate_batch(&mut self, index: u64, operation: &Operation, caller_name: &str) -> Answer {
         match operation {
-            Operation::Txn(txn) => self.txn(txn, by),
-            Operation::Steps(steps) => self.steps(steps, by),
+            Operation::Txn(txn) => self.txn(txn, caller_name),
+            Operation::Steps(steps) => self.steps(steps, caller_name),
             Operation::DeleteRange(range) => {
                 let in_range = |key: &&Bytes| range.end.as_ref().is_none_or(|end| *key < end);
                 let keys: Vec<Bytes> = self
@@ -69,8 +68,8 @@ impl Model {
                     .cloned()
                     .collect();
                 let next = keys.get(range.limit as usize).cloned();
-                let news = keys.into_iter().take(range.limit as usize).map(|key| (key, None)).collect();
-                let deleted = self.write(news).len() as u64;
+                let writes = keys.into_iter().take(range.limit as usize).map(|key| (key, None)).collect();
+                let deleted = self.write(writes).len() as u64;
                 Answer::RangeDeleted(RangeDeleted { deleted, next, revision: self.revision })
             }
             Operation::GrantLease(grant) => {
@@ -78,17 +77,17 @@ impl Model {
                 if self.leases.contains_key(&lease) {
                     return Answer::Refused(Unfit::LeaseExists.into());
                 }
-                match self.begin_lease(lease, grant.ttl_ms, false, by) {
+                match self.begin_lease(lease, grant.ttl_ms, false, caller_name) {
                     Ok(()) => Answer::LeaseLasts(LeaseLasts { lease, ttl_ms: grant.ttl_ms }),
-                    Err(limit) => met(limit),
+                    Err(limit) => limit_reached(limit),
                 }
             }
             Operation::KeepLease(keep) => {
-                let (now_ms, is_owned) = (self.time_ms, self.may_use(keep.lease, by));
+                let (now_ms, is_owned) = (self.time_ms, self.may_use(keep.lease, caller_name));
                 match self.leases.get_mut(&keep.lease).filter(|lease| is_owned && !lease.ended) {
                     Some(lease) => {
                         if lease.owner.is_empty() {
-                            lease.owner = by.to_owned();
+                            lease.owner = caller_name.to_owned();
                         }
                         lease.deadline_ms = now_ms + lease.ttl_ms;
                         Answer::LeaseLasts(LeaseLasts { lease: keep.lease, ttl_ms: lease.ttl_ms })
@@ -97,77 +96,78 @@ impl Model {
                 }
             }
             Operation::RevokeLease(revoke) => {
-                if !self.lives(revoke.lease) || !self.may_use(revoke.lease, by) {
+                if !self.is_active(revoke.lease) || !self.may_use(revoke.lease, caller_name) {
                     return no_lease(revoke.lease, "");
                 }
-                let mut news = BTreeMap::new();
-                self.end_lease(revoke.lease, &mut (revoke.keys_max as usize), &mut news);
-                let deleted = self.write(news).len() as u64;
+                let mut writes = BTreeMap::new();
+                self.end_lease(revoke.lease, &mut (revoke.keys_max as usize), &mut writes);
+                let deleted = self.write(writes).len() as u64;
                 Answer::LeaseEnded(LeaseEnded { lease: revoke.lease, deleted, revision: self.revision })
             }
             Operation::Expire(expire) => {
-                let (mut news, mut room, mut ended) = (BTreeMap::new(), expire.limit as usize, 0);
+                let (mut writes, mut key_budget, mut ended) = (BTreeMap::new(), expire.limit as usize, 0);
                 while ended < u64::from(expire.limit) {
                     match self.first_due() {
                         None => break,
-                        Some((is_wait, number)) if is_wait => self.leave_queue(number, &mut news),
+                        Some((is_wait, number)) if is_wait => self.leave_queue(number, &mut writes),
                         Some((_, lease)) => {
-                            if !self.end_lease(lease, &mut room, &mut news) {
+                            if !self.end_lease(lease, &mut key_budget, &mut writes) {
                                 break;
                             }
                         }
                     }
                     ended += 1;
                 }
-                let deleted = self.write(news).len() as u64;
+                let deleted = self.write(writes).len() as u64;
                 Answer::Expired(Expired { ended, deleted, revision: self.revision })
             }
-            Operation::AcquireLock(asked) => self.acquire(index, asked, by),
+            Operation::AcquireLock(acquire) => self.acquire(index, acquire, caller_name),
             Operation::ReleaseLock(release) => {
                 let queue = self.locks.get(&release.name);
                 let released = queue.is_some_and(|queue| queue.contains_key(&release.token));
                 let held = released && self.holder(&release.name) == Some(release.token);
-                let mut news = BTreeMap::new();
+                let mut writes = BTreeMap::new();
                 if released {
-                    self.leave_queue(release.token, &mut news);
+                    self.leave_queue(release.token, &mut writes);
                 }
-                self.write(news);
+                self.write(writes);
                 Answer::LockReleased(LockReleased { released, held, revision: self.revision })
             }
             other => panic!("{other:?} changes one thing"),
         }
     }
 
-    /// The first thing that is due: whether it is a wait, and its number.
+    /// Returns the first item that is due: whether it is a lock request rather than a lease, and its number.
     fn first_due(&self) -> Option<(bool, u64)> {
         let leases = self.leases.iter().map(|(number, lease)| (lease.deadline_ms, false, *number));
         let waits = self.locks.values().flat_map(|queue| queue.iter().skip(1));
-        let waits = waits.map(|(token, place)| (place.wait_until_ms, true, *token));
+        let waits = waits.map(|(token, request)| (request.wait_until_ms, true, *token));
         let first = leases.chain(waits).min().filter(|(due_ms, ..)| *due_ms <= self.time_ms);
         first.map(|(_, is_wait, number)| (is_wait, number))
     }
 
-    fn lives(&self, lease: u64) -> bool {
+    fn is_active(&self, lease: u64) -> bool {
         self.leases.get(&lease).is_some_and(|lease| !lease.ended)
     }
 
-    fn may_use(&self, lease: u64, by: &str) -> bool {
+    fn may_use(&self, lease: u64, caller_name: &str) -> bool {
         let may_write = |lease: &ModelLease| {
             let mut keys = lease.keys.iter().filter(|(_, attached)| **attached > self.cleared);
-            keys.all(|(key, _)| self.may_with_one(by, Can::Write, key))
+            keys.all(|(key, _)| self.may_access_key(caller_name, Can::Write, key))
         };
-        let is_of = |lease: &ModelLease| match &lease.owner[..] {
+        let is_usable = |lease: &ModelLease| match &lease.owner[..] {
             "" => may_write(lease),
-            owner => owner == by,
+            owner => owner == caller_name,
         };
-        self.leases.get(&lease).is_some_and(|lease| self.is_admin(by) || is_of(lease))
+        self.leases.get(&lease).is_some_and(|lease| self.is_admin(caller_name) || is_usable(lease))
     }
 
-    pub(super) fn usable(&self, lease: u64, by: &str) -> bool {
-        self.leases.get(&lease).is_some_and(|lease| !lease.ended && !lease.of_key) && self.may_use(lease, by)
+    pub(super) fn usable(&self, lease: u64, caller_name: &str) -> bool {
+        self.leases.get(&lease).is_some_and(|lease| !lease.ended && !lease.of_key)
+            && self.may_use(lease, caller_name)
     }
 
-    pub(super) fn room_for_keys(&self, more: usize) -> Result<(), Limit> {
+    pub(super) fn check_key_limit(&self, more: usize) -> Result<(), Limit> {
         let keys: usize = self.leases.values().map(|lease| lease.keys.len()).sum();
         if keys + more <= self.config.leased_key_limit { Ok(()) } else { Err(Limit::LeasedKeys) }
     }
@@ -177,40 +177,41 @@ impl Model {
         number: u64,
         ttl_ms: u64,
         of_key: bool,
-        by: &str,
+        caller_name: &str,
     ) -> Result<(), Limit> {
         if self.leases.len() >= self.config.lease_limit {
             return Err(Limit::Leases);
         }
-        self.start_lease(number, ttl_ms, of_key, by);
+        self.start_lease(number, ttl_ms, of_key, caller_name);
         Ok(())
     }
 
-    fn start_lease(&mut self, number: u64, ttl_ms: u64, of_key: bool, by: &str) {
+    fn start_lease(&mut self, number: u64, ttl_ms: u64, of_key: bool, caller_name: &str) {
         let deadline_ms = self.time_ms + ttl_ms;
-        let (keys, owner) = (BTreeMap::new(), by.to_owned());
+        let (keys, owner) = (BTreeMap::new(), caller_name.to_owned());
         let lease = ModelLease { ttl_ms, deadline_ms, of_key, ended: false, owner, keys };
         self.leases.insert(number, lease);
     }
 
-    /// The lease for a PUT, or the reason for refusing it.
+    /// Returns the lease for a put, or the reply that rejects the put.
     pub(super) fn lease_for_put(
         &mut self,
         index: u64,
-        (lease, ttl_ms): (u64, u64),
-        by: &str,
+        lease: u64,
+        ttl_ms: u64,
+        caller_name: &str,
     ) -> Result<u64, Answer> {
         if lease == 0 && ttl_ms == 0 {
             return Ok(0);
         }
-        self.room_for_keys(1).map_err(met)?;
+        self.check_key_limit(1).map_err(limit_reached)?;
         if ttl_ms != 0 {
-            return self.begin_lease(index, ttl_ms, true, by).map(|()| index).map_err(met);
+            return self.begin_lease(index, ttl_ms, true, caller_name).map(|()| index).map_err(limit_reached);
         }
-        if self.usable(lease, by) { Ok(lease) } else { Err(no_lease(lease, "")) }
+        if self.usable(lease, caller_name) { Ok(lease) } else { Err(no_lease(lease, "")) }
     }
 
-    /// The key has changed: attaches it to this lease (0: none) and detaches it from any other.
+    /// Attaches a changed key to a lease (0 for none), and detaches it from any other.
     pub(super) fn attach(&mut self, key: &Bytes, lease: u64) {
         let holder =
             self.leases.iter().find(|(_, lease)| lease.keys.contains_key(key)).map(|(number, _)| *number);
@@ -223,7 +224,7 @@ impl Model {
                     && !old.ended
                     && old.keys.values().all(|attached| *attached <= cleared)
             });
-            if of_old == Some(true) && self.places().all(|(_, place)| place.lease != old) {
+            if of_old == Some(true) && self.requests().all(|(_, request)| request.lease != old) {
                 self.leases.remove(&old);
             }
         }
@@ -233,64 +234,69 @@ impl Model {
     }
 
     /// Writes everything at one revision. Returns the keys that existed and were deleted.
-    pub(super) fn write(&mut self, news: BTreeMap<Bytes, New>) -> Vec<Bytes> {
-        let mut news: Vec<(Bytes, New)> =
-            news.into_iter().filter(|(key, new)| new.is_some() || self.keys.contains_key(key)).collect();
-        news.sort_by_key(|(_, new)| !matches!(new, Some((_, _, lease)) if *lease != 0));
-        self.revision += u64::from(!news.is_empty());
-        let mut gone = Vec::new();
-        for (key, new) in news {
+    pub(super) fn write(&mut self, writes: BTreeMap<Bytes, Write>) -> Vec<Bytes> {
+        let mut writes: Vec<(Bytes, Write)> =
+            writes.into_iter().filter(|(key, new)| new.is_some() || self.keys.contains_key(key)).collect();
+        writes.sort_by_key(|(_, new)| !matches!(new, Some((_, _, lease)) if *lease != 0));
+        self.revision += u64::from(!writes.is_empty());
+        let mut deleted = Vec::new();
+        for (key, new) in writes {
             match new {
                 Some((value, content_type, lease)) => self.set(&key, value, content_type, lease),
                 None => {
                     self.unset(&key);
-                    gone.push(key);
+                    deleted.push(key);
                 }
             }
         }
-        gone
+        deleted
     }
 
-    /// Ends a lease as far as `room` allows. Returns whether it is gone completely.
-    fn end_lease(&mut self, number: u64, room: &mut usize, news: &mut BTreeMap<Bytes, New>) -> bool {
+    /// Ends a lease and deletes up to `key_budget` of its keys. Returns whether no keys are left.
+    fn end_lease(
+        &mut self,
+        number: u64,
+        key_budget: &mut usize,
+        writes: &mut BTreeMap<Bytes, Write>,
+    ) -> bool {
         let Some(lease) = self.leases.get_mut(&number) else { return true };
-        let is_whole = lease.keys.len() <= *room;
-        let going: Vec<(Bytes, u64)> =
-            lease.keys.iter().take(*room).map(|(key, at)| (key.clone(), *at)).collect();
-        *room -= going.len();
-        for (key, attached) in going {
-            let goes_on = matches!(news.get(&key), Some(Some((_, _, next))) if *next != number);
-            if attached > self.cleared && !goes_on {
-                news.insert(key, None);
+        let is_complete = lease.keys.len() <= *key_budget;
+        let selected: Vec<(Bytes, u64)> =
+            lease.keys.iter().take(*key_budget).map(|(key, at)| (key.clone(), *at)).collect();
+        *key_budget -= selected.len();
+        for (key, attached) in selected {
+            let is_reattached = matches!(writes.get(&key), Some(Some((_, _, next))) if *next != number);
+            if attached > self.cleared && !is_reattached {
+                writes.insert(key, None);
             } else if attached <= self.cleared {
                 lease.keys.remove(&key);
             }
         }
         lease.ended = true;
         lease.deadline_ms = 0;
-        if is_whole {
+        if is_complete {
             self.leases.remove(&number);
         }
-        self.leave_queues(number, news);
-        is_whole
+        self.leave_queues(number, writes);
+        is_complete
     }
 
-    /// Removes all places that end with a lease from their queues, waiting ones first.
-    fn leave_queues(&mut self, lease: u64, news: &mut BTreeMap<Bytes, New>) {
-        let mut places: Vec<(bool, u64)> = self
-            .places()
-            .filter(|(_, place)| place.lease == lease)
-            .map(|(token, place)| (place.held, token))
+    /// Removes all lock requests of a lease from their queues, waiting ones first.
+    fn leave_queues(&mut self, lease: u64, writes: &mut BTreeMap<Bytes, Write>) {
+        let mut requests: Vec<(bool, u64)> = self
+            .requests()
+            .filter(|(_, request)| request.lease == lease)
+            .map(|(token, request)| (request.held, token))
             .collect();
-        places.sort_unstable();
-        for (_, token) in places {
-            self.leave_queue(token, news);
+        requests.sort_unstable();
+        for (_, token) in requests {
+            self.leave_queue(token, writes);
         }
     }
 
-    /// All places, in order of their tokens.
-    fn places(&self) -> impl Iterator<Item = (u64, ModelPlace)> + use<> {
-        let all = self.locks.values().flatten().map(|(token, place)| (*token, place.clone()));
+    /// Returns all lock requests in token order.
+    fn requests(&self) -> impl Iterator<Item = (u64, ModelPlace)> + use<> {
+        let all = self.locks.values().flatten().map(|(token, request)| (*token, request.clone()));
         all.collect::<BTreeMap<_, _>>().into_iter()
     }
 
@@ -298,32 +304,32 @@ impl Model {
         self.locks.get(name)?.keys().next().copied()
     }
 
-    fn acquire(&mut self, index: u64, asked: &AcquireLock, by: &str) -> Answer {
-        let ttl_ms = match asked.lease {
-            0 => asked.ttl_ms,
-            lease if self.usable(lease, by) => self.leases[&lease].ttl_ms,
+    fn acquire(&mut self, index: u64, acquire: &AcquireLock, caller_name: &str) -> Answer {
+        let ttl_ms = match acquire.lease {
+            0 => acquire.ttl_ms,
+            lease if self.usable(lease, caller_name) => self.leases[&lease].ttl_ms,
             lease => return no_lease(lease, ""),
         };
-        let queue = self.locks.get(&asked.name);
+        let queue = self.locks.get(&acquire.name);
         let ahead = queue.map_or(0, BTreeMap::len) as u64;
-        if let (0, Some(token)) = (asked.wait_ms, self.holder(&asked.name)) {
+        if let (0, Some(token)) = (acquire.wait_ms, self.holder(&acquire.name)) {
             return Answer::LockBusy(LockBusy { token });
         }
-        let asked_bytes = asked.name.len() + asked.key.len() + asked.value.len();
+        let request_bytes = acquire.name.len() + acquire.key.len() + acquire.value.len();
         let bytes = |(name, queue): (&Bytes, &BTreeMap<u64, ModelPlace>)| {
-            queue.values().map(|place| name.len() + place.key.len() + place.value.len()).sum::<usize>()
+            queue.values().map(|request| name.len() + request.key.len() + request.value.len()).sum::<usize>()
         };
         let bytes: usize = self.locks.iter().map(bytes).sum();
-        if self.places().count() >= self.config.lock_limit
-            || bytes + asked_bytes > self.config.lock_bytes_limit
+        if self.requests().count() >= self.config.lock_limit
+            || bytes + request_bytes > self.config.lock_bytes_limit
         {
-            return met(Limit::Locks);
+            return limit_reached(Limit::Locks);
         }
-        let lease = if asked.lease == 0 { index } else { asked.lease };
-        let wait_until_ms = self.time_ms + asked.wait_ms;
-        let (key, value) = (asked.key.clone(), asked.value.clone());
-        let owner = by.to_owned();
-        let place = ModelPlace {
+        let lease = if acquire.lease == 0 { index } else { acquire.lease };
+        let wait_until_ms = self.time_ms + acquire.wait_ms;
+        let (key, value) = (acquire.key.clone(), acquire.value.clone());
+        let owner = caller_name.to_owned();
+        let request = ModelPlace {
             lease,
             ttl_ms,
             wait_until_ms,
@@ -333,70 +339,70 @@ impl Model {
             owner,
             token_id: String::new(),
         };
-        self.locks.entry(asked.name.clone()).or_default().insert(index, place);
-        let mut news = BTreeMap::new();
+        self.locks.entry(acquire.name.clone()).or_default().insert(index, request);
+        let mut writes = BTreeMap::new();
         if ahead == 0 {
-            self.hold(&asked.name, index, &mut news);
+            self.hold(&acquire.name, index, &mut writes);
         }
-        self.write(news);
+        self.write(writes);
         Answer::LockPlace(LockPlace { token: index, lease, ttl_ms, ahead, revision: self.revision })
     }
 
-    fn hold(&mut self, name: &Bytes, token: u64, news: &mut BTreeMap<Bytes, New>) {
-        let Some(place) = self.locks.get_mut(name).and_then(|queue| queue.get_mut(&token)) else { return };
-        place.held = true;
-        let place = place.clone();
-        if place.lease == token {
-            self.start_lease(token, place.ttl_ms, false, &place.owner);
+    fn hold(&mut self, name: &Bytes, token: u64, writes: &mut BTreeMap<Bytes, Write>) {
+        let Some(request) = self.locks.get_mut(name).and_then(|queue| queue.get_mut(&token)) else { return };
+        request.held = true;
+        let request = request.clone();
+        if request.lease == token {
+            self.start_lease(token, request.ttl_ms, false, &request.owner);
         }
-        if !place.key.is_empty() {
-            news.insert(place.key, Some((place.value, None, place.lease)));
+        if !request.key.is_empty() {
+            writes.insert(request.key, Some((request.value, None, request.lease)));
         }
     }
 
-    fn leave_queue(&mut self, token: u64, news: &mut BTreeMap<Bytes, New>) {
+    fn leave_queue(&mut self, token: u64, writes: &mut BTreeMap<Bytes, Write>) {
         let found = self.locks.iter().find(|(_, queue)| queue.contains_key(&token));
         let Some(name) = found.map(|(name, _)| name.clone()) else { return };
         let queue = self.locks.entry(name.clone()).or_default();
-        let Some(place) = queue.remove(&token) else { return };
+        let Some(request) = queue.remove(&token) else { return };
         if queue.is_empty() {
             self.locks.remove(&name);
         }
-        if !place.held {
+        if !request.held {
             return;
         }
-        let is_shown = match news.get(&place.key) {
-            Some(Some((_, _, lease))) => *lease == place.lease,
+        let owns_holder_key = match writes.get(&request.key) {
+            Some(Some((_, _, lease))) => *lease == request.lease,
             Some(None) => false,
             None => {
-                let attached = self.leases.get(&place.lease).and_then(|lease| lease.keys.get(&place.key));
+                let attached = self.leases.get(&request.lease).and_then(|lease| lease.keys.get(&request.key));
                 attached.is_some_and(|attached| *attached > self.cleared)
             }
         };
-        if is_shown && !place.key.is_empty() {
-            news.insert(place.key.clone(), None);
+        if owns_holder_key && !request.key.is_empty() {
+            writes.insert(request.key.clone(), None);
         }
-        if place.lease == token && self.lives(token) {
-            let (mut is_empty, goes) = (false, matches!(news.get(&place.key), Some(None)));
+        if request.lease == token && self.is_active(token) {
+            let (mut is_empty, is_deleted) = (false, matches!(writes.get(&request.key), Some(None)));
             if let Some(lease) = self.leases.get_mut(&token) {
-                is_empty = lease.keys.keys().all(|key| *key == place.key);
+                is_empty = lease.keys.keys().all(|key| *key == request.key);
                 lease.ended = true;
                 lease.deadline_ms = 0;
-                if is_empty && !goes {
-                    lease.keys.remove(&place.key);
+                if is_empty && !is_deleted {
+                    lease.keys.remove(&request.key);
                 }
             }
             if is_empty {
                 self.leases.remove(&token);
             }
-            self.leave_queues(token, news);
+            self.leave_queues(token, writes);
         }
-        while let Some((next, place)) = self.locks.get(&name).and_then(|queue| queue.iter().next())
-            && !place.held
+        while let Some((next, request)) = self.locks.get(&name).and_then(|queue| queue.iter().next())
+            && !request.held
         {
-            let (next, may_hold) = (*next, self.may_hold(&name, *next, place));
+            let (next, may_hold) = (*next, self.may_hold(&name, *next, request));
             if may_hold {
-                return self.hold(&name, next, news);
+                return self.hold(&name, next, writes);
             }
             let queue = self.locks.entry(name.clone()).or_default();
             queue.remove(&next);
@@ -406,13 +412,13 @@ impl Model {
         }
     }
 
-    fn txn(&mut self, txn: &Txn, by: &str) -> Answer {
-        if let Err(refused) = txn.check() {
-            return Answer::TxnRefused(refused);
+    fn txn(&mut self, txn: &Txn, caller_name: &str) -> Answer {
+        if let Err(rejected) = txn.check() {
+            return Answer::TxnRefused(rejected);
         }
         let holds = |condition: &crate::command::TxnCondition| match &condition.test {
             Some(TxnTest::Lock(token)) => self.holder(&condition.subject) == Some(*token),
-            Some(test) => value_holds(test, self.keys.get(&condition.subject)),
+            Some(test) => value_matches(test, self.keys.get(&condition.subject)),
             None => false,
         };
         let succeeded = txn.conditions.iter().all(holds);
@@ -426,14 +432,14 @@ impl Model {
                     TxnResultKind::Get(TxnGot { value })
                 }
                 Some(TxnOpKind::Range(range)) => {
-                    let room = (TXN_RESULT_BYTES_MAX + 1).saturating_sub(bytes);
+                    let key_budget = (TXN_RESULT_BYTES_MAX + 1).saturating_sub(bytes);
                     let mut found = TxnItems::default();
                     let mut size = 0;
                     for (key, value) in self.keys.range(range.start.clone()..) {
                         if range.end.as_ref().is_some_and(|end| key >= end) {
                             break;
                         }
-                        if found.items.len() == range.limit.clamp(1, 1000) as usize || size >= room {
+                        if found.items.len() == range.limit.clamp(1, 1000) as usize || size >= key_budget {
                             found.more = true;
                             break;
                         }
@@ -451,36 +457,36 @@ impl Model {
             }
             reads.insert(at, read);
         }
-        let mut news: BTreeMap<Bytes, New> = BTreeMap::new();
+        let mut writes: BTreeMap<Bytes, Write> = BTreeMap::new();
         for (at, op) in ops.iter().enumerate() {
             match &op.kind {
                 Some(TxnOpKind::Put(put)) => {
-                    if put.lease != 0 && !self.usable(put.lease, by) {
+                    if put.lease != 0 && !self.usable(put.lease, caller_name) {
                         return no_lease(put.lease, &format!("/{branch}/{at}/put/lease"));
                     }
                     let new = (put.value.clone(), put.content_type.clone(), put.lease);
-                    news.insert(put.key.clone(), Some(new));
+                    writes.insert(put.key.clone(), Some(new));
                 }
-                Some(TxnOpKind::Delete(key)) => drop(news.insert(key.clone(), None)),
+                Some(TxnOpKind::Delete(key)) => drop(writes.insert(key.clone(), None)),
                 _ => {}
             }
         }
-        let leased = news.values().flatten().filter(|(_, _, lease)| *lease != 0).count();
-        if let Err(limit) = self.room_for_keys(leased) {
-            return met(limit);
+        let leased = writes.values().flatten().filter(|(_, _, lease)| *lease != 0).count();
+        if let Err(limit) = self.check_key_limit(leased) {
+            return limit_reached(limit);
         }
-        let gone = self.write(news);
-        let results = results(ops, reads, |key| gone.contains(key));
+        let deleted = self.write(writes);
+        let results = results(ops, reads, |key| deleted.contains(key));
         Answer::Txn(TxnDone { succeeded, revision: self.revision, results })
     }
 
-    /// The tokens in a lock's queue, in order. The first one holds the lock.
+    /// Returns the tokens in a lock's queue, in order. The first one holds the lock.
     pub fn lock(&self, name: &Bytes) -> Vec<u64> {
         self.locks.get(name).map(|queue| queue.keys().copied().collect()).unwrap_or_default()
     }
 }
 
-pub(super) fn met(limit: Limit) -> Answer {
+pub(super) fn limit_reached(limit: Limit) -> Answer {
     Answer::LimitMet(LimitMet { limit: limit as i32 })
 }
 
@@ -493,7 +499,7 @@ impl Model {
         self.keys.get(key)
     }
 
-    /// Sets a key at the present revision.
+    /// Sets a key at the current revision.
     pub(super) fn set(&mut self, key: &Bytes, value: Bytes, content_type: Option<String>, lease: u64) {
         let current = self.value(key);
         let value = Value {
@@ -504,15 +510,15 @@ impl Model {
             version: current.map_or(1, |value| value.version + 1),
             lease,
         };
-        self.remember(key, Some(value.clone()));
+        self.record_history(key, Some(value.clone()));
         self.keys.insert(key.clone(), value);
         self.attach(key, lease);
     }
 
-    /// Deletes a key at the present revision.
+    /// Deletes a key at the current revision.
     pub(super) fn unset(&mut self, key: &Bytes) {
         self.keys.remove(key);
-        self.remember(key, None);
+        self.record_history(key, None);
         self.attach(key, 0);
     }
 }

@@ -1,7 +1,7 @@
-//! The specification of the store in its simplest form: the oracle for tests and the simulator.
+//! The reference model: an executable specification of the store, used as the oracle by tests and the simulator.
 //!
-//! It uses plain ordered maps, keeps everything in memory, and shares only the commands with the store. It is slow and
-//! obviously correct. If it differs from the store, one of them is wrong.
+//! It keeps everything in plain ordered maps, and favours clarity over speed. It shares only the commands and a few
+//! pure functions with the store. This module needs the `model` feature.
 
 use std::collections::BTreeMap;
 
@@ -20,13 +20,13 @@ mod steps;
 pub use access::ModelToken;
 pub use batch::{ModelLease, ModelPlace};
 
-/// The specification of the store.
+/// The reference model of the store.
 #[derive(Debug, Clone)]
 pub struct Model {
     config: StoreConfig,
     /// The existing keys.
     pub keys: BTreeMap<Bytes, Value>,
-    /// By key and revision: the value from then on; `None`: the key did not exist. Unreadable changes are dropped.
+    /// The history of each key by revision, with `None` for a deletion. Compacted changes are dropped.
     pub past: BTreeMap<Bytes, BTreeMap<u64, Option<Value>>>,
     /// The store's revision.
     pub revision: u64,
@@ -34,7 +34,7 @@ pub struct Model {
     pub cleared: u64,
     /// Leases by number.
     pub leases: BTreeMap<u64, ModelLease>,
-    /// The queues of locks by name and token. The first place holds the lock.
+    /// The queues of locks by name and token. The first request holds the lock.
     pub locks: BTreeMap<Bytes, BTreeMap<u64, ModelPlace>>,
     /// The oldest readable revision.
     pub compacted: u64,
@@ -61,7 +61,7 @@ pub struct Model {
 pub struct Recorded {
     /// The fingerprint of the request.
     pub fingerprint: Bytes,
-    /// When it was recorded, in milliseconds of cluster time.
+    /// The time at which the reply was recorded, in milliseconds of cluster time.
     pub recorded_ms: u64,
     /// The reply.
     pub reply: Reply,
@@ -70,9 +70,9 @@ pub struct Recorded {
 /// An open session.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ModelSession {
-    /// The name that opened it.
+    /// The name of the caller that opened the session.
     pub owner: String,
-    /// When it was last used, in milliseconds of cluster time.
+    /// The time of the last request, in milliseconds of cluster time.
     pub used_ms: u64,
     /// The highest `lowest_unfinished` so far.
     pub lowest_unfinished: u64,
@@ -81,7 +81,7 @@ pub struct ModelSession {
 }
 
 impl Model {
-    /// The state before the first entry.
+    /// Creates the state before the first entry.
     pub fn new(config: StoreConfig) -> Self {
         Self {
             config,
@@ -94,7 +94,7 @@ impl Model {
             compacted: 0,
             time_ms: 0,
             feature_level: 0,
-            roles: access::first_roles(),
+            roles: access::built_in_roles(),
             tokens: BTreeMap::new(),
             access: 0,
             replies: BTreeMap::new(),
@@ -103,7 +103,7 @@ impl Model {
         }
     }
 
-    /// Applies a command with its time stamp.
+    /// Applies a command with its timestamp.
     pub fn apply(&mut self, index: u64, time_ms: u64, command: &Command) -> Reply {
         let now_ms = self.time_ms.max(time_ms);
         self.time_ms = now_ms;
@@ -111,15 +111,16 @@ impl Model {
             let ttl_ms = self.config.reply_ttl_ms;
             self.replies.retain(|_, recorded| recorded.recorded_ms + ttl_ms > now_ms);
             let oldest = self.replies.values().map(|recorded| recorded.recorded_ms).min();
-            self.replies_due_ms = oldest.unwrap_or(now_ms) + ttl_ms; // replies recorded later expire later
+            self.replies_due_ms = oldest.unwrap_or(now_ms) + ttl_ms; // Replies recorded later expire later.
         }
         self.sessions.retain(|_, session| session.used_ms + self.config.session_ttl_ms > now_ms);
 
-        if let Some(missing) = self.lacks(command).or_else(|| self.lacks_for_effects(command)) {
+        if let Some(missing) = self.missing_permission(command).or_else(|| self.missing_for_effects(command))
+        {
             return answer(Answer::Forbidden(missing));
         }
-        let by = command.caller.as_ref().map_or("", |caller| &caller.name);
-        let refused = match &command.request {
+        let caller_name = command.caller.as_ref().map_or("", |caller| &caller.name);
+        let rejected = match &command.request {
             None => None,
             Some(RequestId::Key(id)) => match self.replies.get(&id.key) {
                 Some(recorded) => Some(recorded.answer_to(&id.fingerprint)),
@@ -130,8 +131,9 @@ impl Model {
             },
             Some(RequestId::Session(id)) => {
                 let recorded: usize = self.sessions.values().map(|session| session.replies.len()).sum();
-                let is_of = |session: &&mut ModelSession| session.owner.is_empty() || session.owner == by;
-                match self.sessions.get_mut(&id.session).filter(is_of) {
+                let is_usable =
+                    |session: &&mut ModelSession| session.owner.is_empty() || session.owner == caller_name;
+                match self.sessions.get_mut(&id.session).filter(is_usable) {
                     None => Some(answer(Answer::SessionExpired(Nothing {}))),
                     Some(session) => {
                         let before = session.replies.len();
@@ -153,17 +155,17 @@ impl Model {
                 }
             }
         };
-        if let Some(reply) = refused {
+        if let Some(reply) = rejected {
             return reply;
         }
 
         let Some(operation) = &command.operation else { panic!("a command without an operation") };
-        let reply = answer(self.operate(index, operation, by));
-        // A place that this entry created has the entry's index as its token.
+        let reply = answer(self.operate(index, operation, caller_name));
+        // A lock request that this entry created has the entry's index as its token.
         if let Some(caller) = command.caller.as_ref().filter(|_| self.checks_effects())
-            && let Some(place) = self.locks.values_mut().find_map(|queue| queue.get_mut(&index))
+            && let Some(request) = self.locks.values_mut().find_map(|queue| queue.get_mut(&index))
         {
-            place.token_id.clone_from(&caller.token);
+            request.token_id.clone_from(&caller.token);
         }
         if reply.answer.as_ref().is_some_and(Answer::is_refusal) {
             return reply;
@@ -186,12 +188,12 @@ impl Model {
         reply
     }
 
-    /// The value of a key at a revision, which must not be compacted.
+    /// Returns the value of a key at a revision, which must not be compacted.
     pub fn value_at(&self, key: &[u8], revision: u64) -> Option<&Value> {
         self.past.get(key)?.range(..=revision).next_back()?.1.as_ref()
     }
 
-    /// The changes above a revision, by revision and key. The revision must not be compacted.
+    /// Returns the changes above a revision, by revision and key. The revision must not be compacted.
     pub fn changes_above(&self, after: u64) -> BTreeMap<(u64, Bytes), Option<Value>> {
         let mut changes = BTreeMap::new();
         for (key, past) in &self.past {
@@ -202,22 +204,23 @@ impl Model {
         changes
     }
 
-    fn remember(&mut self, key: &Bytes, value: Option<Value>) {
+    fn record_history(&mut self, key: &Bytes, value: Option<Value>) {
         self.past.entry(key.clone()).or_default().insert(self.revision, value);
     }
 
-    fn operate(&mut self, index: u64, operation: &Operation, by: &str) -> Answer {
+    fn operate(&mut self, index: u64, operation: &Operation, caller_name: &str) -> Answer {
         match operation {
             Operation::Put(put) => {
                 let current = self.keys.get(&put.key).cloned();
-                if let Some(failed) = unmet(&put.condition, current.as_ref()) {
+                if let Some(failed) = failed_precondition(&put.condition, current.as_ref()) {
                     return failed;
                 }
                 let kept = put.keep_lease.then(|| current.as_ref().map_or(0, |value| value.lease));
-                let granted = |model: &mut Model| model.lease_for_put(index, (put.lease, put.ttl_ms), by);
+                let granted =
+                    |model: &mut Model| model.lease_for_put(index, put.lease, put.ttl_ms, caller_name);
                 let lease = match kept.map_or_else(|| granted(self), Ok) {
                     Ok(lease) => lease,
-                    Err(refused) => return refused,
+                    Err(rejected) => return rejected,
                 };
                 self.revision += 1;
                 self.set(&put.key, put.value.clone(), put.content_type.clone(), lease);
@@ -228,7 +231,7 @@ impl Model {
             }
             Operation::Delete(delete) => {
                 let current = self.keys.get(&delete.key).cloned();
-                if let Some(failed) = unmet(&delete.condition, current.as_ref()) {
+                if let Some(failed) = failed_precondition(&delete.condition, current.as_ref()) {
                     return failed;
                 }
                 if current.is_some() {
@@ -248,19 +251,25 @@ impl Model {
                     self.cleared = self.revision;
                 }
                 for key in std::mem::take(&mut self.keys).into_keys() {
-                    self.remember(&key, None);
+                    self.record_history(&key, None);
                 }
                 Answer::Clear(ClearDone { deleted, revision: self.revision })
             }
             Operation::OpenSession(_) => {
-                let has_quota = self.checks_effects() && !self.is_admin(by);
-                let reserved =
-                    self.sessions.values().filter(|session| has_quota && session.owner == by).count();
+                let has_quota = self.checks_effects() && !self.is_admin(caller_name);
+                let reserved = self
+                    .sessions
+                    .values()
+                    .filter(|session| has_quota && session.owner == caller_name)
+                    .count();
                 if self.sessions.len() + reserved >= self.config.session_limit {
                     return Answer::ReplyTableFull(Nothing {});
                 }
-                let session =
-                    ModelSession { owner: by.to_owned(), used_ms: self.time_ms, ..ModelSession::default() };
+                let session = ModelSession {
+                    owner: caller_name.to_owned(),
+                    used_ms: self.time_ms,
+                    ..ModelSession::default()
+                };
                 self.sessions.insert(index, session);
                 Answer::SessionOpened(SessionOpened { session: index })
             }
@@ -280,7 +289,7 @@ impl Model {
             access @ (Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_)) => {
                 self.change_access(index, access)
             }
-            several => self.operate_several(index, several, by),
+            other => self.operate_batch(index, other, caller_name),
         }
     }
 }
@@ -299,7 +308,7 @@ fn answer(answer: Answer) -> Reply {
     Reply { answer: Some(answer), replayed: false }
 }
 
-fn unmet(condition: &Option<Condition>, current: Option<&Value>) -> Option<Answer> {
+fn failed_precondition(condition: &Option<Condition>, current: Option<&Value>) -> Option<Answer> {
     let current_revision = current.map_or(0, |value| value.revision);
     let holds = match condition.as_ref()?.kind.as_ref()? {
         ConditionKind::Revision(revision) => current.is_some() && current_revision == *revision,

@@ -1,44 +1,50 @@
-//! General transactions.
+//! The model of general transactions.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::Model;
-use super::batch::{New, met, no_lease};
+use super::batch::{Write, limit_reached, no_lease};
 use crate::command::{
     Answer, Chosen, Refused, Select, Selected, Span, Step, StepDeleted, StepKind, StepPut, StepPutDone,
     StepResult, StepResultKind, Steps, StepsDone, TXN_RESULT_BYTES_MAX, TxnItem, Unfit, Value,
 };
-use crate::read::steps::{Found, Gather, holds_for};
+use crate::read::steps::{Selection, Selector, compare_key};
 
-/// The keys while steps run, and what they have changed.
-struct Now<'a> {
+/// The state of a running transaction: a copy of all keys, and the writes so far.
+struct Executor<'a> {
     before: &'a Model,
     keys: BTreeMap<Bytes, Value>,
-    news: BTreeMap<Bytes, New>,
+    writes: BTreeMap<Bytes, Write>,
     bytes: usize,
-    by: &'a str,
+    caller_name: &'a str,
 }
 
 impl Model {
-    pub(super) fn steps(&mut self, steps: &Steps, by: &str) -> Answer {
+    pub(super) fn steps(&mut self, steps: &Steps, caller_name: &str) -> Answer {
         self.revision = self.revision.max(steps.revision_min);
-        let mut now = Now { before: self, keys: self.keys.clone(), news: BTreeMap::new(), bytes: 0, by };
-        let results = match now.check(&steps.steps).and_then(|()| now.run(&steps.steps)) {
-            Ok(results) => results,
-            Err(refused) => return refused,
+        let mut executor = Executor {
+            before: self,
+            keys: self.keys.clone(),
+            writes: BTreeMap::new(),
+            bytes: 0,
+            caller_name,
         };
-        let news = now.news;
-        let leased = news.values().flatten().filter(|(_, _, lease)| *lease != 0).count();
-        if let Err(limit) = self.room_for_keys(leased) {
-            return met(limit);
+        let results = match executor.check(&steps.steps).and_then(|()| executor.run(&steps.steps)) {
+            Ok(results) => results,
+            Err(rejected) => return rejected,
+        };
+        let writes = executor.writes;
+        let leased = writes.values().flatten().filter(|(_, _, lease)| *lease != 0).count();
+        if let Err(limit) = self.check_key_limit(leased) {
+            return limit_reached(limit);
         }
-        self.write(news);
+        self.write(writes);
         Answer::Steps(StepsDone { revision: self.revision, results })
     }
 
-    fn taken<'a>(&self, step: &'a Step) -> Option<(bool, &'a [Step])> {
+    fn chosen_branch<'a>(&self, step: &'a Step) -> Option<(bool, &'a [Step])> {
         let Some(StepKind::Choose(choice)) = &step.kind else { return None };
         let held = choice.comparisons.iter().all(|comparison| {
             let given = comparison.given.as_ref().unwrap_or_else(|| panic!("an unknown comparison"));
@@ -51,7 +57,7 @@ impl Model {
             if values.is_empty() {
                 values.push(None);
             }
-            values.into_iter().all(|value| holds_for(comparison.relation(), given, value))
+            values.into_iter().all(|value| compare_key(comparison.relation(), given, value))
         });
         Some((held, if held { &choice.then } else { &choice.otherwise }))
     }
@@ -61,8 +67,8 @@ fn unfit(why: Unfit) -> Answer {
     Answer::Refused(Refused::from(why))
 }
 
-impl Now<'_> {
-    /// Refuses steps that do not fit the state before all of them.
+impl Executor<'_> {
+    /// Validates the chosen steps against the state before the transaction.
     fn check(&self, steps: &[Step]) -> Result<(), Answer> {
         let Model { revision, compacted, keys, .. } = self.before;
         for step in steps {
@@ -79,13 +85,13 @@ impl Now<'_> {
                     if (put.keep_value || put.keep_lease) && !keys.contains_key(&put.key) {
                         return Err(unfit(Unfit::NoKey));
                     }
-                    if put.lease != 0 && !put.keep_lease && !self.before.usable(put.lease, self.by) {
+                    if put.lease != 0 && !put.keep_lease && !self.before.usable(put.lease, self.caller_name) {
                         return Err(no_lease(put.lease, ""));
                     }
                 }
                 _ => {}
             }
-            if let Some((_, steps)) = self.before.taken(step) {
+            if let Some((_, steps)) = self.before.chosen_branch(step) {
                 self.check(steps)?;
             }
         }
@@ -93,7 +99,7 @@ impl Now<'_> {
     }
 
     fn revision(&self) -> u64 {
-        self.before.revision + u64::from(!self.news.is_empty())
+        self.before.revision + u64::from(!self.writes.is_empty())
     }
 
     fn run(&mut self, steps: &[Step]) -> Result<Vec<StepResult>, Answer> {
@@ -103,24 +109,25 @@ impl Now<'_> {
                 Some(StepKind::Read(select)) => StepResultKind::Read(self.read(select)?),
                 Some(StepKind::Put(put)) => StepResultKind::Put(self.put(put)?),
                 Some(StepKind::Delete(delete)) => {
-                    let gone = self.in_span(&delete.span);
-                    let deleted = gone.len() as u64;
+                    let existing = self.in_span(&delete.span);
+                    let deleted = existing.len() as u64;
                     let mut previous = Vec::new();
-                    for (key, value) in gone {
-                        if self.news.contains_key(&key) {
+                    for (key, value) in existing {
+                        if self.writes.contains_key(&key) {
                             return Err(unfit(Unfit::Twice));
                         }
                         self.keys.remove(&key);
-                        self.news.insert(key.clone(), None);
+                        self.writes.insert(key.clone(), None);
                         if delete.want_previous {
-                            self.returns(&key, &value)?;
+                            self.charge_item(&key, &value)?;
                             previous.push(TxnItem { key, value: Some(value) });
                         }
                     }
                     StepResultKind::Delete(StepDeleted { deleted, previous })
                 }
                 _ => {
-                    let (held, steps) = self.before.taken(step).unwrap_or_else(|| panic!("an unknown step"));
+                    let (held, steps) =
+                        self.before.chosen_branch(step).unwrap_or_else(|| panic!("an unknown step"));
                     StepResultKind::Choose(Chosen { held, results: self.run(steps)? })
                 }
             };
@@ -130,7 +137,7 @@ impl Now<'_> {
         Ok(results)
     }
 
-    fn returns(&mut self, key: &[u8], value: &Value) -> Result<(), Answer> {
+    fn charge_item(&mut self, key: &[u8], value: &Value) -> Result<(), Answer> {
         self.bytes += crate::read::steps::item_bytes(key, value);
         if self.bytes > TXN_RESULT_BYTES_MAX { Err(unfit(Unfit::TooLarge)) } else { Ok(()) }
     }
@@ -141,7 +148,7 @@ impl Now<'_> {
     }
 
     fn put(&mut self, put: &StepPut) -> Result<StepPutDone, Answer> {
-        if self.news.contains_key(&put.key) {
+        if self.writes.contains_key(&put.key) {
             return Err(unfit(Unfit::Twice));
         }
         let before = self.keys.get(&put.key).cloned();
@@ -168,10 +175,10 @@ impl Now<'_> {
                 new.lease = before.lease;
             }
         }
-        self.news.insert(put.key.clone(), Some((new.value.clone(), new.content_type.clone(), new.lease)));
+        self.writes.insert(put.key.clone(), Some((new.value.clone(), new.content_type.clone(), new.lease)));
         self.keys.insert(put.key.clone(), new);
         let Some(previous) = before.filter(|_| put.want_previous) else { return Ok(StepPutDone::default()) };
-        self.returns(&put.key, &previous)?;
+        self.charge_item(&put.key, &previous)?;
         Ok(StepPutDone { previous: Some(TxnItem { key: put.key.clone(), value: Some(previous) }) })
     }
 
@@ -184,13 +191,13 @@ impl Now<'_> {
                 keys.filter_map(then).collect()
             }
         };
-        let Found { items: found, count, more } = Gather::new(select).of(found);
+        let Selection { items: found, count, more } = Selector::new(select).of(found);
         let mut items = Vec::new();
         for (key, mut value) in found {
             if select.keys_only {
                 value.value = Bytes::new();
             }
-            self.returns(&key, &value)?;
+            self.charge_item(&key, &value)?;
             items.push(TxnItem { key, value: Some(value) });
         }
         Ok(Selected { items, count, more })

@@ -1,7 +1,8 @@
-//! How many keys ranges have: remembered, because whoever reads a range page by page, or again and again, is told each time, and to count
-//! a million keys takes a second.
+//! A cache of the number of keys in recently read ranges.
 //!
-//! From a count at one revision, that at a later one follows by the changes in between, as long as they are in memory.
+//! Every page of a range read reports the range's total count, and counting a million keys takes a second. A cached
+//! count is advanced to a later revision by replaying the changes in between, as long as they are still in the
+//! overlays.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -9,46 +10,46 @@ use std::sync::{Mutex, PoisonError};
 use bytes::Bytes;
 
 use super::layers::Layers;
-use super::overlay::{Lineage, Ordered, Overlay};
+use super::overlay::{Counters, Ordered, Overlay};
 use crate::command::Span;
 
-/// For how many ranges counts are remembered.
+/// The maximum number of cached counts.
 const RANGES_MAX: usize = 256;
-/// Ranges whose first and last key together are longer are not remembered, in bytes.
+/// A range is not cached if its two bounds together exceed this size.
 const SPAN_BYTES_MAX: usize = 16 << 10;
-/// The most changes that are looked at instead of the keys.
+/// The maximum number of changes to replay. Beyond that, the keys are counted again.
 const CHANGES_MAX: usize = 10_000;
 
-/// Counts of ranges at a revision. Shared by all states of a store.
+/// Cached counts, oldest first. All views of a store share them.
 #[derive(Debug, Default)]
-pub(crate) struct Counts(Mutex<VecDeque<Known>>);
+pub(crate) struct CountCache(Mutex<VecDeque<CachedCount>>);
 
 #[derive(Debug, Clone)]
-struct Known {
+struct CachedCount {
     span: Span,
     revision: u64,
     keys: u64,
 }
 
-impl Counts {
-    /// The number of keys in a range at a revision, if it follows from what is remembered.
+impl CountCache {
+    /// Returns the number of keys in a range at a revision, if it can be derived from a cached count.
     pub(crate) fn get(&self, layers: &Layers, span: &Span, revision: u64) -> Option<u64> {
-        let known = {
+        let cached = {
             let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            let fits = |known: &&Known| known.revision <= revision && known.span == *span;
-            all.iter().filter(fits).max_by_key(|known| known.revision)?.clone()
+            let fits = |cached: &&CachedCount| cached.revision <= revision && cached.span == *span;
+            all.iter().filter(fits).max_by_key(|cached| cached.revision)?.clone()
         };
-        if known.revision == revision {
-            return Some(known.keys);
+        if cached.revision == revision {
+            return Some(cached.keys);
         }
         let overlays = layers.frozen.iter().chain([&layers.active]);
         let first = overlays.clone().find_map(|overlay| overlay.first_revision())?;
-        if first > known.revision + 1 {
+        if first > cached.revision + 1 {
             return None;
         }
-        let (mut keys, mut changes) = (known.keys, 0);
+        let (mut keys, mut changes) = (cached.keys, 0);
         for overlay in overlays {
-            for change in overlay.changes_above(known.revision).take_while(|it| it.revision() <= revision) {
+            for change in overlay.changes_above(cached.revision).take_while(|it| it.revision() <= revision) {
                 changes += 1;
                 if changes > CHANGES_MAX {
                     return None;
@@ -56,7 +57,7 @@ impl Counts {
                 keys = match change {
                     Ordered::Clear(_) => 0,
                     Ordered::Key { key, revision } if span.contains(key) => {
-                        keys.checked_add_signed(created(overlay, key, *revision)?)?
+                        keys.checked_add_signed(count_delta(overlay, key, *revision)?)?
                     }
                     Ordered::Key { .. } => keys,
                 };
@@ -65,29 +66,29 @@ impl Counts {
         Some(keys)
     }
 
-    /// Remembers the number of keys in a range at a revision.
+    /// Caches the number of keys in a range at a revision.
     pub(crate) fn insert(&self, span: Span, revision: u64, keys: u64) {
         if span.start.len() + span.end.as_ref().map_or(0, Bytes::len) > SPAN_BYTES_MAX {
             return;
         }
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|known| known.span != span || known.revision > revision);
+        all.retain(|cached| cached.span != span || cached.revision > revision);
         if all.len() >= RANGES_MAX {
             all.pop_front();
         }
         // Copy the keys, which may be parts of a larger buffer.
         let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         let span = Span { start: own(&span.start), end: span.end.as_ref().map(own) };
-        all.push_back(Known { span, revision, keys });
+        all.push_back(CachedCount { span, revision, keys });
     }
 }
 
-/// By how much a change of a key changes the number of keys. `None`: its row does not say whether the key existed.
-fn created(overlay: &Overlay, key: &Bytes, revision: u64) -> Option<i64> {
+/// Returns the effect of a change on the number of keys, or `None` if its row does not say whether the key existed.
+fn count_delta(overlay: &Overlay, key: &Bytes, revision: u64) -> Option<i64> {
     let (_, row) = overlay.newest(key, revision)?;
-    match row.lineage {
-        _ if row.deleted => Some(-1), // only keys that exist are deleted
-        Lineage::Known { version, .. } => Some(i64::from(version == 1)),
-        Lineage::Under { .. } => None,
+    match row.counters {
+        _ if row.deleted => Some(-1), // Only existing keys are deleted.
+        Counters::Known { version, .. } => Some(i64::from(version == 1)),
+        Counters::Deferred { .. } => None,
     }
 }

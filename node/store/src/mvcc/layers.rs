@@ -1,14 +1,14 @@
-//! Looks up a single key through the layers: active overlay, frozen overlay, row store.
+//! Point lookups through the layers: active overlay, frozen overlay, row store.
 //!
-//! Invariant: any change in the active overlay is newer than all in the frozen one, which are newer than all in the
-//! row store. So the first layer that contains the key has its newest change.
+//! Invariant: every change in the active overlay is newer than all changes in the frozen overlay, and those are newer
+//! than all changes in the row store. So the first layer that contains a key has its newest change.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::overlay::{Lineage, Overlay, OverlayRow};
-use super::row_cache::HotRows;
+use super::overlay::{Counters, Overlay, OverlayRow};
+use super::row_cache::CachedRows;
 use crate::command::Value;
 use crate::error::StoreError;
 use crate::format::durable::Durable;
@@ -23,11 +23,10 @@ pub(crate) struct Layers {
     pub(crate) active: Arc<Overlay>,
     /// The overlay being flushed.
     pub(crate) frozen: Option<Arc<Overlay>>,
-    pub(crate) row_store: Arc<HotRows>,
+    pub(crate) row_store: Arc<CachedRows>,
 }
 
-/// Whether values are wanted. Large values are stored apart from their rows, and the values of many keys would fill the
-/// memory.
+/// Whether a read returns values. Leaving them out saves memory, and a lookup for each large value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Values {
     /// Values are read.
@@ -37,7 +36,7 @@ pub enum Values {
     LeftOut,
 }
 
-/// A change of a key, with its counters computed.
+/// A change of a key, with its `create_revision` and `version` computed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Resolved {
     pub(crate) deleted: bool,
@@ -65,7 +64,7 @@ impl Values {
 }
 
 impl Resolved {
-    /// Whether the key exists after this change and the clear at `last_clear`.
+    /// Returns whether the key exists after this change, given the newest clear.
     pub(crate) fn is_live(&self, last_clear: u64) -> bool {
         !self.deleted && self.revision > last_clear
     }
@@ -88,15 +87,15 @@ impl Resolved {
 }
 
 impl Layers {
-    /// The newest change of `key` at or below `revision`, which must be a revision of the overlays: from the row store, this
-    /// returns the newest change regardless of `revision`.
+    /// Returns the newest change of `key` at or below `revision`, which must not be older than the row store's
+    /// revision. For older revisions, use [`Layers::at`].
     pub(crate) fn newest(
         &self,
         key: &[u8],
         revision: u64,
         values: Values,
     ) -> Result<Option<Resolved>, StoreError> {
-        let flushed = || self.row_store.get_hot(key);
+        let flushed = || self.row_store.get_cached(key);
         if let Some((revision, row)) = self.active.newest(key, revision) {
             return resolve(revision, row, values, || self.newest_frozen_or(key, flushed)).map(Some);
         }
@@ -106,14 +105,14 @@ impl Layers {
         self.newest_flushed(key, values)
     }
 
-    /// The newest flushed change of `key`.
+    /// Returns the newest flushed change of `key`.
     pub(crate) fn newest_flushed(&self, key: &[u8], values: Values) -> Result<Option<Resolved>, StoreError> {
-        let Some(row) = self.row_store.get_hot(key)? else { return Ok(None) };
-        resolve_engine_row(&*self.row_store, key, row, values).map(Some)
+        let Some(row) = self.row_store.get_cached(key)? else { return Ok(None) };
+        resolve_key_row(&*self.row_store, key, row, values).map(Some)
     }
 
-    /// The newest change of `key` at or below `revision`, which must not be compacted. `None` if there is none, or only a
-    /// deletion that has been removed.
+    /// Returns the newest change of `key` at or below `revision`, which must not be compacted. Returns `None` if there
+    /// is no such change, or if it was a tombstone that has been swept.
     pub(crate) fn at(
         &self,
         key: &[u8],
@@ -129,13 +128,14 @@ impl Layers {
         match newest_in_row_store(&*self.row_store, key)? {
             None => Ok(None),
             Some(row) if row.revision <= revision => {
-                resolve_engine_row(&*self.row_store, key, row, values).map(Some)
+                resolve_key_row(&*self.row_store, key, row, values).map(Some)
             }
             Some(row) => change_before(&*self.row_store, key, row.at(), revision, values),
         }
     }
 
-    /// The newest clear at or below `revision`, which must not be compacted; 0: none. `last` is the newest clear of all.
+    /// Returns the newest clear at or below `revision`, or 0 if there is none. `revision` must not be compacted, and
+    /// `last` is the newest clear overall.
     pub(crate) fn clear_at(&self, last: u64, revision: u64) -> Result<u64, StoreError> {
         let mut clear = last;
         while clear > revision {
@@ -157,12 +157,12 @@ impl Layers {
         Ok(clear)
     }
 
-    /// The newest change of `key` beneath the active overlay, possibly without its value.
+    /// Returns the newest change of `key` beneath the active overlay, possibly without its value.
     pub(crate) fn newest_beneath(&self, key: &[u8]) -> Result<Option<KeyRow>, StoreError> {
         self.newest_frozen_or(key, || newest_in_row_store(&*self.row_store, key))
     }
 
-    /// The same, with the key's row in the row store as found by `flushed`.
+    /// Returns the newest change of `key` in the frozen overlay, or else the row that `flushed` looks up.
     fn newest_frozen_or(
         &self,
         key: &[u8],
@@ -187,7 +187,7 @@ impl Layers {
     }
 }
 
-/// The row of a key in the row store, possibly without its value.
+/// Returns the row of a key in the row store, possibly without its value.
 pub(crate) fn newest_in_row_store(
     row_store: &dyn RowSnapshot,
     key: &[u8],
@@ -196,8 +196,8 @@ pub(crate) fn newest_in_row_store(
     row_store.get(&row_key)?.map(|row| rows::decode(&row_key, row)).transpose()
 }
 
-/// Adds the value if it is wanted and stored only in the history row.
-pub(crate) fn resolve_engine_row(
+/// Resolves a key row. Fetches the value from the history table if it is wanted and not stored inline.
+pub(crate) fn resolve_key_row(
     row_store: &dyn RowSnapshot,
     key: &[u8],
     row: KeyRow,
@@ -208,7 +208,7 @@ pub(crate) fn resolve_engine_row(
         Some(value) => value,
         None => match change_row(row_store, row.at(), key)? {
             Some(change) => change.value,
-            // The row store may have dropped the history before this row was removed ([`RowStore::abandon`]).
+            // The row store may drop history before the sweep removes this row (`RowStore::abandon`).
             None if is_being_cleared(row_store, row.revision)? => Bytes::new(),
             None => {
                 return Err(StoreError::corrupt(format!(
@@ -230,13 +230,13 @@ pub(crate) fn resolve_engine_row(
     })
 }
 
-/// Whether everything at this revision was killed by the clear whose dead rows are being removed.
+/// Returns whether this revision is hidden by the clear that is being swept.
 fn is_being_cleared(row_store: &dyn RowSnapshot, revision: u64) -> Result<bool, StoreError> {
     let sweep = Durable::read(row_store.get(META_KEY)?)?.sweep;
     Ok(sweep.clear.is_some_and(|(clear, _)| revision < clear))
 }
 
-/// The history row of a key's change.
+/// Returns the history row of a key's change.
 pub(crate) fn change_row(
     row_store: &dyn RowSnapshot,
     at: ChangeAt,
@@ -246,7 +246,7 @@ pub(crate) fn change_row(
     row_store.get(&row_key)?.map(|row| rows::decode(&row_key, row)).transpose()
 }
 
-/// The history row at a revision with only one change.
+/// Returns the history row at a revision with only one change.
 pub(crate) fn history_row(
     row_store: &dyn RowSnapshot,
     revision: u64,
@@ -255,7 +255,7 @@ pub(crate) fn history_row(
     row_store.get(&row_key)?.map(|row| rows::decode(&row_key, row)).transpose()
 }
 
-/// The newest change of a key at or below `revision`, found by following the chain down from its change at `from`.
+/// Returns the newest change of a key at or below `revision`, by following the key's version chain back from `from`.
 fn change_before(
     row_store: &dyn RowSnapshot,
     key: &[u8],
@@ -273,7 +273,7 @@ fn change_before(
     change_at(row_store, key, from, values)
 }
 
-/// A change of a key; `None` if there is none, or it is compacted.
+/// Returns a change of a key, or `None` if it does not exist or has been swept.
 pub(crate) fn change_at(
     row_store: &dyn RowSnapshot,
     key: &[u8],
@@ -295,16 +295,16 @@ pub(crate) fn change_at(
     }))
 }
 
-/// Computes the counters of a change.
+/// Computes the counters of an overlay row. Calls `beneath` only if they were deferred.
 pub(crate) fn resolve(
     revision: u64,
     row: OverlayRow,
     values: Values,
     beneath: impl FnOnce() -> Result<Option<KeyRow>, StoreError>,
 ) -> Result<Resolved, StoreError> {
-    let (create_revision, version) = match row.lineage {
-        Lineage::Known { create_revision, version } => (create_revision, version),
-        Lineage::Under { .. } => counters(row.lineage, beneath()?.as_ref()),
+    let (create_revision, version) = match row.counters {
+        Counters::Known { create_revision, version } => (create_revision, version),
+        Counters::Deferred { .. } => resolve_counters(row.counters, beneath()?.as_ref()),
     };
     Ok(Resolved {
         deleted: row.deleted,
@@ -318,18 +318,18 @@ pub(crate) fn resolve(
     })
 }
 
-/// The `create_revision` and `version` of a change on top of `beneath`.
-pub(crate) fn counters(lineage: Lineage, beneath: Option<&KeyRow>) -> (u64, u64) {
-    match lineage {
-        Lineage::Known { create_revision, version } => (create_revision, version),
-        Lineage::Under { first, delta, floor, .. } => match beneath {
+/// Returns the `create_revision` and `version` of a change, given the key's row in the layers beneath.
+pub(crate) fn resolve_counters(counters: Counters, beneath: Option<&KeyRow>) -> (u64, u64) {
+    match counters {
+        Counters::Known { create_revision, version } => (create_revision, version),
+        Counters::Deferred { first, delta, floor, .. } => match beneath {
             Some(base) if is_live(base, floor) => (base.create_revision, base.version + delta),
             _ => (first, delta),
         },
     }
 }
 
-/// Whether the key exists after this change and the clear at `last_clear`.
+/// Returns whether the key exists after this change, given the newest clear.
 pub(crate) fn is_live(row: &KeyRow, last_clear: u64) -> bool {
     !row.deleted && row.revision > last_clear
 }

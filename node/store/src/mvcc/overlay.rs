@@ -1,16 +1,17 @@
-//! The overlay: changes that were applied but not yet flushed, in memory and sorted.
+//! The overlay (memtable): a sorted, in-memory table of the changes that have been applied but not flushed.
 //!
-//! One writer inserts, and any number of readers walk it without locks. Rows are never changed or removed. A reader
-//! limits its walk to a revision, and so sees a constant state. The whole overlay is dropped once it has been flushed.
+//! One writer inserts, and any number of readers scan it without locks. Rows are never changed or removed, so a reader
+//! that ignores rows above its revision sees a constant state. The whole overlay is dropped after its flush.
 //!
-//! A plain PUT must not read the row store, so its row may not know what is beneath it ([`Lineage::Under`]). Whoever needs
-//! the counters then computes them, and the flush does so finally. An overlay lies on top of the frozen one, if there is
-//! one, and of the row store. As flushes end, what is beneath an overlay moves, but its content stays the same.
+//! A blind put must not read the row store, so it may defer its counters ([`Counters::Deferred`]). Readers compute them
+//! on demand, and the flush stores them. A flush moves the rows beneath an overlay into the row store, but does not
+//! change their content, so the result is always the same.
 //!
-//! The ordered map has each key once, and leads to a chain of its changes, newest first. So to write a key again needs no walk through
-//! the map, which costs a cache miss per level. The overlay also keeps the order of the changes by revision, for readers of history.
+//! A skip list maps each key to a chain of its changes, newest first. Overwriting a key only extends the chain, and
+//! avoids a skip list search with its cache miss per level. A separate list keeps all changes in revision order for
+//! watches.
 //!
-//! Keys and values are copied into the overlay's own chunks, so that a small value does not keep a large network buffer
+//! Keys and values are copied into the overlay's own arena, so that a small value does not keep a large network buffer
 //! alive, and the overlay's size in bytes is accurate.
 
 use std::borrow::Borrow;
@@ -26,25 +27,25 @@ use crossbeam_skiplist::map::Entry;
 
 use crate::format::rows::ChangeAt;
 
-/// What a row costs in addition to its key and value: the node, its tower, and its places in the index and the order.
+/// The memory overhead of a row: its skip list node and its entries in the index and the revision order.
 pub(crate) const ROW_BYTES: usize = 370;
 
-/// Small keys and values are cut from chunks of this size.
+/// The size of an arena chunk.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Anything at least this large gets its own allocation.
+/// A key or value of at least this size gets its own allocation.
 const LARGE_BYTES: usize = 8 << 10;
 
-/// The newest change of each key in an overlay, for the writer only. The order of this map is never used.
+/// The writer's index of the newest change of each key in an overlay. It is never iterated.
 pub(crate) type NewestIndex = HashMap<Bytes, Newest>;
 
-/// What a plain PUT must know about the previous change.
+/// The parts of a key's newest change that a blind put needs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Newest {
     pub(crate) revision: u64,
     pub(crate) deleted: bool,
     pub(crate) shared: bool,
-    pub(crate) lineage: Lineage,
+    pub(crate) counters: Counters,
     pub(crate) chain: Chain,
 }
 
@@ -55,39 +56,39 @@ impl Newest {
     }
 }
 
-/// Changes by key, newest first, and in order of revision.
+/// Unflushed changes, indexed by key and by revision.
 #[derive(Default)]
 pub(crate) struct Overlay {
     keys: SkipMap<OverlayKey, Chain>,
-    /// By [`Chain`]: the place of its newest link. Set after the link was pushed.
+    /// For each [`Chain`], the position of its newest link. It is updated after the link has been pushed.
     chains: boxcar::Vec<AtomicUsize>,
-    /// Boxed, because the vector doubles its room.
+    /// The links of all chains. Boxed, because the vector doubles its capacity.
     links: boxcar::Vec<Box<Link>>,
-    /// The changes in order of revision. Pushed after the row.
+    /// The changes in revision order. An element is pushed after its row.
     order: boxcar::Vec<Ordered>,
 }
 
-/// Names the changes of a key in an overlay.
+/// A handle to the version chain of one key.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Chain(usize);
 
 /// A change in its key's chain. The oldest one points to itself.
 struct Link {
     revision: u64,
-    /// How many older ones there are.
+    /// The number of older links.
     depth: usize,
-    /// The place of the next older one.
+    /// The position of the next older link.
     older: usize,
-    /// The place of one further back, so that any revision is found in logarithmic time: after two leaps of equal length comes one
-    /// over both (skew-binary jump pointers).
-    leap: usize,
+    /// The position of an older link, chosen so that any revision is found in logarithmic time. Two jumps of equal
+    /// length are followed by one that spans both (skew-binary jump pointers).
+    jump: usize,
     row: OverlayRow,
 }
 
-/// An element of the order by revision.
+/// An element of the list of changes in revision order.
 #[derive(Debug, Clone)]
 pub(crate) enum Ordered {
-    /// A change of a key. Its row is found by both fields.
+    /// A change of a key. The two fields identify its row.
     Key {
         /// The key.
         key: Bytes,
@@ -99,7 +100,7 @@ pub(crate) enum Ordered {
 }
 
 impl Ordered {
-    /// The revision of the change.
+    /// Returns the revision of the change.
     pub(crate) fn revision(&self) -> u64 {
         match self {
             Ordered::Key { revision, .. } => *revision,
@@ -111,73 +112,73 @@ impl Ordered {
 /// A key in the ordered map.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct OverlayKey {
-    /// See [`head`].
-    head: u128,
+    /// The [`prefix`] of the key.
+    prefix: u128,
     key: Bytes,
 }
 
-/// A deletion of all keys.
+/// A *clear*: the deletion of all keys at one revision.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClearChange {
     pub(crate) revision: u64,
     pub(crate) deleted: u64,
-    /// The revision of the previous clear; 0: none.
+    /// The revision of the previous clear, or 0 if there was none.
     pub(crate) previous: u64,
 }
 
-/// A change.
+/// A put or a deletion.
 #[derive(Debug, Clone)]
 pub(crate) struct OverlayRow {
     /// Whether the key was deleted; otherwise it was set.
     pub(crate) deleted: bool,
-    pub(crate) lineage: Lineage,
-    /// The key's previous change, dead or not; `None`: it is beneath, and not known.
+    pub(crate) counters: Counters,
+    /// The key's previous change, even if it is a deletion. `None` if it is in a lower layer and was not looked up.
     pub(crate) previous: Option<ChangeAt>,
-    /// Other keys changed at the same revision.
+    /// Whether other keys changed at the same revision.
     pub(crate) shared: bool,
-    /// The lease that the key ends with; 0: none.
+    /// The lease that the key is attached to, or 0 for none.
     pub(crate) lease: u64,
-    /// As in [`crate::Change`].
+    /// The number of the step that made the change ([`crate::Change::nth`]).
     pub(crate) nth: u32,
     pub(crate) content_type: Option<String>,
     pub(crate) value: Bytes,
 }
 
-/// `create_revision` and `version`, or what is known about them.
+/// The `create_revision` and `version` of a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Lineage {
-    /// They are known.
+pub(crate) enum Counters {
+    /// The counters were computed when the change was applied.
     Known { create_revision: u64, version: u64 },
-    /// The overlay has all changes of the key since `first`, which were `delta` PUTs, but what is beneath is not known.
-    /// If the key exists beneath (and was not killed by the clear at `floor`), its counters continue. Otherwise the key
-    /// was created at `first`.
-    Under {
+    /// The counters depend on the lower layers. This overlay has `delta` puts to the key, starting at revision `first`.
+    /// If the key exists in a lower layer, above the clear at `floor`, its counters continue. Otherwise, the key was
+    /// created at `first`.
+    Deferred {
         first: u64,
         delta: u64,
         floor: u64,
-        /// This row increased the count of keys, on the guess that the key did not exist.
+        /// Whether this row increased the key count, on the assumption that the key did not exist.
         guessed_new: bool,
     },
 }
 
 impl Overlay {
-    /// Adds a change. Revisions must not decrease. `chain`: what this returned for the key before, if it has a change here.
+    /// Adds a change. Revisions must not decrease. `chain` is the result of the previous call for the same key, if any.
     pub(crate) fn insert(&self, key: Bytes, chain: Option<Chain>, revision: u64, row: OverlayRow) -> Chain {
-        let place = self.links.count();
-        let (depth, older, leap) = chain.map_or((0, place, place), |chain| {
+        let position = self.links.count();
+        let (depth, older, jump) = chain.map_or((0, position, position), |chain| {
             let older = self.chains[chain.0].load(Acquire);
             let first = &self.links[older];
-            let second = &self.links[first.leap];
-            let is_even = first.depth - second.depth == second.depth - self.links[second.leap].depth;
-            (first.depth + 1, older, if is_even { second.leap } else { older })
+            let second = &self.links[first.jump];
+            let is_even = first.depth - second.depth == second.depth - self.links[second.jump].depth;
+            (first.depth + 1, older, if is_even { second.jump } else { older })
         });
-        self.links.push(Box::new(Link { revision, depth, older, leap, row }));
+        self.links.push(Box::new(Link { revision, depth, older, jump, row }));
         let chain = chain.unwrap_or_else(|| {
-            let chain = Chain(self.chains.push(AtomicUsize::new(place)));
-            self.keys.insert(OverlayKey { head: head(&key), key: key.clone() }, chain);
+            let chain = Chain(self.chains.push(AtomicUsize::new(position)));
+            self.keys.insert(OverlayKey { prefix: prefix(&key), key: key.clone() }, chain);
             chain
         });
-        self.chains[chain.0].store(place, Release);
+        self.chains[chain.0].store(position, Release);
         self.order.push(Ordered::Key { key, revision });
         chain
     }
@@ -187,7 +188,7 @@ impl Overlay {
         self.order.push(Ordered::Clear(clear));
     }
 
-    /// The changes above `after`, in order of revision. May include changes made in the meantime.
+    /// Returns the changes above `after` in revision order, possibly including changes that are added concurrently.
     pub(crate) fn changes_above(&self, after: u64) -> impl Iterator<Item = &Ordered> + '_ {
         let (mut low, mut high) = (0, self.order.count());
         while low < high {
@@ -200,12 +201,12 @@ impl Overlay {
         (low..).map_while(|at| self.order.get(at))
     }
 
-    /// The revision of its first change, if it has any.
+    /// Returns the revision of the first change, or `None` if the overlay is empty.
     pub(crate) fn first_revision(&self) -> Option<u64> {
         self.order.get(0).map(Ordered::revision)
     }
 
-    /// The clear at a revision, if it is in this overlay.
+    /// Returns the clear at a revision, if it is in this overlay.
     pub(crate) fn clear_at(&self, revision: u64) -> Option<ClearChange> {
         match self.changes_above(revision.checked_sub(1)?).next()? {
             Ordered::Clear(clear) if clear.revision == revision => Some(*clear),
@@ -213,20 +214,21 @@ impl Overlay {
         }
     }
 
-    /// The newest change of `key` at or below `revision`.
+    /// Returns the newest change of `key` at or below `revision`.
     pub(crate) fn newest(&self, key: &[u8], revision: u64) -> Option<(u64, OverlayRow)> {
-        let link = self.link_at(*self.keys.get::<dyn Probe>(&Place::new(key))?.value(), revision)?;
+        let link = self.link_at(*self.keys.get::<dyn AsKeyRef>(&KeyRef::new(key))?.value(), revision)?;
         Some((link.revision, link.row.clone()))
     }
 
-    /// The keys from `start` to `end` that have a change at or below `revision`, in order.
+    /// Returns the keys from `start` to `end` that have a change at or below `revision`, in order.
     pub(crate) fn keys_at(
         &self,
         start: Bound<&[u8]>,
         end: Bound<Bytes>,
         revision: u64,
     ) -> impl Iterator<Item = Bytes> + use<'_> {
-        let first = self.keys.lower_bound(start.map(Place::new).as_ref().map(|place| place as &dyn Probe));
+        let first =
+            self.keys.lower_bound(start.map(KeyRef::new).as_ref().map(|position| position as &dyn AsKeyRef));
         let within = (Bound::Unbounded, end);
         std::iter::successors(first, Entry::next)
             .take_while(move |entry| within.contains(&entry.key().key))
@@ -234,13 +236,14 @@ impl Overlay {
             .map(|entry| entry.key().key.clone())
     }
 
-    /// The last key before `end` that has a change, at any revision.
+    /// Returns the last key before `end` that has a change, at any revision.
     pub(crate) fn last_before(&self, end: Bound<&[u8]>) -> Option<Bytes> {
-        let last = self.keys.upper_bound(end.map(Place::new).as_ref().map(|place| place as &dyn Probe));
+        let last =
+            self.keys.upper_bound(end.map(KeyRef::new).as_ref().map(|position| position as &dyn AsKeyRef));
         last.map(|entry| entry.key().key.clone())
     }
 
-    /// All keys in order, each with its changes, newest first.
+    /// Returns all keys in order, each with its changes, newest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Bytes, impl Iterator<Item = (u64, &OverlayRow)>)> {
         self.keys.iter().map(|entry| {
             let links =
@@ -249,12 +252,12 @@ impl Overlay {
         })
     }
 
-    /// The newest link at or below `revision`.
+    /// Returns the newest link at or below `revision`.
     fn link_at(&self, chain: Chain, revision: u64) -> Option<&Link> {
         let mut link = &*self.links[self.chains[chain.0].load(Acquire)];
         while link.revision > revision {
-            let (older, leap) = (self.older(link)?, &self.links[link.leap]);
-            link = if leap.revision > revision { leap } else { older };
+            let (older, jump) = (self.older(link)?, &self.links[link.jump]);
+            link = if jump.revision > revision { jump } else { older };
         }
         Some(link)
     }
@@ -264,55 +267,58 @@ impl Overlay {
     }
 }
 
-/// The first bytes of a key, as a number with the same order. Most comparisons during a walk end there, and need not
-/// fetch the key itself.
-fn head(key: &[u8]) -> u128 {
-    let mut bytes = [0; HEAD_BYTES];
-    let count = key.len().min(HEAD_BYTES);
+/// Returns the first bytes of a key as a number with the same order. This decides most comparisons in a search without
+/// dereferencing the key.
+fn prefix(key: &[u8]) -> u128 {
+    let mut bytes = [0; PREFIX_BYTES];
+    let count = key.len().min(PREFIX_BYTES);
     bytes[..count].copy_from_slice(&key[..count]);
     u128::from_be_bytes(bytes)
 }
 
-const HEAD_BYTES: usize = size_of::<u128>();
+const PREFIX_BYTES: usize = size_of::<u128>();
 
-/// The position of a key in the order.
+/// A borrowed key, with the same order as [`OverlayKey`].
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Place<'a> {
-    head: u128,
+struct KeyRef<'a> {
+    prefix: u128,
     key: &'a [u8],
 }
 
-impl<'a> Place<'a> {
-    fn new(key: &'a [u8]) -> Place<'a> {
-        Place { head: head(key), key }
+impl<'a> KeyRef<'a> {
+    fn new(key: &'a [u8]) -> KeyRef<'a> {
+        KeyRef { prefix: prefix(key), key }
     }
 }
 
-impl Ord for Place<'_> {
+impl Ord for KeyRef<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        let keys = || match self.key.len().max(other.key.len()) <= HEAD_BYTES {
-            true => self.key.len().cmp(&other.key.len()), // they can only differ in trailing zeros
-            false => self.key.cmp(other.key),
+        let keys = || {
+            if self.key.len().max(other.key.len()) <= PREFIX_BYTES {
+                self.key.len().cmp(&other.key.len()) // The keys can differ only in trailing zeros.
+            } else {
+                self.key.cmp(other.key)
+            }
         };
-        self.head.cmp(&other.head).then_with(keys)
+        self.prefix.cmp(&other.prefix).then_with(keys)
     }
 }
 
-impl PartialOrd for Place<'_> {
+impl PartialOrd for KeyRef<'_> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
 impl OverlayKey {
-    fn place(&self) -> Place<'_> {
-        Place { head: self.head, key: &self.key }
+    fn position(&self) -> KeyRef<'_> {
+        KeyRef { prefix: self.prefix, key: &self.key }
     }
 }
 
 impl Ord for OverlayKey {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.place().cmp(&other.place())
+        self.position().cmp(&other.position())
     }
 }
 
@@ -322,45 +328,45 @@ impl PartialOrd for OverlayKey {
     }
 }
 
-/// Anything that has a position, so that lookups need not own their key.
-trait Probe {
-    fn place(&self) -> Place<'_>;
+/// An owned or borrowed key. This lets lookups search the skip list without allocating.
+trait AsKeyRef {
+    fn position(&self) -> KeyRef<'_>;
 }
 
-impl Probe for OverlayKey {
-    fn place(&self) -> Place<'_> {
-        self.place()
+impl AsKeyRef for OverlayKey {
+    fn position(&self) -> KeyRef<'_> {
+        self.position()
     }
 }
 
-impl Probe for Place<'_> {
-    fn place(&self) -> Place<'_> {
+impl AsKeyRef for KeyRef<'_> {
+    fn position(&self) -> KeyRef<'_> {
         *self
     }
 }
 
-impl Ord for dyn Probe + '_ {
+impl Ord for dyn AsKeyRef + '_ {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.place().cmp(&other.place())
+        self.position().cmp(&other.position())
     }
 }
 
-impl PartialOrd for dyn Probe + '_ {
+impl PartialOrd for dyn AsKeyRef + '_ {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for dyn Probe + '_ {
+impl PartialEq for dyn AsKeyRef + '_ {
     fn eq(&self, other: &Self) -> bool {
-        self.place() == other.place()
+        self.position() == other.position()
     }
 }
 
-impl Eq for dyn Probe + '_ {}
+impl Eq for dyn AsKeyRef + '_ {}
 
-impl<'a> Borrow<dyn Probe + 'a> for OverlayKey {
-    fn borrow(&self) -> &(dyn Probe + 'a) {
+impl<'a> Borrow<dyn AsKeyRef + 'a> for OverlayKey {
+    fn borrow(&self) -> &(dyn AsKeyRef + 'a) {
         self
     }
 }
@@ -372,7 +378,7 @@ pub(crate) struct Arena {
 }
 
 impl Arena {
-    /// Copies `bytes`. The copy keeps nothing else alive except its neighbours in the overlay.
+    /// Copies `bytes` into the arena. The copy keeps only its own chunk alive.
     pub(crate) fn copy(&mut self, bytes: &[u8]) -> Bytes {
         if bytes.len() >= LARGE_BYTES {
             return Bytes::copy_from_slice(bytes);
@@ -392,7 +398,7 @@ mod tests {
     fn put(value: &'static str) -> OverlayRow {
         OverlayRow {
             deleted: false,
-            lineage: Lineage::Known { create_revision: 1, version: 1 },
+            counters: Counters::Known { create_revision: 1, version: 1 },
             previous: Some(ChangeAt::default()),
             shared: false,
             lease: 0,
@@ -426,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn every_revision_of_a_long_chain_is_found_and_its_start_is_few_leaps_away() {
+    fn jump_pointers_find_every_revision_in_logarithmic_time() {
         let (overlay, mut chain) = (Overlay::default(), None);
         for revision in (2..=2_000).step_by(2) {
             chain = Some(overlay.insert("a".into(), chain, revision, put("v")));
@@ -434,12 +440,12 @@ mod tests {
         for at in 0..=2_001 {
             assert_eq!(overlay.newest(b"a", at).map(|(found, _)| found), (at >= 2).then_some(at & !1));
         }
-        let leaps = |from| std::iter::successors(Some(from), |at| (*at > 0).then(|| overlay.links[*at].leap));
-        assert!((0..1_000).all(|from| leaps(from).count() <= 11));
+        let jumps = |from| std::iter::successors(Some(from), |at| (*at > 0).then(|| overlay.links[*at].jump));
+        assert!((0..1_000).all(|from| jumps(from).count() <= 11));
     }
 
     #[test]
-    fn places_are_in_the_order_of_their_keys() {
+    fn key_refs_sort_like_their_keys() {
         let keys: [&[u8]; 12] = [
             b"",
             b"\0",
@@ -457,19 +463,19 @@ mod tests {
         assert!(keys.is_sorted());
         for (at, one) in keys.iter().enumerate() {
             for (other_at, other) in keys.iter().enumerate() {
-                let (place, other_place) = (Place::new(one), Place::new(other));
-                assert_eq!(place.cmp(&other_place), at.cmp(&other_at), "{one:?} {other:?}");
+                let (position, other_position) = (KeyRef::new(one), KeyRef::new(other));
+                assert_eq!(position.cmp(&other_position), at.cmp(&other_at), "{one:?} {other:?}");
             }
         }
     }
 
     #[test]
-    fn an_arena_gives_back_what_went_in() {
+    fn arena_copies_equal_their_input() {
         let mut arena = Arena::default();
         let texts: Vec<Vec<u8>> = (0..2000usize).map(|n| vec![n as u8; n * 7 % 9000]).collect();
         let copies: Vec<Bytes> = texts.iter().map(|text| arena.copy(text)).collect();
         assert!(copies.iter().zip(&texts).all(|(copy, text)| copy == text));
-        // Small ones are adjacent.
+        // Small copies are adjacent.
         let small = [(); 100].map(|()| arena.copy(b"small").as_ptr_range());
         let neighbours = small.windows(2).filter(|pair| pair[0].end == pair[1].start).count();
         assert!(neighbours >= 98, "{neighbours}");

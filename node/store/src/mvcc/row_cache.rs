@@ -1,8 +1,8 @@
-//! A snapshot of the row store, with a cache for rows of keys that were read. To find a row in the row store, several blocks
-//! must be read, checked and searched.
+//! A snapshot of the row store with a cache of key rows. An uncached lookup must read, verify and search several
+//! blocks.
 //!
-//! Only a flush changes rows, and it brings another snapshot with an empty cache. So nothing needs to be invalidated, and
-//! nothing can be stale.
+//! Only a flush changes rows, and each flush creates a new snapshot with an empty cache. So the cache is never stale
+//! and needs no invalidation.
 
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
@@ -16,23 +16,22 @@ use crate::error::{RowStoreError, StoreError};
 use crate::format::rows::{self, KeyRow, TABLE_KEYS};
 use crate::row_store::{RowIter, RowSnapshot};
 
-/// The approximate memory for the rows of one state. There may be two caches at once, because the next flush frees the
-/// previous one.
+/// The approximate memory limit of one cache. Two caches can exist at once, because the next flush frees the previous
+/// one.
 const BYTES_MAX: u64 = 7 << 20;
-/// The approximate memory that a row takes in addition to its bytes.
+/// The approximate memory overhead of a cached row.
 const ROW_BYTES: usize = 260;
 /// The initial capacity, in rows.
 const ROWS_EXPECTED: usize = 1024;
 
-/// The rows of a row store at one point in time. Walks over many rows read them as from any other snapshot. Rows that may
-/// be needed again are read with [`HotRows::get_hot`].
-pub(crate) struct HotRows {
+/// A row store snapshot with a cache. Only [`CachedRows::get_cached`] uses the cache, so scans do not pollute it.
+pub(crate) struct CachedRows {
     row_store: Arc<dyn RowSnapshot>,
-    remembered: Remembered,
+    cache: RowCache,
 }
 
-/// The rows of keys; `None`: the row does not exist. Created on first use, because many snapshots are never read.
-pub(crate) type Remembered = Arc<OnceLock<Cache<Bytes, Option<KeyRow>, Weight>>>;
+/// Key rows by key, with `None` for an absent row. Created on first use, because many snapshots are never read.
+pub(crate) type RowCache = Arc<OnceLock<Cache<Bytes, Option<KeyRow>, Weight>>>;
 
 #[derive(Clone)]
 pub(crate) struct Weight;
@@ -43,19 +42,19 @@ impl Weighter<Bytes, Option<KeyRow>> for Weight {
     }
 }
 
-impl HotRows {
-    pub(crate) fn of(row_store: Arc<dyn RowSnapshot>) -> Arc<HotRows> {
-        Arc::new(HotRows { row_store, remembered: Remembered::default() })
+impl CachedRows {
+    pub(crate) fn of(row_store: Arc<dyn RowSnapshot>) -> Arc<CachedRows> {
+        Arc::new(CachedRows { row_store, cache: RowCache::default() })
     }
 
-    /// The same rows in a newer snapshot, taken before the next flush.
-    pub(crate) fn renewed(&self, row_store: Arc<dyn RowSnapshot>) -> Arc<HotRows> {
-        Arc::new(HotRows { row_store, remembered: self.remembered() })
+    /// Moves the cache to a newer snapshot, which must contain the same rows.
+    pub(crate) fn renewed(&self, row_store: Arc<dyn RowSnapshot>) -> Arc<CachedRows> {
+        Arc::new(CachedRows { row_store, cache: self.cache() })
     }
 
     /// Reads the row of a key and caches it, because it is likely to be needed again.
-    pub(crate) fn get_hot(&self, key: &[u8]) -> Result<Option<KeyRow>, StoreError> {
-        let cache = self.remembered.get_or_init(|| Cache::with_weighter(ROWS_EXPECTED, BYTES_MAX, Weight));
+    pub(crate) fn get_cached(&self, key: &[u8]) -> Result<Option<KeyRow>, StoreError> {
+        let cache = self.cache.get_or_init(|| Cache::with_weighter(ROWS_EXPECTED, BYTES_MAX, Weight));
         if let Some(row) = cache.get(key) {
             return Ok(row);
         }
@@ -68,24 +67,24 @@ impl HotRows {
         Ok(row)
     }
 
-    /// The row store, for a read that may have to wait for the disk.
+    /// Returns the snapshot for a read that may block on the disk.
     fn on_disk(&self) -> &dyn RowSnapshot {
         balsa_background::may_wait();
         &*self.row_store
     }
 
-    /// The snapshot without the cache, for those who keep it long.
+    /// Returns the snapshot without the cache, for long-lived readers.
     pub(crate) fn snapshot(&self) -> Arc<dyn RowSnapshot> {
         Arc::clone(&self.row_store)
     }
 
-    /// The cached rows, for the thread that frees them, which takes a while.
-    pub(crate) fn remembered(&self) -> Remembered {
-        Arc::clone(&self.remembered)
+    /// Returns the cache, so that the flush thread can free it. Freeing it is too slow for the writer.
+    pub(crate) fn cache(&self) -> RowCache {
+        Arc::clone(&self.cache)
     }
 }
 
-impl RowSnapshot for HotRows {
+impl RowSnapshot for CachedRows {
     fn is_outdated(&self) -> bool {
         self.row_store.is_outdated()
     }
@@ -107,25 +106,25 @@ impl RowSnapshot for HotRows {
 mod tests {
     use super::*;
     use crate::mvcc::layers::{Layers, Values};
-    use crate::mvcc::overlay::{Lineage, Overlay, OverlayRow};
+    use crate::mvcc::overlay::{Counters, Overlay, OverlayRow};
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    /// Has a row for each key except those that end in `x`, all parts of one block. Counts how often it is read.
+    /// A snapshot that counts reads. Every key that does not end in `x` has a row, and all rows share one block.
     struct Counting {
-        asked: AtomicUsize,
+        reads: AtomicUsize,
         block: Bytes,
     }
 
     impl Default for Counting {
         fn default() -> Counting {
             let row = KeyRow { value: Some(vec![0; 997].into()), ..KeyRow::default() };
-            Counting { asked: AtomicUsize::default(), block: row.encode_to_vec().repeat(4).into() }
+            Counting { reads: AtomicUsize::default(), block: row.encode_to_vec().repeat(4).into() }
         }
     }
 
     impl RowSnapshot for Counting {
         fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowStoreError> {
-            self.asked.fetch_add(1, Ordering::Relaxed);
+            self.reads.fetch_add(1, Ordering::Relaxed);
             Ok((key.last() != Some(&b'x')).then(|| self.block.slice(..1000)))
         }
 
@@ -139,27 +138,27 @@ mod tests {
     }
 
     #[test]
-    fn the_row_store_is_asked_once_for_a_key_that_is_there_and_for_one_that_is_not() {
+    fn present_and_absent_keys_are_both_cached() {
         let row_store = Arc::new(Counting::default());
-        let hot = HotRows::of(row_store.clone());
+        let cached = CachedRows::of(row_store.clone());
         for key in [b"a", b"x"] {
-            let first = hot.get_hot(key).unwrap();
+            let first = cached.get_cached(key).unwrap();
             assert_eq!(first.is_some(), !key.ends_with(b"x"));
-            assert_eq!(hot.get_hot(key).unwrap(), first);
+            assert_eq!(cached.get_cached(key).unwrap(), first);
         }
-        assert_eq!(row_store.asked.load(Ordering::Relaxed), 2);
-        hot.get(&rows::row_key(TABLE_KEYS, b"b")).unwrap();
-        hot.get_hot(b"b").unwrap();
-        assert_eq!(row_store.asked.load(Ordering::Relaxed), 4, "what is read once is not kept");
+        assert_eq!(row_store.reads.load(Ordering::Relaxed), 2);
+        cached.get(&rows::row_key(TABLE_KEYS, b"b")).unwrap();
+        cached.get_cached(b"b").unwrap();
+        assert_eq!(row_store.reads.load(Ordering::Relaxed), 4, "what is read once is not kept");
     }
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn waits_are_noted_once_a_read_has_gone_to_the_row_store() {
-        let hot = HotRows::of(Arc::new(Counting::default()));
+    fn only_a_cache_miss_is_reported_as_blocking() {
+        let cached = CachedRows::of(Arc::new(Counting::default()));
         let waits = || {
             let (_, has_waited) = balsa_background::noting_waits(|| {
-                hot.get_hot(b"a").unwrap();
+                cached.get_cached(b"a").unwrap();
                 std::thread::sleep(std::time::Duration::from_millis(1));
             });
             has_waited()
@@ -167,38 +166,41 @@ mod tests {
         assert_eq!([waits(), waits()], [true, false]);
     }
 
-    /// A plain PUT does not know the key's counters, so reads also need the row that was flushed earlier.
+    /// A blind put defers the key's counters, so a read also needs the flushed row.
     #[test]
-    fn the_row_store_is_asked_once_for_a_key_that_was_overwritten_since_the_last_flush() {
+    fn resolving_deferred_counters_uses_the_cache() {
         let overlay = || {
             let overlay = Overlay::default();
-            let lineage = Lineage::Under { first: 5, delta: 1, floor: 0, guessed_new: false };
+            let counters = Counters::Deferred { first: 5, delta: 1, floor: 0, guessed_new: false };
             let (deleted, previous, shared, lease, nth, content_type) = Default::default();
             let value = Bytes::from("value");
-            let row = OverlayRow { deleted, lineage, previous, shared, lease, nth, content_type, value };
+            let row = OverlayRow { deleted, counters, previous, shared, lease, nth, content_type, value };
             overlay.insert(Bytes::from("x"), None, 5, row);
             Arc::new(overlay)
         };
         for (active, frozen) in [(overlay(), None), (Arc::default(), Some(overlay()))] {
             let row_store = Arc::new(Counting::default());
-            let layers = Layers { active, frozen, row_store: HotRows::of(row_store.clone()) };
+            let layers = Layers { active, frozen, row_store: CachedRows::of(row_store.clone()) };
             for _ in 0..2 {
                 let found = layers.newest(b"x", 5, Values::Wanted).unwrap().unwrap();
                 assert_eq!((found.create_revision, found.version), (5, 1));
             }
-            assert_eq!(row_store.asked.load(Ordering::Relaxed), 1);
+            assert_eq!(row_store.reads.load(Ordering::Relaxed), 1);
         }
     }
 
     #[test]
-    fn it_keeps_no_more_than_it_may_whatever_is_asked_for() {
+    fn the_cache_stays_within_its_memory_limit() {
         let row_store = Arc::new(Counting::default());
-        let hot = HotRows::of(row_store.clone());
+        let cached = CachedRows::of(row_store.clone());
         for number in 0..3 * BYTES_MAX / 1000 {
-            assert_eq!(hot.get_hot(number.to_string().as_bytes()).unwrap().unwrap().encoded_len(), 1000);
+            assert_eq!(
+                cached.get_cached(number.to_string().as_bytes()).unwrap().unwrap().encoded_len(),
+                1000
+            );
         }
         assert!(row_store.block.is_unique(), "a row that is kept does not keep its block");
-        let kept = hot.remembered.get().unwrap().weight();
+        let kept = cached.cache.get().unwrap().weight();
         assert!(kept > BYTES_MAX / 2 && kept <= BYTES_MAX, "{kept} bytes");
     }
 }

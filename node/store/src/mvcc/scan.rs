@@ -10,47 +10,48 @@ use crate::error::StoreError;
 use crate::format::rows::{self, KeyRow, TABLE_KEYS};
 use crate::row_store::{RowIter, RowSnapshot};
 
-/// Defines which keys exist: those whose newest change at or below `revision` is above the clear.
+/// The point in history that a read sees. A key exists if its newest change at or below `revision` is a put above
+/// `clear`.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Moment {
+pub(crate) struct ReadPoint {
     pub(crate) revision: u64,
-    /// The newest clear at or below `revision`; 0: none.
+    /// The revision of the newest clear at or below `revision`, or 0 if there is none.
     pub(crate) clear: u64,
 }
 
-/// An existing key.
-pub(crate) type Found = Result<(Bytes, Resolved), StoreError>;
+/// An existing key and its newest change.
+pub(crate) type ScanItem = Result<(Bytes, Resolved), StoreError>;
 
-/// A walk over the keys that exist at a moment. It merges the layers; for equal keys, the upper layer wins.
-pub(crate) struct Walk<'a> {
+/// An ascending scan over the keys that exist at a read point. It merges the layers, and the newest layer wins.
+pub(crate) struct ForwardScan<'a> {
     layers: &'a Layers,
-    moment: Moment,
+    read_point: ReadPoint,
     values: Values,
     row_store: RowIter,
     /// The row store's next row, not yet returned.
     row_store_next: Option<(Bytes, Bytes)>,
-    /// The keys of each overlay that are still to come.
+    /// The remaining keys of each overlay.
     overlays: Vec<Peekable<Box<dyn Iterator<Item = Bytes> + 'a>>>,
     from: Bound<Bytes>,
     end: Bound<Bytes>,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> ForwardScan<'a> {
     pub(crate) fn new(
         layers: &'a Layers,
-        moment: Moment,
+        read_point: ReadPoint,
         start: Bound<&[u8]>,
         end: Bound<&[u8]>,
         values: Values,
     ) -> Self {
         let (row_start, row_end) = rows::range_of(TABLE_KEYS, start, end);
         let overlays = layers.frozen.iter().chain([&layers.active]).map(|overlay| {
-            let keys = overlay.keys_at(start, end.map(Bytes::copy_from_slice), moment.revision);
+            let keys = overlay.keys_at(start, end.map(Bytes::copy_from_slice), read_point.revision);
             (Box::new(keys) as Box<dyn Iterator<Item = Bytes>>).peekable()
         });
         Self {
             layers,
-            moment,
+            read_point,
             values,
             overlays: overlays.collect(),
             row_store: layers
@@ -62,21 +63,22 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// The next live key.
-    fn next_found(&mut self) -> Result<Option<(Bytes, Resolved)>, StoreError> {
+    /// Returns the next live key.
+    fn next_item(&mut self) -> Result<Option<(Bytes, Resolved)>, StoreError> {
         loop {
             let Some((key, row)) = self.next_change()? else { return Ok(None) };
             self.from = Bound::Excluded(key.clone());
-            if let Some(row) = row.filter(|row| row.is_live(self.moment.clear)) {
+            if let Some(row) = row.filter(|row| row.is_live(self.read_point.clear)) {
                 return Ok(Some((key, row)));
             }
         }
     }
 
-    /// The next key in any layer, and its newest change; `None` instead of a change that is obviously dead.
+    /// Returns the next key in any layer with its newest change. The change is `None` if the key is known to be
+    /// deleted.
     fn next_change(&mut self) -> Result<Option<(Bytes, Option<Resolved>)>, StoreError> {
         let layers = self.layers;
-        let Moment { revision, clear } = self.moment;
+        let ReadPoint { revision, clear } = self.read_point;
         while self.row_store_next.as_ref().is_none_or(|(key, _)| is_before(&key[1..], &self.from)) {
             self.row_store_next = self.row_store.next().transpose()?;
             if self.row_store_next.is_none() {
@@ -108,20 +110,20 @@ impl<'a> Walk<'a> {
         if !layers::is_live(&row, clear) {
             return Ok(Some((key, None)));
         }
-        let row = layers::resolve_engine_row(&*layers.row_store, &key, row, self.values)?;
+        let row = layers::resolve_key_row(&*layers.row_store, &key, row, self.values)?;
         Ok(Some((key, Some(row))))
     }
 }
 
-impl Iterator for Walk<'_> {
-    type Item = Found;
+impl Iterator for ForwardScan<'_> {
+    type Item = ScanItem;
 
-    fn next(&mut self) -> Option<Found> {
-        self.next_found().transpose()
+    fn next(&mut self) -> Option<ScanItem> {
+        self.next_item().transpose()
     }
 }
 
-/// Whether the walk has already passed `key`.
+/// Returns whether the scan has already passed `key`.
 fn is_before(key: &[u8], from: &Bound<Bytes>) -> bool {
     match from {
         Bound::Included(from) => key < from,
@@ -130,10 +132,10 @@ fn is_before(key: &[u8], from: &Bound<Bytes>) -> bool {
     }
 }
 
-/// Like `Walk`, but in descending order.
-pub(crate) struct WalkBack<'a> {
+/// A descending scan over the keys that exist at a read point.
+pub(crate) struct ReverseScan<'a> {
     layers: &'a Layers,
-    moment: Moment,
+    read_point: ReadPoint,
     values: Values,
     row_store: RowIter,
     /// The row store's next key, not yet returned.
@@ -142,10 +144,10 @@ pub(crate) struct WalkBack<'a> {
     before: Bound<Bytes>,
 }
 
-impl<'a> WalkBack<'a> {
+impl<'a> ReverseScan<'a> {
     pub(crate) fn new(
         layers: &'a Layers,
-        moment: Moment,
+        read_point: ReadPoint,
         start: Bound<&[u8]>,
         end: Bound<&[u8]>,
         values: Values,
@@ -155,41 +157,41 @@ impl<'a> WalkBack<'a> {
         let mut row_store = layers.row_store.scan_back(row_start, row_end.as_ref().map(|key| &key[..]));
         let in_row_store = next_key(&mut row_store)?;
         let (start, before) = (start.map(Bytes::copy_from_slice), end.map(Bytes::copy_from_slice));
-        Ok(WalkBack { layers, moment, values, row_store, in_row_store, start, before })
+        Ok(ReverseScan { layers, read_point, values, row_store, in_row_store, start, before })
     }
 
-    fn next_found(&mut self) -> Result<Option<(Bytes, Resolved)>, StoreError> {
+    fn next_item(&mut self) -> Result<Option<(Bytes, Resolved)>, StoreError> {
         loop {
             let end = self.before.as_ref().map(|key| &key[..]);
             let in_active = self.layers.active.last_before(end);
             let in_frozen = self.layers.frozen.as_ref().and_then(|frozen| frozen.last_before(end));
             let last = [&in_active, &in_frozen, &self.in_row_store].into_iter().flatten().max();
             let Some(key) = last.cloned() else { return Ok(None) };
-            let is_over = match &self.start {
+            let is_past_start = match &self.start {
                 Bound::Included(start) => key < start,
                 Bound::Excluded(start) => key <= start,
                 Bound::Unbounded => false,
             };
-            if is_over {
+            if is_past_start {
                 return Ok(None);
             }
             if self.in_row_store.as_ref() == Some(&key) {
                 self.in_row_store = next_key(&mut self.row_store)?;
             }
-            let found = self.layers.at(&key, self.moment.revision, self.values)?;
+            let found = self.layers.at(&key, self.read_point.revision, self.values)?;
             self.before = Bound::Excluded(key.clone());
-            if let Some(row) = found.filter(|row| row.is_live(self.moment.clear)) {
+            if let Some(row) = found.filter(|row| row.is_live(self.read_point.clear)) {
                 return Ok(Some((key, row)));
             }
         }
     }
 }
 
-impl Iterator for WalkBack<'_> {
-    type Item = Found;
+impl Iterator for ReverseScan<'_> {
+    type Item = ScanItem;
 
-    fn next(&mut self) -> Option<Found> {
-        self.next_found().transpose()
+    fn next(&mut self) -> Option<ScanItem> {
+        self.next_item().transpose()
     }
 }
 

@@ -22,22 +22,23 @@ impl View {
         let may_write = |over| effects.rights.check(Can::Write, over).is_ok();
         match operation {
             // A queue entry below this level records only the name, which identifies the token as long as there is just one.
-            Operation::AcquireLock(asked) if asked.wait_ms > 0 && !access.anonymous().is_admin() => caller
-                .is_some_and(|caller| {
+            Operation::AcquireLock(acquire) if acquire.wait_ms > 0 && !access.anonymous().is_admin() => {
+                caller.is_some_and(|caller| {
                     let is_other = |id: &str| !caller.token.is_empty() && id != caller.token;
                     access.valid_tokens(&caller.name, position.time_ms).any(|(id, _)| is_other(id))
-                }),
+                })
+            }
             Operation::AddToken(add) if !access.anonymous().is_admin() => table.is_waiting(&add.name),
             // Until the release is applied, the holder can attach keys, and a waiter can become the holder.
             Operation::ReleaseLock(release) => {
-                table.place(&release.name, release.token).is_some_and(|place| {
-                    let may_delete_more = if place.owns_lease(release.token) {
+                table.request(&release.name, release.token).is_some_and(|request| {
+                    let may_delete_more = if request.owns_lease(release.token) {
                         !may_write(ALL)
                     } else {
-                        !place.key.is_empty()
-                            && effects.rights.check(Can::Write, Over::One(&place.key)).is_err()
+                        !request.key.is_empty()
+                            && effects.rights.check(Can::Write, Over::One(&request.key)).is_err()
                     };
-                    place.owner != effects.name && may_delete_more
+                    request.owner != effects.name && may_delete_more
                 })
             }
             // An entry without a caller is always authorized again when it is applied.

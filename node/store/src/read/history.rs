@@ -1,11 +1,10 @@
-//! The past: the state at an earlier revision, and changes in order.
+//! Historical reads (MVCC): the state at an earlier revision, and the sequence of changes.
 //!
-//! It is read from three places, oldest first: the row store's history rows, the frozen overlay, the active overlay.
-//! Revisions that compaction has made unreadable are refused and never guessed, because only some of their rows still
-//! exist.
+//! History comes from three sources, oldest first: the row store's history table, the frozen overlay and the active
+//! overlay. A read at a compacted revision fails, because only some of that revision's rows still exist.
 //!
-//! All of this may read the disk, and a key that changed often costs a row per change. So it is not for threads that must
-//! not wait.
+//! These methods may read the disk, one row for each change of a key, so do not call them on a thread that must not
+//! block.
 
 use std::ops::Bound;
 
@@ -17,10 +16,10 @@ use crate::error::StoreError;
 use crate::format::rows::{self, ChangeAt, ChangeKind, HistoryRow, KeyRow, TABLE_HISTORY};
 use crate::mvcc::layers::{self, Resolved, Values};
 use crate::mvcc::overlay::{Ordered, Overlay};
-use crate::mvcc::scan::{Found, Moment, Walk, WalkBack};
+use crate::mvcc::scan::{ForwardScan, ReadPoint, ReverseScan, ScanItem};
 use crate::row_store::RowSnapshot;
 
-/// Why the past could not be read.
+/// An error from a historical read.
 #[derive(Debug, thiserror::Error)]
 pub enum PastError {
     /// The revision has been compacted.
@@ -40,31 +39,32 @@ pub enum PastError {
     Store(#[from] StoreError),
 }
 
-/// A change.
+/// An event in the history.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Change {
-    /// The store's revision after it.
+    /// The revision of the change.
     pub revision: u64,
-    /// What changed.
+    /// The kind of change, with its key and value.
     pub what: Changed,
-    /// The position of the key's previous change, if history has it. For [`View::value_before`].
+    /// The key's previous change, if known. Pass it to [`View::value_before`].
     pub before: Option<Before>,
-    /// The step that made it, if its revision is that of a general transaction. Changes of one revision are in order of key.
+    /// The number of the step that made the change, if it was part of [`Steps`](crate::command::Steps). The changes of
+    /// one revision are sorted by key, not by step.
     pub nth: u32,
 }
 
-/// The position of an earlier change of the same key.
+/// A reference to the previous change of a key.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Before(ChangeAt);
 
-/// What a change did.
+/// The kinds of change.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Changed {
     /// A key was set.
     Put {
         /// The key.
         key: Bytes,
-        /// Its new value.
+        /// The new value.
         value: Value,
     },
     /// A key was deleted.
@@ -86,12 +86,12 @@ pub enum Order {
     Descending,
 }
 
-/// Which keys to return, and how.
+/// The range and options of a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Scan<'a> {
-    /// The first key.
+    /// The lower bound.
     pub start: Bound<&'a [u8]>,
-    /// The last key.
+    /// The upper bound.
     pub end: Bound<&'a [u8]>,
     /// The order of the keys.
     pub order: Order,
@@ -100,34 +100,34 @@ pub struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    /// From `start` to `end`, in ascending order, with values.
+    /// Creates an ascending scan from `start` to `end` that includes values.
     pub fn new(start: Bound<&'a [u8]>, end: Bound<&'a [u8]>) -> Scan<'a> {
         Scan { start, end, order: Order::default(), values: Values::default() }
     }
 }
 
-/// Changes in order of revision, whole revisions only.
+/// A page of changes in revision order. A revision is never split between pages.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Changes {
-    /// The changes of wanted keys, and all clears.
+    /// The changes to matching keys, and all clears.
     pub items: Vec<Change>,
-    /// Everything up to this revision has been covered.
+    /// The last revision that this page covers.
     pub through: u64,
 }
 
 impl View {
-    /// The value of a key at a revision; `None` if it did not exist.
+    /// Returns the value of a key at a revision, or `None` if it did not exist.
     pub fn get_at(&self, key: &[u8], revision: u64) -> Result<Option<Value>, PastError> {
-        Ok(self.value_then(key, self.moment(revision)?)?)
+        Ok(self.value_at(key, self.read_point(revision)?)?)
     }
 
-    fn value_then(&self, key: &[u8], moment: Moment) -> Result<Option<Value>, StoreError> {
-        let found = self.state.layers.at(key, moment.revision, Values::Wanted)?;
-        Ok(found.filter(|row| row.is_live(moment.clear)).map(Resolved::into_value))
+    fn value_at(&self, key: &[u8], read_point: ReadPoint) -> Result<Option<Value>, StoreError> {
+        let found = self.state.layers.at(key, read_point.revision, Values::Wanted)?;
+        Ok(found.filter(|row| row.is_live(read_point.clear)).map(Resolved::into_value))
     }
 
-    /// The value that a key had before its change at a revision. Without `before`, this searches back from the key's
-    /// newest change, which takes longer the more changes there are in between.
+    /// Returns the value that a key had before its change at `revision`. Without `before`, this searches back from the
+    /// key's newest change, in time linear in the number of changes in between.
     pub fn value_before(
         &self,
         key: &[u8],
@@ -135,14 +135,14 @@ impl View {
         before: Option<Before>,
     ) -> Result<Option<Value>, PastError> {
         let Some(Before(at)) = before else { return self.get_at(key, revision - 1) };
-        let moment = self.moment(revision - 1)?;
+        let read_point = self.read_point(revision - 1)?;
         let found = layers::change_at(&*self.state.layers.row_store, key, at, Values::Wanted)?;
-        Ok(found.filter(|row| row.is_live(moment.clear)).map(Resolved::into_value))
+        Ok(found.filter(|row| row.is_live(read_point.clear)).map(Resolved::into_value))
     }
 
-    /// Keys at a revision with their values: at most `limit` keys, and about `bytes_max` bytes of keys and values (the
-    /// last item may exceed that). To continue, use `Bound::Excluded` with the last key as the start or, in descending
-    /// order, as the end.
+    /// Returns the keys and values at a revision, up to `limit` keys and `bytes_max` bytes. The last item may exceed
+    /// `bytes_max`. To continue, use `Bound::Excluded` of the last key as the start or, in descending order, as the
+    /// end.
     pub fn page_at(
         &self,
         revision: u64,
@@ -150,28 +150,32 @@ impl View {
         limit: usize,
         bytes_max: usize,
     ) -> Result<Page, PastError> {
-        Ok(Page::gather(self.found_at(revision, scan)?, limit, bytes_max)?)
+        Ok(Page::collect(self.scan_at(revision, scan)?, limit, bytes_max)?)
     }
 
-    /// The number of keys at a revision, counting at most `limit`.
+    /// Counts up to `limit` keys at a revision.
     pub fn count_at(&self, revision: u64, scan: Scan<'_>, limit: usize) -> Result<Count, PastError> {
-        Ok(Count::of(self.found_at(revision, Scan { values: Values::LeftOut, ..scan })?, limit)?)
+        Ok(Count::of(self.scan_at(revision, Scan { values: Values::LeftOut, ..scan })?, limit)?)
     }
 
-    fn found_at(
+    fn scan_at(
         &self,
         revision: u64,
         scan: Scan<'_>,
-    ) -> Result<Box<dyn Iterator<Item = Found> + '_>, PastError> {
-        let (moment, Scan { start, end, order, values }) = (self.moment(revision)?, scan);
+    ) -> Result<Box<dyn Iterator<Item = ScanItem> + '_>, PastError> {
+        let (read_point, Scan { start, end, order, values }) = (self.read_point(revision)?, scan);
         Ok(match order {
-            Order::Ascending => Box::new(Walk::new(&self.state.layers, moment, start, end, values)),
-            Order::Descending => Box::new(WalkBack::new(&self.state.layers, moment, start, end, values)?),
+            Order::Ascending => {
+                Box::new(ForwardScan::new(&self.state.layers, read_point, start, end, values))
+            }
+            Order::Descending => {
+                Box::new(ReverseScan::new(&self.state.layers, read_point, start, end, values)?)
+            }
         })
     }
 
-    /// The changes above `after` of keys that are `wanted`. Stops after checking about `rows_max` changes or collecting
-    /// about `bytes_max` bytes, but always completes the last revision.
+    /// Returns the changes above revision `after` to keys that match `wanted`. Stops after scanning about `rows_max`
+    /// changes or collecting about `bytes_max` bytes, but always completes the last revision.
     pub fn changes(
         &self,
         after: u64,
@@ -183,8 +187,8 @@ impl View {
         self.news(after, wanted, rows_max, bytes_max)
     }
 
-    /// Like [`View::changes`], for readers that follow closely. It works even if compaction has passed `after`, as long
-    /// as all later changes are still in memory.
+    /// Returns changes like [`View::changes`], for watchers that are nearly caught up. It succeeds even if `after` has
+    /// been compacted, as long as all later changes are still in memory.
     pub fn news(
         &self,
         after: u64,
@@ -201,11 +205,11 @@ impl View {
             return Ok(Changes { items: Vec::new(), through: newest });
         }
         let mut page =
-            Gather { items: Vec::new(), wanted, rows: 0, bytes: 0, rows_max, bytes_max, through: after };
+            ChangePage { items: Vec::new(), wanted, rows: 0, bytes: 0, rows_max, bytes_max, through: after };
         let layers = &self.state.layers;
         let row_store = &*layers.row_store;
 
-        // Readers that follow closely need nothing from the disk.
+        // A watcher that is nearly caught up needs no disk reads.
         if !in_memory && !page.add_flushed(row_store, after)? {
             return Ok(page.finish());
         }
@@ -221,17 +225,17 @@ impl View {
         Ok(page.finish())
     }
 
-    /// The value that a key had before a change returned by [`View::news`].
+    /// Returns the value that a key had before a change returned by [`View::news`].
     pub fn value_before_news(&self, key: &[u8], revision: u64) -> Result<Option<Value>, PastError> {
         if self.first_in_memory().is_none_or(|first| first > revision) {
             return self.get_at(key, revision - 1);
         }
-        // Compaction may have passed this revision. But everything older than the overlays is the newest change in the
-        // row store, which is kept for live keys.
-        Ok(self.value_then(key, self.moment_unchecked(revision - 1)?)?)
+        // This revision may be compacted. But a value older than the overlays is the key's newest change in the row
+        // store, and that change is kept for every live key.
+        Ok(self.value_at(key, self.read_point_unchecked(revision - 1)?)?)
     }
 
-    /// The oldest revision from which on the overlays contain all changes.
+    /// Returns the first revision in the overlays. They contain every change from that revision on.
     fn first_in_memory(&self) -> Option<u64> {
         let layers = &self.state.layers;
         let frozen = layers.frozen.as_ref().and_then(|frozen| frozen.first_revision());
@@ -250,19 +254,19 @@ impl View {
         Ok(())
     }
 
-    fn moment(&self, revision: u64) -> Result<Moment, PastError> {
+    fn read_point(&self, revision: u64) -> Result<ReadPoint, PastError> {
         self.check_readable(revision)?;
-        Ok(self.moment_unchecked(revision)?)
+        Ok(self.read_point_unchecked(revision)?)
     }
 
-    fn moment_unchecked(&self, revision: u64) -> Result<Moment, StoreError> {
+    fn read_point_unchecked(&self, revision: u64) -> Result<ReadPoint, StoreError> {
         let clear = self.state.layers.clear_at(self.state.position.last_clear, revision)?;
-        Ok(Moment { revision, clear })
+        Ok(ReadPoint { revision, clear })
     }
 }
 
 /// A page of changes under construction.
-struct Gather<W> {
+struct ChangePage<W> {
     items: Vec<Change>,
     wanted: W,
     rows: usize,
@@ -273,14 +277,14 @@ struct Gather<W> {
     through: u64,
 }
 
-impl<W: Fn(&[u8]) -> bool> Gather<W> {
-    /// Whether the page ends before `revision`, which comes next.
+impl<W: Fn(&[u8]) -> bool> ChangePage<W> {
+    /// Returns whether the page must end before `revision`.
     fn is_full_before(&self, revision: u64) -> bool {
         let is_full = self.rows >= self.rows_max.max(1) || self.bytes >= self.bytes_max;
         is_full && revision > self.through
     }
 
-    /// An empty key stands for all keys.
+    /// Adds a change if its key matches. An empty key stands for a clear, which always matches.
     fn add(
         &mut self,
         revision: u64,
@@ -301,7 +305,7 @@ impl<W: Fn(&[u8]) -> bool> Gather<W> {
         Ok(())
     }
 
-    /// Adds the flushed changes above `after`. Returns whether there is room for more.
+    /// Adds the flushed changes above `after`. Returns `false` if the page is full.
     fn add_flushed(&mut self, row_store: &dyn RowSnapshot, after: u64) -> Result<bool, StoreError> {
         let start = rows::number_key(TABLE_HISTORY, after + 1);
         for row in row_store.scan(Bound::Included(&start), Bound::Excluded(&[TABLE_HISTORY + 1])) {
@@ -317,7 +321,7 @@ impl<W: Fn(&[u8]) -> bool> Gather<W> {
         Ok(true)
     }
 
-    /// Adds the later changes of an overlay. Returns whether there is room for more.
+    /// Adds the remaining changes of an overlay. Returns `false` if the page is full.
     fn add_overlay(
         &mut self,
         overlay: &Overlay,
@@ -340,9 +344,10 @@ impl<W: Fn(&[u8]) -> bool> Gather<W> {
                         .ok_or_else(|| StoreError::corrupt(format!("revision {revision} has no row")))?;
                     let nth = row.nth;
                     let row = layers::resolve(revision, row, Values::Wanted, || beneath(key))?;
-                    let changed = match row.deleted {
-                        true => Changed::Delete { key: key.clone() },
-                        false => Changed::Put { key: key.clone(), value: row.into_value() },
+                    let changed = if row.deleted {
+                        Changed::Delete { key: key.clone() }
+                    } else {
+                        Changed::Put { key: key.clone(), value: row.into_value() }
                     };
                     Ok((changed, nth))
                 })?,

@@ -1,6 +1,8 @@
-//! General transactions: choices by the state before, then one step after another, then one write of all changes.
+//! Execution of [`Steps`], the general transactions behind etcd's API.
 //!
-//! A node also runs steps that only read on a published state, without the log ([`View::run`]).
+//! The first pass evaluates all comparisons against the state before the transaction, and plans the steps to run. The
+//! second pass runs them in order and buffers their writes. Execution never changes the store: the write path commits
+//! the buffered writes, and read-only steps run on a published view without going through the log ([`View::run`]).
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -17,34 +19,36 @@ use crate::command::{
 use crate::error::StoreError;
 use crate::mvcc::layers::Values;
 
-/// The most keys that are looked at together.
+/// The maximum number of keys that a scan reads at once.
 const PAGE_KEYS: usize = 1_000;
-/// The approximate size of what is read together.
+/// The approximate number of bytes that a scan reads at once.
 const PAGE_BYTES: usize = 1 << 20;
-/// The most memory for the keys that steps write, or look at after a change. Every node needs it at once, and again after a restart.
-const HELD_BYTES_MAX: usize = 64 << 20;
-/// What such a key needs besides its bytes.
-const HELD_KEY_BYTES: usize = 256;
-/// Steps in the log begin no further range once their ranges had this many keys, about a second's work: all later entries wait for them.
-const RANGED_KEYS_MAX: u64 = 1_000_000;
+/// The memory limit for the keys that a transaction writes, or reads after a write. Every node needs this memory at the
+/// same time, and again when it replays the log.
+const BUFFERED_BYTES_MAX: usize = 64 << 20;
+/// The memory overhead of each buffered key.
+const BUFFERED_KEY_BYTES: usize = 256;
+/// A logged transaction may not start another range after scanning this many keys. That is about a second of work,
+/// during which all later entries wait.
+const SCANNED_KEYS_MAX: u64 = 1_000_000;
 
-/// What an item adds to results, at most.
+/// Returns an upper bound on the size of an item in a reply.
 pub(crate) fn item_bytes(key: &[u8], value: &Value) -> usize {
     64 + key.len() + value.value.len() + value.content_type.as_ref().map_or(0, String::len)
 }
 
-/// The memory for a key that steps hold.
-fn held_bytes(key: &[u8], value: Option<&Value>) -> usize {
-    HELD_KEY_BYTES + key.len() + value.map_or(0, |value| value.value.len())
+/// Returns the memory usage of a buffered key.
+fn buffered_bytes(key: &[u8], value: Option<&Value>) -> usize {
+    BUFFERED_KEY_BYTES + key.len() + value.map_or(0, |value| value.value.len())
 }
 
-/// Why steps were not run.
+/// An error that prevented steps from running.
 #[derive(Debug, thiserror::Error)]
 pub enum StepsError {
-    /// They do not fit the state.
+    /// The steps are not valid in the current state.
     #[error("the steps do not fit the state: {0:?}")]
     Unfit(Unfit),
-    /// There is no such lease for this caller.
+    /// The lease does not exist, or the caller may not use it.
     #[error("lease {0} cannot be used")]
     NoLease(u64),
     /// The state could not be read.
@@ -78,25 +82,25 @@ impl View {
         steps: &[Step],
         has_lease: &dyn Fn(u64) -> bool,
     ) -> Result<(Vec<StepResult>, BTreeMap<Bytes, Write>), StepsError> {
-        let mut run = Run { keys_left: RANGED_KEYS_MAX, ..Run::new(self, TXN_RESULT_BYTES_MAX) };
-        let taken = run.take(steps, has_lease)?;
-        let results = run.steps(&taken)?;
+        let mut run = Executor { keys_left: SCANNED_KEYS_MAX, ..Executor::new(self, TXN_RESULT_BYTES_MAX) };
+        let planned = run.plan(steps, has_lease)?;
+        let results = run.steps(&planned)?;
         Ok((results, run.written))
     }
 
-    /// Runs steps that change nothing. Their results have `bytes_max` bytes at most: a page in order of keys ends early for that.
+    /// Runs read-only steps. The results are limited to `bytes_max` bytes; a page in key order is cut short to fit.
     pub fn run(&self, steps: &Steps, bytes_max: usize) -> Result<StepsDone, StepsError> {
-        let mut run = Run { ends_pages_early: true, ..Run::new(self, bytes_max) };
-        let taken = run.take(&steps.steps, &|_| false)?;
-        Ok(StepsDone { revision: self.revision(), results: run.steps(&taken)? })
+        let mut run = Executor { ends_pages_early: true, ..Executor::new(self, bytes_max) };
+        let planned = run.plan(&steps.steps, &|_| false)?;
+        Ok(StepsDone { revision: self.revision(), results: run.steps(&planned)? })
     }
 
-    /// The oldest revision from which on changes can be watched.
+    /// Returns the oldest revision at which a watch can start.
     pub fn first_revision(&self) -> u64 {
         self.compacted_revision() + 1
     }
 
-    /// Refuses a revision at which steps cannot read. 0 stands for the newest, which is always readable.
+    /// Checks that steps can read at a revision. 0 stands for the newest revision, which is always readable.
     pub fn check_revision(&self, revision: u64) -> Result<(), Unfit> {
         if revision > self.revision() {
             return Err(Unfit::Future);
@@ -108,16 +112,16 @@ impl View {
     }
 }
 
-/// A step that will run.
-enum Taken<'a> {
+/// A step that will run. For a choice, this holds the outcome and the steps of the chosen branch.
+enum PlannedStep<'a> {
     Read(&'a Select),
     Put(&'a StepPut),
     Delete(&'a StepDelete),
-    Choose(bool, Vec<Taken<'a>>),
+    Choose(bool, Vec<PlannedStep<'a>>),
 }
 
-/// Whether this relation is true between what a key has and what is given.
-pub(crate) fn holds_for(relation: Relation, given: &Given, value: Option<&Value>) -> bool {
+/// Evaluates a comparison for one key. `None` stands for an absent key.
+pub(crate) fn compare_key(relation: Relation, given: &Given, value: Option<&Value>) -> bool {
     let number = |of: fn(&Value) -> i64| value.map_or(0, of);
     let order = match given {
         Given::Version(given) => number(|value| value.version.cast_signed()).cmp(given),
@@ -137,16 +141,16 @@ pub(crate) fn holds_for(relation: Relation, given: &Given, value: Option<&Value>
     }
 }
 
-/// The existing keys of a range at a revision, in order, page by page.
+/// A paginated scan over the keys that exist at a revision.
 struct Pages<'a> {
     view: &'a View,
     revision: u64,
-    /// What is left; `None` at the end.
+    /// The remaining range, or `None` when the scan is complete.
     left: Option<(Bound<Bytes>, Bound<&'a [u8]>)>,
 }
 
 impl<'a> Pages<'a> {
-    /// The next ones, at most `keys_max`; none at the end.
+    /// Returns the next page of at most `keys_max` keys. An empty page marks the end.
     fn next(&mut self, values: Values, keys_max: usize) -> Result<Vec<(Bytes, Value)>, PastError> {
         let Some((start, end)) = &self.left else { return Ok(Vec::new()) };
         let scan = Scan { values, ..Scan::new(start.as_ref().map(|key| &key[..]), *end) };
@@ -157,7 +161,7 @@ impl<'a> Pages<'a> {
         Ok(page.items)
     }
 
-    /// How many are left.
+    /// Counts the remaining keys.
     fn count(self) -> Result<u64, PastError> {
         let Some((start, end)) = &self.left else { return Ok(0) };
         let scan = Scan::new(start.as_ref().map(|key| &key[..]), *end);
@@ -165,7 +169,7 @@ impl<'a> Pages<'a> {
     }
 }
 
-/// The bounds of a range; `None` if it cannot have any key.
+/// Returns the bounds of a span, or `None` if it is empty.
 fn bounds(span: &Span) -> Option<(Bound<Bytes>, Bound<&[u8]>)> {
     let start = Bound::Included(span.start.clone());
     match &span.end {
@@ -175,30 +179,30 @@ fn bounds(span: &Span) -> Option<(Bound<Bytes>, Bound<&[u8]>)> {
     }
 }
 
-/// Steps that are running.
-struct Run<'a> {
+/// The state of a running transaction.
+struct Executor<'a> {
     before: &'a View,
-    /// By key: which step wrote it last, and what it has since; `None`: it does not exist.
+    /// The buffered writes.
     written: BTreeMap<Bytes, Write>,
-    /// The memory for these, by [`held_bytes`].
-    held: usize,
+    /// The memory usage of `written`, as counted by [`buffered_bytes`].
+    buffered_bytes: usize,
     has_changed: bool,
-    /// How many steps have begun.
+    /// The number of steps that have started.
     steps: u32,
-    /// How many bytes the results may still have.
+    /// The remaining size budget for results.
     bytes_left: usize,
-    /// How many keys its ranges may still have. The last range may have any number.
+    /// The remaining budget for scanned keys. It is checked only when a range starts, so the last range may exceed it.
     keys_left: u64,
-    /// A page that needs more has fewer items than its limit, instead of being refused.
+    /// Whether a page that exceeds the size budget is cut short instead of rejected.
     ends_pages_early: bool,
 }
 
-impl<'a> Run<'a> {
-    fn new(before: &'a View, bytes_left: usize) -> Run<'a> {
-        Run {
+impl<'a> Executor<'a> {
+    fn new(before: &'a View, bytes_left: usize) -> Executor<'a> {
+        Executor {
             before,
             written: BTreeMap::new(),
-            held: 0,
+            buffered_bytes: 0,
             has_changed: false,
             steps: 0,
             bytes_left,
@@ -207,25 +211,25 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Makes all choices, and checks what depends on the state before, in the order of the steps.
-    fn take<'s>(
+    /// Evaluates all choices, and validates the chosen steps in order against the state before the transaction.
+    fn plan<'s>(
         &mut self,
         steps: &'s [Step],
         has_lease: &dyn Fn(u64) -> bool,
-    ) -> Result<Vec<Taken<'s>>, StepsError> {
+    ) -> Result<Vec<PlannedStep<'s>>, StepsError> {
         let kinds = steps.iter().filter_map(|step| step.kind.as_ref());
-        kinds.map(|kind| self.take_one(kind, has_lease)).collect()
+        kinds.map(|kind| self.plan_step(kind, has_lease)).collect()
     }
 
-    fn take_one<'s>(
+    fn plan_step<'s>(
         &mut self,
         kind: &'s StepKind,
         has_lease: &dyn Fn(u64) -> bool,
-    ) -> Result<Taken<'s>, StepsError> {
+    ) -> Result<PlannedStep<'s>, StepsError> {
         Ok(match kind {
             StepKind::Read(select) => {
                 self.before.check_revision(select.revision).map_err(StepsError::Unfit)?;
-                Taken::Read(select)
+                PlannedStep::Read(select)
             }
             StepKind::Put(put) => {
                 if (put.keep_value || put.keep_lease) && self.before.get(&put.key)?.is_none() {
@@ -234,24 +238,24 @@ impl<'a> Run<'a> {
                 if put.lease != 0 && !put.keep_lease && !has_lease(put.lease) {
                     return Err(StepsError::NoLease(put.lease));
                 }
-                Taken::Put(put)
+                PlannedStep::Put(put)
             }
-            StepKind::Delete(delete) => Taken::Delete(delete),
+            StepKind::Delete(delete) => PlannedStep::Delete(delete),
             StepKind::Choose(Choice { comparisons, then, otherwise }) => {
                 let mut held = true;
                 for comparison in comparisons {
                     held = held && self.holds(comparison)?;
                 }
-                Taken::Choose(held, self.take(if held { then } else { otherwise }, has_lease)?)
+                PlannedStep::Choose(held, self.plan(if held { then } else { otherwise }, has_lease)?)
             }
         })
     }
 
-    /// Whether a comparison holds for every key in its range, or for an absent one if there are none.
+    /// Returns whether a comparison holds for every key in its range. An empty range is compared as one absent key.
     fn holds(&mut self, comparison: &Comparison) -> Result<bool, StepsError> {
         let Comparison { span, given, .. } = comparison;
         let Some(given) = given else { return Ok(false) };
-        let compare = |value: Option<&Value>| holds_for(comparison.relation(), given, value);
+        let compare = |value: Option<&Value>| compare_key(comparison.relation(), given, value);
         if span.end.is_none() {
             return Ok(compare(self.before.get(&span.start)?.as_ref()));
         }
@@ -262,7 +266,7 @@ impl<'a> Run<'a> {
             return Ok(compare(None));
         }
         while !page.is_empty() {
-            self.passed(page.len() as u64);
+            self.charge_keys(page.len() as u64);
             if !page.iter().all(|(_, value)| compare(Some(value))) {
                 return Ok(false);
             }
@@ -271,7 +275,7 @@ impl<'a> Run<'a> {
         Ok(true)
     }
 
-    /// Begins a range, unless earlier ones had too many keys.
+    /// Starts to scan a range, unless earlier ranges have used up the key budget.
     fn pages<'s>(&self, revision: u64, span: &'s Span) -> Result<Pages<'s>, StepsError>
     where
         'a: 's,
@@ -282,46 +286,46 @@ impl<'a> Run<'a> {
         Ok(Pages { view: self.before, revision, left: bounds(span) })
     }
 
-    /// Counts keys of a range. Every node must count the same, whatever it remembers or has flushed.
-    fn passed(&mut self, keys: u64) {
+    /// Charges scanned keys to the budget. The count must be the same on every node, regardless of caches and flushes.
+    fn charge_keys(&mut self, keys: u64) {
         self.keys_left = self.keys_left.saturating_sub(keys);
     }
 
-    /// Notes what the present step does to a key.
+    /// Buffers a write of the current step. `None` deletes the key.
     fn write(&mut self, key: Bytes, value: Option<Value>) -> Result<(), StepsError> {
-        self.held += held_bytes(&key, value.as_ref());
+        self.buffered_bytes += buffered_bytes(&key, value.as_ref());
         match self.written.insert(key, Write { step: self.steps, value }) {
             Some(_) => Err(StepsError::Unfit(Unfit::Twice)),
-            None if self.held > HELD_BYTES_MAX => Err(StepsError::Unfit(Unfit::TooLarge)),
+            None if self.buffered_bytes > BUFFERED_BYTES_MAX => Err(StepsError::Unfit(Unfit::TooLarge)),
             None => Ok(()),
         }
     }
 
-    /// What steps have written within a range.
+    /// Returns the buffered writes within a span.
     fn written_in<'s>(&'s self, span: &'s Span) -> impl Iterator<Item = (&'s Bytes, &'s Option<Value>)> {
         let from = self.written.range::<Bytes, _>(&span.start..);
         from.take_while(|(key, _)| span.contains(key)).map(|(key, write)| (key, &write.value))
     }
 
-    fn steps(&mut self, taken: &[Taken<'_>]) -> Result<Vec<StepResult>, StepsError> {
-        let mut results = Vec::with_capacity(taken.len());
-        for step in taken {
+    fn steps(&mut self, planned: &[PlannedStep<'_>]) -> Result<Vec<StepResult>, StepsError> {
+        let mut results = Vec::with_capacity(planned.len());
+        for step in planned {
             self.steps += 1;
             let kind = match step {
-                Taken::Read(select) => StepResultKind::Read(self.read(select)?),
-                Taken::Put(put) => StepResultKind::Put(self.put(put)?),
-                Taken::Delete(delete) => StepResultKind::Delete(self.delete(delete)?),
-                Taken::Choose(held, steps) => {
+                PlannedStep::Read(select) => StepResultKind::Read(self.read(select)?),
+                PlannedStep::Put(put) => StepResultKind::Put(self.put(put)?),
+                PlannedStep::Delete(delete) => StepResultKind::Delete(self.delete(delete)?),
+                PlannedStep::Choose(held, steps) => {
                     StepResultKind::Choose(Chosen { held: *held, results: self.steps(steps)? })
                 }
             };
-            let revision = if matches!(step, Taken::Choose(..)) { 0 } else { self.revision() };
+            let revision = if matches!(step, PlannedStep::Choose(..)) { 0 } else { self.revision() };
             results.push(StepResult { revision, kind: Some(kind) });
         }
         Ok(results)
     }
 
-    /// The revision by now.
+    /// Returns the revision, including the buffered writes.
     fn revision(&self) -> u64 {
         self.before.revision() + u64::from(self.has_changed)
     }
@@ -333,7 +337,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// An item of a result. Copies what is a part of the command, which would otherwise stay in memory with it.
+    /// Builds a result item and charges it to the budget. Bytes from the command are copied, so that the result does
+    /// not keep the command in memory.
     fn item(&mut self, key: &[u8], mut value: Value) -> Result<TxnItem, StepsError> {
         let left = self.bytes_left.checked_sub(item_bytes(key, &value));
         self.bytes_left = left.ok_or(StepsError::Unfit(Unfit::TooLarge))?;
@@ -361,17 +366,17 @@ impl<'a> Run<'a> {
     }
 
     fn delete(&mut self, delete: &StepDelete) -> Result<StepDeleted, StepsError> {
-        let gone = match &delete.span.end {
+        let existing = match &delete.span.end {
             None => {
                 let value = self.value_of(&delete.span.start)?;
                 value.map(|value| (delete.span.start.clone(), value)).into_iter().collect()
             }
             Some(_) => self.keys_in(&delete.span, Values::if_wanted(delete.want_previous))?,
         };
-        let deleted = gone.len() as u64;
+        let deleted = existing.len() as u64;
         self.has_changed |= deleted > 0;
         let mut previous = Vec::new();
-        for (key, value) in gone {
+        for (key, value) in existing {
             self.write(key.clone(), None)?;
             if delete.want_previous {
                 previous.push(self.item(&key, value)?);
@@ -380,19 +385,19 @@ impl<'a> Run<'a> {
         Ok(StepDeleted { deleted, previous })
     }
 
-    /// The keys of a range as they are by now.
+    /// Returns the keys of a span, including the buffered writes.
     fn keys_in(&mut self, span: &Span, values: Values) -> Result<BTreeMap<Bytes, Value>, StepsError> {
         let mut found = BTreeMap::new();
-        let mut bytes = self.held;
+        let mut bytes = self.buffered_bytes;
         let mut pages = self.pages(self.before.revision(), span)?;
         loop {
             let page = pages.next(values, PAGE_KEYS)?;
             if page.is_empty() {
                 break;
             }
-            self.passed(page.len() as u64);
-            bytes += page.iter().map(|(key, value)| held_bytes(key, Some(value))).sum::<usize>();
-            if bytes > HELD_BYTES_MAX {
+            self.charge_keys(page.len() as u64);
+            bytes += page.iter().map(|(key, value)| buffered_bytes(key, Some(value))).sum::<usize>();
+            if bytes > BUFFERED_BYTES_MAX {
                 return Err(StepsError::Unfit(Unfit::TooLarge));
             }
             found.extend(page);
@@ -406,7 +411,7 @@ impl<'a> Run<'a> {
         Ok(found)
     }
 
-    /// The number of keys in a range, of which `seen` have been seen, and `rest` are left.
+    /// Counts the keys in a span, given that `seen` keys have been scanned and `rest` have not.
     fn count(&self, span: &Span, revision: u64, seen: u64, rest: Pages<'_>) -> Result<u64, StepsError> {
         if rest.left.is_none() {
             return Ok(seen);
@@ -419,42 +424,44 @@ impl<'a> Run<'a> {
         Ok(count)
     }
 
-    /// Reads a range that these steps have not changed, page by page.
-    fn read_unchanged(&mut self, select: &Select) -> Result<Found, StepsError> {
+    /// Reads a range that has no buffered writes, page by page.
+    fn read_unchanged(&mut self, select: &Select) -> Result<Selection, StepsError> {
         let revision = if select.revision == 0 { self.before.revision() } else { select.revision };
-        let mut gather = Gather::new(select);
+        let mut selector = Selector::new(select);
         let mut pages = self.pages(revision, &select.span)?;
-        while gather.wants() > 0 {
-            let page =
-                pages.next(gather.values(), if has_filter(select) { PAGE_KEYS } else { gather.wants() })?;
+        while selector.items_needed() > 0 {
+            let page = pages.next(
+                selector.values(),
+                if has_filter(select) { PAGE_KEYS } else { selector.items_needed() },
+            )?;
             if page.is_empty() {
                 break;
             }
-            page.into_iter().for_each(|(key, value)| gather.see(key, value));
-            gather.drop_hopeless();
+            page.into_iter().for_each(|(key, value)| selector.push(key, value));
+            selector.prune();
             if self.ends_pages_early && select.limit > 0 && is_by_key(select) {
-                gather.end_within(self.bytes_left);
-            } else if gather.bytes > self.bytes_left.max(HELD_BYTES_MAX) {
+                selector.limit_to_bytes(self.bytes_left);
+            } else if selector.bytes > self.bytes_left.max(BUFFERED_BYTES_MAX) {
                 return Err(StepsError::Unfit(Unfit::TooLarge));
             }
         }
-        gather.count = self.count(&select.span, revision, gather.count, pages)?;
-        self.passed(gather.count);
-        if let Some((last, _)) = gather.last_of_page() {
-            // The next page is likely to begin there.
+        selector.count = self.count(&select.span, revision, selector.count, pages)?;
+        self.charge_keys(selector.count);
+        if let Some((last, _)) = selector.last_of_page() {
+            // The client will probably request the next page from this key.
             let next = Span { start: [last, &b"\0"[..]].concat().into(), end: select.span.end.clone() };
-            self.before.state.counts.insert(next, revision, gather.count - gather.limit as u64);
+            self.before.state.counts.insert(next, revision, selector.count - selector.limit as u64);
         }
-        Ok(gather.finish())
+        Ok(selector.finish())
     }
 
     fn read(&mut self, select: &Select) -> Result<Selected, StepsError> {
-        let (span, gather) = (&select.span, Gather::new(select));
-        let Found { items, count, more } = match (select.revision, &span.end) {
-            (0, None) => gather.of(self.value_of(&span.start)?.map(|value| (span.start.clone(), value))),
+        let (span, selector) = (&select.span, Selector::new(select));
+        let Selection { items, count, more } = match (select.revision, &span.end) {
+            (0, None) => selector.of(self.value_of(&span.start)?.map(|value| (span.start.clone(), value))),
             (0, _) if self.written_in(span).next().is_some() => {
-                let found = self.keys_in(span, gather.values())?;
-                gather.of(found)
+                let found = self.keys_in(span, selector.values())?;
+                selector.of(found)
             }
             _ => self.read_unchanged(select)?,
         };
@@ -466,35 +473,35 @@ impl<'a> Run<'a> {
     }
 }
 
-/// The keys that a read has found.
-pub(crate) struct Found {
+/// The result of a [`Select`].
+pub(crate) struct Selection {
     pub(crate) items: Vec<(Bytes, Value)>,
     pub(crate) count: u64,
     pub(crate) more: bool,
 }
 
-/// Items that are read: filtered as they come, then sorted and limited.
-pub(crate) struct Gather<'a> {
+/// Evaluates a [`Select`]: filters keys as they are scanned, then sorts them and applies the limit.
+pub(crate) struct Selector<'a> {
     select: &'a Select,
-    /// How many items are wanted before they are sorted.
+    /// The number of items to collect before sorting.
     first: usize,
-    /// How many are returned after that.
+    /// The number of items to return after sorting.
     limit: usize,
-    /// In order of keys.
+    /// The collected items, in key order.
     items: Vec<(Bytes, Value)>,
-    /// Of these, by [`item_bytes`].
+    /// The size of `items`, as counted by [`item_bytes`].
     bytes: usize,
     count: u64,
 }
 
-impl<'a> Gather<'a> {
-    pub(crate) fn new(select: &'a Select) -> Gather<'a> {
+impl<'a> Selector<'a> {
+    pub(crate) fn new(select: &'a Select) -> Selector<'a> {
         let limit = usize::try_from(select.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let is_sorted_later =
             !is_by_key(select) && (select.order() != SortOrder::Unsaid || has_filter(select));
         // One more than the limit shows whether there are more.
         let first = if is_sorted_later { usize::MAX } else { limit.saturating_add(1) };
-        Gather {
+        Selector {
             select,
             first: if select.count_only { 0 } else { first },
             limit,
@@ -504,12 +511,12 @@ impl<'a> Gather<'a> {
         }
     }
 
-    /// How many more items it takes.
-    fn wants(&self) -> usize {
+    /// Returns how many more items are needed.
+    fn items_needed(&self) -> usize {
         self.first.saturating_sub(self.items.len())
     }
 
-    /// The last item of a page by key that the limit has cut off.
+    /// Returns the last item of the page, if the limit cut off an unfiltered read in key order.
     fn last_of_page(&self) -> Option<&(Bytes, Value)> {
         let is_cut = is_by_key(self.select) && self.items.len() > self.limit && !has_filter(self.select);
         is_cut.then(|| &self.items[self.limit - 1])
@@ -521,16 +528,16 @@ impl<'a> Gather<'a> {
         )
     }
 
-    fn see(&mut self, key: Bytes, value: Value) {
+    fn push(&mut self, key: Bytes, value: Value) {
         self.count += 1;
-        if self.wants() > 0 && passes(self.select, &value) {
+        if self.items_needed() > 0 && passes_filter(self.select, &value) {
             self.bytes += item_bytes(&key, &value);
             self.items.push((key, value));
         }
     }
 
-    /// Forgets the items that cannot be among the first, once they are the majority.
-    fn drop_hopeless(&mut self) {
+    /// Drops the items that cannot be within the limit, once they are the majority.
+    fn prune(&mut self) {
         if self.items.len() / 2 > self.limit {
             self.sort();
             self.items.truncate(self.limit + 1);
@@ -539,8 +546,8 @@ impl<'a> Gather<'a> {
         }
     }
 
-    /// Lowers the limit to the items that fit into `bytes_max`, if there are more; one stays in any case.
-    fn end_within(&mut self, bytes_max: usize) {
+    /// Lowers the limit to the number of items that fit into `bytes_max`, but keeps at least one.
+    fn limit_to_bytes(&mut self, bytes_max: usize) {
         let mut bytes = self.bytes;
         for (at, (key, value)) in self.items.iter().enumerate().skip(1).rev() {
             if bytes <= bytes_max {
@@ -551,15 +558,15 @@ impl<'a> Gather<'a> {
         }
     }
 
-    pub(crate) fn of(mut self, found: impl IntoIterator<Item = (Bytes, Value)>) -> Found {
+    pub(crate) fn of(mut self, found: impl IntoIterator<Item = (Bytes, Value)>) -> Selection {
         for (key, value) in found {
-            self.see(key, value);
+            self.push(key, value);
         }
         self.finish()
     }
 
     fn sort(&mut self) {
-        let Gather { select, items, .. } = self;
+        let Selector { select, items, .. } = self;
         match select.sort_by() {
             SortBy::Key => {}
             SortBy::Version => items.sort_by_key(|(_, value)| value.version),
@@ -572,19 +579,19 @@ impl<'a> Gather<'a> {
         }
     }
 
-    fn finish(mut self) -> Found {
+    fn finish(mut self) -> Selection {
         self.sort();
-        let Gather { mut items, limit, count, .. } = self;
+        let Selector { mut items, limit, count, .. } = self;
         let more = items.len() > limit;
         items.truncate(limit);
-        Found { items, count, more }
+        Selection { items, count, more }
     }
 }
 
-/// From the highest to the lowest. What is equal stays in order of key.
-fn reverse(items: &mut [(Bytes, Value)], by: SortBy) {
+/// Reverses sorted items. Items that compare equal stay in ascending key order.
+fn reverse(items: &mut [(Bytes, Value)], sort_by: SortBy) {
     items.reverse();
-    let is_equal = |one: &(Bytes, Value), other: &(Bytes, Value)| match by {
+    let is_equal = |one: &(Bytes, Value), other: &(Bytes, Value)| match sort_by {
         SortBy::Key => false,
         SortBy::Version => one.1.version == other.1.version,
         SortBy::Created => one.1.create_revision == other.1.create_revision,
@@ -594,7 +601,7 @@ fn reverse(items: &mut [(Bytes, Value)], by: SortBy) {
     items.chunk_by_mut(is_equal).for_each(<[_]>::reverse);
 }
 
-/// Whether items are wanted in the order in which they are stored.
+/// Returns whether the result is in ascending key order, which is the order of a scan.
 fn is_by_key(select: &Select) -> bool {
     select.sort_by() == SortBy::Key && select.order() != SortOrder::Descending
 }
@@ -605,7 +612,7 @@ fn has_filter(select: &Select) -> bool {
         .any(|at| *at != 0)
 }
 
-fn passes(select: &Select, value: &Value) -> bool {
+fn passes_filter(select: &Select, value: &Value) -> bool {
     let (revision, created) = (value.revision.cast_signed(), value.create_revision.cast_signed());
     (select.revision_from == 0 || revision >= select.revision_from)
         && (select.revision_to == 0 || revision <= select.revision_to)
@@ -613,7 +620,7 @@ fn passes(select: &Select, value: &Value) -> bool {
         && (select.created_to == 0 || created <= select.created_to)
 }
 
-/// The model uses the same comparisons and the same sorting, so it would not notice a mistake in them.
+/// The model uses the same comparisons and sorting, so a comparison with the model cannot find a bug in them.
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -624,10 +631,10 @@ mod tests {
     }
 
     #[test]
-    fn a_relation_holds_where_it_says_so_and_nowhere_else() {
-        let there = value("b", 5, 3, 2);
+    fn comparisons_match_their_truth_table() {
+        let present = value("b", 5, 3, 2);
         let own = lease_id(7);
-        // Each given thing, and how what a key has, and what an absent key has, compare with it.
+        // Each operand, and how an existing and an absent key compare with it.
         let table = [
             (Given::Version(2), Some(0), Some(-1)),
             (Given::Version(-1), Some(1), Some(1)),
@@ -635,16 +642,16 @@ mod tests {
             (Given::Created(4), Some(-1), Some(-1)),
             (Given::Revision(5), Some(0), Some(-1)),
             (Given::Revision(0), Some(1), Some(0)),
-            (Given::Lease(own), Some(0), Some(1)), // small numbers have negative IDs
+            (Given::Lease(own), Some(0), Some(1)), // Small lease numbers have negative IDs.
             (Given::Lease(0), Some(-1), Some(0)),
             (Given::Value("b".into()), Some(0), None),
             (Given::Value("a".into()), Some(1), None),
             (Given::Value("bb".into()), Some(-1), None),
         ];
-        for (given, there_is, absent_is) in table {
-            for (value, order) in [(Some(&there), there_is), (None, absent_is)] {
+        for (given, present_order, absent_order) in table {
+            for (value, order) in [(Some(&present), present_order), (None, absent_order)] {
                 let held = [Relation::Equal, Relation::Greater, Relation::Less, Relation::NotEqual]
-                    .map(|relation| holds_for(relation, &given, value));
+                    .map(|relation| compare_key(relation, &given, value));
                 let wanted = order.map_or([false; 4], |order| [order == 0, order > 0, order < 0, order != 0]);
                 assert_eq!(held, wanted, "{given:?} {value:?}");
             }
@@ -652,7 +659,7 @@ mod tests {
     }
 
     #[test]
-    fn chosen_ids_and_the_indexes_of_entries_never_meet() {
+    fn chosen_lease_ids_never_collide_with_log_indexes() {
         for (lease, id) in [(0, 0), (7, i64::MIN + 7), (1 << 53, 1 << 53), (1 << 62, 1 << 62), (u64::MAX, -1)]
         {
             assert_eq!((lease_id(lease), lease_of_id(id)), (id, lease));
@@ -695,7 +702,7 @@ mod tests {
             (Select { count_only: true, ..Select::default() }, "", false),
         ];
         for (select, wanted, more) in cases {
-            let found = Gather::new(&select).of(keys());
+            let found = Selector::new(&select).of(keys());
             let names: Vec<u8> = found.items.iter().flat_map(|(key, _)| key.to_vec()).collect();
             assert_eq!((&names[..], found.more, found.count), (wanted.as_bytes(), more, 4), "{select:?}");
         }

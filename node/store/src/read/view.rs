@@ -1,7 +1,7 @@
-//! Reading: published states of the store, from any thread, without ever waiting for the writer.
+//! Published states. Any thread can read them without waiting for the writer.
 //!
-//! A [`View`] does not change while it is held: it limits its walk of the overlays to its revision, and holds the
-//! row store's snapshot that belongs to them. While it is held, that overlay and that snapshot stay in memory.
+//! A [`View`] never changes: it ignores overlay rows above its revision, and holds the matching snapshot of the row
+//! store. Holding a view keeps those overlays in memory and that snapshot's files on disk.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -12,33 +12,34 @@ use bytes::Bytes;
 use crate::access::Access;
 use crate::command::Value;
 use crate::error::StoreError;
-use crate::mvcc::count_cache::Counts;
+use crate::mvcc::count_cache::CountCache;
 use crate::mvcc::layers::{Layers, Resolved, Values};
-use crate::mvcc::scan::{Found, Moment, Walk};
+use crate::mvcc::scan::{ForwardScan, ReadPoint, ScanItem};
 use crate::position::Position;
-use crate::tables::lease_table::Table;
+use crate::tables::lease_table::LeaseTable;
 use crate::tables::leases::Leases;
 
-/// Numbers for the metrics.
+/// Statistics for the metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stats {
-    /// The approximate memory that the overlays take, in bytes.
+    /// The approximate memory usage of the overlays, in bytes.
     pub overlay_bytes: u64,
     /// The number of idempotency keys in the table.
     pub reply_entries: u64,
-    /// Open sessions.
+    /// The number of open sessions.
     pub sessions: u64,
     /// The maximum number of open sessions.
     pub session_limit: u64,
     /// The number of recorded replies in all sessions together.
     pub session_replies: u64,
-    /// Leases.
+    /// The number of leases.
     pub leases: u64,
     /// The number of keys with a lease.
     pub leased_keys: u64,
-    /// The number of places in the queues of all locks together, both held and waiting.
+    /// The number of held and waiting requests in all lock queues.
     pub lock_places: u64,
-    /// The number of keys. An estimate between flushes, because a plain PUT does not check whether its key existed.
+    /// The number of keys. This is an estimate between flushes, because a blind put does not check whether its key
+    /// existed.
     pub live_keys: u64,
     /// The number of flushes since the store was opened.
     pub flushes: u64,
@@ -51,9 +52,9 @@ pub(crate) struct Published {
     pub(crate) layers: Layers,
     pub(crate) position: Position,
     pub(crate) stats: Stats,
-    pub(crate) table: Arc<Table>,
+    pub(crate) table: Arc<LeaseTable>,
     pub(crate) access: Arc<Access>,
-    pub(crate) counts: Arc<Counts>,
+    pub(crate) counts: Arc<CountCache>,
 }
 
 /// A handle for readers. Cheap to clone.
@@ -63,31 +64,31 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// The newest published state.
+    /// Returns the newest published state.
     pub fn view(&self) -> View {
         View { state: self.published.load_full() }
     }
 
-    /// [`Position::access`] of that state, for whoever asks often.
+    /// Returns [`Position::access`] of the newest published state. This is cheaper than taking a view.
     pub fn access_changed_at(&self) -> u64 {
         self.published.load().position.access
     }
 }
 
-/// A published state. It does not change.
+/// An immutable, consistent state of the store.
 #[derive(Clone)]
 pub struct View {
     pub(crate) state: Arc<Published>,
 }
 
 impl View {
-    /// The writer's present state, before it is published.
+    /// Creates a view of the writer's state before it is published.
     pub(crate) fn of(
         layers: Layers,
         position: Position,
         leases: &Leases,
         access: &Arc<Access>,
-        counts: &Arc<Counts>,
+        counts: &Arc<CountCache>,
     ) -> View {
         let (table, access, counts) = (Arc::clone(&leases.table), Arc::clone(access), Arc::clone(counts));
         View {
@@ -95,50 +96,50 @@ impl View {
         }
     }
 
-    /// The store's revision.
+    /// Returns the store's revision.
     pub fn revision(&self) -> u64 {
         self.state.position.revision
     }
 
-    /// The last applied entry in this state.
+    /// Returns the index of the last entry applied to this state.
     pub fn applied_index(&self) -> u64 {
         self.state.position.applied_index
     }
 
-    /// The digest at [`View::applied_index`].
+    /// Returns the digest at [`View::applied_index`].
     pub fn digest(&self) -> u128 {
         self.state.position.digest
     }
 
-    /// The oldest readable revision; 0: all are.
+    /// Returns the oldest readable revision, or 0 if nothing has been compacted.
     pub fn compacted_revision(&self) -> u64 {
         self.state.position.compacted
     }
 
-    /// The position of this state: its index, revision, time and more.
+    /// Returns the position of this state.
     pub fn position(&self) -> Position {
         self.state.position
     }
 
-    /// Roles and tokens. [`Position::access`] tells whether they have changed.
+    /// Returns the roles and tokens. [`Position::access`] changes whenever they do.
     pub fn access(&self) -> &Access {
         &self.state.access
     }
 
-    /// Numbers for the metrics.
+    /// Returns statistics for the metrics.
     pub fn stats(&self) -> Stats {
         self.state.stats
     }
 
-    /// The value of a key; `None` if it does not exist.
+    /// Returns the value of a key, or `None` if it does not exist.
     pub fn get(&self, key: &[u8]) -> Result<Option<Value>, StoreError> {
         let found = self.state.layers.newest(key, self.revision(), Values::Wanted)?;
         Ok(found.filter(|row| row.is_live(self.state.position.last_clear)).map(Resolved::into_value))
     }
 
-    /// Keys from `start` to `end` with their values, in ascending order: at most `limit` keys, and about `bytes_max`
-    /// bytes of keys and values (the last item may exceed that). To continue, use `Bound::Excluded` with the last key,
-    /// while [`Page::more`] is true.
+    /// Returns the keys and values from `start` to `end` in ascending order, up to `limit` keys and `bytes_max` bytes.
+    /// The last item may exceed `bytes_max`. While [`Page::more`] is true, continue with `Bound::Excluded` of the last
+    /// key.
     pub fn range(
         &self,
         start: Bound<&[u8]>,
@@ -146,10 +147,10 @@ impl View {
         limit: usize,
         bytes_max: usize,
     ) -> Result<Page, StoreError> {
-        Page::gather(self.walk(start, end, Values::Wanted), limit, bytes_max)
+        Page::collect(self.scan(start, end, Values::Wanted), limit, bytes_max)
     }
 
-    /// Like [`View::range`], but without reading the values, which are empty.
+    /// Returns a page like [`View::range`], but does not read the values and leaves them empty.
     pub fn keys(
         &self,
         start: Bound<&[u8]>,
@@ -157,12 +158,12 @@ impl View {
         limit: usize,
         bytes_max: usize,
     ) -> Result<Page, StoreError> {
-        Page::gather(self.walk(start, end, Values::LeftOut), limit, bytes_max)
+        Page::collect(self.scan(start, end, Values::LeftOut), limit, bytes_max)
     }
 
-    fn walk(&self, start: Bound<&[u8]>, end: Bound<&[u8]>, values: Values) -> Walk<'_> {
-        let moment = Moment { revision: self.revision(), clear: self.state.position.last_clear };
-        Walk::new(&self.state.layers, moment, start, end, values)
+    fn scan(&self, start: Bound<&[u8]>, end: Bound<&[u8]>, values: Values) -> ForwardScan<'_> {
+        let read_point = ReadPoint { revision: self.revision(), clear: self.state.position.last_clear };
+        ForwardScan::new(&self.state.layers, read_point, start, end, values)
     }
 }
 
@@ -171,7 +172,7 @@ impl View {
 pub struct Page {
     /// Keys and values, in ascending order of the keys.
     pub items: Vec<(Bytes, Value)>,
-    /// There are more.
+    /// Whether the range has more keys.
     pub more: bool,
 }
 
@@ -182,14 +183,14 @@ pub struct Count {
     pub keys: usize,
     /// The last key counted.
     pub last: Option<Bytes>,
-    /// There are more.
+    /// Whether the range has more keys.
     pub more: bool,
 }
 
 impl Page {
     /// Collects at most `limit` keys and about `bytes_max` bytes.
-    pub(crate) fn gather(
-        found: impl Iterator<Item = Found>,
+    pub(crate) fn collect(
+        found: impl Iterator<Item = ScanItem>,
         limit: usize,
         bytes_max: usize,
     ) -> Result<Page, StoreError> {
@@ -210,7 +211,7 @@ impl Page {
 
 impl Count {
     /// Counts at most `limit` keys.
-    pub(crate) fn of(found: impl Iterator<Item = Found>, limit: usize) -> Result<Count, StoreError> {
+    pub(crate) fn of(found: impl Iterator<Item = ScanItem>, limit: usize) -> Result<Count, StoreError> {
         let mut count = Count { keys: 0, last: None, more: false };
         for found in found {
             let (key, _) = found?;

@@ -1,8 +1,8 @@
-//! A [`RowStore`] in memory, for the simulator and for tests.
+//! An in-memory [`RowStore`] for the simulator and for tests.
 //!
-//! It keeps two images: what readers see, and what a disk would contain. [`MemoryRows::crash`] reverts to the latter,
-//! so anything ingested but not persisted is lost. Images share their leaves, copy on write. So an ingestion copies only
-//! what it changes, even while a snapshot or a persisted image is held.
+//! It keeps two images: the visible rows and the durable rows. [`MemoryRows::crash`] reverts to the durable image, so
+//! anything ingested but not persisted is lost. Images share their leaves (copy-on-write), so an ingestion copies only
+//! the leaves that it changes.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -18,8 +18,8 @@ const LEAF_ROWS_MAX: usize = 64;
 
 type Leaf = BTreeMap<Bytes, Bytes>;
 
-/// Rows in leaves, which images share until one of them writes. The name of a leaf is a key that is not above its first
-/// row, but above all rows of the previous leaf. There is always a leaf with an empty name.
+/// Rows in copy-on-write leaves. Each leaf is indexed by a separator key, which is at most its first row and above all
+/// rows of the previous leaf. The first leaf always has the empty separator.
 #[derive(Clone)]
 struct Image {
     leaves: BTreeMap<Bytes, Arc<Leaf>>,
@@ -68,7 +68,7 @@ impl Image {
         self.leaves.retain(|name, leaf| name.is_empty() || !leaf.is_empty());
     }
 
-    /// The first row within these bounds, which must not cross.
+    /// Returns the first row within these bounds, which must not cross.
     fn first(&self, start: &Bound<Bytes>, end: &Bound<Bytes>) -> Option<(Bytes, Bytes)> {
         let from = match start {
             Bound::Included(key) | Bound::Excluded(key) => key.as_ref(),
@@ -80,7 +80,7 @@ impl Image {
         leaves.find_map(|leaf| leaf.range::<Bytes, _>(bounds).next()).map(|(k, v)| (k.clone(), v.clone()))
     }
 
-    /// The last row within these bounds, which must not cross.
+    /// Returns the last row within these bounds, which must not cross.
     fn last(&self, start: &Bound<Bytes>, end: &Bound<Bytes>) -> Option<(Bytes, Bytes)> {
         let bounds = (start.as_ref(), end.as_ref());
         let upper = match end {
@@ -105,11 +105,11 @@ pub struct MemoryRows {
 
 #[derive(Default)]
 struct Images {
-    /// What readers see.
+    /// The rows that readers see.
     visible: Arc<Image>,
-    /// What remains after a crash.
+    /// The rows that survive a crash.
     durable: Arc<Image>,
-    /// Stands for the files on the disk, which snapshots keep.
+    /// Represents the files on disk, which snapshots pin.
     files: Arc<()>,
     /// The number of calls of `ingest`, `persist` and `finish` that succeed before they start to fail; `None`: all
     /// succeed.
@@ -119,7 +119,7 @@ struct Images {
 }
 
 impl MemoryRows {
-    /// An empty row store.
+    /// Creates an empty row store.
     pub fn new() -> Self {
         Self::default()
     }
@@ -141,8 +141,8 @@ impl MemoryRows {
         self.lock().is_full = is_full;
     }
 
-    /// Replaces the files on the simulated disk by others with the same rows, as a compaction does. The result shows whether
-    /// the old ones still exist.
+    /// Simulates a compaction, which replaces the files but not the rows. The returned reference is alive while a
+    /// snapshot pins the old files.
     pub fn compact(&self) -> Weak<()> {
         Arc::downgrade(&std::mem::take(&mut self.lock().files))
     }
@@ -170,7 +170,7 @@ impl Images {
         }
     }
 
-    fn take_room(&self, call: &'static str) -> Result<(), RowStoreError> {
+    fn check_space(&self, call: &'static str) -> Result<(), RowStoreError> {
         if self.is_full {
             return Err(RowStoreError { call, message: "the disk is full".into(), no_room: true });
         }
@@ -193,7 +193,7 @@ impl RowStore for MemoryRows {
         }
         let mut images = self.lock();
         images.charge("ingest")?;
-        images.take_room("ingest")?;
+        images.check_space("ingest")?;
         let image = Arc::make_mut(&mut images.visible);
         for (key, value) in rows {
             image.put(key, value);
@@ -209,7 +209,7 @@ impl RowStore for MemoryRows {
         Ok(())
     }
 
-    /// Drops all of them at once.
+    /// Drops the rows immediately.
     fn abandon(&self, rows: Range<Bytes>) {
         let mut images = self.lock();
         let image = Arc::make_mut(&mut images.visible);
@@ -221,7 +221,7 @@ impl RowStore for MemoryRows {
     }
 
     fn begin_replace(&self) -> Result<Box<dyn Replacement>, RowStoreError> {
-        self.lock().take_room("begin to replace")?;
+        self.lock().check_space("begin to replace")?;
         Ok(Box::new(MemoryReplacement { row_store: self.clone(), staged: BTreeMap::new() }))
     }
 
@@ -229,7 +229,7 @@ impl RowStore for MemoryRows {
         self.lock().visible.bytes
     }
 
-    /// Unlimited: callers find out that the disk is full by trying ([`MemoryRows::set_full`]).
+    /// Reports unlimited space, so that callers discover a full disk by writing ([`MemoryRows::set_full`]).
     fn free_bytes(&self) -> Result<u64, RowStoreError> {
         Ok(u64::MAX)
     }
@@ -263,7 +263,7 @@ impl RowSnapshot for MemorySnapshot {
     }
 }
 
-/// A scan that owns its image. So it looks up each row, starting from the previous one.
+/// A scan that owns its image. It cannot also borrow an iterator, so it searches for each row from the previous one.
 struct MemoryScan {
     image: Arc<Image>,
     start: Bound<Bytes>,
@@ -281,7 +281,7 @@ impl MemoryScan {
         }
     }
 
-    /// `BTreeMap::range` panics on bounds that cross. Here they mean an empty scan.
+    /// Returns whether the bounds cross, which would make `BTreeMap::range` panic.
     fn is_empty(&self) -> bool {
         match (&self.start, &self.end) {
             (Bound::Included(start), Bound::Included(end)) => start > end,
@@ -301,9 +301,10 @@ impl Iterator for MemoryScan {
         if self.is_empty() {
             return None;
         }
-        let row = match self.backwards {
-            true => self.image.last(&self.start, &self.end)?,
-            false => self.image.first(&self.start, &self.end)?,
+        let row = if self.backwards {
+            self.image.last(&self.start, &self.end)?
+        } else {
+            self.image.first(&self.start, &self.end)?
         };
         if self.backwards {
             self.end = Bound::Excluded(row.0.clone());

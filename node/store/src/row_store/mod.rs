@@ -1,13 +1,14 @@
-//! The embedded row store as the store sees it: an ordered map from bytes to bytes, on disk.
+//! The storage interface: a durable, ordered map from bytes to bytes. [`DiskRows`](crate::DiskRows) implements it in
+//! production, and [`MemoryRows`](crate::MemoryRows) in tests.
 //!
-//! Row keys are never empty, and their first byte names a table. Otherwise, the row store knows neither keys nor revisions nor
-//! Raft. The store requires this of it:
-//! - **A single way to write.** [`RowStore::ingest`] takes sorted rows and writes all of them or none. They are
-//!   durable once [`RowStore::persist`] has returned. No journal is needed, because the consensus log is the journal.
-//! - **Consistent reads.** An [`RowSnapshot`] shows the rows as they were when it was taken, for as long as it is
-//!   held, whatever is ingested, compacted or replaced later.
-//! - **Replacement.** [`RowStore::begin_replace`] stages a new image. When finished, it replaces all rows atomically
-//!   and durably.
+//! Row keys are never empty, and their first byte names a table. Apart from that, the row store knows nothing about
+//! keys, revisions or Raft. It must provide:
+//! - **Atomic batches.** [`RowStore::ingest`] takes sorted rows and writes all of them or none. They are durable once
+//!   [`RowStore::persist`] has returned. No write-ahead log is needed, because the Raft log serves as one.
+//! - **Snapshot reads.** A [`RowSnapshot`] shows the rows as they were when it was taken, regardless of later
+//!   ingestions, compactions and replacements.
+//! - **Replacement.** [`RowStore::begin_replace`] stages a new image, which then replaces all rows atomically and
+//!   durably.
 
 pub(crate) mod disk;
 pub(crate) mod memory;
@@ -28,7 +29,7 @@ pub type RowIter = Box<dyn Iterator<Item = Result<(Bytes, Bytes), RowStoreError>
 
 /// An ordered map from bytes to bytes on a disk.
 pub trait RowStore: Send + Sync + 'static {
-    /// The rows as they are now.
+    /// Takes a snapshot of the current rows.
     fn snapshot(&self) -> Arc<dyn RowSnapshot>;
 
     /// Writes all rows or none. They must be in strictly ascending order of their keys, and are visible to snapshots
@@ -39,39 +40,39 @@ pub trait RowStore: Send + Sync + 'static {
     /// Makes everything that was ingested durable.
     fn persist(&self) -> Result<(), RowStoreError>;
 
-    /// No one will ask for the rows in this range any more, and all of them are about to be deleted. Deletions take space before
-    /// they free any, so if that is scarce, the row store may drop rows by itself where it needs none for it. Does not wait.
+    /// Declares that the rows in this range will never be read again and are about to be deleted. Tombstones take space
+    /// before they free any, so on a full disk the row store may drop these rows directly. Does not block.
     fn abandon(&self, rows: Range<Bytes>);
 
     /// Starts to stage an image that will replace all rows. The caller must not finish an earlier image afterwards.
     fn begin_replace(&self) -> Result<Box<dyn Replacement>, RowStoreError>;
 
-    /// The approximate size on disk, in bytes.
+    /// Returns the approximate size on disk, in bytes.
     fn size_bytes(&self) -> u64;
 
-    /// The free disk space in bytes. 0 if nothing can be ingested.
+    /// Returns the free disk space in bytes. 0 if nothing can be ingested.
     fn free_bytes(&self) -> Result<u64, RowStoreError>;
 
-    /// Whether only rows that free space should come, although the disk may have some left: the row store itself needs more to
-    /// keep its files in order, and will soon take no rows at all.
+    /// Returns whether only writes that free space should be accepted. The disk may have space left, but not enough for
+    /// compaction, so ingestion will soon fail.
     fn is_full(&self) -> bool;
 }
 
 /// The rows of a row store at one point in time.
 pub trait RowSnapshot: Send + Sync {
-    /// Whether the row store has replaced files since. They stay on the disk as long as a snapshot may read them, so its holder
-    /// should take a new one if possible.
+    /// Returns whether this snapshot pins files that compaction has replaced. If so, its holder should take a new
+    /// snapshot.
     fn is_outdated(&self) -> bool {
         false
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowStoreError>;
 
-    /// Rows in ascending order.
+    /// Scans a range in ascending order.
     fn scan(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RowIter;
 
-    /// Rows in descending order.
+    /// Scans a range in descending order.
     fn scan_back(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RowIter;
 }
 

@@ -1,6 +1,6 @@
-//! What each operation does to the keyspace.
+//! Dispatch of operations, and the operations on single keys, sessions, roles and tokens.
 //!
-//! Everything must be deterministic: only the applied state is read, through its layers.
+//! Every operation must be deterministic: it reads nothing but the applied state.
 
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use prost::Message;
 
 use super::Store;
-use super::batch::{met, no_lease, small_tables_and_leases};
+use super::batch::{limit_reached, no_lease, system_tables_and_leases};
 use crate::access::effects::Effects;
 use crate::command::{
     AccessChanged, Answer, Caller, ClearDone, Compact, Condition, ConditionKind, Delete, DeleteDone,
@@ -19,26 +19,26 @@ use crate::flush::frozen::wrong_guesses;
 use crate::format::rows::{self, ChangeAt, TABLE_ROLES, TABLE_TOKENS};
 use crate::level::{EFFECTS_LEVEL, FEATURE_LEVEL};
 use crate::mvcc::layers::{Resolved, Values};
-use crate::mvcc::overlay::{ClearChange, Lineage, Newest, OverlayRow, ROW_BYTES};
+use crate::mvcc::overlay::{ClearChange, Counters, Newest, OverlayRow, ROW_BYTES};
 use crate::tables::lease_table::LeaseKind;
-use crate::tables::system_rows::SmallTableLayers;
+use crate::tables::system_rows::SystemTables;
 
 impl Reply {
-    /// Whether a retry gets this reply again. Refusals are decided again on every attempt.
+    /// Returns whether the reply is recorded for retries. A rejected request is evaluated again on every attempt.
     pub(crate) fn is_recorded(&self) -> bool {
         self.answer.as_ref().is_some_and(|answer| !answer.is_refusal())
     }
 }
 
 impl Put {
-    /// Whether it can be applied without knowing the previous value.
-    pub(crate) fn is_plain(&self) -> bool {
+    /// Returns whether this is a blind put, which can be applied without reading the previous value.
+    pub(crate) fn is_blind(&self) -> bool {
         self.condition.is_none() && !self.want_previous && !self.keep_lease
     }
 }
 
-/// A client that compacts more seldom than this does not do so regularly.
-const REGULARLY_MS: u64 = 15 * 60_000;
+/// How long a periodic compaction by a client suspends the cluster's own compaction by revision count.
+const CLIENT_COMPACTION_WINDOW_MS: u64 = 15 * 60_000;
 
 impl Store {
     /// Returns the permission that the caller lacks for an operation that is about to be applied, if any.
@@ -47,7 +47,7 @@ impl Store {
         caller: Option<&Caller>,
         operation: &Operation,
     ) -> Option<Forbidden> {
-        let direct = self.access.refuses(&self.position, caller, operation);
+        let direct = self.access.missing_permission(&self.position, caller, operation);
         let has_effects = matches!(operation, Operation::RevokeLease(_) | Operation::ReleaseLock(_));
         if direct.is_some() || !has_effects || !self.checks_effects() {
             return direct;
@@ -60,14 +60,14 @@ impl Store {
         self.position.level() >= EFFECTS_LEVEL
     }
 
-    /// Applies an operation for a caller, if there is one.
+    /// Applies an operation on behalf of `caller`.
     pub(crate) fn apply_operation(
         &mut self,
         index: u64,
         operation: &Operation,
         caller: Option<&Caller>,
     ) -> Result<Reply, ApplyError> {
-        let (by, token_id) = caller.map_or(("", ""), |caller| (&caller.name, &caller.token));
+        let (caller_name, token_id) = caller.map_or(("", ""), |caller| (&caller.name, &caller.token));
         let condition = match operation {
             Operation::Put(put) => put.condition.as_ref(),
             Operation::Delete(delete) => delete.condition.as_ref(),
@@ -86,20 +86,20 @@ impl Store {
             _ => {}
         }
         let answer = match operation {
-            Operation::Put(put) => self.put(index, put, by),
+            Operation::Put(put) => self.put(index, put, caller_name),
             Operation::Delete(delete) => self.delete(delete),
             Operation::Clear(_) => self.clear(),
-            Operation::OpenSession(_) => self.open_session(index, by),
+            Operation::OpenSession(_) => self.open_session(index, caller_name),
             Operation::Compact(compact) => Ok(self.compact(compact)),
             Operation::SetFeatureLevel(set) => Ok(self.set_feature_level(set)),
-            Operation::Txn(txn) => self.run_txn(txn, by),
-            Operation::Steps(steps) => self.run_steps(steps, by),
+            Operation::Txn(txn) => self.run_txn(txn, caller_name),
+            Operation::Steps(steps) => self.run_steps(steps, caller_name),
             Operation::DeleteRange(range) => self.delete_range(range),
-            Operation::GrantLease(grant) => Ok(self.grant_lease(index, grant, by)),
-            Operation::KeepLease(keep) => Ok(self.keep_lease(keep, by)),
-            Operation::RevokeLease(revoke) => self.revoke_lease(revoke, by),
+            Operation::GrantLease(grant) => Ok(self.grant_lease(index, grant, caller_name)),
+            Operation::KeepLease(keep) => Ok(self.keep_lease(keep, caller_name)),
+            Operation::RevokeLease(revoke) => self.revoke_lease(revoke, caller_name),
             Operation::Expire(expire) => self.expire_due(expire),
-            Operation::AcquireLock(asked) => self.acquire_lock(index, asked, by, token_id),
+            Operation::AcquireLock(acquire) => self.acquire_lock(index, acquire, caller_name, token_id),
             Operation::ReleaseLock(release) => self.release_lock(release),
             Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_) => {
                 self.change_access(index, operation)
@@ -109,7 +109,7 @@ impl Store {
         Ok(Reply { answer: Some(answer), replayed: false })
     }
 
-    /// The newest change of a key, whether the key still exists or not.
+    /// Returns the newest change of a key, which may be a deletion.
     pub(crate) fn current(&self, key: &[u8], values: Values) -> Result<Option<Resolved>, StoreError> {
         let frozen = self.frozen.as_ref().is_some_and(|frozen| frozen.index.contains_key(key));
         if frozen || self.active.index.contains_key(key) {
@@ -119,105 +119,109 @@ impl Store {
         }
     }
 
-    fn put(&mut self, index: u64, put: &Put, by: &str) -> Result<Answer, StoreError> {
-        if put.is_plain() {
-            return Ok(match self.lease_for_put(index, put, by) {
-                Ok(lease) => Answer::Put(PutDone { revision: self.put_plain(put, lease), previous: None }),
-                Err(refused) => refused,
+    fn put(&mut self, index: u64, put: &Put, caller_name: &str) -> Result<Answer, StoreError> {
+        if put.is_blind() {
+            return Ok(match self.lease_for_put(index, put, caller_name) {
+                Ok(lease) => Answer::Put(PutDone { revision: self.put_blind(put, lease), previous: None }),
+                Err(rejected) => rejected,
             });
         }
         let current = self.current(&put.key, Values::if_wanted(put.want_previous))?;
         let last_change = current.as_ref().map(Resolved::at).unwrap_or_default();
         let current = current.filter(|row| row.is_live(self.position.last_clear));
-        if let Some(failed) = unmet(put.condition.as_ref(), current.as_ref()) {
+        if let Some(failed) = failed_precondition(put.condition.as_ref(), current.as_ref()) {
             return Ok(failed);
         }
         let kept = put.keep_lease.then(|| current.as_ref().map_or(0, |row| row.lease));
-        let lease = match kept.map_or_else(|| self.lease_for_put(index, put, by), Ok) {
+        let lease = match kept.map_or_else(|| self.lease_for_put(index, put, caller_name), Ok) {
             Ok(lease) => lease,
-            Err(refused) => return Ok(refused),
+            Err(rejected) => return Ok(rejected),
         };
         let revision = self.position.revision + 1;
-        let lineage = match &current {
-            Some(row) => Lineage::Known { create_revision: row.create_revision, version: row.version + 1 },
-            None => Lineage::Known { create_revision: revision, version: 1 },
+        let counters = match &current {
+            Some(row) => Counters::Known { create_revision: row.create_revision, version: row.version + 1 },
+            None => Counters::Known { create_revision: revision, version: 1 },
         };
-        self.active.tally.delta += i64::from(current.is_none());
-        self.insert_put(put, lease, lineage, Some(last_change));
+        self.active.key_count.delta += i64::from(current.is_none());
+        self.insert_put(put, lease, counters, Some(last_change));
         let previous = current.filter(|_| put.want_previous).map(Resolved::into_value);
         Ok(Answer::Put(PutDone { revision, previous }))
     }
 
-    /// The lease for the key of a PUT (0: none), or the reason for refusing it.
-    fn lease_for_put(&mut self, index: u64, put: &Put, by: &str) -> Result<u64, Answer> {
+    /// Returns the lease to attach the key to (0 for none), or the reply that rejects the put.
+    fn lease_for_put(&mut self, index: u64, put: &Put, caller_name: &str) -> Result<u64, Answer> {
         if put.lease == 0 && put.ttl_ms == 0 {
             return Ok(0);
         }
-        self.leases.room_for_keys(1).map_err(met)?;
+        self.leases.check_key_limit(1).map_err(limit_reached)?;
         if put.ttl_ms == 0 {
-            return if self.usable_lease(put.lease, by).is_some() {
+            return if self.usable_lease(put.lease, caller_name).is_some() {
                 Ok(put.lease)
             } else {
                 Err(no_lease(put.lease))
             };
         }
-        self.leases.room_for_lease().map_err(met)?;
+        self.leases.check_lease_limit().map_err(limit_reached)?;
         let now_ms = self.position.time_ms;
-        let (mut small, leases) = small_tables_and_leases!(self);
-        leases.grant(&mut small, now_ms, index, put.ttl_ms, (LeaseKind::OfKey, by));
+        let (mut system, leases) = system_tables_and_leases!(self);
+        leases.grant(&mut system, now_ms, index, put.ttl_ms, LeaseKind::OfKey, caller_name);
         Ok(index)
     }
 
-    /// Reads only the indexes of the overlays.
-    fn put_plain(&mut self, put: &Put, lease: u64) -> u64 {
+    /// Applies a blind put and returns its revision. Reads only the in-memory indexes of the overlays.
+    fn put_blind(&mut self, put: &Put, lease: u64) -> u64 {
         let revision = self.position.revision + 1;
         let last_clear = self.position.last_clear;
-        let created = Lineage::Known { create_revision: revision, version: 1 };
-        let on_top = |newest: &Newest| match newest.lineage {
+        let created = Counters::Known { create_revision: revision, version: 1 };
+        let on_top = |newest: &Newest| match newest.counters {
             _ if newest.deleted || newest.revision <= last_clear => (created, 1),
-            Lineage::Known { create_revision, version } => {
-                (Lineage::Known { create_revision, version: version + 1 }, 0)
+            Counters::Known { create_revision, version } => {
+                (Counters::Known { create_revision, version: version + 1 }, 0)
             }
-            // The caller fills in the details.
-            under @ Lineage::Under { .. } => (under, 0),
+            // The caller updates the deferred counters.
+            deferred @ Counters::Deferred { .. } => (deferred, 0),
         };
-        let (lineage, previous, delta) = if let Some(newest) = self.active.index.get(&put.key) {
-            let (lineage, delta) = on_top(newest);
-            let lineage = match lineage {
-                Lineage::Under { first, delta, floor, .. } => {
-                    Lineage::Under { first, delta: delta + 1, floor, guessed_new: false }
+        let (counters, previous, delta) = if let Some(newest) = self.active.index.get(&put.key) {
+            let (counters, delta) = on_top(newest);
+            let counters = match counters {
+                Counters::Deferred { first, delta, floor, .. } => {
+                    Counters::Deferred { first, delta: delta + 1, floor, guessed_new: false }
                 }
                 known => known,
             };
-            (lineage, Some(newest.at()), delta)
+            (counters, Some(newest.at()), delta)
         } else {
-            let under =
-                |guessed_new| Lineage::Under { first: revision, delta: 1, floor: last_clear, guessed_new };
+            let deferred = |guessed_new| Counters::Deferred {
+                first: revision,
+                delta: 1,
+                floor: last_clear,
+                guessed_new,
+            };
             match self.frozen.as_ref().and_then(|frozen| frozen.index.get(&put.key)) {
                 Some(newest) => {
-                    let (lineage, delta) = on_top(newest);
-                    let lineage = match lineage {
-                        Lineage::Under { .. } => under(false),
+                    let (counters, delta) = on_top(newest);
+                    let counters = match counters {
+                        Counters::Deferred { .. } => deferred(false),
                         known => known,
                     };
-                    (lineage, Some(newest.at()), delta)
+                    (counters, Some(newest.at()), delta)
                 }
                 // The row store has no live keys, so there is no need to guess.
                 None if self.durable.live_keys == 0 || self.durable.position.revision <= last_clear => {
                     (created, None, 1)
                 }
-                None => (under(true), None, 1),
+                None => (deferred(true), None, 1),
             }
         };
-        self.active.tally.delta += delta;
-        self.insert_put(put, lease, lineage, previous);
+        self.active.key_count.delta += delta;
+        self.insert_put(put, lease, counters, previous);
         revision
     }
 
-    fn insert_put(&mut self, put: &Put, lease: u64, lineage: Lineage, previous: Option<ChangeAt>) {
+    fn insert_put(&mut self, put: &Put, lease: u64, counters: Counters, previous: Option<ChangeAt>) {
         let row = OverlayRow {
             deleted: false,
-            lineage,
+            counters,
             previous,
             shared: false,
             lease,
@@ -231,53 +235,52 @@ impl Store {
     /// Adds a change at the next revision.
     fn insert(&mut self, key: &[u8], row: OverlayRow) {
         let (revision, key) = (self.position.revision + 1, self.active.arena.copy(key));
-        self.note_lease(revision, &key, row.lease);
+        self.update_attachment(revision, &key, row.lease);
         self.insert_at(revision, key, row);
     }
 
-    /// Notes that a key was set at a revision with this lease (0: none), or was deleted.
-    pub(crate) fn note_lease(&mut self, revision: u64, key: &bytes::Bytes, lease: u64) {
+    /// Attaches a key that was set at `revision` to `lease`. A lease of 0 detaches the key, as a deletion does.
+    pub(crate) fn update_attachment(&mut self, revision: u64, key: &bytes::Bytes, lease: u64) {
         if lease != 0 || !self.leases.has_no_keys() {
             let last_clear = self.position.last_clear;
-            let (mut small, leases) = small_tables_and_leases!(self);
-            leases.note_change(&mut small, key, lease, revision, last_clear);
+            let (mut system, leases) = system_tables_and_leases!(self);
+            leases.update_key(&mut system, key, lease, revision, last_clear);
         }
     }
 
-    /// Adds a change at the present or the next revision. The key's lease must have been noted. The changes of one
-    /// revision are ordered by key, as on disk, so that a watch that was interrupted among them continues at the right
-    /// place.
+    /// Adds a change at the current or the next revision. The caller must have updated the key's lease. The changes of
+    /// one revision must arrive in key order, as on disk, so that an interrupted watch can resume among them.
     pub(crate) fn insert_at(&mut self, revision: u64, key: bytes::Bytes, row: OverlayRow) {
         self.position.revision = revision;
         self.active.changes += 1;
         self.active.row_bytes +=
             ROW_BYTES + key.len() + row.value.len() + row.content_type.as_ref().map_or(0, String::len);
-        if matches!(row.lineage, Lineage::Under { guessed_new: true, .. }) {
+        if matches!(row.counters, Counters::Deferred { guessed_new: true, .. }) {
             self.active.guesses.push(key.clone());
         }
-        let OverlayRow { deleted, shared, lineage, .. } = row;
+        let OverlayRow { deleted, shared, counters, .. } = row;
         let entry = self.active.index.entry(key.clone());
         let chain = if let Entry::Occupied(known) = &entry { Some(known.get().chain) } else { None };
         let chain = self.layers.active.insert(key, chain, revision, row);
-        entry.insert_entry(Newest { revision, deleted, shared, lineage, chain });
+        entry.insert_entry(Newest { revision, deleted, shared, counters, chain });
     }
 
     fn delete(&mut self, delete: &Delete) -> Result<Answer, StoreError> {
         let current = self.current(&delete.key, Values::if_wanted(delete.want_previous))?;
         let current = current.filter(|row| row.is_live(self.position.last_clear));
-        if let Some(failed) = unmet(delete.condition.as_ref(), current.as_ref()) {
+        if let Some(failed) = failed_precondition(delete.condition.as_ref(), current.as_ref()) {
             return Ok(failed);
         }
         let Some(row) = current else {
             let revision = self.position.revision;
             return Ok(Answer::Delete(DeleteDone { deleted: false, revision, previous: None }));
         };
-        self.active.tally.delta -= 1;
+        self.active.key_count.delta -= 1;
         self.insert(
             &delete.key,
             OverlayRow {
                 deleted: true,
-                lineage: Lineage::Known { create_revision: row.create_revision, version: row.version + 1 },
+                counters: Counters::Known { create_revision: row.create_revision, version: row.version + 1 },
                 previous: Some(row.at()),
                 shared: false,
                 lease: 0,
@@ -291,8 +294,8 @@ impl Store {
         Ok(Answer::Delete(DeleteDone { deleted: true, revision, previous }))
     }
 
-    /// Writes a single row, however many keys there are: everything older is dead. Only the count may need lookups, one
-    /// for each key that a plain PUT has set since the last flush without checking.
+    /// Deletes all keys by writing one marker that hides all older changes. Counting the deleted keys needs one lookup
+    /// for each key that a blind put has set since the last flush.
     fn clear(&mut self) -> Result<Answer, StoreError> {
         let deleted = self.count_live_keys()?;
         if deleted > 0 {
@@ -305,16 +308,16 @@ impl Store {
             self.layers.active.insert_clear(clear);
             self.active.changes += 1;
             self.active.row_bytes += ROW_BYTES;
-            self.active.tally.restart();
+            self.active.key_count.record_clear();
         }
         Ok(Answer::Clear(ClearDone { deleted, revision: self.position.revision }))
     }
 
-    /// The exact number of keys.
+    /// Returns the exact number of keys.
     fn count_live_keys(&self) -> Result<u64, StoreError> {
-        let tally = self.active.tally;
-        if tally.is_restarted() {
-            return Ok(tally.apply_to(0, 0));
+        let key_count = self.active.key_count;
+        if key_count.has_clear() {
+            return Ok(key_count.apply_to(0, 0));
         }
         // Neither overlay contains a clear, so all guesses have the same floor.
         let floor = self.position.last_clear;
@@ -323,24 +326,25 @@ impl Store {
             Some(frozen) => frozen.count_live_keys(&*self.layers.row_store, self.durable.live_keys, floor)?,
         };
         let wrong = wrong_guesses(&self.active.guesses, floor, |key| self.layers.newest_beneath(key))?;
-        Ok(tally.apply_to(beneath, wrong))
+        Ok(key_count.apply_to(beneath, wrong))
     }
 
-    /// Like [`Store::count_live_keys`], but assumes that all guesses are right.
+    /// Estimates the number of keys, assuming that every blind put to an unknown key created that key.
     pub(crate) fn guess_live_keys(&self) -> u64 {
-        let frozen = self.frozen.as_ref().map(|frozen| frozen.tally).unwrap_or_default();
-        self.active.tally.apply_to(frozen.apply_to(self.durable.live_keys, 0), 0)
+        let frozen = self.frozen.as_ref().map(|frozen| frozen.key_count).unwrap_or_default();
+        self.active.key_count.apply_to(frozen.apply_to(self.durable.live_keys, 0), 0)
     }
 
-    fn open_session(&mut self, index: u64, by: &str) -> Result<Answer, StoreError> {
-        let has_quota = self.checks_effects() && !self.access.rights_of(by).is_admin();
-        let mut small = SmallTableLayers {
-            active: &mut self.active.small,
-            frozen: self.frozen.as_ref().map(|frozen| &frozen.small),
+    fn open_session(&mut self, index: u64, caller_name: &str) -> Result<Answer, StoreError> {
+        let has_quota = self.checks_effects() && !self.access.rights_of(caller_name).is_admin();
+        let mut system = SystemTables {
+            active: &mut self.active.system,
+            frozen: self.frozen.as_ref().map(|frozen| &frozen.system),
             row_store: &*self.layers.row_store,
         };
         // The entry's index is unique, and the same on every node.
-        let opened = self.sessions.open_session(&mut small, self.position.time_ms, index, by, has_quota)?;
+        let opened =
+            self.sessions.open_session(&mut system, self.position.time_ms, index, caller_name, has_quota)?;
         Ok(if opened {
             Answer::SessionOpened(SessionOpened { session: index })
         } else {
@@ -352,37 +356,37 @@ impl Store {
         let revision = compact.revision.min(self.position.revision).max(self.position.compacted);
         self.position.compacted = revision;
         if compact.is_regular {
-            self.position.client_compacts_until_ms = self.position.time_ms + REGULARLY_MS;
+            self.position.client_compacts_until_ms = self.position.time_ms + CLIENT_COMPACTION_WINDOW_MS;
         }
         Answer::Compacted(Compact::at(revision))
     }
 
-    /// Changes roles or tokens.
+    /// Applies a change to roles or tokens.
     fn change_access(&mut self, index: u64, operation: &Operation) -> Result<Answer, StoreError> {
         let (now_ms, checks_effects) = (self.position.time_ms, self.checks_effects());
         let access = Arc::make_mut(&mut self.access);
-        let small = &mut self.active.small;
+        let system = &mut self.active.system;
         let existed = match operation {
             Operation::PutRole(put) => match access.put_role(put) {
-                Err(limit) => return Ok(met(limit)),
+                Err(limit) => return Ok(limit_reached(limit)),
                 Ok((existed, role)) => {
                     let key = rows::row_key(TABLE_ROLES, put.name.as_bytes());
                     match role {
-                        Some(role) => small.put(key, role.encode_to_vec().into(), false),
-                        None => small.delete(key),
+                        Some(role) => system.put(key, role.encode_to_vec().into(), false),
+                        None => system.delete(key),
                     }
                     u64::from(existed)
                 }
             },
             Operation::AddToken(add) => {
                 match access.add_token(add, now_ms, checks_effects.then_some(index)) {
-                    Err(limit) => return Ok(met(limit)),
+                    Err(limit) => return Ok(limit_reached(limit)),
                     Ok((token, forgotten)) => {
                         for id in forgotten {
-                            small.delete(rows::row_key(TABLE_TOKENS, id.as_bytes()));
+                            system.delete(rows::row_key(TABLE_TOKENS, id.as_bytes()));
                         }
                         let key = rows::row_key(TABLE_TOKENS, add.id.as_bytes());
-                        small.put(key, token.encode_to_vec().into(), false);
+                        system.put(key, token.encode_to_vec().into(), false);
                         0
                     }
                 }
@@ -390,19 +394,19 @@ impl Store {
             Operation::RevokeTokens(revoke) => {
                 let revoked = access.revoke_tokens(revoke);
                 for (id, _) in &revoked {
-                    small.delete(rows::row_key(TABLE_TOKENS, id.as_bytes()));
+                    system.delete(rows::row_key(TABLE_TOKENS, id.as_bytes()));
                 }
                 // All tokens that one entry revokes belong to the same name.
                 if let Some((_, token)) = revoked.first()
                     && checks_effects
                     && access.valid_tokens(&token.name, now_ms).next().is_none()
                 {
-                    let mut small = SmallTableLayers {
-                        active: small,
-                        frozen: self.frozen.as_ref().map(|frozen| &frozen.small),
+                    let mut system = SystemTables {
+                        active: system,
+                        frozen: self.frozen.as_ref().map(|frozen| &frozen.system),
                         row_store: &*self.layers.row_store,
                     };
-                    self.sessions.close_all_of(&mut small, &token.name)?;
+                    self.sessions.close_all_of(&mut system, &token.name)?;
                 }
                 revoked.len() as u64
             }
@@ -419,8 +423,8 @@ impl Store {
     }
 }
 
-/// The answer if the condition is not met.
-fn unmet(condition: Option<&Condition>, current: Option<&Resolved>) -> Option<Answer> {
+/// Returns the reply for a failed precondition, or `None` if the condition holds.
+fn failed_precondition(condition: Option<&Condition>, current: Option<&Resolved>) -> Option<Answer> {
     let holds = match condition.and_then(|condition| condition.kind.as_ref()) {
         None => true,
         Some(ConditionKind::Revision(revision)) => current.is_some_and(|row| row.revision == *revision),

@@ -1,7 +1,7 @@
-//! Several keys that change at one revision: the result of transactions, range deletions and ending leases.
+//! Write batches: changes to several keys at one revision, made by transactions, range deletions and lease expiry.
 //!
-//! Changes are collected by key, so that each key changes once, and are then written together. Deleting an absent key is
-//! no change. If no change is left, the revision does not increase.
+//! Changes are staged by key, so that each key changes once, and are then written together. Deleting an absent key is
+//! not a change. A batch without changes does not increase the revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +11,9 @@ use super::Store;
 use crate::command::{Answer, DeleteRange, Limit, LimitMet, NoLease, RangeDeleted};
 use crate::error::StoreError;
 use crate::mvcc::layers::{Resolved, Values};
-use crate::mvcc::overlay::{Lineage, OverlayRow};
+use crate::mvcc::overlay::{Counters, OverlayRow};
 
-/// A planned change of a key.
+/// A staged change to a key.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Staged {
     /// Sets the key.
@@ -23,7 +23,7 @@ pub(crate) enum Staged {
 }
 
 impl Staged {
-    /// The lease that the key will end with; 0: none.
+    /// Returns the lease that the key will be attached to, or 0 for none.
     fn lease(&self) -> u64 {
         match self {
             Staged::Put { lease, .. } => *lease,
@@ -32,31 +32,45 @@ impl Staged {
     }
 }
 
-/// Planned changes by key.
+/// Staged changes by key.
 pub(crate) type Staging = BTreeMap<Bytes, Staged>;
 
-/// Borrows a store's small tables and its leases separately.
-macro_rules! small_tables_and_leases {
+/// A staged change that has an effect, with the state of its key.
+struct Effective {
+    key: Bytes,
+    staged: Staged,
+    /// The number of the step that made the change.
+    nth: u32,
+    /// The key's newest change so far, which may be a deletion.
+    current: Option<Resolved>,
+    /// Whether the key exists before the change.
+    is_live: bool,
+}
+
+/// Borrows a store's system tables and its leases at the same time, which a method cannot do without borrowing the
+/// whole store.
+macro_rules! system_tables_and_leases {
     ($store:expr) => {
         (
-            $crate::tables::system_rows::SmallTableLayers {
-                active: &mut $store.active.small,
-                frozen: $store.frozen.as_ref().map(|frozen| &frozen.small),
+            $crate::tables::system_rows::SystemTables {
+                active: &mut $store.active.system,
+                frozen: $store.frozen.as_ref().map(|frozen| &frozen.system),
                 row_store: &*$store.layers.row_store,
             },
             &mut $store.leases,
         )
     };
 }
-pub(crate) use small_tables_and_leases;
+pub(crate) use system_tables_and_leases;
 
 impl Store {
-    /// Writes the collected changes at one revision. Returns the keys that existed and were deleted.
+    /// Writes staged changes at one revision. Returns the keys that existed and were deleted.
     pub(crate) fn write_staged(&mut self, staged: Staging) -> Result<BTreeSet<Bytes>, StoreError> {
         self.write_in_order(staged.into_iter().map(|(key, change)| (key, change, 0)).collect())
     }
 
-    /// The same for changes in order of key, each with the step that made it.
+    /// Writes changes like [`Store::write_staged`]. They must be sorted by key, and each carries the number of the step
+    /// that made it.
     pub(crate) fn write_in_order(
         &mut self,
         staged: Vec<(Bytes, Staged, u32)>,
@@ -67,38 +81,38 @@ impl Store {
             let current = self.current(&key, Values::LeftOut)?;
             let is_live = current.as_ref().is_some_and(|row| row.is_live(last_clear));
             if is_live || change != Staged::Delete {
-                changes.push((key, (change, nth), current, is_live));
+                changes.push(Effective { key, staged: change, nth, current, is_live });
             }
         }
         let shared = changes.len() > 1;
         let mut deleted = BTreeSet::new();
         let revision = self.position.revision + u64::from(!changes.is_empty());
-        // Keys that get a lease come first, because a lease that exists only for a key ends with its last key.
-        let leases = changes.iter().map(|(key, (change, _), ..)| (key, change.lease()));
+        // Attach before detaching, because a lease that exists only for a key is removed with its last key.
+        let leases = changes.iter().map(|change| (&change.key, change.staged.lease()));
         let (leased, others): (Vec<_>, Vec<_>) = leases.partition(|(_, lease)| *lease != 0);
         for (key, lease) in leased.into_iter().chain(others) {
-            self.note_lease(revision, key, lease);
+            self.update_attachment(revision, key, lease);
         }
-        for (key, (change, nth), current, is_live) in changes {
+        for Effective { key, staged, nth, current, is_live } in changes {
             let previous = Some(current.as_ref().map(Resolved::at).unwrap_or_default());
             let (create_revision, version) = match &current {
                 Some(row) if is_live => (row.create_revision, row.version + 1),
                 _ => (revision, 1),
             };
-            let lineage = Lineage::Known { create_revision, version };
-            let row = match change {
+            let counters = Counters::Known { create_revision, version };
+            let row = match staged {
                 Staged::Put { value, content_type, lease } => {
-                    self.active.tally.delta += i64::from(!is_live);
+                    self.active.key_count.delta += i64::from(!is_live);
                     let value = self.active.arena.copy(&value);
-                    OverlayRow { deleted: false, lineage, previous, shared, lease, nth, content_type, value }
+                    OverlayRow { deleted: false, counters, previous, shared, lease, nth, content_type, value }
                 }
                 Staged::Delete => {
-                    self.active.tally.delta -= 1;
+                    self.active.key_count.delta -= 1;
                     deleted.insert(key.clone());
                     let (content_type, value) = (None, Bytes::new());
                     OverlayRow {
                         deleted: true,
-                        lineage,
+                        counters,
                         previous,
                         shared,
                         lease: 0,
@@ -122,7 +136,7 @@ impl Store {
     }
 }
 
-pub(crate) fn met(limit: Limit) -> Answer {
+pub(crate) fn limit_reached(limit: Limit) -> Answer {
     Answer::LimitMet(LimitMet { limit: limit as i32 })
 }
 

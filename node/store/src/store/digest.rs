@@ -1,8 +1,9 @@
-//! The incremental digest of the state: a chained hash over the effects of each command.
+//! The state digest: a hash chain over the effects of each command.
 //!
-//! Nodes that have applied the same entries to the same state have the same digest, whenever they flushed. If a node's
-//! results ever differ (because of a clock, a hash order, a bug), its digest differs from then on. The digest covers
-//! index, time, operation, key, value and reply. It does not depend on rows, so the format on disk may change without it.
+//! Nodes that have applied the same entries have the same digest, regardless of when they flushed. If a node's results
+//! ever differ, for example because of a nondeterministic bug, its digest differs from then on. The digest covers
+//! index, time, caller, operation, key, value and reply. It does not cover rows, so the format on disk can change
+//! independently.
 
 use prost::Message;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
@@ -15,15 +16,16 @@ pub(crate) fn advance(
     digest: u128,
     index: u64,
     time_ms: u64,
-    (by, operation): (&str, &Operation),
+    caller_name: &str,
+    operation: &Operation,
     reply: &Reply,
 ) -> u128 {
     scratch.clear();
     scratch.extend_from_slice(&digest.to_le_bytes());
     number(scratch, index);
     number(scratch, time_ms);
-    if !by.is_empty() {
-        number(scratch, xxh3_64(by.as_bytes()));
+    if !caller_name.is_empty() {
+        number(scratch, xxh3_64(caller_name.as_bytes()));
     }
     add_operation(scratch, operation);
     add_reply(scratch, reply);
@@ -34,13 +36,13 @@ fn number(out: &mut Vec<u8>, number: u64) {
     out.extend_from_slice(&number.to_le_bytes());
 }
 
-/// Uses the encoding, which is the same everywhere.
+/// Hashes a message by its protobuf encoding, which is deterministic.
 fn message(out: &mut Vec<u8>, tag: u8, message: &impl Message) {
     out.push(tag);
     number(out, xxh3_64(&message.encode_to_vec()));
 }
 
-/// Includes only what an applied command can change. A condition shows in the reply.
+/// Hashes the fields that affect the state. The outcome of a condition is covered by the reply.
 fn add_operation(out: &mut Vec<u8>, operation: &Operation) {
     match operation {
         Operation::Put(put) => {
@@ -70,8 +72,8 @@ fn add_operation(out: &mut Vec<u8>, operation: &Operation) {
         Operation::KeepLease(keep) => message(out, 23, keep),
         Operation::RevokeLease(revoke) => message(out, 24, revoke),
         Operation::Expire(expire) => message(out, 25, expire),
-        Operation::AcquireLock(asked) => {
-            message(out, 26, &AcquireLock { holder: String::new(), ..asked.clone() })
+        Operation::AcquireLock(acquire) => {
+            message(out, 26, &AcquireLock { holder: String::new(), ..acquire.clone() })
         }
         Operation::ReleaseLock(release) => message(out, 27, release),
         Operation::PutRole(put) => message(out, 28, put),
@@ -129,16 +131,16 @@ fn add_reply(out: &mut Vec<u8>, reply: &Reply) {
         Some(Answer::LockPlace(place)) => message(out, 26, place),
         Some(Answer::LockBusy(busy)) => message(out, 27, busy),
         Some(Answer::LockReleased(released)) => message(out, 28, released),
-        Some(Answer::TxnRefused(refused)) => message(out, 29, refused),
-        Some(Answer::LimitMet(met)) => message(out, 30, met),
+        Some(Answer::TxnRefused(rejected)) => message(out, 29, rejected),
+        Some(Answer::LimitMet(limit_reached)) => message(out, 30, limit_reached),
         Some(Answer::AccessChanged(changed)) => message(out, 31, changed),
         Some(Answer::Forbidden(missing)) => message(out, 32, missing),
         Some(Answer::Steps(done)) => message(out, 33, done),
-        Some(Answer::Refused(refused)) => message(out, 34, refused),
+        Some(Answer::Refused(rejected)) => message(out, 34, rejected),
     }
 }
 
-/// The bytes of a previous value were included in the digest when it was set. Its counters identify it.
+/// Hashes a previous value by its counters. Its bytes entered the digest when it was set.
 fn add_value(out: &mut Vec<u8>, value: Option<&Value>) {
     match value {
         None => out.push(0),
@@ -162,18 +164,18 @@ mod tests {
     use crate::command::*;
 
     fn digest(before: u128, index: u64, time_ms: u64, operation: &Operation, reply: &Reply) -> u128 {
-        advance(&mut vec![9; 3], before, index, time_ms, ("", operation), reply)
+        advance(&mut vec![9; 3], before, index, time_ms, "", operation, reply)
     }
 
-    fn answered(answer: Answer) -> Reply {
+    fn reply_with(answer: Answer) -> Reply {
         Reply { answer: Some(answer), replayed: false }
     }
 
-    /// Each pair of them differs in a single field, or in the operation.
+    /// Returns operations of every kind, with variants that differ in a single field.
     fn operations() -> Vec<Operation> {
         let text = Bytes::from_static;
         let put = Put { key: text(b"a"), value: text(b"1"), ..Put::default() };
-        let asked = AcquireLock { name: text(b"a"), ..AcquireLock::default() };
+        let acquire = AcquireLock { name: text(b"a"), ..AcquireLock::default() };
         let range = DeleteRange { start: text(b"a"), ..DeleteRange::default() };
         let get = TxnOp { kind: Some(TxnOpKind::Get(text(b"a"))) };
         let condition = TxnCondition { subject: text(b"a"), test: Some(TxnTest::Version(1)) };
@@ -209,13 +211,13 @@ mod tests {
             Operation::RevokeLease(RevokeLease { lease: 1, keys_max: 2 }),
             Operation::Expire(Expire { limit: 1 }),
             Operation::Expire(Expire { limit: 2 }),
-            Operation::AcquireLock(AcquireLock { name: text(b"b"), ..asked.clone() }),
-            Operation::AcquireLock(AcquireLock { lease: 1, ..asked.clone() }),
-            Operation::AcquireLock(AcquireLock { ttl_ms: 1, ..asked.clone() }),
-            Operation::AcquireLock(AcquireLock { wait_ms: 1, ..asked.clone() }),
-            Operation::AcquireLock(AcquireLock { key: text(b"a"), ..asked.clone() }),
-            Operation::AcquireLock(AcquireLock { value: text(b"a"), ..asked.clone() }),
-            Operation::AcquireLock(asked),
+            Operation::AcquireLock(AcquireLock { name: text(b"b"), ..acquire.clone() }),
+            Operation::AcquireLock(AcquireLock { lease: 1, ..acquire.clone() }),
+            Operation::AcquireLock(AcquireLock { ttl_ms: 1, ..acquire.clone() }),
+            Operation::AcquireLock(AcquireLock { wait_ms: 1, ..acquire.clone() }),
+            Operation::AcquireLock(AcquireLock { key: text(b"a"), ..acquire.clone() }),
+            Operation::AcquireLock(AcquireLock { value: text(b"a"), ..acquire.clone() }),
+            Operation::AcquireLock(acquire),
             Operation::ReleaseLock(ReleaseLock { name: text(b"a"), token: 1 }),
             Operation::ReleaseLock(ReleaseLock { name: text(b"b"), token: 1 }),
             Operation::ReleaseLock(ReleaseLock { name: text(b"a"), token: 2 }),
@@ -256,7 +258,7 @@ mod tests {
             Answer::RequestMismatch(Nothing {}),
             Answer::ReplyTableFull(Nothing {}),
         ]);
-        // Each of the others, changing one number at a time.
+        // The remaining reply types, with one field varied at a time.
         for number in [1, 2] {
             answers.extend([
                 Answer::Clear(ClearDone { deleted: number, revision: 9 }),
@@ -313,9 +315,9 @@ mod tests {
         answers
     }
 
-    /// If something were left out here, it could differ on one node without any digest showing it.
+    /// A field that the digest omits could differ between nodes without being detected.
     #[test]
-    fn nothing_that_a_command_did_is_left_out() {
+    fn the_digest_covers_every_effect_of_a_command() {
         let (operation, reply) = (Operation::Clear(Clear {}), Reply { answer: None, replayed: false });
         let mut seen: BTreeMap<u128, String> = BTreeMap::new();
         let mut note = |digest, of: String| {
@@ -327,14 +329,14 @@ mod tests {
         note(digest(2, 1, 1, &operation, &reply), "another state before".into());
         note(digest(1, 2, 1, &operation, &reply), "another index".into());
         note(digest(1, 1, 2, &operation, &reply), "another time".into());
-        note(advance(&mut Vec::new(), 1, 1, 1, ("a", &operation), &reply), "another caller".into());
+        note(advance(&mut Vec::new(), 1, 1, 1, "a", &operation, &reply), "another caller".into());
         let replayed = Reply { replayed: true, ..reply.clone() };
         note(digest(1, 1, 1, &operation, &replayed), "a replay".into());
         for operation in operations() {
             note(digest(5, 1, 1, &operation, &reply), format!("{operation:?}"));
         }
         for answer in answers() {
-            note(digest(6, 1, 1, &operation, &answered(answer.clone())), format!("{answer:?}"));
+            note(digest(6, 1, 1, &operation, &reply_with(answer.clone())), format!("{answer:?}"));
         }
     }
 }

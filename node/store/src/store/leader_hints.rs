@@ -1,14 +1,15 @@
-//! What an applied state means for a node that may lead with it.
+//! The facts about the applied state that a leader needs in order to propose maintenance commands.
 
 use super::Store;
 use crate::level::FIRST_LEVEL;
 
-/// What an applied state means for a node that may lead with it.
+/// A summary of the applied state that tells a leader when to propose an expiry or a compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaderHints {
     /// The feature level of the cluster.
     pub feature_level: u32,
-    /// When the next lease or wait is due, in milliseconds of cluster time. The leader should then propose to end it.
+    /// The next deadline of a lease or waiting lock request, in milliseconds of cluster time. The leader should propose
+    /// an expiry at that time.
     pub due_ms: Option<u64>,
     /// History has exceeded its limit: the leader should propose to compact up to this revision.
     pub wants_compaction: Option<u64>,
@@ -17,7 +18,7 @@ pub struct LeaderHints {
 }
 
 impl Default for LeaderHints {
-    /// The hints of the state before the first entry.
+    /// Returns the hints of the state before the first entry.
     fn default() -> Self {
         LeaderHints {
             feature_level: FIRST_LEVEL,
@@ -29,7 +30,7 @@ impl Default for LeaderHints {
 }
 
 impl Store {
-    /// What the applied state means for a node that may lead with it.
+    /// Returns the hints for the applied state.
     pub fn leader_hints(&self) -> LeaderHints {
         LeaderHints {
             feature_level: self.position.level(),

@@ -1,15 +1,17 @@
-//! The store: takes entries, returns replies, publishes states.
+//! The write path: [`Store`] applies log entries, returns their replies and publishes the resulting state.
 //!
-//! One thread owns it. It knows that entries come in order of their index, and which time they contain. It does not know
-//! who agreed on them, and has no clock. The effect of an entry depends only on the entries before it: no reply or digest
-//! reveals when the store flushes, how it is layered, when it expires replies, or when it removes old rows.
+//! One thread owns the store. Entries arrive in index order, each with a timestamp; the store has no clock. The effect
+//! of an entry depends only on the entries before it. No reply or digest reveals when the store flushes, expires
+//! replies or removes old rows.
 //!
-//! A change takes this path: [`Store::apply`] puts it into the active overlay, [`Store::publish`] makes it visible to
-//! readers, [`Store::maybe_rotate`] freezes the overlay, a [`FlushJob`] writes it to the row store on another thread, and
-//! [`Store::handle_flushed`] drops the overlay. Until then, the log must keep the entry.
+//! A change takes this path: [`Store::apply`] adds it to the active overlay, [`Store::publish`] makes it visible to
+//! readers, [`Store::maybe_rotate`] freezes the overlay, a [`FlushJob`] writes it to the row store on another thread,
+//! and [`Store::handle_flushed`] drops the overlay. Until then, the log must keep the entry.
 //!
-//! The indexes satisfy `durable <= published <= applied`, with one exception: a flush may end before the entries it wrote
-//! have been published. Readers then still have the older snapshot of the row store.
+//! The indexes satisfy `durable <= published <= applied`, with one exception: a flush may finish before the entries it
+//! wrote have been published. Readers then keep using the older snapshot of the row store.
+//!
+//! This file holds the store's life cycle. Its child modules implement the operations.
 
 mod apply;
 mod batch;
@@ -27,20 +29,20 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 
-use self::ages::Ages;
+use self::ages::RevisionAges;
 use crate::access::Access;
 use crate::command::{self, Answer, Caller, Command, Nothing, Operation, Reply, RequestId};
 use crate::config::StoreConfig;
 use crate::error::{ApplyError, StoreError};
-use crate::flush::frozen::{Frozen, LiveTally};
+use crate::flush::frozen::{Frozen, KeyCountDelta};
 use crate::flush::progress::Progress;
 use crate::flush::{FlushJob, Retired};
 use crate::format::durable::Durable;
 use crate::format::rows::META_KEY;
-use crate::mvcc::count_cache::Counts;
+use crate::mvcc::count_cache::CountCache;
 use crate::mvcc::layers::Layers;
 use crate::mvcc::overlay::{Arena, ClearChange, NewestIndex};
-use crate::mvcc::row_cache::HotRows;
+use crate::mvcc::row_cache::CachedRows;
 use crate::position::Position;
 use crate::read::view::{Published, Reader, Stats};
 use crate::row_store::{RowSnapshot, RowStore};
@@ -48,9 +50,9 @@ use crate::snapshot::{SnapshotSink, SnapshotSource, StagedSnapshot};
 use crate::tables::leases::{LeaseLimits, Leases};
 use crate::tables::replies::{Admission, Replies};
 use crate::tables::sessions::{SessionLimits, Sessions};
-use crate::tables::system_rows::{SmallTableLayers, SmallTables};
+use crate::tables::system_rows::{SystemRows, SystemTables};
 
-/// The keyspace and its persistence.
+/// The replicated state machine: the keyspace, the system tables and their persistence.
 pub struct Store {
     row_store: Arc<dyn RowStore>,
     config: StoreConfig,
@@ -62,44 +64,45 @@ pub struct Store {
     frozen: Option<Arc<Frozen>>,
     /// The last overlay that was flushed. Freeing its many rows takes milliseconds, so this is left to the next flush.
     retired: Option<Retired>,
-    /// What the row store contains.
+    /// The state of the row store after the last flush.
     durable: Durable,
     replies: Replies,
     sessions: Sessions,
     leases: Leases,
     access: Arc<Access>,
-    counts: Arc<Counts>,
-    ages: Ages,
+    counts: Arc<CountCache>,
+    ages: RevisionAges,
     published: Arc<ArcSwap<Published>>,
     flushes: u64,
     scratch: Vec<u8>,
 }
 
-/// The overlay is flushed after entries of this many times its maximum size, however little they added to it.
+/// The overlay is flushed once its entries add up to this multiple of its maximum size, even if they added little to
+/// it.
 const LOG_TO_OVERLAY: usize = 2;
 
-/// The writer's side of the active overlay.
+/// The parts of the active overlay that only the writer uses.
 #[derive(Default)]
 struct Active {
-    small: SmallTables,
+    system: SystemRows,
     clears: Vec<ClearChange>,
-    tally: LiveTally,
+    key_count: KeyCountDelta,
     arena: Arena,
     index: NewestIndex,
-    /// Keys that were counted as new without checking.
+    /// Keys that were counted as new without a lookup.
     guesses: Vec<Bytes>,
-    /// The approximate memory that the overlay's rows take.
+    /// The approximate memory usage of the overlay's rows, in bytes.
     row_bytes: usize,
     /// The number of changes in the overlay.
     changes: usize,
-    /// The total size of the entries since the overlay was empty, in bytes.
+    /// The total size of the entries applied since the last rotation, in bytes.
     entry_bytes: usize,
-    /// How often entries were published since the overlay was empty.
+    /// The number of batches published since the last rotation.
     batches: u64,
 }
 
 impl Store {
-    /// Opens the state that the row store contains. An empty row store is the state before the first entry.
+    /// Loads the state from a row store. An empty row store holds the state before the first entry.
     pub fn open(row_store: Arc<dyn RowStore>, config: StoreConfig) -> Result<Store, StoreError> {
         let snapshot = row_store.snapshot();
         let durable = Durable::read(snapshot.get(META_KEY)?)?;
@@ -113,13 +116,13 @@ impl Store {
         let limits = LeaseLimits {
             leases: config.lease_limit,
             keys: config.leased_key_limit,
-            places: config.lock_limit,
-            place_bytes: config.lock_bytes_limit,
+            requests: config.lock_limit,
+            request_bytes: config.lock_bytes_limit,
         };
         let leases = Leases::open(&*snapshot, limits)?;
         let access = Arc::new(Access::open(&*snapshot)?);
-        let layers = Layers { active: Arc::default(), frozen: None, row_store: HotRows::of(snapshot) };
-        let counts = Arc::<Counts>::default();
+        let layers = Layers { active: Arc::default(), frozen: None, row_store: CachedRows::of(snapshot) };
+        let counts = Arc::<CountCache>::default();
         let published = Arc::new(ArcSwap::from_pointee(Published {
             counts: Arc::clone(&counts),
             layers: layers.clone(),
@@ -142,7 +145,7 @@ impl Store {
             leases,
             access,
             counts,
-            ages: Ages::default(),
+            ages: RevisionAges::default(),
             published,
             flushes: 0,
             scratch: Vec::new(),
@@ -151,32 +154,33 @@ impl Store {
         Ok(store)
     }
 
-    /// The last applied entry. After a restart, the entries above it must be applied again.
+    /// Returns the index of the last applied entry. After a restart, later entries must be applied again.
     pub fn applied_index(&self) -> u64 {
         self.position.applied_index
     }
 
-    /// The last entry that is durable in the row store. The log may release entries up to it.
+    /// Returns the index of the last entry that is durable in the row store. The log may release entries up to this
+    /// index.
     pub fn durable_index(&self) -> u64 {
         self.durable.position.applied_index
     }
 
-    /// The cluster time in milliseconds: the newest stamp applied.
+    /// Returns the cluster time in milliseconds, which is the newest timestamp applied.
     pub fn time_ms(&self) -> u64 {
         self.position.time_ms
     }
 
-    /// The feature level; 0 if it was never raised.
+    /// Returns the feature level, or 0 if it was never raised.
     pub fn feature_level(&self) -> u32 {
         self.position.feature_level
     }
 
-    /// The position of the applied state: its index, revision, time and more.
+    /// Returns the position of the applied state.
     pub fn position(&self) -> Position {
         self.position
     }
 
-    /// A handle for readers.
+    /// Returns a handle for readers.
     pub fn reader(&self) -> Reader {
         Reader { published: Arc::clone(&self.published) }
     }
@@ -189,19 +193,20 @@ impl Store {
         self.apply_decoded(index, time_ms, command)
     }
 
-    /// Like [`Store::apply`], but only if that needs nothing except memory: for a plain PUT, to grant or keep a lease, or for
-    /// steps on a few keys that were written lately. `None` means that it might read the row store, so nothing was done.
+    /// Applies a command like [`Store::apply`], but only if that cannot block on the disk. This holds for a blind put,
+    /// a lease grant or keep-alive, and steps on a few recently written keys. Otherwise, changes nothing and returns
+    /// `None`.
     pub fn apply_in_memory(&mut self, index: u64, entry: &Bytes) -> Result<Option<Reply>, ApplyError> {
         let (time_ms, command) = decode(index, entry)?;
         let now_ms = self.position.time_ms.max(time_ms);
-        let is_plain = command.request.is_none()
+        let is_blind = command.request.is_none()
             && match &command.operation {
-                Some(Operation::Put(put)) => put.is_plain(),
+                Some(Operation::Put(put)) => put.is_blind(),
                 Some(Operation::GrantLease(_) | Operation::KeepLease(_)) => true,
                 Some(Operation::Steps(steps)) => self.has_in_memory(steps),
                 _ => false,
             };
-        if !is_plain || self.replies.has_expired(now_ms) || self.sessions.has_expired(now_ms) {
+        if !is_blind || self.replies.has_expired(now_ms) || self.sessions.has_expired(now_ms) {
             return Ok(None);
         }
         self.active.entry_bytes += entry.len();
@@ -212,29 +217,30 @@ impl Store {
         self.assert_next(index);
         let Command { request, operation, caller } = command;
         let operation = operation.ok_or(ApplyError::Unknown { index, what: "an operation" })?;
-        // If the leader's clock ran backwards, that would be a bug, but it must not bring expired replies back to life.
+        // A timestamp that runs backwards is a bug in the leader, but it must not revive expired replies.
         self.position.time_ms = self.position.time_ms.max(time_ms);
         self.expire().map_err(|source| ApplyError::Store { index, source })?;
-        let refused = self.missing_permission(caller.as_ref(), &operation);
-        let by = caller.as_ref().map_or("", |caller| &caller.name);
-        let reply = match refused {
-            Some(missing) => refusal(Answer::Forbidden(missing)),
+        let rejected = self.missing_permission(caller.as_ref(), &operation);
+        let caller_name = caller.as_ref().map_or("", |caller| &caller.name);
+        let reply = match rejected {
+            Some(missing) => rejection(Answer::Forbidden(missing)),
             None => self.apply_request(index, request, &operation, caller.as_ref())?,
         };
-        self.ages.note(self.position.time_ms, self.position.revision, self.config.history_age_ms);
+        self.ages.sample(self.position.time_ms, self.position.revision, self.config.history_age_ms);
         self.position.applied_index = index;
         self.position.digest = digest::advance(
             &mut self.scratch,
             self.position.digest,
             index,
             self.position.time_ms,
-            (by, &operation),
+            caller_name,
+            &operation,
             &reply,
         );
         Ok(reply)
     }
 
-    /// Notes an entry that is not a command, such as a new leader's no-op or a membership change. `index` must be
+    /// Skips over an entry that is not a command, such as a new leader's no-op or a membership change. `index` must be
     /// [`Store::applied_index`] plus one.
     pub fn apply_empty(&mut self, index: u64) {
         self.assert_next(index);
@@ -248,16 +254,16 @@ impl Store {
 
     fn expire(&mut self) -> Result<(), StoreError> {
         let now_ms = self.position.time_ms;
-        let mut small = SmallTableLayers {
-            active: &mut self.active.small,
-            frozen: self.frozen.as_ref().map(|frozen| &frozen.small),
+        let mut system = SystemTables {
+            active: &mut self.active.system,
+            frozen: self.frozen.as_ref().map(|frozen| &frozen.system),
             row_store: &*self.layers.row_store,
         };
-        self.replies.expire(&mut small, now_ms)?;
-        self.sessions.expire(&mut small, now_ms)
+        self.replies.expire(&mut system, now_ms)?;
+        self.sessions.expire(&mut system, now_ms)
     }
 
-    /// Applies a request at most once: if it is known, its recorded reply is returned.
+    /// Applies a request at most once. A retry gets the recorded reply.
     fn apply_request(
         &mut self,
         index: u64,
@@ -266,57 +272,57 @@ impl Store {
         caller: Option<&Caller>,
     ) -> Result<Reply, ApplyError> {
         let Some(request) = request else { return self.apply_operation(index, operation, caller) };
-        let by = caller.map_or("", |caller| &caller.name);
+        let caller_name = caller.map_or("", |caller| &caller.name);
         let now_ms = self.position.time_ms;
         let admission = {
-            let mut small = SmallTableLayers {
-                active: &mut self.active.small,
-                frozen: self.frozen.as_ref().map(|frozen| &frozen.small),
+            let mut system = SystemTables {
+                active: &mut self.active.system,
+                frozen: self.frozen.as_ref().map(|frozen| &frozen.system),
                 row_store: &*self.layers.row_store,
             };
             match &request {
-                RequestId::Key(id) => self.replies.admit(&mut small, now_ms, &id.key, &id.fingerprint),
-                RequestId::Session(id) => self.sessions.admit(&mut small, now_ms, id, by),
+                RequestId::Key(id) => self.replies.admit(&mut system, now_ms, &id.key, &id.fingerprint),
+                RequestId::Session(id) => self.sessions.admit(&mut system, now_ms, id, caller_name),
             }
             .map_err(|source| ApplyError::Store { index, source })?
         };
         match admission {
             Admission::New => {}
             Admission::Replay(reply) => return Ok(Reply { replayed: true, ..reply }),
-            Admission::Mismatch => return Ok(refusal(Answer::RequestMismatch(Nothing {}))),
-            Admission::Full => return Ok(refusal(Answer::ReplyTableFull(Nothing {}))),
-            Admission::Expired => return Ok(refusal(Answer::SessionExpired(Nothing {}))),
+            Admission::Mismatch => return Ok(rejection(Answer::RequestMismatch(Nothing {}))),
+            Admission::Full => return Ok(rejection(Answer::ReplyTableFull(Nothing {}))),
+            Admission::Expired => return Ok(rejection(Answer::SessionExpired(Nothing {}))),
         }
         let reply = self.apply_operation(index, operation, caller)?;
         if reply.is_recorded() {
-            let mut small = SmallTableLayers {
-                active: &mut self.active.small,
-                frozen: self.frozen.as_ref().map(|frozen| &frozen.small),
+            let mut system = SystemTables {
+                active: &mut self.active.system,
+                frozen: self.frozen.as_ref().map(|frozen| &frozen.system),
                 row_store: &*self.layers.row_store,
             };
             match &request {
                 RequestId::Key(id) => {
-                    self.replies.record(&mut small, now_ms, &id.key, &id.fingerprint, &reply);
+                    self.replies.record(&mut system, now_ms, &id.key, &id.fingerprint, &reply);
                 }
-                RequestId::Session(id) => self.sessions.record(&mut small, now_ms, id, &reply),
+                RequestId::Session(id) => self.sessions.record(&mut system, now_ms, id, &reply),
             }
         }
         Ok(reply)
     }
 
-    /// Makes everything applied so far visible to readers. To be called once per batch.
+    /// Makes everything applied so far visible to readers. Call this once per batch.
     pub fn publish(&mut self) {
         self.active.batches += 1;
         self.publish_state(self.position, Arc::clone(&self.access));
     }
 
-    /// The tokens of places in lock queues that were added, removed or became first since the last call, possibly with
-    /// duplicates. After the installation of a snapshot, any other place may have changed too.
+    /// Returns the tokens of the lock requests that were queued, granted or removed since the last call, possibly with
+    /// duplicates. After a snapshot is installed, any other request may have changed too.
     pub fn take_moved_places(&mut self) -> Vec<u64> {
         self.leases.take_moved_places()
     }
 
-    /// Publishes the layers as they are now, once more with the published position.
+    /// Publishes the current layers without advancing the published position.
     fn publish_again(&mut self) {
         let published = self.published.load_full();
         self.publish_state(published.position, Arc::clone(&published.access));
@@ -334,7 +340,7 @@ impl Store {
         }));
     }
 
-    /// Numbers for the metrics.
+    /// Returns statistics for the metrics.
     pub fn stats(&self) -> Stats {
         let (leases, leased_keys, lock_places) = self.leases.counts();
         let frozen_bytes = self.frozen.as_ref().map_or(0, |frozen| frozen.bytes);
@@ -354,34 +360,35 @@ impl Store {
     }
 
     fn active_bytes(&self) -> usize {
-        self.active.row_bytes + self.active.small.bytes()
+        self.active.row_bytes + self.active.system.bytes()
     }
 
-    /// The row store, which knows its size on disk.
+    /// Returns the row store.
     pub fn row_store(&self) -> Arc<dyn RowStore> {
         Arc::clone(&self.row_store)
     }
 
-    /// The revision that the leader should propose to compact up to. `None` unless there is clearly more history than is
-    /// to be kept, or some of it is too old. While a client compacts regularly, its number does not count.
+    /// Returns the revision to which the leader should propose a compaction, if history exceeds its limit by a fifth or
+    /// is too old. The limit on the number of revisions is suspended while a client compacts periodically.
     pub fn wants_compaction(&self) -> Option<u64> {
         let Position { revision, compacted, time_ms, client_compacts_until_ms, .. } = self.position;
         let kept = self.config.history_revisions;
-        let is_left = time_ms >= client_compacts_until_ms;
-        let many = (is_left && revision - compacted > kept + kept / 5).then(|| revision - kept);
+        let limit_applies = time_ms >= client_compacts_until_ms;
+        let by_count = (limit_applies && revision - compacted > kept + kept / 5).then(|| revision - kept);
         let old = self.ages.old(time_ms, self.config.history_age_ms).filter(|old| *old > compacted);
-        many.max(old)
+        by_count.max(old)
     }
 
-    /// The revision in the middle of the history, if there is any.
+    /// Returns the revision in the middle of the history, or `None` if there is no history.
     pub(crate) fn half_of_history(&self) -> Option<u64> {
         let Position { revision, compacted, .. } = self.position;
         (revision > compacted).then(|| compacted + (revision - compacted).div_ceil(2))
     }
 
-    /// If no flush is running, freezes the overlay if it is full or old, or if there are rows to remove. The caller must
-    /// run the job on another thread, repeat it while it fails for lack of disk space, and pass its result to
-    /// [`Store::handle_flushed`]. If it fails for another reason, the node stops.
+    /// Freezes the overlay if no flush is running and the overlay is full or old, or the sweep has rows to remove.
+    ///
+    /// The caller must run the job on another thread, retry it while the disk is full, and pass its result to
+    /// [`Store::handle_flushed`]. Any other failure is fatal to the node.
     pub fn maybe_rotate(&mut self) -> Option<FlushJob> {
         let full = self.active_bytes() >= self.config.overlay_bytes;
         // Even entries that change nothing stay in the log and in the leader's memory until a flush.
@@ -392,15 +399,15 @@ impl Store {
         if full || old || sweep { self.force_rotate() } else { None }
     }
 
-    /// Like [`Store::maybe_rotate`], but freezes the overlay if this lets a flush remove rows that have become
-    /// unreadable. Otherwise, with few writes, the next flush may be far off.
+    /// Freezes the overlay if a flush could remove rows that a compaction or clear has made unreadable. With few
+    /// writes, [`Store::maybe_rotate`] alone could delay that for a long time.
     pub fn rotate_to_sweep(&mut self) -> Option<FlushJob> {
         let (applied, durable) = (&self.position, &self.durable.position);
         let more = applied.compacted > durable.compacted || applied.last_clear > durable.last_clear;
         if more { self.force_rotate() } else { None }
     }
 
-    /// Takes a new snapshot of the row store if the present one keeps replaced files on the disk.
+    /// Takes a new snapshot of the row store if the current one pins obsolete files.
     pub fn renew_view(&mut self) {
         if !self.layers.row_store.is_outdated() {
             return;
@@ -408,7 +415,7 @@ impl Store {
         let renew = || self.layers.row_store.renewed(self.row_store.snapshot());
         let renewed = match &self.frozen {
             None => Some(renew()),
-            // In the middle of a flush, the row store already has rows that would still count as those of the overlay, too.
+            // During a flush, the row store may already contain the frozen overlay's rows, and they would count twice.
             Some(frozen) => frozen.progress.if_waiting(renew),
         };
         if let Some(row_store) = renewed {
@@ -417,7 +424,7 @@ impl Store {
         }
     }
 
-    /// Freezes the overlay if it contains anything and no flush is running. For a shutdown, or before a snapshot.
+    /// Freezes the overlay unless a flush is running or has nothing to do. Used at shutdown and before a snapshot.
     pub fn force_rotate(&mut self) -> Option<FlushJob> {
         if self.frozen.is_some()
             || (self.durable.position == self.position && !self.durable.sweep_is_behind())
@@ -425,16 +432,16 @@ impl Store {
             return None;
         }
         let bytes = self.active_bytes();
-        // Start with the size of the last index, because growing moves every entry.
+        // Reserve the size of the previous index, because growing a hash map moves every entry.
         let index = NewestIndex::with_capacity(self.active.index.len());
         let active = std::mem::replace(&mut self.active, Active { index, ..Active::default() });
         let frozen = Arc::new(Frozen {
             overlay: std::mem::take(&mut self.layers.active),
-            small: active.small,
+            system: active.system,
             index: active.index,
             guesses: active.guesses,
             clears: active.clears,
-            tally: active.tally,
+            key_count: active.key_count,
             position: self.position,
             bytes,
             changes: active.changes,
@@ -451,22 +458,21 @@ impl Store {
         })
     }
 
-    /// Both overlays are full: nothing more may be applied until the flush has ended.
+    /// Returns whether both overlays are full. The caller must then wait for the flush before it applies more entries.
     pub fn must_wait(&self) -> bool {
         self.frozen.is_some() && self.active_bytes() >= self.config.overlay_bytes
     }
 
-    /// Whether a flush is running.
+    /// Returns whether a flush is running.
     pub fn is_flushing(&self) -> bool {
         self.frozen.is_some()
     }
 
-    /// Drops what was flushed. `index` is the return value of [`FlushJob::run`]. The result of a flush that was abandoned
-    /// for a snapshot is ignored.
+    /// Drops the flushed overlay. `index` is the return value of [`FlushJob::run`]. The result of a flush that was
+    /// cancelled by a snapshot is ignored.
     pub fn handle_flushed(&mut self, index: u64) -> Result<(), StoreError> {
         let expected = self.frozen.as_ref().map(|frozen| frozen.position.applied_index);
-        // A flush that only removes old rows ends at the same index as the one before it; an abandoned one ends at a
-        // lower index.
+        // A flush that only sweeps has the same index as the previous flush, and a cancelled flush has a lower one.
         if expected != Some(index) && index < self.durable_index() {
             return Ok(());
         }
@@ -478,30 +484,30 @@ impl Store {
         };
         self.durable = durable;
         self.flushes += 1;
-        self.retired = frozen.map(|frozen| (frozen, self.layers.row_store.remembered()));
+        self.retired = frozen.map(|frozen| (frozen, self.layers.row_store.cache()));
         self.layers.frozen = None;
-        self.layers.row_store = HotRows::of(self.row_store.snapshot());
-        // Readers of a state older than the flush need the previous snapshot of the row store, because the new one has only
-        // the newest change of each key. They get the new one with the next publication.
+        self.layers.row_store = CachedRows::of(self.row_store.snapshot());
+        // A published state older than the flush needs the previous snapshot of the row store, because the new snapshot
+        // has only the newest change of each key. In that case, the next `publish` switches to the new snapshot.
         if self.published.load().position.applied_index >= index {
             self.publish_again();
         }
         Ok(())
     }
 
-    /// Starts to stream the durable state, at [`Store::durable_index`]. For a newer one, flush first
-    /// ([`Store::force_rotate`]). Entries applied in the meantime do not affect the stream.
+    /// Starts a snapshot of the durable state at [`Store::durable_index`]. For a newer snapshot, flush first
+    /// ([`Store::force_rotate`]). Entries applied later do not affect the snapshot.
     pub fn begin_snapshot(&self) -> SnapshotSource {
         SnapshotSource::new(self.layers.row_store.snapshot(), &self.durable)
     }
 
-    /// Starts to receive a snapshot. Until [`Store::install_snapshot`], the present state remains and can be changed.
+    /// Starts to receive a snapshot. The store remains usable until [`Store::install_snapshot`].
     pub fn begin_install(&self) -> Result<SnapshotSink, StoreError> {
         Ok(SnapshotSink::new(self.row_store.begin_replace()?))
     }
 
-    /// Replaces the whole state with a received snapshot; durable on return. The snapshot must be newer than the applied
-    /// state. This waits for a flush that is running; one that has not started yet will do nothing.
+    /// Replaces the whole state with a received snapshot, durably. The snapshot must be newer than the applied state.
+    /// Waits for a running flush, and cancels a flush that has not started.
     pub fn install_snapshot(&mut self, staged: StagedSnapshot) -> Result<(), StoreError> {
         let (snapshot, applied) = (staged.index(), self.applied_index());
         if snapshot <= applied {
@@ -525,6 +531,6 @@ fn decode(index: u64, entry: &Bytes) -> Result<(u64, Command), ApplyError> {
     command::decode(entry).map_err(|source| ApplyError::Undecodable { index, source })
 }
 
-fn refusal(answer: Answer) -> Reply {
+fn rejection(answer: Answer) -> Reply {
     Reply { answer: Some(answer), replayed: false }
 }

@@ -3,40 +3,41 @@
 use bytes::Bytes;
 
 use super::Store;
-use super::batch::{Staged, met};
+use super::batch::{Staged, limit_reached};
 use crate::command::{Answer, NoLease, Step, Steps, StepsDone, Value};
 use crate::error::StoreError;
-use crate::mvcc::overlay::Lineage;
+use crate::mvcc::overlay::Counters;
 use crate::read::steps::{StepsError, Write};
 use crate::read::view::View;
 
 impl Store {
-    pub(crate) fn run_steps(&mut self, steps: &Steps, by: &str) -> Result<Answer, StoreError> {
+    pub(crate) fn run_steps(&mut self, steps: &Steps, caller_name: &str) -> Result<Answer, StoreError> {
         self.position.revision = self.position.revision.max(steps.revision_min);
-        let before = self.now();
-        match self.run_on(&before, &steps.steps, by) {
+        let before = self.applied_view();
+        match self.run_on(&before, &steps.steps, caller_name) {
             Ok(answer) => Ok(answer),
-            Err(StepsError::Unfit(why)) => Ok(Answer::Refused(why.into())),
+            Err(StepsError::Unfit(reason)) => Ok(Answer::Refused(reason.into())),
             Err(StepsError::NoLease(lease)) => Ok(Answer::NoLease(NoLease { lease, path: String::new() })),
             Err(StepsError::Store(error)) => Err(error),
         }
     }
 
-    /// Whether the active overlay knows everything that these steps look at.
+    /// Returns whether the active overlay can serve every read of these steps.
     pub(crate) fn has_in_memory(&self, steps: &Steps) -> bool {
         let is_known = |key: &Bytes| {
             let newest = self.layers.active.newest(key, u64::MAX);
-            newest.is_some_and(|(_, row)| matches!(row.lineage, Lineage::Known { .. }))
+            newest.is_some_and(|(_, row)| matches!(row.counters, Counters::Known { .. }))
         };
         steps.few_keys().is_some_and(|keys| keys.into_iter().all(is_known))
     }
 
-    fn run_on(&mut self, before: &View, steps: &[Step], by: &str) -> Result<Answer, StepsError> {
-        let (results, written) = before.run_logged(steps, &|lease| self.usable_lease(lease, by).is_some())?;
+    fn run_on(&mut self, before: &View, steps: &[Step], caller_name: &str) -> Result<Answer, StepsError> {
+        let (results, written) =
+            before.run_logged(steps, &|lease| self.usable_lease(lease, caller_name).is_some())?;
         let leased =
             written.values().filter_map(|write| write.value.as_ref()).filter(|value| value.lease != 0);
-        if let Err(limit) = self.leases.room_for_keys(leased.count()) {
-            return Ok(met(limit));
+        if let Err(limit) = self.leases.check_key_limit(leased.count()) {
+            return Ok(limit_reached(limit));
         }
         let staged = written.into_iter().map(|(key, Write { step, value })| {
             let change = match value {

@@ -1,22 +1,23 @@
-//! Continues a state as that of a new cluster, after its own cluster was lost or is being copied.
+//! Succession: continuing a restored or copied state as a new cluster.
 //!
-//! The lost cluster may have given answers beyond this state, and so may another cluster that continued from the same
-//! state earlier. These must not be confused with the answers of the new cluster. So its revisions and indexes start far
-//! higher, and the later it starts, the higher. Keys keep their revisions, replies and sessions are kept, and leases
-//! restart with their full duration. History is compacted, so that those who watched the old cluster are told to read
-//! again.
+//! The original cluster may have acknowledged writes beyond this state, and so may an earlier successor of the same
+//! state. Their revisions and indexes must not be confused with those of the new cluster. The new cluster therefore
+//! starts at far higher numbers, which also grow with the wall clock.
+//!
+//! Keys keep their revisions, replies and sessions are kept, and leases restart with their full TTL. All history is
+//! compacted, so that watchers of the old cluster are told to read again.
 
 use super::Store;
-use super::batch::small_tables_and_leases;
+use super::batch::system_tables_and_leases;
 use crate::error::StoreError;
 
-/// The minimum increase of the revision and the applied index. It exceeds what any cluster can have done beyond the
-/// remaining state, and is small enough for more than a thousand recoveries below 2^53.
+/// The minimum increase of the revision and the applied index. It exceeds any progress that the original cluster can
+/// have made beyond the restored state, and allows more than a thousand recoveries below 2^53.
 pub const SUCCESSION_STEP: u64 = 1_000_000_000_000;
-/// The numbers start at this many per millisecond since 2025 at least, which is more than any cluster uses on average.
+/// The lowest starting number grows by this much per millisecond, which is faster than any cluster writes on average.
 const NUMBERS_PER_MS: u64 = 1_000;
-/// The beginning of 2025, in ms since 1970.
-const CLOCK_BEGINS_MS: u64 = 1_735_689_600_000;
+/// The start of 2025, in milliseconds since the Unix epoch.
+const EPOCH_MS: u64 = 1_735_689_600_000;
 /// The limit for exact JSON numbers.
 const NUMBER_MAX: u64 = 1 << 53;
 
@@ -30,25 +31,25 @@ pub struct Succession {
 }
 
 impl Succession {
-    /// The succession of a state with this index and revision at this time, in ms since 1970. `None` if the numbers would
-    /// become too large.
+    /// Computes the successor of a state. `now_ms` is in milliseconds since the Unix epoch. Returns `None` if a number
+    /// would reach 2^53.
     pub fn of(applied_index: u64, revision: u64, now_ms: u64) -> Option<Succession> {
-        let clock = now_ms.saturating_sub(CLOCK_BEGINS_MS).saturating_mul(NUMBERS_PER_MS);
-        let least = if clock < NUMBER_MAX / 2 { clock } else { 0 }; // ignore a clock that is this far ahead
+        let clock = now_ms.saturating_sub(EPOCH_MS).saturating_mul(NUMBERS_PER_MS);
+        let minimum = if clock < NUMBER_MAX / 2 { clock } else { 0 }; // Ignore a clock this far ahead.
         let next = |number: u64| {
-            Some(number.checked_add(SUCCESSION_STEP)?.max(least)).filter(|number| *number < NUMBER_MAX)
+            Some(number.checked_add(SUCCESSION_STEP)?.max(minimum)).filter(|number| *number < NUMBER_MAX)
         };
         Some(Succession { applied_index: next(applied_index)?, revision: next(revision)? })
     }
 }
 
 impl Store {
-    /// Like [`Succession::of`], for the applied state.
+    /// Calls [`Succession::of`] for the applied state.
     pub fn succession(&self, now_ms: u64) -> Option<Succession> {
         Succession::of(self.position.applied_index, self.position.revision, now_ms)
     }
 
-    /// Continues from there as another cluster; durable on return.
+    /// Moves the store to the new cluster's starting position, durably.
     ///
     /// # Panics
     /// If `to` is not above the applied state.
@@ -62,13 +63,15 @@ impl Store {
         self.position.revision = to.revision;
         self.position.compacted = to.revision;
         let now_ms = self.position.time_ms;
-        let (mut small, leases) = small_tables_and_leases!(self);
-        leases.renew_all(&mut small, now_ms);
+        let (mut system, leases) = system_tables_and_leases!(self);
+        leases.renew_all(&mut system, now_ms);
         self.flush()
     }
 
-    /// Flushes everything that was applied; durable on return. Only for a store that nothing else drives: no flush may be
-    /// running.
+    /// Flushes everything that was applied, on the calling thread.
+    ///
+    /// # Panics
+    /// If a flush is already running.
     pub fn flush(&mut self) -> Result<(), StoreError> {
         assert!(!self.is_flushing(), "a flush is under way");
         self.publish();

@@ -1,4 +1,5 @@
-//! Transactions: conditions and reads see the state before the transaction, then all writes happen at one revision.
+//! Transactions of the HTTP API. Conditions and reads see the state before the transaction, and all writes happen at
+//! one revision.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -6,7 +7,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::Store;
-use super::batch::{Staged, Staging, met};
+use super::batch::{Staged, Staging, limit_reached};
 use crate::command::{
     Answer, NoLease, Nothing, TXN_RANGE_ITEMS_MAX, TXN_RESULT_BYTES_MAX, Txn, TxnCondition, TxnDone, TxnGot,
     TxnItem, TxnItems, TxnOp, TxnOpKind, TxnRange, TxnRefused, TxnResult, TxnResultKind, TxnTest, Value,
@@ -16,12 +17,12 @@ use crate::mvcc::layers::{Resolved, Values};
 use crate::read::view::{Page, View};
 
 impl Store {
-    /// The present state, published or not.
-    pub(crate) fn now(&self) -> View {
+    /// Returns a view of the applied state, including changes that have not been published.
+    pub(crate) fn applied_view(&self) -> View {
         View::of(self.layers.clone(), self.position, &self.leases, &self.access, &self.counts)
     }
 
-    /// Up to `limit` keys from `start` on, and the key after them.
+    /// Returns up to `limit` keys of a range, and the next key after them.
     pub(crate) fn keys_in(
         &self,
         start: &[u8],
@@ -29,7 +30,8 @@ impl Store {
         limit: usize,
     ) -> Result<(Vec<Bytes>, Option<Bytes>), StoreError> {
         let end = end.map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
-        let page = self.now().keys(Bound::Included(start), end, limit.saturating_add(1), usize::MAX)?;
+        let page =
+            self.applied_view().keys(Bound::Included(start), end, limit.saturating_add(1), usize::MAX)?;
         let mut keys: Vec<Bytes> = page.items.into_iter().map(|(key, _)| key).collect();
         let next = if keys.len() > limit { keys.pop() } else { None };
         Ok((keys, next))
@@ -43,7 +45,7 @@ impl Store {
         bytes_max: usize,
     ) -> Result<Page, StoreError> {
         let end = end.map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
-        self.now().range(Bound::Included(start), end, limit, bytes_max)
+        self.applied_view().range(Bound::Included(start), end, limit, bytes_max)
     }
 
     fn value_of(&self, key: &[u8], values: Values) -> Result<Option<Value>, StoreError> {
@@ -51,9 +53,9 @@ impl Store {
         Ok(current.map(Resolved::into_value))
     }
 
-    pub(crate) fn run_txn(&mut self, txn: &Txn, by: &str) -> Result<Answer, StoreError> {
-        if let Err(refused) = txn.check() {
-            return Ok(Answer::TxnRefused(refused));
+    pub(crate) fn run_txn(&mut self, txn: &Txn, caller_name: &str) -> Result<Answer, StoreError> {
+        if let Err(rejected) = txn.check() {
+            return Ok(Answer::TxnRefused(rejected));
         }
         let mut succeeded = true;
         for condition in &txn.conditions {
@@ -62,14 +64,14 @@ impl Store {
         let (branch, ops) = if succeeded { ("then", &txn.then) } else { ("else", &txn.otherwise) };
         let reads = match self.read(branch, ops)? {
             Ok(reads) => reads,
-            Err(refused) => return Ok(Answer::TxnRefused(refused)),
+            Err(rejected) => return Ok(Answer::TxnRefused(rejected)),
         };
         let mut staged = Staging::new();
         let mut leased = 0;
         for (at, op) in ops.iter().enumerate() {
             match &op.kind {
                 Some(TxnOpKind::Put(put)) => {
-                    if put.lease != 0 && self.usable_lease(put.lease, by).is_none() {
+                    if put.lease != 0 && self.usable_lease(put.lease, caller_name).is_none() {
                         let path = format!("/{branch}/{at}/put/lease");
                         return Ok(Answer::NoLease(NoLease { lease: put.lease, path }));
                     }
@@ -83,8 +85,8 @@ impl Store {
                 _ => {}
             }
         }
-        if let Err(limit) = self.leases.room_for_keys(leased) {
-            return Ok(met(limit));
+        if let Err(limit) = self.leases.check_key_limit(leased) {
+            return Ok(limit_reached(limit));
         }
         let deleted = self.write_staged(staged)?;
         let results = results(ops, reads, |key| deleted.contains(key));
@@ -98,10 +100,10 @@ impl Store {
         }
         let values = Values::if_wanted(matches!(test, TxnTest::Value(_)));
         let value = self.value_of(&condition.subject, values)?;
-        Ok(value_holds(test, value.as_ref()))
+        Ok(value_matches(test, value.as_ref()))
     }
 
-    /// Executes the reads of a branch. Returns the results by position, or the read that would make the answer too large.
+    /// Executes the reads of a branch. Returns their results by position, or an error if the reply would be too large.
     fn read(
         &self,
         branch: &str,
@@ -118,8 +120,8 @@ impl Store {
                 }
                 Some(TxnOpKind::Range(TxnRange { start, end, limit })) => {
                     let limit = (*limit).clamp(1, TXN_RANGE_ITEMS_MAX) as usize;
-                    let room = TXN_RESULT_BYTES_MAX.saturating_sub(bytes).saturating_add(1);
-                    let page = self.page_in(start, end.as_ref(), limit, room)?;
+                    let bytes_left = TXN_RESULT_BYTES_MAX.saturating_sub(bytes).saturating_add(1);
+                    let page = self.page_in(start, end.as_ref(), limit, bytes_left)?;
                     let size = page.items.iter().map(|(key, value)| key.len() + value.value.len()).sum();
                     (TxnResultKind::Range(items(page)), size)
                 }
@@ -142,8 +144,8 @@ fn items(page: Page) -> TxnItems {
     TxnItems { items: items.collect(), more: page.more }
 }
 
-/// Whether a test holds for a key with this value.
-pub(crate) fn value_holds(test: &TxnTest, value: Option<&Value>) -> bool {
+/// Returns whether a key with this value passes the test. `None` stands for an absent key.
+pub(crate) fn value_matches(test: &TxnTest, value: Option<&Value>) -> bool {
     match test {
         TxnTest::Revision(revision) => value.map_or(0, |value| value.revision) == *revision,
         TxnTest::Version(version) => value.map_or(0, |value| value.version) == *version,
@@ -154,7 +156,7 @@ pub(crate) fn value_holds(test: &TxnTest, value: Option<&Value>) -> bool {
     }
 }
 
-/// The results, one for each operation.
+/// Builds one result for each operation.
 pub(crate) fn results(
     ops: &[TxnOp],
     mut reads: BTreeMap<usize, TxnResultKind>,
@@ -176,9 +178,9 @@ mod tests {
     use super::*;
     use crate::command::{TxnPut, TxnValue};
 
-    /// The model calls the same function, so it would not notice a mistake.
+    /// The model calls the same function, so a comparison with the model cannot find a bug in it.
     #[test]
-    fn a_test_holds_where_it_says_so_and_nowhere_else() {
+    fn value_tests_match_their_truth_table() {
         let json =
             Value { value: "1".into(), revision: 7, create_revision: 5, version: 2, ..Value::default() };
         let raw = Value { content_type: Some("x/y".into()), ..json.clone() };
@@ -205,13 +207,13 @@ mod tests {
             (TxnTest::Lock(7), [false, false, false]),
         ];
         for (test, wanted) in table {
-            let found = [Some(&json), Some(&raw), None].map(|value| value_holds(&test, value));
+            let found = [Some(&json), Some(&raw), None].map(|value| value_matches(&test, value));
             assert_eq!(found, wanted, "{test:?}");
         }
     }
 
     #[test]
-    fn each_operation_has_its_own_result_in_its_place() {
+    fn results_are_in_the_order_of_their_operations() {
         let op = |kind| TxnOp { kind: Some(kind) };
         let got =
             |revision| TxnResultKind::Get(TxnGot { value: Some(Value { revision, ..Value::default() }) });

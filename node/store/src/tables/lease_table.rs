@@ -1,10 +1,10 @@
-//! Leases and locks, in a form that readers can access while the single writer changes them.
+//! The concurrent table of leases and lock queues, which readers access while the single writer changes it.
 //!
-//! These are ordered maps, walked without a lock. If an entry were replaced, it would be missing for a moment. So
-//! whatever changes within an entry is a number that is updated in place, and readers always find existing entries.
+//! The table consists of lock-free skip lists. Replacing an entry would make it disappear for a moment, so all mutable
+//! fields are atomics that are updated in place.
 //!
-//! Entries are removed while the map lives. So it must never be walked with the map's own `range`, which keeps the memory
-//! of all entries that it passes, but with [`from`].
+//! Never iterate with the skip list's own `range`: it keeps every entry that it passes from being freed. Use
+//! [`entries_from`].
 
 use std::ops::Bound;
 use std::sync::OnceLock;
@@ -28,51 +28,52 @@ pub enum LeaseKind {
     OfLock = 2,
 }
 
-/// A lease.
+/// A lease, as stored in its row.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Lease {
-    /// How long it lasts unless it is kept alive, in milliseconds of cluster time.
+    /// The time to live, in milliseconds of cluster time.
     #[prost(uint64, tag = "1")]
     pub(crate) ttl_ms: u64,
-    /// When it is due, in milliseconds of cluster time.
+    /// The expiry time, in milliseconds of cluster time.
     #[prost(uint64, tag = "2")]
     pub(crate) deadline_ms: u64,
     #[prost(enumeration = "LeaseKind", tag = "3")]
     pub(crate) kind: i32,
-    /// It has ended, but some of its keys have not been deleted yet.
+    /// Whether the lease has expired or been revoked, but still has keys to delete.
     #[prost(bool, tag = "4")]
     pub(crate) ended: bool,
-    /// The name that it belongs to; empty: none yet.
+    /// The name of the owner, or empty if the lease has no owner yet.
     #[prost(string, tag = "5")]
     pub(crate) owner: String,
 }
 
-/// A place in a lock's queue.
+/// A held or waiting request in a lock's queue, as stored in its row. The public API calls this a *place*.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Place {
+pub(crate) struct LockRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) name: Bytes,
     #[prost(uint64, tag = "2")]
     pub(crate) lease: u64,
     #[prost(uint64, tag = "3")]
     pub(crate) ttl_ms: u64,
-    /// When it leaves the queue, in milliseconds of cluster time.
+    /// The time at which a waiting request times out, in milliseconds of cluster time.
     #[prost(uint64, tag = "4")]
     pub(crate) wait_until_ms: u64,
-    /// The key that shows the place while it holds the lock; empty: none.
+    /// The *holder key*, which is set to `value` while the request holds the lock. Empty if there is none.
     #[prost(bytes = "bytes", tag = "5")]
     pub(crate) key: Bytes,
     #[prost(bytes = "bytes", tag = "6")]
     pub(crate) value: Bytes,
     #[prost(bool, tag = "7")]
     pub(crate) held: bool,
-    /// The name that asked for it; empty: none.
+    /// The name of the caller, or empty if it was anonymous.
     #[prost(string, tag = "8")]
     pub(crate) owner: String,
-    /// What the holder calls itself; empty: nothing.
+    /// The holder's description of itself. May be empty.
     #[prost(string, tag = "9")]
     pub(crate) holder: String,
-    /// When it came to hold the lock, in milliseconds of cluster time; 0: it does not yet, or nobody noted it.
+    /// The time at which the lock was granted, in milliseconds of cluster time. 0 if the request is waiting or the time
+    /// was not recorded.
     #[prost(uint64, tag = "10")]
     pub(crate) held_since_ms: u64,
     /// The ID of the access token that the owner presented; empty if there was none, or below [`crate::EFFECTS_LEVEL`].
@@ -80,38 +81,38 @@ pub(crate) struct Place {
     pub(crate) token_id: String,
 }
 
-impl Place {
-    pub(crate) fn asked(asked: &AcquireLock, token: u64, now_ms: u64, by: &str) -> Place {
+impl LockRequest {
+    pub(crate) fn new(acquire: &AcquireLock, token: u64, now_ms: u64, caller_name: &str) -> LockRequest {
         // Copy the bytes: slices would keep the whole entry and its neighbours alive.
         let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
-        Place {
-            name: own(&asked.name),
-            lease: if asked.lease == 0 { token } else { asked.lease },
-            ttl_ms: asked.ttl_ms,
-            wait_until_ms: now_ms.saturating_add(asked.wait_ms),
-            key: own(&asked.key),
-            value: own(&asked.value),
+        LockRequest {
+            name: own(&acquire.name),
+            lease: if acquire.lease == 0 { token } else { acquire.lease },
+            ttl_ms: acquire.ttl_ms,
+            wait_until_ms: now_ms.saturating_add(acquire.wait_ms),
+            key: own(&acquire.key),
+            value: own(&acquire.value),
             held: false,
-            owner: by.to_owned(),
-            holder: asked.holder.clone(),
+            owner: caller_name.to_owned(),
+            holder: acquire.holder.clone(),
             held_since_ms: 0,
             token_id: String::new(),
         }
     }
 
-    /// The memory that its name, key and value take, in bytes.
+    /// Returns the total size of the name, key and value.
     pub(crate) fn bytes(&self) -> usize {
         self.name.len() + self.key.len() + self.value.len()
     }
 
-    /// Whether the lease belongs to this place itself.
+    /// Returns whether the request's lease was created for this request.
     pub(crate) fn owns_lease(&self, token: u64) -> bool {
         self.lease == token
     }
 }
 
-/// A lease in the table.
-pub(crate) struct LeaseEntry {
+/// A lease that can be updated in place.
+pub(crate) struct SharedLease {
     ttl_ms: u64,
     kind: LeaseKind,
     deadline_ms: AtomicU64,
@@ -119,26 +120,26 @@ pub(crate) struct LeaseEntry {
     owner: OnceLock<Box<str>>,
 }
 
-impl LeaseEntry {
-    fn new(lease: &Lease) -> LeaseEntry {
-        let entry = LeaseEntry {
+impl SharedLease {
+    fn new(lease: &Lease) -> SharedLease {
+        let entry = SharedLease {
             ttl_ms: lease.ttl_ms,
             kind: lease.kind(),
             deadline_ms: AtomicU64::new(lease.deadline_ms),
             ended: AtomicBool::new(lease.ended),
             owner: OnceLock::new(),
         };
-        entry.belongs_to(&lease.owner);
+        entry.set_owner(&lease.owner);
         entry
     }
 
-    fn belongs_to(&self, owner: &str) {
+    fn set_owner(&self, owner: &str) {
         if !owner.is_empty() {
             self.owner.get_or_init(|| owner.into());
         }
     }
 
-    /// The present state of the lease.
+    /// Returns a copy of the lease's current state.
     pub(crate) fn lease(&self) -> Lease {
         Lease {
             ttl_ms: self.ttl_ms,
@@ -150,40 +151,40 @@ impl LeaseEntry {
     }
 }
 
-/// A place in the table.
-pub(crate) struct PlaceEntry {
-    place: Place,
+/// A lock request that can be updated in place.
+pub(crate) struct SharedLockRequest {
+    request: LockRequest,
     held: AtomicBool,
     held_since_ms: AtomicU64,
 }
 
-impl PlaceEntry {
-    /// The present state of the place.
-    pub(crate) fn place(&self) -> Place {
-        Place {
+impl SharedLockRequest {
+    /// Returns a copy of the request's current state.
+    pub(crate) fn request(&self) -> LockRequest {
+        LockRequest {
             held: self.held.load(Ordering::Relaxed),
             held_since_ms: self.held_since_ms.load(Ordering::Relaxed),
-            ..self.place.clone()
+            ..self.request.clone()
         }
     }
 }
 
-/// The data that readers can access.
+/// Leases, their keys and lock queues, shared between the writer and readers.
 #[derive(Default)]
-pub(crate) struct Table {
-    pub(crate) leases: SkipMap<u64, LeaseEntry>,
-    /// By lease and key: the revision at which the key was attached.
+pub(crate) struct LeaseTable {
+    pub(crate) leases: SkipMap<u64, SharedLease>,
+    /// The revision at which each key was attached, by lease and key.
     pub(crate) keys: SkipMap<(u64, Bytes), AtomicU64>,
-    /// By name and token, and so in queue order.
-    pub(crate) places: SkipMap<(Bytes, u64), PlaceEntry>,
-    /// The lock name of each place, by lease and token.
+    /// Lock requests by lock name and token, which is queue order.
+    pub(crate) requests: SkipMap<(Bytes, u64), SharedLockRequest>,
+    /// The lock name of each request, by lease and token.
     by_lease: SkipMap<(u64, u64), Bytes>,
-    /// The number of places in each queue; no entry for empty queues.
+    /// The length of each non-empty queue.
     lengths: SkipMap<Bytes, AtomicU64>,
 }
 
-impl Table {
-    /// The present state of a lease.
+impl LeaseTable {
+    /// Returns the current state of a lease.
     pub(crate) fn lease(&self, number: u64) -> Option<Lease> {
         self.leases.get(&number).map(|entry| entry.value().lease())
     }
@@ -194,9 +195,9 @@ impl Table {
             Some(entry) => {
                 entry.value().deadline_ms.store(lease.deadline_ms, Ordering::Relaxed);
                 entry.value().ended.store(lease.ended, Ordering::Relaxed);
-                entry.value().belongs_to(&lease.owner);
+                entry.value().set_owner(&lease.owner);
             }
-            None => drop(self.leases.insert(number, LeaseEntry::new(lease))),
+            None => drop(self.leases.insert(number, SharedLease::new(lease))),
         }
     }
 
@@ -209,7 +210,7 @@ impl Table {
         }
     }
 
-    /// The revision at which a key was attached to a lease, if it is attached.
+    /// Returns the revision at which a key was attached to a lease, if it is attached.
     pub(crate) fn attached(&self, lease: u64, key: &Bytes) -> Option<u64> {
         self.keys.get(&(lease, key.clone())).map(|entry| entry.value().load(Ordering::Relaxed))
     }
@@ -219,42 +220,42 @@ impl Table {
         self.keys.remove(&(lease, key.clone())).map(|entry| entry.value().load(Ordering::Relaxed))
     }
 
-    /// The keys of a lease with the revisions of their attachments, in order.
+    /// Returns the keys of a lease with the revisions of their attachments, in order.
     pub(crate) fn attachments(&self, lease: u64) -> impl Iterator<Item = (Bytes, u64)> + '_ {
         let start = Bound::Included((lease, Bytes::new()));
-        let of_lease = from(&self.keys, start).take_while(move |entry| entry.key().0 == lease);
+        let of_lease = entries_from(&self.keys, start).take_while(move |entry| entry.key().0 == lease);
         of_lease.map(|entry| (entry.key().1.clone(), entry.value().load(Ordering::Relaxed)))
     }
 
-    /// The keys of a lease, without void attachments.
+    /// Returns the keys of a lease, except those that a clear has deleted.
     pub(crate) fn keys_of(&self, lease: u64, last_clear: u64) -> impl Iterator<Item = Bytes> + '_ {
         self.attachments(lease).filter(move |(_, attached)| *attached > last_clear).map(|(key, _)| key)
     }
 
-    /// Adds a place.
-    pub(crate) fn add_place(&self, token: u64, place: Place) {
-        let name = place.name.clone();
-        self.by_lease.insert((place.lease, token), name.clone());
-        let held_since_ms = AtomicU64::new(place.held_since_ms);
-        let entry = PlaceEntry { held: AtomicBool::new(place.held), held_since_ms, place };
-        self.places.insert((name.clone(), token), entry);
+    /// Appends a request to its lock's queue.
+    pub(crate) fn add_request(&self, token: u64, request: LockRequest) {
+        let name = request.name.clone();
+        self.by_lease.insert((request.lease, token), name.clone());
+        let held_since_ms = AtomicU64::new(request.held_since_ms);
+        let entry = SharedLockRequest { held: AtomicBool::new(request.held), held_since_ms, request };
+        self.requests.insert((name.clone(), token), entry);
         match self.lengths.get(&name) {
             Some(length) => drop(length.value().fetch_add(1, Ordering::Relaxed)),
             None => drop(self.lengths.insert(name, AtomicU64::new(1))),
         }
     }
 
-    /// Marks a place as holding its lock.
+    /// Marks a request as holding its lock.
     pub(crate) fn hold(&self, name: &Bytes, token: u64, since_ms: u64) {
-        if let Some(entry) = self.places.get(&(name.clone(), token)) {
+        if let Some(entry) = self.requests.get(&(name.clone(), token)) {
             entry.value().held_since_ms.store(since_ms, Ordering::Relaxed);
             entry.value().held.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Removes a place.
-    pub(crate) fn remove_place(&self, name: Bytes, token: u64) -> Option<Place> {
-        let removed = self.places.remove(&(name.clone(), token))?.value().place();
+    /// Removes a request from its queue.
+    pub(crate) fn remove_request(&self, name: Bytes, token: u64) -> Option<LockRequest> {
+        let removed = self.requests.remove(&(name.clone(), token))?.value().request();
         self.by_lease.remove(&(removed.lease, token));
         if let Some(length) = self.lengths.get(&name)
             && length.value().fetch_sub(1, Ordering::Relaxed) == 1
@@ -264,38 +265,41 @@ impl Table {
         Some(removed)
     }
 
-    /// Returns a place in the queue of a lock.
-    pub(crate) fn place(&self, name: &Bytes, token: u64) -> Option<Place> {
-        self.places.get(&(name.clone(), token)).map(|entry| entry.value().place())
+    /// Returns a request in the queue of a lock.
+    pub(crate) fn request(&self, name: &Bytes, token: u64) -> Option<LockRequest> {
+        self.requests.get(&(name.clone(), token)).map(|entry| entry.value().request())
     }
 
-    /// Returns the token and lock name of each place that ends with a lease, in order of token.
-    pub(crate) fn places_of(&self, lease: u64) -> impl Iterator<Item = (u64, Bytes)> + '_ {
-        let all = from(&self.by_lease, Bound::Included((lease, 0)));
+    /// Returns the token and lock name of each request that is attached to a lease, in token order.
+    pub(crate) fn requests_of(&self, lease: u64) -> impl Iterator<Item = (u64, Bytes)> + '_ {
+        let all = entries_from(&self.by_lease, Bound::Included((lease, 0)));
         all.take_while(move |entry| entry.key().0 == lease)
             .map(|entry| (entry.key().1, entry.value().clone()))
     }
 
     /// Returns whether a name waits for any lock. Scans all queues.
     pub(crate) fn is_waiting(&self, owner: &str) -> bool {
-        from(&self.places, Bound::Unbounded)
-            .any(|entry| entry.value().place.owner == owner && !entry.value().held.load(Ordering::Relaxed))
+        entries_from(&self.requests, Bound::Unbounded)
+            .any(|entry| entry.value().request.owner == owner && !entry.value().held.load(Ordering::Relaxed))
     }
 
-    /// The queue of a lock.
-    pub(crate) fn queue<'a>(&'a self, name: &Bytes) -> impl Iterator<Item = (u64, Place)> + use<'a> {
+    /// Returns the queue of a lock.
+    pub(crate) fn queue<'a>(&'a self, name: &Bytes) -> impl Iterator<Item = (u64, LockRequest)> + use<'a> {
         let (start, name) = (Bound::Included((name.clone(), 0)), name.clone());
-        let of_lock = from(&self.places, start).take_while(move |entry| entry.key().0 == name);
-        of_lock.map(|entry| (entry.key().1, entry.value().place()))
+        let of_lock = entries_from(&self.requests, start).take_while(move |entry| entry.key().0 == name);
+        of_lock.map(|entry| (entry.key().1, entry.value().request()))
     }
 
-    /// The number of places in a lock's queue.
+    /// Returns the number of requests in a lock's queue.
     pub(crate) fn queue_length(&self, name: &Bytes) -> u64 {
         self.lengths.get(name).map_or(0, |length| length.value().load(Ordering::Relaxed))
     }
 }
 
-/// The entries from a key on, in order.
-pub(crate) fn from<K: Ord, V>(map: &SkipMap<K, V>, start: Bound<K>) -> impl Iterator<Item = Entry<'_, K, V>> {
+/// Iterates over the entries from `start` on, holding only one entry at a time.
+pub(crate) fn entries_from<K: Ord, V>(
+    map: &SkipMap<K, V>,
+    start: Bound<K>,
+) -> impl Iterator<Item = Entry<'_, K, V>> {
     std::iter::successors(map.lower_bound(start.as_ref()), Entry::next)
 }

@@ -1,11 +1,11 @@
-//! The reply table: makes sure that a write with an idempotency key is applied only once.
+//! The reply table, which deduplicates writes that carry an idempotency key.
 //!
-//! Everything here depends only on the log. A reply is kept for a fixed log time and never dropped earlier. If the table
-//! is full, new keys are refused. Only the keys and their times are in memory. The replies, which may contain previous
-//! values, are rows of the overlay and the row store.
+//! Its state depends only on the log. A reply is kept for a fixed span of cluster time and is never evicted earlier: a
+//! full table rejects new keys. Only the keys and their timestamps stay in memory. The replies, which may contain
+//! previous values, are rows of the system tables.
 //!
-//! The removal of expired replies is spread over many entries, which has no visible effect: a lookup checks the time, and
-//! a full table removes expired replies before it refuses anything.
+//! Expired replies are removed a few at a time. This has no visible effect, because a lookup checks the timestamp, and
+//! a full table removes expired replies before it rejects a request.
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::Bound;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::system_rows::SmallTableLayers;
+use super::system_rows::SystemTables;
 use crate::command::Reply;
 use crate::error::StoreError;
 use crate::format::rows::{self, ReplyRow, TABLE_REPLIES};
@@ -22,23 +22,23 @@ use crate::row_store::RowSnapshot;
 /// The maximum number of expired replies that are removed with one entry.
 pub(crate) const EXPIRED_PER_ENTRY: usize = 64;
 
-/// How to treat a request with an id.
+/// The result of the duplicate check for a request with an ID.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Admission {
-    /// Not seen before, or forgotten: apply it and record its reply.
+    /// The request is unknown. It must be applied, and its reply recorded.
     New,
-    /// Seen before: return this reply again.
+    /// The request is a retry, and this is its recorded reply.
     Replay(Reply),
-    /// The id was already used for another request.
+    /// The ID was already used for another request.
     Mismatch,
-    /// Not seen before, but there is no room to record its reply.
+    /// The request is unknown, but the table has no capacity for its reply.
     Full,
-    /// The session, or this request of it, was forgotten.
+    /// The session has expired, or has already dropped the reply to this request.
     Expired,
 }
 
 impl Admission {
-    /// Compares a recorded reply's request with this one.
+    /// Compares the fingerprint of a recorded request with that of a new one.
     pub(crate) fn of(recorded: (Bytes, Reply), fingerprint: &Bytes) -> Self {
         let (recorded_fingerprint, reply) = recorded;
         if recorded_fingerprint == fingerprint { Admission::Replay(reply) } else { Admission::Mismatch }
@@ -69,65 +69,65 @@ impl Replies {
         Ok(Self { ttl_ms, limit, recorded_ms, order: order.into() })
     }
 
-    /// The number of keys in memory, including expired ones that were not yet removed.
+    /// Returns the number of keys in memory, including expired ones that were not yet removed.
     pub(crate) fn len(&self) -> usize {
         self.order.len()
     }
 
     /// Removes some expired replies.
-    pub(crate) fn expire(&mut self, small: &mut SmallTableLayers<'_>, now_ms: u64) -> Result<(), StoreError> {
+    pub(crate) fn expire(&mut self, system: &mut SystemTables<'_>, now_ms: u64) -> Result<(), StoreError> {
         for _ in 0..EXPIRED_PER_ENTRY {
-            if !self.expire_one(small, now_ms)? {
+            if !self.expire_one(system, now_ms)? {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Whether there are expired replies to remove.
+    /// Returns whether there are expired replies to remove.
     pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
         self.order.front().is_some_and(|(recorded_ms, _)| self.is_expired(*recorded_ms, now_ms))
     }
 
-    fn expire_one(&mut self, small: &mut SmallTableLayers<'_>, now_ms: u64) -> Result<bool, StoreError> {
+    fn expire_one(&mut self, system: &mut SystemTables<'_>, now_ms: u64) -> Result<bool, StoreError> {
         if !self.has_expired(now_ms) {
             return Ok(false);
         }
         if let Some((_, key)) = self.order.pop_front() {
-            self.drop_key(small, &key)?;
+            self.drop_key(system, &key)?;
         }
         Ok(true)
     }
 
-    fn drop_key(&mut self, small: &mut SmallTableLayers<'_>, key: &[u8]) -> Result<(), StoreError> {
+    fn drop_key(&mut self, system: &mut SystemTables<'_>, key: &[u8]) -> Result<(), StoreError> {
         self.recorded_ms.remove(key);
-        small.forget(TABLE_REPLIES, key)
+        system.forget(TABLE_REPLIES, key)
     }
 
     fn is_expired(&self, recorded_ms: u64, now_ms: u64) -> bool {
         recorded_ms.saturating_add(self.ttl_ms) <= now_ms
     }
 
-    /// Decides how to treat a request with this key at this time.
+    /// Checks whether a request with this idempotency key is new or a retry.
     pub(crate) fn admit(
         &mut self,
-        small: &mut SmallTableLayers<'_>,
+        system: &mut SystemTables<'_>,
         now_ms: u64,
         key: &str,
         fingerprint: &Bytes,
     ) -> Result<Admission, StoreError> {
         if let Some(recorded_ms) = self.recorded_ms.get(key.as_bytes()) {
             if !self.is_expired(*recorded_ms, now_ms) {
-                return Ok(Admission::of(small.recorded(TABLE_REPLIES, key.as_bytes())?, fingerprint));
+                return Ok(Admission::of(system.recorded(TABLE_REPLIES, key.as_bytes())?, fingerprint));
             }
-            // Expired, but not yet removed. All earlier ones in the order have expired too.
+            // The reply has expired but is still in the table. All replies before it have expired too.
             while self.recorded_ms.contains_key(key.as_bytes()) {
-                let dropped = self.expire_one(small, now_ms)?;
+                let dropped = self.expire_one(system, now_ms)?;
                 assert!(dropped, "an expired reply is not in the order of expiry at {now_ms} ms");
             }
         }
         while self.order.len() >= self.limit {
-            if !self.expire_one(small, now_ms)? {
+            if !self.expire_one(system, now_ms)? {
                 return Ok(Admission::Full);
             }
         }
@@ -137,13 +137,13 @@ impl Replies {
     /// Records the reply to a request that was admitted as new.
     pub(crate) fn record(
         &mut self,
-        small: &mut SmallTableLayers<'_>,
+        system: &mut SystemTables<'_>,
         now_ms: u64,
         key: &str,
         fingerprint: &Bytes,
         reply: &Reply,
     ) {
-        small.record(TABLE_REPLIES, key.as_bytes(), fingerprint, now_ms, reply);
+        system.record(TABLE_REPLIES, key.as_bytes(), fingerprint, now_ms, reply);
         let key: Arc<[u8]> = Arc::from(key.as_bytes());
         self.recorded_ms.insert(Arc::clone(&key), now_ms);
         self.order.push_back((now_ms, key));

@@ -1,11 +1,11 @@
-//! Sessions: they give the same guarantee as the reply table, for clients that write a lot (thesis 6.3).
+//! Client sessions (Raft thesis 6.3). They deduplicate writes like the reply table, but suit clients that write a lot.
 //!
-//! A session keeps only the replies that its client has not yet confirmed. Each request states the number below which all
-//! requests have been answered. If the session has forgotten a request, or no longer exists, the request is refused,
-//! because it may have been applied. A session ends when it has not been used for a certain log time.
+//! A session keeps only the replies that its client has not acknowledged. Each request carries the sequence number
+//! below which the client has received all replies. A request is rejected if its reply has been dropped or its session
+//! no longer exists, because it may have been applied. A session expires after a fixed idle time.
 //!
-//! Invariants: a session has no replies below its lowest unfinished number; `order` contains each session once, under the
-//! time of its last use; `replies` is the total of all sessions.
+//! Invariants: a session has no replies below its lowest unfinished number; `order` contains each session once, under
+//! the time of its last use; `replies` is the total of all sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::replies::{Admission, EXPIRED_PER_ENTRY};
-use super::system_rows::SmallTableLayers;
+use super::system_rows::SystemTables;
 use crate::command::{Reply, SessionRequest};
 use crate::error::StoreError;
 use crate::format::rows::{self, SessionRow, TABLE_SESSION_REPLIES, TABLE_SESSIONS};
@@ -36,12 +36,12 @@ pub(crate) struct Sessions {
     order: BTreeSet<(u64, u64)>,
     /// The number of recorded replies in all sessions.
     replies: usize,
-    /// The numbers of the sessions of each name that has any.
+    /// The session numbers of each owner that has any.
     by_owner: BTreeMap<Box<str>, BTreeSet<u64>>,
 }
 
 struct Session {
-    /// The name that opened it; empty: none. Others cannot use it.
+    /// The only caller that may use the session. If empty, any caller may.
     owner: Box<str>,
     used_ms: u64,
     lowest_unfinished: u64,
@@ -86,36 +86,36 @@ impl Sessions {
         Ok(open)
     }
 
-    /// The number of sessions in memory, including expired ones that were not yet removed.
+    /// Returns the number of sessions in memory, including expired ones that were not yet removed.
     pub(crate) fn len(&self) -> usize {
         self.sessions.len()
     }
 
-    /// The number of recorded replies in all sessions.
+    /// Returns the number of recorded replies in all sessions.
     pub(crate) fn replies(&self) -> usize {
         self.replies
     }
 
     /// Removes some expired sessions.
-    pub(crate) fn expire(&mut self, small: &mut SmallTableLayers<'_>, now_ms: u64) -> Result<(), StoreError> {
+    pub(crate) fn expire(&mut self, system: &mut SystemTables<'_>, now_ms: u64) -> Result<(), StoreError> {
         let enough = self.replies.saturating_sub(EXPIRED_PER_ENTRY);
         for _ in 0..EXPIRED_PER_ENTRY {
-            if !self.expire_one(small, now_ms)? || self.replies <= enough {
+            if !self.expire_one(system, now_ms)? || self.replies <= enough {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Whether there are expired sessions to remove.
+    /// Returns whether there are expired sessions to remove.
     pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
         self.order.first().is_some_and(|(used_ms, _)| self.is_expired(*used_ms, now_ms))
     }
 
-    fn expire_one(&mut self, small: &mut SmallTableLayers<'_>, now_ms: u64) -> Result<bool, StoreError> {
+    fn expire_one(&mut self, system: &mut SystemTables<'_>, now_ms: u64) -> Result<bool, StoreError> {
         match self.order.first() {
             Some(&(used_ms, number)) if self.is_expired(used_ms, now_ms) => {
-                self.drop_session(small, number)?
+                self.drop_session(system, number)?
             }
             _ => return Ok(false),
         }
@@ -126,7 +126,7 @@ impl Sessions {
         used_ms.saturating_add(self.limits.ttl_ms) <= now_ms
     }
 
-    fn drop_session(&mut self, small: &mut SmallTableLayers<'_>, number: u64) -> Result<(), StoreError> {
+    fn drop_session(&mut self, system: &mut SystemTables<'_>, number: u64) -> Result<(), StoreError> {
         let Some(session) = self.sessions.remove(&number) else { return Ok(()) };
         self.order.remove(&(session.used_ms, number));
         if let Some(owned) = self.by_owner.get_mut(&session.owner) {
@@ -137,27 +137,27 @@ impl Sessions {
         }
         self.replies -= session.recorded.len();
         for sequence in session.recorded {
-            small.forget(TABLE_SESSION_REPLIES, &rows::session_key(number, sequence))?;
+            system.forget(TABLE_SESSION_REPLIES, &rows::session_key(number, sequence))?;
         }
-        small.delete(rows::number_key(TABLE_SESSIONS, number));
+        system.delete(rows::number_key(TABLE_SESSIONS, number));
         Ok(())
     }
 
     /// Closes all sessions of a name.
     pub(crate) fn close_all_of(
         &mut self,
-        small: &mut SmallTableLayers<'_>,
+        system: &mut SystemTables<'_>,
         owner: &str,
     ) -> Result<(), StoreError> {
         let owned = self.by_owner.remove(owner).unwrap_or_default();
-        owned.into_iter().try_for_each(|number| self.drop_session(small, number))
+        owned.into_iter().try_for_each(|number| self.drop_session(system, number))
     }
 
     /// Opens a session with a number that was never used. Returns `false` if there are too many. An owner that `has_quota` must
     /// hold fewer sessions than are free, so that it cannot take them all.
     pub(crate) fn open_session(
         &mut self,
-        small: &mut SmallTableLayers<'_>,
+        system: &mut SystemTables<'_>,
         now_ms: u64,
         number: u64,
         owner: &str,
@@ -165,57 +165,58 @@ impl Sessions {
     ) -> Result<bool, StoreError> {
         let reserved = |this: &Self| this.by_owner.get(owner).filter(|_| has_quota).map_or(0, BTreeSet::len);
         while self.sessions.len() + reserved(self) >= self.limits.sessions {
-            if !self.expire_one(small, now_ms)? {
+            if !self.expire_one(system, now_ms)? {
                 return Ok(false);
             }
         }
         let session =
             Session { owner: owner.into(), used_ms: now_ms, lowest_unfinished: 0, recorded: BTreeSet::new() };
-        put_session(small, number, &session, true);
+        put_session(system, number, &session, true);
         self.sessions.insert(number, session);
         self.by_owner.entry(owner.into()).or_default().insert(number);
         self.order.insert((now_ms, number));
         Ok(true)
     }
 
-    /// Decides how to treat a request of a session at this time. Any request keeps its session alive. `by`: the caller's name.
+    /// Checks whether a request is new or a retry. Any request keeps its session alive.
     pub(crate) fn admit(
         &mut self,
-        small: &mut SmallTableLayers<'_>,
+        system: &mut SystemTables<'_>,
         now_ms: u64,
         request: &SessionRequest,
-        by: &str,
+        caller_name: &str,
     ) -> Result<Admission, StoreError> {
         let number = request.session;
-        let is_of = |session: &&Session| session.owner.is_empty() || *session.owner == *by;
-        let Some(used_ms) = self.sessions.get(&number).filter(is_of).map(|session| session.used_ms) else {
+        let is_usable = |session: &&Session| session.owner.is_empty() || *session.owner == *caller_name;
+        let Some(used_ms) = self.sessions.get(&number).filter(is_usable).map(|session| session.used_ms)
+        else {
             return Ok(Admission::Expired);
         };
         if self.is_expired(used_ms, now_ms) {
-            self.drop_session(small, number)?;
+            self.drop_session(system, number)?;
             return Ok(Admission::Expired);
         }
-        self.touch(small, now_ms, number, request.lowest_unfinished)?;
+        self.touch(system, now_ms, number, request.lowest_unfinished)?;
         let session = &self.sessions[&number];
         if request.sequence < session.lowest_unfinished {
             return Ok(Admission::Expired);
         }
         if session.recorded.contains(&request.sequence) {
             let key = rows::session_key(number, request.sequence);
-            return Ok(Admission::of(small.recorded(TABLE_SESSION_REPLIES, &key)?, &request.fingerprint));
+            return Ok(Admission::of(system.recorded(TABLE_SESSION_REPLIES, &key)?, &request.fingerprint));
         }
         while self.replies >= self.limits.replies {
-            if !self.expire_one(small, now_ms)? {
+            if !self.expire_one(system, now_ms)? {
                 return Ok(Admission::Full);
             }
         }
         Ok(Admission::New)
     }
 
-    /// Notes the use of a session, and drops the replies that its client has confirmed.
+    /// Renews a session, and drops the replies that its client has acknowledged.
     fn touch(
         &mut self,
-        small: &mut SmallTableLayers<'_>,
+        system: &mut SystemTables<'_>,
         now_ms: u64,
         number: u64,
         lowest_unfinished: u64,
@@ -229,17 +230,17 @@ impl Sessions {
             let kept = session.recorded.split_off(&lowest_unfinished);
             for sequence in std::mem::replace(&mut session.recorded, kept) {
                 self.replies -= 1;
-                small.forget(TABLE_SESSION_REPLIES, &rows::session_key(number, sequence))?;
+                system.forget(TABLE_SESSION_REPLIES, &rows::session_key(number, sequence))?;
             }
         }
-        put_session(small, number, session, false);
+        put_session(system, number, session, false);
         Ok(())
     }
 
     /// Records the reply to a request that was admitted as new.
     pub(crate) fn record(
         &mut self,
-        small: &mut SmallTableLayers<'_>,
+        system: &mut SystemTables<'_>,
         now_ms: u64,
         request: &SessionRequest,
         reply: &Reply,
@@ -249,15 +250,15 @@ impl Sessions {
         self.replies += 1;
         let key = rows::session_key(request.session, request.sequence);
         let fingerprint: &Bytes = &request.fingerprint;
-        small.record(TABLE_SESSION_REPLIES, &key, fingerprint, now_ms, reply);
+        system.record(TABLE_SESSION_REPLIES, &key, fingerprint, now_ms, reply);
     }
 }
 
-fn put_session(small: &mut SmallTableLayers<'_>, number: u64, session: &Session, absent_beneath: bool) {
+fn put_session(system: &mut SystemTables<'_>, number: u64, session: &Session, absent_beneath: bool) {
     let row = SessionRow {
         used_ms: session.used_ms,
         lowest_unfinished: session.lowest_unfinished,
         owner: session.owner.to_string(),
     };
-    small.put(rows::number_key(TABLE_SESSIONS, number), row.encode_to_vec(), absent_beneath);
+    system.put(rows::number_key(TABLE_SESSIONS, number), row.encode_to_vec(), absent_beneath);
 }

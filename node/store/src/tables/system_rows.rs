@@ -1,7 +1,7 @@
-//! Rows of the small tables (replies, sessions, leases, locks, roles and tokens) that changed and are not yet flushed.
+//! Unflushed rows of the system tables, and layered access to those tables.
 //!
-//! Only the writer and the flush use them, so a plain map is enough. A row that is created and deleted within one overlay
-//! never reaches the row store.
+//! Only the writer and the flush use these rows, so a plain map is enough. A row that is created and deleted within one
+//! overlay never reaches the row store.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -14,30 +14,30 @@ use crate::error::StoreError;
 use crate::format::rows::{self, INLINE_REPLY_BYTES_MAX, ReplyRow};
 use crate::row_store::RowSnapshot;
 
-/// What a changed row costs in addition to its key and value.
+/// The memory overhead of a changed row.
 const ROW_BYTES: usize = 120;
 
-/// Changed rows by the row store's key.
+/// The system rows that changed in one overlay, by row key.
 #[derive(Default)]
-pub(crate) struct SmallTables {
+pub(crate) struct SystemRows {
     rows: HashMap<Bytes, SmallRow>,
     bytes: usize,
 }
 
 struct SmallRow {
-    /// `None`: deleted.
+    /// The new value, or `None` for a deletion.
     value: Option<Bytes>,
-    /// No layer beneath has this key, so if it is deleted, the row can simply be removed.
+    /// Whether the lower layers lack this key, so that deleting it needs no tombstone.
     fresh: bool,
 }
 
-impl SmallTables {
-    /// The row, if it changed here. `Some(None)` means that it was deleted.
+impl SystemRows {
+    /// Returns the row if it changed in this overlay. `Some(None)` means that it was deleted.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.rows.get(key).map(|row| row.value.clone())
     }
 
-    /// Sets a row. `absent_beneath`: the caller knows that the layers beneath do not have it.
+    /// Sets a row. Pass `absent_beneath` only if the lower layers are known not to have the key.
     pub(crate) fn put(&mut self, key: Bytes, value: Bytes, absent_beneath: bool) {
         self.bytes += value.len();
         match self.rows.entry(key) {
@@ -72,25 +72,25 @@ impl SmallTables {
         }
     }
 
-    /// The approximate memory used, in bytes.
+    /// Returns the approximate memory used, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// All changed rows, unsorted.
+    /// Returns all changed rows, unsorted.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Bytes, &Option<Bytes>)> {
         self.rows.iter().map(|(key, row)| (key, &row.value))
     }
 }
 
-/// Access to the small tables through their layers.
-pub(crate) struct SmallTableLayers<'a> {
-    pub(crate) active: &'a mut SmallTables,
-    pub(crate) frozen: Option<&'a SmallTables>,
+/// The writer's access to the system tables. Reads go through all layers, and writes go to the active overlay.
+pub(crate) struct SystemTables<'a> {
+    pub(crate) active: &'a mut SystemRows,
+    pub(crate) frozen: Option<&'a SystemRows>,
     pub(crate) row_store: &'a dyn RowSnapshot,
 }
 
-impl SmallTableLayers<'_> {
+impl SystemTables<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         if let Some(changed) = self.active.get(key).or_else(|| self.frozen.and_then(|frozen| frozen.get(key)))
         {
@@ -144,12 +144,12 @@ impl SmallTableLayers<'_> {
         Ok(())
     }
 
-    /// Sets a row of a small table.
+    /// Sets a row.
     pub(crate) fn put(&mut self, key: Bytes, row: Vec<u8>, absent_beneath: bool) {
         self.active.put(key, Bytes::from(row), absent_beneath);
     }
 
-    /// Deletes a row of a small table.
+    /// Deletes a row.
     pub(crate) fn delete(&mut self, key: Bytes) {
         self.active.delete(key);
     }
@@ -160,25 +160,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_made_and_dropped_leaves_nothing() {
-        let mut small = SmallTables::default();
-        small.put(Bytes::from("new"), Bytes::from("1"), true);
-        small.put(Bytes::from("new"), Bytes::from("22"), false);
-        assert_eq!(small.get(b"new"), Some(Some(Bytes::from("22"))));
-        small.delete(Bytes::from("new"));
-        assert_eq!((small.get(b"new"), small.bytes()), (None, 0));
+    fn a_row_created_and_deleted_in_one_overlay_leaves_no_tombstone() {
+        let mut system = SystemRows::default();
+        system.put(Bytes::from("new"), Bytes::from("1"), true);
+        system.put(Bytes::from("new"), Bytes::from("22"), false);
+        assert_eq!(system.get(b"new"), Some(Some(Bytes::from("22"))));
+        system.delete(Bytes::from("new"));
+        assert_eq!((system.get(b"new"), system.bytes()), (None, 0));
 
-        small.put(Bytes::from("old"), Bytes::from("1"), false);
-        small.delete(Bytes::from("old"));
-        small.put(Bytes::from("old"), Bytes::from("2"), true);
-        small.delete(Bytes::from("old"));
-        assert_eq!(small.get(b"old"), Some(None), "a layer beneath may have it");
+        system.put(Bytes::from("old"), Bytes::from("1"), false);
+        system.delete(Bytes::from("old"));
+        system.put(Bytes::from("old"), Bytes::from("2"), true);
+        system.delete(Bytes::from("old"));
+        assert_eq!(system.get(b"old"), Some(None), "a layer beneath may have it");
 
-        let before = small.bytes();
-        small.delete(Bytes::from("older"));
-        assert_eq!(small.bytes() - before, "older".len() + ROW_BYTES);
-        small.put(Bytes::from("older"), Bytes::from("2"), true);
-        small.delete(Bytes::from("older"));
-        assert_eq!(small.get(b"older"), Some(None), "a layer beneath has it");
+        let before = system.bytes();
+        system.delete(Bytes::from("older"));
+        assert_eq!(system.bytes() - before, "older".len() + ROW_BYTES);
+        system.put(Bytes::from("older"), Bytes::from("2"), true);
+        system.delete(Bytes::from("older"));
+        assert_eq!(system.get(b"older"), Some(None), "a layer beneath has it");
     }
 }

@@ -13,7 +13,7 @@ use crate::common::small_config;
 
 /// `BALSA_MODEL_CASES` sets how many histories are tried. Prints how many entries they contained.
 #[test]
-fn a_store_in_memory_does_as_the_model() {
+fn a_store_in_memory_matches_the_model() {
     let cases = std::env::var("BALSA_MODEL_CASES")
         .map_or(1000, |cases| cases.parse().expect("BALSA_MODEL_CASES is a number"));
     let config = ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() };
@@ -36,7 +36,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_store_on_a_disk_does_as_the_model(steps in prop::collection::vec(any_step(), 1..160)) {
+    fn a_store_on_disk_matches_the_model(steps in prop::collection::vec(any_step(), 1..160)) {
         let mut rig = Rig::new(small_config(), RealDisk::new());
         for step in steps {
             rig.step(step);

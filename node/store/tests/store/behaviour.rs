@@ -1,4 +1,4 @@
-//! Single rules of the store, one per test.
+//! Example-based tests of the store's rules, one rule per test.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -49,7 +49,7 @@ impl Bench {
         self.store.handle_flushed(index)
     }
 
-    /// The number of rows in each table of the row store.
+    /// Returns the number of rows in each table of the row store.
     fn rows(&self) -> BTreeMap<char, usize> {
         let mut rows = BTreeMap::new();
         for row in self.row_store.snapshot().scan(Bound::Unbounded, Bound::Unbounded) {
@@ -71,7 +71,7 @@ fn deleted(answer: Answer) -> u64 {
 }
 
 #[test]
-fn a_clear_counts_what_plain_puts_did_not_look_at() {
+fn a_clear_counts_keys_exactly_after_blind_puts() {
     let mut bench = Bench::new(StoreConfig::default());
     bench.do_all((0..10).map(|n| put(&format!("k{n}"), "v")));
     bench.flush().unwrap();
@@ -91,14 +91,14 @@ fn a_clear_counts_what_plain_puts_did_not_look_at() {
 }
 
 #[test]
-fn readers_see_what_was_published_only() {
+fn readers_see_only_published_changes() {
     let mut bench = Bench::new(StoreConfig::default());
     let reader = bench.store.reader();
     bench.do_all([put("a", "1")]);
     assert_eq!(reader.view().get(b"a").unwrap(), None);
     bench.store.publish();
     bench.do_all([put("a", "2"), put("b", "2")]);
-    // Even two flushes do not reveal what was not published.
+    // Even two flushes do not reveal unpublished changes.
     for _ in 0..2 {
         bench.flush().unwrap();
         assert_eq!(reader.view().get(b"a").unwrap().unwrap().value, text("1"));
@@ -115,7 +115,7 @@ fn readers_see_what_was_published_only() {
 }
 
 #[test]
-fn both_overlays_full_is_a_reason_to_wait() {
+fn two_full_overlays_apply_backpressure() {
     let mut bench = Bench::new(small_config());
     let put_until = |bench: &mut Bench, is_enough: fn(&Store) -> bool| {
         for _ in 0..100 {
@@ -140,7 +140,7 @@ fn both_overlays_full_is_a_reason_to_wait() {
 }
 
 #[test]
-fn a_reply_is_kept_for_its_time_and_no_longer() {
+fn a_reply_is_kept_for_exactly_its_ttl() {
     let mut bench = Bench::new(small_config());
     let once = with_key("k", "f", put("a", "1"));
     let first = bench.reply(100, &once);
@@ -160,7 +160,7 @@ fn a_reply_is_kept_for_its_time_and_no_longer() {
 }
 
 #[test]
-fn what_has_expired_is_gone_although_it_is_dropped_in_slices() {
+fn expired_replies_are_invisible_before_they_are_removed() {
     let many =
         StoreConfig { reply_limit: 300, session_limit: 300, session_reply_limit: 300, ..small_config() };
     let mut bench = Bench::new(many);
@@ -216,7 +216,7 @@ fn no_entry_drops_many_replies_at_once() {
 }
 
 #[test]
-fn what_the_overlay_holds_is_counted_byte_by_byte() {
+fn the_overlay_size_counts_every_byte() {
     let mut bench = Bench::new(StoreConfig::default());
     let mut cost = |operation: Operation| {
         let before = bench.store.stats().overlay_bytes;
@@ -237,7 +237,7 @@ fn what_the_overlay_holds_is_counted_byte_by_byte() {
 }
 
 #[test]
-fn a_full_reply_table_refuses_and_forgets_nothing() {
+fn a_full_reply_table_rejects_instead_of_evicting() {
     let mut bench = Bench::new(small_config());
     let request = |n: u64| with_key(&format!("k{n}"), "f", put("a", &n.to_string()));
     for n in 0..4 {
@@ -286,7 +286,7 @@ fn replies_and_sessions_outlive_a_restart() {
 }
 
 #[test]
-fn a_session_refuses_what_it_has_forgotten() {
+fn a_session_rejects_requests_with_dropped_replies() {
     let mut bench = Bench::new(small_config());
     let open = command(Operation::OpenSession(OpenSession {}));
     let Answer::SessionOpened(opened) = bench.apply(0, &open) else { panic!("no session was opened") };
@@ -310,7 +310,7 @@ fn a_session_refuses_what_it_has_forgotten() {
 }
 
 #[test]
-fn what_is_not_known_stops_the_node() {
+fn an_unknown_command_stops_the_node() {
     let mut bench = Bench::new(StoreConfig::default());
     let encoded = command::encode(&command(put("a", "1")));
     let mut newer = encoded.to_vec();
@@ -346,7 +346,7 @@ fn an_entry_is_never_skipped() {
 }
 
 #[test]
-fn compaction_is_wanted_with_some_slack_and_never_goes_back() {
+fn compaction_is_proposed_with_slack_and_is_monotonic() {
     let mut bench = Bench::new(small_config());
     bench.do_all((0..12).map(|n| put("a", &n.to_string())));
     assert_eq!(bench.store.wants_compaction(), None);
@@ -377,7 +377,7 @@ fn compaction_by_count_is_left_to_a_client_for_a_while_even_after_a_restart() {
 }
 
 #[test]
-fn a_flush_that_fails_leaves_the_engine_as_it_was() {
+fn a_failed_flush_leaves_the_row_store_unchanged() {
     for calls in 0..2 {
         let mut bench = Bench::new(StoreConfig::default());
         bench.do_all([put("a", "1")]);
@@ -395,7 +395,7 @@ fn a_flush_that_fails_leaves_the_engine_as_it_was() {
 }
 
 #[test]
-fn a_snapshot_is_taken_whole_or_not_at_all() {
+fn a_snapshot_is_installed_atomically() {
     let mut bench = Bench::new(StoreConfig::default());
     bench.do_all((0..100).map(|n| put(&format!("k{n}"), &"v".repeat(n))));
     bench.flush().unwrap();
@@ -475,7 +475,7 @@ fn a_snapshot_is_taken_whole_or_not_at_all() {
 }
 
 #[test]
-fn an_idle_log_can_be_let_go() {
+fn entries_without_changes_still_trigger_a_flush() {
     let mut bench = Bench::new(StoreConfig::default());
     (1..=5).for_each(|index| bench.store.apply_empty(index));
     bench.flush().unwrap();
@@ -506,7 +506,7 @@ fn an_idle_log_can_be_let_go() {
 }
 
 #[test]
-fn what_was_done_is_not_done_again_whatever_it_was() {
+fn retries_of_every_operation_are_deduplicated() {
     let mut bench = Bench::new(StoreConfig::default());
     let text = |of: &'static str| Bytes::from_static(of.as_bytes());
     let lock = AcquireLock { name: text("lock"), ttl_ms: 900, wait_ms: 900, ..AcquireLock::default() };
@@ -555,7 +555,7 @@ fn what_was_done_is_not_done_again_whatever_it_was() {
 }
 
 #[test]
-fn what_was_refused_is_decided_anew() {
+fn a_rejected_request_is_evaluated_again() {
     let mut bench = Bench::new(StoreConfig { lease_limit: 2, ..StoreConfig::default() });
     let text = |of: &'static str| Bytes::from_static(of.as_bytes());
     let lock =
@@ -586,7 +586,7 @@ fn what_was_refused_is_decided_anew() {
 }
 
 #[test]
-fn all_that_an_overlay_holds_counts_until_it_is_flushed() {
+fn all_overlay_contents_count_until_they_are_flushed() {
     let long = "x".repeat(4_000);
     let value = Bytes::from(long.clone());
     let key = text("a");
@@ -619,7 +619,7 @@ fn all_that_an_overlay_holds_counts_until_it_is_flushed() {
 
 /// Each batch takes a block of the log, which needs it until the flush.
 #[test]
-fn many_small_batches_are_a_reason_to_flush() {
+fn many_small_batches_trigger_a_flush() {
     let mut bench = Bench::new(StoreConfig { overlay_batches: 5, ..StoreConfig::default() });
     bench.apply(0, &command(delete("absent")));
     bench.flush().unwrap();
@@ -635,7 +635,7 @@ fn many_small_batches_are_a_reason_to_flush() {
 }
 
 #[test]
-fn history_is_removed_as_fast_as_it_comes_however_little_a_flush_looks_at() {
+fn the_sweep_keeps_up_with_writes_on_a_minimal_budget() {
     let mut bench = Bench::new(StoreConfig { sweep_rows: 1, ..StoreConfig::default() });
     for round in 0..50 {
         bench.do_all((0..20).map(|n| put("a", &n.to_string())));
@@ -646,7 +646,7 @@ fn history_is_removed_as_fast_as_it_comes_however_little_a_flush_looks_at() {
 }
 
 #[test]
-fn rows_that_became_unreadable_are_a_reason_to_flush_until_they_are_gone() {
+fn unreadable_rows_trigger_flushes_until_they_are_swept() {
     let mut bench = Bench::new(small_config());
     let flush = |bench: &mut Bench, job: balsa_store::FlushJob| {
         let index = job.run().unwrap();
@@ -670,9 +670,9 @@ fn rows_that_became_unreadable_are_a_reason_to_flush_until_they_are_gone() {
     assert!(bench.store.rotate_to_sweep().is_some());
 }
 
-/// The row store may drop the history that a clear has killed before the rows of the keys are removed.
+/// The row store may drop the history that a clear hides before the key rows are swept.
 #[test]
-fn nobody_misses_a_value_that_a_clear_has_killed() {
+fn dropped_history_of_cleared_keys_is_not_reported_as_corruption() {
     let mut bench = Bench::new(StoreConfig { sweep_rows: 1, ..StoreConfig::default() });
     let large = "v".repeat(2_000); // stored in history only
     bench.do_all((0..20).map(|number| put(&format!("k{number}"), &large)));
@@ -695,7 +695,7 @@ fn nobody_misses_a_value_that_a_clear_has_killed() {
 }
 
 #[test]
-fn what_is_too_old_is_wanted_compacted_and_not_again_once_it_is() {
+fn compaction_by_age_is_proposed_once() {
     let mut bench = Bench::new(StoreConfig { history_age_ms: 1_000, ..small_config() });
     for (time_ms, wanted) in [(0, None), (500, None), (999, None), (1_000, Some(1))] {
         bench.apply(time_ms, &command(put("a", "1")));
@@ -709,7 +709,7 @@ fn what_is_too_old_is_wanted_compacted_and_not_again_once_it_is() {
 }
 
 #[test]
-fn a_page_ends_with_about_so_many_bytes() {
+fn a_page_ends_at_its_byte_limit() {
     let mut bench = Bench::new(StoreConfig::default());
     bench.do_all((0..10).map(|n| put(&format!("k{n}"), &"v".repeat(98))));
     bench.store.publish();
@@ -729,7 +729,7 @@ fn a_page_ends_with_about_so_many_bytes() {
 }
 
 #[test]
-fn chunks_of_two_snapshots_do_not_make_one() {
+fn chunks_of_two_snapshots_cannot_be_mixed() {
     let sender = |value: &str| {
         let mut bench = Bench::new(StoreConfig::default());
         bench.do_all((0..20).map(|n| put(&format!("k{n}"), value)));
@@ -751,7 +751,7 @@ fn chunks_of_two_snapshots_do_not_make_one() {
 }
 
 #[test]
-fn full_replies_of_sessions_refuse_until_a_session_has_expired() {
+fn the_session_reply_limit_rejects_until_a_session_expires() {
     let mut bench = Bench::new(small_config());
     let open = command(Operation::OpenSession(OpenSession {}));
     let [first, second] = [0, 100].map(|time_ms| {
@@ -768,7 +768,7 @@ fn full_replies_of_sessions_refuse_until_a_session_has_expired() {
 
 /// Otherwise the table would be full here, and accept writes on the other nodes.
 #[test]
-fn replies_expire_in_the_order_of_their_time_after_a_restart_too() {
+fn replies_expire_in_time_order_after_a_restart() {
     let mut bench = Bench::new(small_config());
     bench.apply(0, &with_key("z", "f", put("a", "1")));
     bench.apply(500, &with_key("a", "f", put("a", "2")));

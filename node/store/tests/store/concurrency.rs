@@ -1,4 +1,4 @@
-//! Readers on their own threads, in parallel with a writer and with a thread that flushes into the production row store.
+//! Concurrent readers, a writer and a flush thread on the production row store.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,7 +34,7 @@ fn watch(reader: &Reader, is_over: &AtomicBool) -> u64 {
 }
 
 #[test]
-fn a_view_is_consistent_whatever_happens_beside_it() {
+fn views_are_consistent_during_concurrent_writes_and_flushes() {
     let folder = tempfile::tempdir().unwrap();
     let row_store = Arc::new(DiskRows::open(folder.path()).unwrap());
     let config = StoreConfig { overlay_bytes: 64 << 10, sweep_rows: 100, ..StoreConfig::default() };

@@ -1,10 +1,10 @@
-//! The contents of the log and the disk, byte by byte: later builds have to read them, and nodes with different builds
-//! have to agree on them.
+//! A golden test of the formats of the log and the rows. Later builds must read them, and mixed clusters must agree on
+//! them.
 //!
-//! `format.txt` contains the commands of a short history as in the log, the rows that they result in, and the settings
-//! that influence the result. If a line changes, that is a new format: give it a new number or its own feature level, and
-//! keep reading the old one. Only a new field on which no answer depends, and which older builds ignore, is no new format.
-//! `BALSA_BLESS=1` rewrites the file.
+//! `format.txt` contains the encoded commands of a short history, the resulting rows, and the settings that influence
+//! the result. A changed line means a new format: give it a new number or its own feature level, and keep reading the
+//! old one. The only exception is a new field that older builds ignore and that affects no reply. `BALSA_BLESS=1`
+//! rewrites the file.
 
 use std::fmt::Write;
 use std::ops::Bound;
@@ -21,7 +21,7 @@ use balsa_store::{MemoryRows, Store, StoreConfig};
 
 use crate::common::{clear, command, compact, delete, put, text, with_key, with_session};
 
-/// Contains each operation, and results in each kind of row.
+/// Returns a history that contains each operation, and produces each kind of row.
 fn history() -> Vec<Command> {
     let condition = |kind| Some(Condition { kind: Some(kind) });
     let test = |subject: &str, test| TxnCondition { subject: text(subject), test: Some(test) };
@@ -142,7 +142,7 @@ fn format() -> String {
 }
 
 #[test]
-fn the_log_and_the_disk_hold_what_they_always_held() {
+fn the_log_and_row_formats_are_unchanged() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/store/format.txt");
     let format = format();
     if std::env::var_os("BALSA_BLESS").is_some() {

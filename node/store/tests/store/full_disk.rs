@@ -1,4 +1,4 @@
-//! A full disk: a flush waits for space, and nothing is lost, either in memory or on the disk (hazard 43).
+//! Flushes on a full disk. They wait for free space, and no data is lost (hazard 43).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,7 +27,7 @@ fn open(row_store: &MemoryRows) -> Store {
 }
 
 #[test]
-fn a_flush_without_room_keeps_all_and_goes_on_when_there_is_room() {
+fn a_flush_on_a_full_disk_loses_nothing_and_resumes() {
     let row_store = MemoryRows::new();
     let mut store = open(&row_store);
     put(&mut store, "key", "old");
@@ -58,7 +58,7 @@ fn a_flush_without_room_keeps_all_and_goes_on_when_there_is_room() {
 }
 
 #[test]
-fn a_snapshot_takes_the_place_of_a_flush_that_waits_for_room() {
+fn a_snapshot_cancels_a_flush_that_waits_for_space() {
     let mut sender = open(&MemoryRows::new());
     for number in 0..10 {
         put(&mut sender, "key", &number.to_string());
@@ -111,7 +111,7 @@ fn a_flush_that_may_not_fit_is_not_tried() {
     assert_eq!(job.run().unwrap(), 20);
 }
 
-/// A store with a flushed key that was overwritten, and the next flush.
+/// Returns a store with a flushed key that was overwritten, and the next flush.
 fn about_to_flush(row_store: &MemoryRows) -> (Store, FlushJob) {
     let mut store = open(row_store);
     put(&mut store, "key", "1");
@@ -138,7 +138,7 @@ fn the_view_is_not_renewed_in_the_middle_of_a_flush() {
 
 /// Otherwise a disk that a compaction has filled could stay full for ever.
 #[test]
-fn a_flush_that_waits_for_room_does_not_keep_replaced_files() {
+fn a_flush_that_waits_for_space_does_not_pin_replaced_files() {
     let row_store = MemoryRows::new();
     let (mut store, job) = about_to_flush(&row_store);
     row_store.set_full(true);

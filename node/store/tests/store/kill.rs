@@ -1,4 +1,4 @@
-//! The production row store, in a process that is killed while it works.
+//! Crash recovery of the production row store after its process is killed.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -13,14 +13,14 @@ use bytes::Bytes;
 
 use crate::common::{clear, command, compact, delete, put, with_key};
 
-/// Tells the test that it is the process to be killed, and which folder to use.
-const FOLDER: &str = "BALSA_STORE_KILL_FOLDER";
+/// The environment variable that makes the test act as the child process, in the given directory.
+const DIRECTORY: &str = "BALSA_STORE_KILL_FOLDER";
 
 fn config() -> StoreConfig {
     StoreConfig { overlay_bytes: 64 << 10, sweep_rows: 50, reply_limit: 50, ..StoreConfig::default() }
 }
 
-/// The log: returns the entry at an index.
+/// Returns the log entry at an index.
 fn entry(index: u64) -> Bytes {
     let key = format!("k{}", index * 7919 % 500);
     let command = match index % 50 {
@@ -39,9 +39,9 @@ fn entry(index: u64) -> Bytes {
     command::stamp(command::encode(&command), index * 100)
 }
 
-/// Applies and flushes until it is killed, and prints each time what is durable.
-fn work(folder: &Path) -> ! {
-    let row_store = Arc::new(DiskRows::open(folder).unwrap());
+/// Applies and flushes until the process is killed, and prints the durable index after each flush.
+fn work(directory: &Path) -> ! {
+    let row_store = Arc::new(DiskRows::open(directory).unwrap());
     let mut store = Store::open(row_store, config()).unwrap();
     let (jobs, inbox) = sync_channel::<FlushJob>(1);
     let (outbox, flushed) = sync_channel(1);
@@ -62,16 +62,16 @@ fn work(folder: &Path) -> ! {
 }
 
 #[test]
-fn what_was_said_to_be_durable_is_there_after_a_kill() {
-    if let Some(folder) = std::env::var_os(FOLDER) {
-        work(Path::new(&folder));
+fn durable_entries_survive_a_kill() {
+    if let Some(directory) = std::env::var_os(DIRECTORY) {
+        work(Path::new(&directory));
     }
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let mut reference = Store::open(Arc::new(MemoryRows::new()), config()).unwrap();
     for round in 1..=5 {
         let mut process = Process::new(std::env::current_exe().unwrap())
-            .args(["--exact", "kill::what_was_said_to_be_durable_is_there_after_a_kill", "--nocapture"])
-            .env(FOLDER, folder.path())
+            .args(["--exact", "kill::durable_entries_survive_a_kill", "--nocapture"])
+            .env(DIRECTORY, directory.path())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -81,7 +81,7 @@ fn what_was_said_to_be_durable_is_there_after_a_kill() {
         process.kill().unwrap();
         process.wait().unwrap();
 
-        let row_store = Arc::new(DiskRows::open(folder.path()).unwrap());
+        let row_store = Arc::new(DiskRows::open(directory.path()).unwrap());
         let mut store = Store::open(row_store, config()).unwrap();
         assert!(store.applied_index() >= durable, "{} is there of {durable}", store.applied_index());
         for index in reference.applied_index() + 1..=store.applied_index() {

@@ -1,4 +1,4 @@
-//! Leases, locks and transactions as intended: a few histories written by hand.
+//! Example-based tests of leases, locks and transactions.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ impl Bench {
         reply.answer.unwrap()
     }
 
-    /// Lets time pass, and ends what is due.
+    /// Advances the time, and expires everything that is due.
     fn pass(&mut self, ms: u64) -> (u64, u64) {
         self.now_ms += ms;
         match self.apply(Operation::Expire(Expire { limit: 100 })) {
@@ -80,7 +80,7 @@ impl Bench {
         self.store.flush().unwrap();
     }
 
-    /// Continues from what was flushed, as after a restart.
+    /// Reopens the store from its flushed state, as after a restart.
     fn reopen(&mut self) {
         self.flush();
         self.store = Store::open(Arc::new(self.row_store.clone()), StoreConfig::default()).unwrap();
@@ -92,7 +92,7 @@ fn asks(name: &str, wait_ms: u64) -> AcquireLock {
 }
 
 #[test]
-fn a_lease_ends_with_its_keys_when_it_is_due_and_not_before() {
+fn a_lease_and_its_keys_expire_at_the_deadline() {
     let mut bench = Bench::new();
     let lease = bench.grant(1_000);
     bench.put_leased("a", lease, 0);
@@ -113,7 +113,7 @@ fn a_lease_ends_with_its_keys_when_it_is_due_and_not_before() {
 }
 
 #[test]
-fn a_put_without_a_lease_drops_the_old_one_and_a_time_to_live_goes_with_its_key() {
+fn a_put_detaches_the_old_lease_and_a_ttl_is_removed_with_its_key() {
     let mut bench = Bench::new();
     bench.put_leased("a", 0, 1_000);
     assert_eq!(bench.store.stats().leases, 1);
@@ -142,7 +142,7 @@ fn a_revoked_lease_is_gone_at_once_however_many_keys_it_has() {
 }
 
 #[test]
-fn locks_are_fair_and_their_tokens_rise() {
+fn locks_are_fifo_and_their_tokens_increase() {
     let mut bench = Bench::new();
     let first = bench.acquire(asks("lock", 0));
     assert_eq!((first.ahead, first.lease), (0, first.token));
@@ -165,7 +165,7 @@ fn locks_are_fair_and_their_tokens_rise() {
 }
 
 #[test]
-fn a_wait_ends_when_its_time_is_over() {
+fn a_waiting_lock_request_times_out() {
     let mut bench = Bench::new();
     let holder = bench.grant(60_000);
     bench.acquire(AcquireLock { lease: holder, ..asks("lock", 0) });
@@ -177,7 +177,7 @@ fn a_wait_ends_when_its_time_is_over() {
 }
 
 #[test]
-fn who_holds_a_lock_can_be_seen_and_watched() {
+fn the_holder_key_can_be_read_and_watched() {
     let mut bench = Bench::new();
     let shown = |value: &str| AcquireLock { key: text("leader"), value: text(value), ..asks("lock", 5_000) };
     let first = bench.acquire(shown("1"));
@@ -192,7 +192,7 @@ fn who_holds_a_lock_can_be_seen_and_watched() {
 }
 
 #[test]
-fn who_waits_under_the_lease_of_a_lock_that_is_released_does_not_get_one_that_never_ends() {
+fn a_waiter_on_the_lease_of_a_released_lock_is_not_granted() {
     let mut bench = Bench::new();
     let first = bench.acquire(asks("lock", 0));
     let under = bench.acquire(AcquireLock { lease: first.lease, ..asks("lock", 5_000) });
@@ -232,7 +232,7 @@ fn a_transaction_writes_all_at_one_revision_or_nothing() {
 }
 
 #[test]
-fn a_transaction_goes_on_only_where_all_of_its_conditions_hold() {
+fn a_transaction_succeeds_only_if_all_conditions_hold() {
     let mut bench = Bench::new();
     bench.apply(put("a", "1"));
     let exists = |exists| TxnCondition { subject: text("a"), test: Some(TxnTest::Exists(exists)) };
@@ -244,7 +244,7 @@ fn a_transaction_goes_on_only_where_all_of_its_conditions_hold() {
 }
 
 #[test]
-fn a_transaction_whose_reads_give_too_much_is_refused_and_does_nothing() {
+fn a_transaction_that_reads_too_much_is_rejected_without_effect() {
     let mut bench = Bench::new();
     for key in ["k0", "k1", "k2"] {
         let value = Bytes::from(vec![b'v'; 700_000]);
@@ -269,7 +269,7 @@ fn a_transaction_whose_reads_give_too_much_is_refused_and_does_nothing() {
 }
 
 #[test]
-fn a_read_of_a_range_gives_one_item_at_least_and_a_thousand_at_most() {
+fn the_limit_of_a_range_read_is_clamped() {
     let mut bench = Bench::new();
     for number in 0..1_001 {
         bench.apply(put(&format!("k{number:04}"), "1"));
@@ -284,7 +284,7 @@ fn a_read_of_a_range_gives_one_item_at_least_and_a_thousand_at_most() {
 }
 
 #[test]
-fn recovery_gives_leases_their_whole_time() {
+fn recovery_restarts_leases_with_their_full_ttl() {
     let mut bench = Bench::new();
     let lease = bench.grant(1_000);
     bench.put_leased("a", lease, 0);
@@ -299,7 +299,7 @@ fn recovery_gives_leases_their_whole_time() {
 }
 
 #[test]
-fn old_clients_commands_are_of_the_first_level() {
+fn commands_of_old_clients_need_only_the_first_level() {
     let level = |operation| command::level_of(&command::encode(&Command::of(operation)));
     assert_eq!(level(put("a", "1")), 1);
     assert_eq!(level(Operation::Put(Put { ttl_ms: 1, ..Put::default() })), 2);
@@ -307,9 +307,9 @@ fn old_clients_commands_are_of_the_first_level() {
     assert_eq!(level(Operation::Txn(Txn::default())), 2);
 }
 
-/// A build that does not know the level would ignore them. What frees space is accepted on a full disk.
+/// An older build would ignore the new fields. Commands that free space are accepted on a full disk.
 #[test]
-fn each_command_says_its_level_and_whether_it_needs_room() {
+fn each_command_reports_its_level_and_whether_it_needs_disk_space() {
     let op = |kind| TxnOp { kind: Some(kind) };
     let set = || vec![op(TxnOpKind::Put(TxnPut::default()))];
     let gone = || vec![op(TxnOpKind::Delete(Bytes::new())), op(TxnOpKind::Get(Bytes::new()))];
@@ -321,7 +321,7 @@ fn each_command_says_its_level_and_whether_it_needs_room() {
         (Operation::Put(Put { ttl_ms: 1, ..Put::default() }), 2, true),
         (Operation::Delete(Delete::default()), 1, false),
         (Operation::Clear(Clear {}), 1, false),
-        (Operation::OpenSession(OpenSession {}), 1, false), // deletes may need one
+        (Operation::OpenSession(OpenSession {}), 1, false), // A deletion may need a session.
         (Operation::Compact(Compact::default()), 1, false),
         (Operation::SetFeatureLevel(SetFeatureLevel::default()), 1, false),
         (Operation::Txn(Txn { then: gone(), otherwise: gone(), ..Txn::default() }), 2, false),
@@ -358,7 +358,7 @@ fn a_leased_key_keeps_nothing_of_the_overlay_alive() {
 }
 
 #[test]
-fn the_lease_that_a_key_has_of_its_own_is_given_to_no_other() {
+fn the_ttl_lease_of_a_key_cannot_be_shared() {
     let mut bench = Bench::new();
     bench.put_leased("a", 0, 1_000);
     let lease = bench.store.applied_index();
@@ -367,7 +367,7 @@ fn the_lease_that_a_key_has_of_its_own_is_given_to_no_other() {
 }
 
 #[test]
-fn a_key_that_a_lock_shows_stays_where_a_lease_that_it_had_ends_with_the_same_entry() {
+fn a_holder_key_survives_the_expiry_of_its_old_lease_in_the_same_entry() {
     let mut bench = Bench::new();
     let shown = |value: &str| AcquireLock {
         name: text("leader"),
@@ -389,7 +389,7 @@ fn a_key_that_a_lock_shows_stays_where_a_lease_that_it_had_ends_with_the_same_en
 }
 
 #[test]
-fn what_changes_is_there_at_every_look() {
+fn concurrent_readers_never_miss_an_entry_that_is_being_updated() {
     let mut bench = Bench::new();
     let lease = bench.grant(10_000);
     bench.put_leased("leased", lease, 0);
@@ -441,7 +441,7 @@ impl Drop for Over<'_> {
 }
 
 #[test]
-fn places_are_bounded_in_bytes_and_keep_nothing_of_their_entries_alive() {
+fn lock_requests_are_bounded_in_bytes_and_do_not_pin_their_entries() {
     let mut bench = Bench::new();
     let value = Bytes::from(vec![b'1'; 1 << 20]);
     let asked = |number: u32| AcquireLock {
@@ -462,7 +462,7 @@ fn places_are_bounded_in_bytes_and_keep_nothing_of_their_entries_alive() {
 }
 
 #[test]
-fn neither_the_length_of_a_queue_nor_keys_that_were_cleared_cost_those_that_come_after() {
+fn long_queues_and_cleared_keys_do_not_slow_down_later_requests() {
     const MANY: u32 = 20_000;
     let mut bench = Bench::new();
     let mut seconds = |what: &mut dyn FnMut(&mut Bench, u32)| {
@@ -496,9 +496,9 @@ fn neither_the_length_of_a_queue_nor_keys_that_were_cleared_cost_those_that_come
     assert!(set_again < 20.0 * set, "{set} s with a lease, {set_again} s without after a clear");
 }
 
-/// The last place can be taken, but no more. A transaction counts all keys that it sets.
+/// A limit can be reached, but not exceeded. A transaction counts all keys that it sets.
 #[test]
-fn leased_keys_and_places_are_bounded_to_the_last_one() {
+fn the_limits_on_leased_keys_and_lock_requests_are_exact() {
     let mut bench = Bench::with(StoreConfig { leased_key_limit: 3, lock_limit: 2, ..StoreConfig::default() });
     let lease = bench.grant(60_000);
     let puts = |keys: &[&str]| {
@@ -518,7 +518,7 @@ fn leased_keys_and_places_are_bounded_to_the_last_one() {
 }
 
 #[test]
-fn a_key_that_is_set_anew_keeps_its_lease_if_that_is_wanted() {
+fn a_put_with_keep_lease_keeps_the_lease() {
     let mut bench = Bench::new();
     let put = |value: &str, ttl_ms, keep_lease| {
         let (key, value) = (text("key"), text(value));
@@ -536,7 +536,7 @@ fn a_key_that_is_set_anew_keeps_its_lease_if_that_is_wanted() {
 }
 
 #[test]
-fn a_lock_tells_who_holds_it_and_since_when() {
+fn a_lock_reports_its_holder_and_grant_time() {
     let mut bench = Bench::new();
     let asks = |holder: &str| AcquireLock { holder: holder.into(), ..asks("lock", 5_000) };
     bench.now_ms = 7;

@@ -1,4 +1,4 @@
-//! Compares the store on the production row store with the model, through every kind of event in its life.
+//! Model-based tests of the store on the production row store, through flushes, snapshots, restores and restarts.
 //!
 //! `tests/acceptance/store-life` runs the long form: `BALSA_LIFE_DEPTH` is the length of the exhaustive sequences, and
 //! `BALSA_LIFE_CASES` the number of random ones.

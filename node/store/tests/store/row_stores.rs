@@ -42,7 +42,7 @@ fn any_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Clients may ask for keys that nobody could write.
+/// Clients may read keys that are too long to be written.
 static LONG: [u8; 70_000] = [1; 70_000];
 
 /// Bounds that cross mean an empty scan.
@@ -125,7 +125,7 @@ fn run(steps: Vec<Step>, mut open: impl FnMut() -> Arc<dyn RowStore>) {
                 }
             }
             Step::Reopen => {
-                // A folder can be open only once, and snapshots keep it open.
+                // A directory can be open only once, and snapshots keep it open.
                 held.clear();
                 drop(row_store);
                 row_store = open();
@@ -146,7 +146,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_memory_engine_is_an_ordered_map(steps in prop::collection::vec(any_step(), 1..40)) {
+    fn memory_rows_behave_like_an_ordered_map(steps in prop::collection::vec(any_step(), 1..40)) {
         let row_store = MemoryRows::new();
         run(steps, || {
             row_store.crash();
@@ -159,7 +159,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 6, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_disk_engine_is_an_ordered_map(steps in prop::collection::vec(any_step(), 20..80)) {
+    fn disk_rows_behave_like_an_ordered_map(steps in prop::collection::vec(any_step(), 20..80)) {
         let folder = tempfile::tempdir().unwrap();
         run(steps, || open_folder(folder.path()));
     }
@@ -202,7 +202,7 @@ fn a_held_snapshot_outlives_compactions() {
 }
 
 #[test]
-fn a_folder_is_open_once() {
+fn a_directory_cannot_be_opened_twice() {
     let folder = tempfile::tempdir().unwrap();
     let row_store = DiskRows::open(folder.path()).unwrap();
     let error = DiskRows::open(folder.path()).err().expect("the folder is locked");
@@ -211,7 +211,7 @@ fn a_folder_is_open_once() {
     DiskRows::open(folder.path()).unwrap();
 }
 
-/// Waits for the row store's background work. Fails after a long time, with what is still wrong.
+/// Waits for the row store's background work. On timeout, fails with the last reported problem.
 fn wait_until(is_done: impl Fn() -> Result<(), String>) {
     let began = Instant::now();
     while let Err(why) = is_done() {
@@ -252,7 +252,7 @@ fn a_replaced_or_aborted_image_stays_on_disk_only_while_it_is_read() {
 }
 
 #[test]
-fn however_many_flushes_there_were_a_read_looks_at_few_tables() {
+fn many_flushes_leave_few_tables() {
     let folder = tempfile::tempdir().unwrap();
     let row_store = DiskRows::open(folder.path()).unwrap();
     let before = table_files(folder.path());
@@ -266,7 +266,7 @@ fn however_many_flushes_there_were_a_read_looks_at_few_tables() {
 }
 
 #[test]
-fn what_a_making_that_was_cut_off_has_left_goes_and_what_a_file_system_has_stays() {
+fn an_interrupted_initialisation_is_cleaned_up_except_for_lost_and_found() {
     let folder = tempfile::tempdir().unwrap();
     let [lost_and_found, half_made] = ["lost+found", "keyspaces"].map(|name| folder.path().join(name));
     std::fs::create_dir(&lost_and_found).unwrap();
@@ -281,7 +281,7 @@ fn what_a_making_that_was_cut_off_has_left_goes_and_what_a_file_system_has_stays
 }
 
 #[test]
-fn the_room_of_removed_rows_comes_back_where_nothing_is_written_any_more() {
+fn space_is_reclaimed_in_ranges_without_further_writes() {
     let folder = tempfile::tempdir().unwrap();
     let row_store = DiskRows::open(folder.path()).unwrap();
     let key = |number: u64| Bytes::from(format!("{number:08}"));

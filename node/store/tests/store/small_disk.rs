@@ -1,6 +1,7 @@
-//! The production row store on a disk that is full to the last byte (hazard 43): it refuses, and works on when there is room.
+//! The production row store on a completely full disk (hazard 43). It rejects writes, and recovers when space is freed.
 //!
-//! The disk is a small file system in memory that only this test sees. Without the right to mount one, the tests say so and end.
+//! The disk is a small tmpfs in a mount namespace of the test's thread. Without permission to mount, the tests are
+//! skipped.
 
 use balsa_store::row_store::RowStore;
 use balsa_store::{DiskRows, RowStoreError};
@@ -22,10 +23,10 @@ struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// `None`: this process may not mount anything.
+    /// Mounts the disk, or returns `None` if this process may not mount file systems.
     fn new() -> Option<SmallDisk> {
         let folder = tempfile::tempdir().unwrap();
-        // The mounts become this thread's own, and those of the threads that it starts.
+        // The new mount namespace applies only to this thread and the threads that it starts.
         #[expect(deprecated, reason = "only unsharing open files is unsafe")]
         match rustix::thread::unshare(UnshareFlags::NEWNS) {
             Err(Errno::PERM) => {
@@ -44,7 +45,7 @@ impl SmallDisk {
         self.folder.path().join("ballast")
     }
 
-    /// Takes all but this many pages.
+    /// Fills the disk except for this many pages.
     fn fill(&self, pages_left: usize) {
         let mut ballast = File::create(self.ballast()).unwrap();
         let mut written = 0;
@@ -76,7 +77,7 @@ fn has(rows: &DiskRows, key: &str) -> bool {
 }
 
 #[test]
-fn a_flush_on_a_full_disk_is_refused_or_done_and_the_next_one_works() {
+fn a_flush_on_a_full_disk_is_atomic_and_the_next_one_works() {
     let Some(disk) = SmallDisk::new() else { return };
     let (mut done, mut refused) = (0, 0);
     for pages_left in 0..40 {
@@ -125,9 +126,9 @@ fn a_snapshot_that_is_complete_is_installed_even_on_a_full_disk() {
     }
 }
 
-/// Their files would soon fill the disk.
+/// Replaced files would otherwise fill the disk.
 #[test]
-fn replaced_rows_stay_for_those_who_read_them_and_then_take_no_room() {
+fn replaced_rows_are_freed_after_their_last_reader() {
     let Some(disk) = SmallDisk::new() else { return };
     let rows = disk.open("rows");
     let tables = || std::fs::read_dir(disk.folder.path().join("rows/keyspaces/2/tables")).unwrap().count();

@@ -1,4 +1,4 @@
-//! A state that continues as that of another cluster: nothing is lost, and all new numbers are higher.
+//! Succession: a state that continues as a new cluster loses nothing, and all new numbers are higher.
 
 use balsa_store::command::{Answer, OpenSession, Operation, encode, stamp};
 use balsa_store::{MemoryRows, SUCCESSION_STEP, Store, Succession};
@@ -12,7 +12,7 @@ fn entry(command: &balsa_store::command::Command, time_ms: u64) -> Bytes {
 }
 
 #[test]
-fn keys_replies_and_sessions_live_on_and_all_numbers_leap() {
+fn a_succession_keeps_keys_replies_and_sessions_and_advances_all_numbers() {
     let row_store = MemoryRows::new();
     let mut store = Store::open(Arc::new(row_store.clone()), small_config()).unwrap();
     let commands = [
@@ -42,7 +42,7 @@ fn keys_replies_and_sessions_live_on_and_all_numbers_leap() {
         let found = view.get(key.as_bytes()).unwrap();
         assert_eq!(found.map(|found| found.value), value.map(text), "{key}");
     }
-    // Retries of earlier requests get their old answers, and are not applied again.
+    // Retries of earlier requests get their recorded replies, and are not applied again.
     let next = to.applied_index;
     for (at, command) in [&commands[3], &commands[5]].into_iter().enumerate() {
         let reply = store.apply(next + 1 + at as u64, &entry(command, 20)).unwrap();
@@ -58,9 +58,9 @@ fn keys_replies_and_sessions_live_on_and_all_numbers_leap() {
     assert_eq!(store.stats().live_keys, 4);
 }
 
-/// A backup may be restored more than once: the answers of one cluster must not be confused with those of another.
+/// A backup may be restored more than once, and the revisions of the resulting clusters must not overlap.
 #[test]
-fn of_two_successions_of_one_state_the_later_begins_above_all_that_the_earlier_has_used() {
+fn a_later_succession_starts_above_all_numbers_of_an_earlier_one() {
     const IN_2026_MS: u64 = 1_780_000_000_000;
     let earlier = Succession::of(7, 6, IN_2026_MS).unwrap();
     let later = Succession::of(7, 6, IN_2026_MS + 60_000).unwrap();
@@ -74,7 +74,7 @@ fn of_two_successions_of_one_state_the_later_begins_above_all_that_the_earlier_h
 }
 
 #[test]
-fn numbers_stay_within_what_json_carries() {
+fn numbers_stay_exact_in_json() {
     let mut store = Store::open(Arc::new(MemoryRows::new()), small_config()).unwrap();
     store.apply(1, &entry(&command(put("a", "1")), 10)).unwrap();
     let mut successions = 0;

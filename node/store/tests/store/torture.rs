@@ -1,6 +1,7 @@
-//! Damage to the store's files at rest: bytes flipped, files cut, zeroed and removed. A store opens and reads as it was
-//! left, or as it was at an earlier flush (the log shows that to the node, which then replays or stops), or reports that
-//! it cannot. It never shows anything else (hazards 28, 39).
+//! Corruption of the store's files at rest: flipped bytes, and truncated, zeroed and removed files (hazards 28 and 39).
+//!
+//! A store must open with its last state, open with the state of an earlier flush, or report an error. The node detects
+//! an earlier state from its log, and then replays or stops.
 //!
 //! `BALSA_TORTURE_STRIDE` is the number of bytes between two flips: 1 flips every byte. With the default, this takes
 //! seconds.
@@ -24,7 +25,7 @@ fn config() -> StoreConfig {
     StoreConfig { history_revisions: 100, reply_limit: 50, ..StoreConfig::default() }
 }
 
-/// The entry at an index: plain and keyed writes, large values, deletes, a clear, a compaction.
+/// Returns the entry at an index: plain and keyed writes, large values, deletes, a clear, a compaction.
 fn entry(index: u64) -> Bytes {
     let key = format!("k{}", index * 7919 % 200);
     let command = match index % 40 {
@@ -42,7 +43,7 @@ fn entry(index: u64) -> Bytes {
     command::stamp(command::encode(&command), index * 10)
 }
 
-/// Everything that a store shows: its position, every key, and the answer to a retry of each keyed write.
+/// Returns the observable state of a store: its position, every key, and the reply to a retry of each keyed write.
 #[derive(PartialEq, Debug)]
 struct Shown {
     position: Position,
@@ -88,12 +89,12 @@ fn grow(store: &mut Store, to: u64) {
     store.publish();
 }
 
-/// The flushes of the base.
+/// Returns the flushes of the base.
 fn flushes() -> impl Iterator<Item = u64> {
     (0..=6).map(|flush| flush * 100)
 }
 
-/// What a store shows after each flush.
+/// Returns the observable state after each flush.
 fn history() -> BTreeMap<u64, Shown> {
     let shown_at = |index| {
         let mut store = open(MemoryRows::new()).unwrap();
@@ -118,15 +119,15 @@ enum Damage {
 }
 
 impl Base {
-    fn make(folder: &Path) {
+    fn make(directory: &Path) {
         for index in flushes() {
-            grow(&mut open(DiskRows::open(folder).unwrap()).unwrap(), index);
+            grow(&mut open(DiskRows::open(directory).unwrap()).unwrap(), index);
         }
     }
 
-    fn read(folder: &Path) -> Base {
+    fn read(directory: &Path) -> Base {
         let mut files = BTreeMap::new();
-        read_all(folder, Path::new(""), &mut files).unwrap();
+        read_all(directory, Path::new(""), &mut files).unwrap();
         assert!(files.len() >= 6, "{:?}", files.keys());
         let stride = env::var("BALSA_TORTURE_STRIDE").map_or(997, |text| text.parse().unwrap());
         let mut damages = Vec::new();
@@ -143,7 +144,7 @@ impl Base {
         Base { files, damages }
     }
 
-    /// A copy with one file damaged.
+    /// Returns a copy with one file damaged.
     fn damaged(&self, file: &Path, damage: Damage) -> tempfile::TempDir {
         let copy = tempfile::tempdir().unwrap();
         for (path, content) in &self.files {
@@ -178,14 +179,14 @@ fn read_all(root: &Path, below: &Path, files: &mut BTreeMap<PathBuf, Vec<u8>>) -
     Ok(())
 }
 
-/// Tells the checking process where the base is, and with which damage to begin.
-const FOLDER: &str = "BALSA_STORE_TORTURE_FOLDER";
+/// The environment variables that tell the child process where the base is, and with which damage to begin.
+const DIRECTORY: &str = "BALSA_STORE_TORTURE_FOLDER";
 const FROM: &str = "BALSA_STORE_TORTURE_FROM";
 
 /// Checks one damage after another, and prints the result of each. The row store may end the process.
-fn look_at_damages(folder: &Path) {
+fn look_at_damages(directory: &Path) {
     let history = history();
-    let base = Base::read(folder);
+    let base = Base::read(directory);
     let from: usize = env::var(FROM).unwrap().parse().unwrap();
     for (at, (file, damage)) in base.damages.iter().enumerate().skip(from) {
         let copy = base.damaged(file, *damage);
@@ -213,19 +214,19 @@ fn look_at_damages(folder: &Path) {
 
 #[test]
 fn damage_is_never_silent() {
-    if let Some(folder) = env::var_os(FOLDER) {
-        return look_at_damages(Path::new(&folder));
+    if let Some(directory) = env::var_os(DIRECTORY) {
+        return look_at_damages(Path::new(&directory));
     }
-    let folder = tempfile::tempdir().unwrap();
-    Base::make(folder.path());
-    let cases = Base::read(folder.path()).damages.len();
+    let directory = tempfile::tempdir().unwrap();
+    Base::make(directory.path());
+    let cases = Base::read(directory.path()).damages.len();
     let mut tally: BTreeMap<String, usize> = BTreeMap::new();
     let mut next = 0;
     while next < cases {
         // The row store may panic on unexpected data, which ends a node. So this needs its own process, as in production.
         let mut process = Process::new(env::current_exe().unwrap())
             .args(["--exact", "torture::damage_is_never_silent", "--nocapture"])
-            .env(FOLDER, folder.path())
+            .env(DIRECTORY, directory.path())
             .env(FROM, next.to_string())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

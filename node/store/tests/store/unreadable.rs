@@ -1,4 +1,4 @@
-//! A disk that cannot be read: every read reports it. A row that could not be read is never mistaken for a missing one.
+//! Read errors. Every read reports them, and an unreadable row is never mistaken for a missing one.
 
 use std::error::Error;
 use std::ops::Bound;
@@ -14,7 +14,7 @@ use crate::common::{clear, command, compact, delete, put, small_config, text, wi
 type Asked = Result<(), Box<dyn Error>>;
 type Question = (&'static str, fn(&mut Store) -> Asked);
 
-/// It only matters whether there was an answer.
+/// Discards the value of a result, because only success or failure matters.
 fn told<T>(answer: Result<T, impl Error + 'static>) -> Asked {
     answer?;
     Ok(())
@@ -31,7 +31,7 @@ const ALL: Scan<'_> = Scan {
     values: balsa_store::Values::Wanted,
 };
 
-/// The questions to a store.
+/// Returns the requests to try on a store.
 const QUESTIONS: [Question; 12] = [
     ("a key", |store| told(store.reader().view().get(b"k3"))),
     ("a key in the past", |store| told(store.reader().view().get_at(b"k3", 15))),
@@ -64,7 +64,7 @@ const QUESTIONS: [Question; 12] = [
 ];
 
 #[test]
-fn a_read_that_fails_is_told_whatever_was_asked() {
+fn every_request_reports_a_failed_read() {
     let row_store = MemoryRows::new();
     let mut store = Store::open(Arc::new(row_store.clone()), small_config()).unwrap();
     let keyed = with_key("once", "f", put("k0", "0"));

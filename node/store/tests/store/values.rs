@@ -1,5 +1,5 @@
-//! Requests without values do not read any: many large values would fill the memory of a node, and when they are deleted,
-//! that of all nodes at once.
+//! Bounds on reads and memory. A request that needs no values must not read any: a deletion of many large values would
+//! otherwise exhaust the memory of all nodes at once.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// Twenty keys with large values, on disk. With `leased`, all end with one lease.
+    /// Creates twenty flushed keys with large values. With `leased`, all are attached to one lease.
     fn new(leased: bool) -> Bench {
         let row_store = Probe::default();
         let read = Arc::clone(&row_store.read);
@@ -75,7 +75,7 @@ fn counts_and_lists_of_keys_read_no_values() {
         let count = view.count_at(revision, back, keys - 1).unwrap();
         assert_eq!((count.keys, count.last, count.more), (keys - 1, Some(text("k01")), true));
         if revision < 20 {
-            continue; // a key with later changes is found by following their chain
+            continue; // A key with later changes is found by following its version chain.
         }
         bench.check("a count");
         let page = view.page_at(revision, Scan { values: Values::LeftOut, ..all }, 3, usize::MAX).unwrap();
@@ -108,7 +108,7 @@ fn deletions_and_conditions_read_no_values() {
 }
 
 #[test]
-fn the_end_of_a_lease_reads_no_values_of_its_keys() {
+fn ending_a_lease_reads_no_values() {
     let mut bench = Bench::new(true);
     bench.now_ms = 1_000;
     let Answer::Expired(expired) = bench.apply(Operation::Expire(Expire { limit: 100 })) else { panic!() };
@@ -116,9 +116,9 @@ fn the_end_of_a_lease_reads_no_values_of_its_keys() {
     bench.check("the end of a lease");
 }
 
-/// If memory is not enough, nothing is done, because a leader's turn must not wait for a disk.
+/// A command that could need the disk is not applied, because the leader's event loop must not block.
 #[test]
-fn what_is_applied_in_memory_looks_at_no_disk() {
+fn apply_in_memory_never_reads_the_disk() {
     let mut bench = Bench::new(true);
     let mut apply = |time_ms, command: &Command| {
         let entry = command::stamp(command::encode(command), time_ms);
@@ -147,7 +147,7 @@ fn what_is_applied_in_memory_looks_at_no_disk() {
     }
     assert!(!apply(0, &with_key("key", "f", Operation::Put(put()))));
 
-    // Nor is anything that would have to remove expired replies.
+    // A command that would have to remove expired replies is not applied either.
     for of_session in [false, true] {
         let mut bench = Bench::new(false);
         let request = if of_session {
@@ -165,7 +165,7 @@ fn what_is_applied_in_memory_looks_at_no_disk() {
 }
 
 #[test]
-fn steps_are_applied_in_memory_if_it_knows_their_keys() {
+fn steps_are_applied_in_memory_if_the_overlay_has_their_keys() {
     let mut bench = Bench::new(true);
     let put = |key| StepKind::Put(StepPut { key: text(key), want_previous: true, ..StepPut::default() });
     let delete =
@@ -177,7 +177,7 @@ fn steps_are_applied_in_memory_if_it_knows_their_keys() {
         (Steps::of([put("k01")]), true),
         (Steps::of([delete(None)]), true),
         (Steps::of([put("k01")]), true),
-        (Steps::of([put("k00")]), false), // a plain PUT does not know its version
+        (Steps::of([put("k00")]), false), // A blind put does not know its version.
         (Steps::of([put("k01"), put("k02")]), false),
         (Steps::of([delete(Some(text("l")))]), false),
     ] {
@@ -226,14 +226,14 @@ fn steps_keep_no_more_values_than_fit_into_memory() {
 }
 
 #[test]
-fn steps_that_write_begin_no_range_after_a_million_keys() {
+fn writing_steps_start_no_range_after_a_million_keys() {
     let mut bench = Bench::new(false);
     for number in 0..10_000 {
         bench.apply(put(&format!("x{number}"), "1"));
     }
     let span = Span { start: text("x"), end: Some(text("y")) };
     let count = StepKind::Read(Select { span, count_only: true, ..Select::default() });
-    // The second time, counts are remembered.
+    // The second time, the counts are cached.
     for (ranges, fits) in [(101, false), (100, true), (101, false)] {
         let write = StepKind::Put(StepPut { key: text("a"), ..StepPut::default() });
         let steps = Steps::of(std::iter::repeat_n(count.clone(), ranges).chain([write]));
@@ -241,9 +241,9 @@ fn steps_that_write_begin_no_range_after_a_million_keys() {
     }
 }
 
-/// As Kubernetes reads a list, page by page. With a look at every newer key for each older one, this takes minutes.
+/// Kubernetes reads a list this way. Scanning every newer key for each older one would take minutes.
 #[test]
-fn a_page_of_the_past_passes_newer_keys_once() {
+fn a_historical_page_scans_newer_keys_once() {
     const KEYS: usize = 20_000;
     let mut bench = Bench::new(false);
     let write = |bench: &mut Bench, folder| {
@@ -262,7 +262,7 @@ fn a_page_of_the_past_passes_newer_keys_once() {
 }
 
 #[test]
-fn whoever_follows_changes_closely_looks_at_no_disk() {
+fn recent_changes_are_read_without_the_disk() {
     let mut bench = Bench::new(false);
     for (key, is_flushing) in [("k00", false), ("k01", true)] {
         bench.apply(Operation::Delete(Delete { key: text(key), ..Delete::default() }));
@@ -277,7 +277,7 @@ fn whoever_follows_changes_closely_looks_at_no_disk() {
 }
 
 #[test]
-fn a_snapshot_that_arrives_goes_to_the_disk_in_portions() {
+fn a_received_snapshot_is_staged_in_batches() {
     let mut sender = Bench::new(false);
     for number in 0..30 {
         let (key, value) = (text(&format!("large{number}")), Bytes::from(vec![b'v'; 1 << 20]));

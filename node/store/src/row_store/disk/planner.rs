@@ -1,11 +1,11 @@
 //! The compaction policy: chooses the next [`Step`] within one section.
 //!
-//! Compaction is leveled, with dynamic level sizes: the last level holds most of the data, and each level above it may hold
-//! an eighth of the next. A step has one of three reasons:
+//! Compaction is leveled, with dynamic level sizes: the last level holds most of the data, and each level above it may
+//! hold an eighth of the next. A step has one of three reasons:
 //!
 //! - Level 0 has too many tables, which slows down reads.
 //! - A level exceeds its size.
-//! - A key span has so much garbage that rewriting it pays off. This bounds disk use, whatever the size of the values.
+//! - A key span has so much garbage that rewriting it pays off. This bounds disk use for values of any size.
 //!
 //! Every step moves rows downwards, so compaction ends when writes do.
 

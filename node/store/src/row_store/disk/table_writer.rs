@@ -163,7 +163,7 @@ impl OpenTable {
         Ok(Self { writer, file, path, row_bytes: 0, unsynced_bytes: 0, next_sync: Instant::now() })
     }
 
-    /// Syncs what has been written so far. On a slow disk, skips pieces so that syncs take at most half of the time.
+    /// Syncs the bytes written so far. On a slow disk, skips pieces so that syncs take at most half of the time.
     fn sync_piece(&mut self) -> io::Result<()> {
         self.unsynced_bytes = 0;
         let start = Instant::now();

@@ -1,4 +1,4 @@
-//! Tests of the row store's internals. `tests/row_stores.rs` and `tests/life.rs` test its contract.
+//! Tests of the row store's internals. The integration tests `row_stores` and `life` test its contract.
 
 mod compaction;
 mod released;

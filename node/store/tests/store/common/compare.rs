@@ -1,4 +1,4 @@
-//! Checks that a store shows what its model has.
+//! Assertions that compare a view of the store with the model.
 
 use super::text;
 use std::ops::Bound;
@@ -8,7 +8,7 @@ use balsa_store::model::Model;
 use balsa_store::{Change, Changed, LeaseInfo, LeaseKind, LockStanding, Order, PastError, Scan, Store, View};
 use bytes::Bytes;
 
-/// Leases and locks as applied, but with the published clears.
+/// Compares the applied leases and locks, taking only published clears into account.
 pub(crate) fn check_leases(store: &Store, model: &Model, cleared: u64) {
     let view = store.reader().view();
     let shown = |at: &LeaseInfo| (at.number, at.ttl_ms, at.deadline_ms, at.kind == LeaseKind::OfKey);
@@ -96,7 +96,7 @@ pub(crate) fn check_view(view: &View, model: &Model) {
     check_past(view, model);
 }
 
-/// Checks that a view shows the past of the model, as far as it is readable.
+/// Checks that a view has the model's history, as far as it has not been compacted.
 fn check_past(view: &View, model: &Model) {
     let (oldest, newest) = (model.compacted, model.revision);
     assert_eq!(view.compacted_revision(), oldest);
@@ -209,7 +209,7 @@ fn check_past(view: &View, model: &Model) {
     }
 }
 
-/// The size of a change in bytes.
+/// Returns the size of a change in bytes.
 fn bytes_of(what: &Changed) -> usize {
     match what {
         Changed::Put { key, value } => key.len() + value.value.len(),

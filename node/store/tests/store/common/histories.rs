@@ -1,4 +1,4 @@
-//! Random histories of a store.
+//! Proptest strategies for random sequences of entries, flushes, crashes and snapshots.
 
 use super::{command, text};
 
@@ -49,7 +49,7 @@ fn any_key() -> impl Strategy<Value = Bytes> {
 fn any_value() -> impl Strategy<Value = Bytes> {
     prop_oneof![
         4 => "[a-z]{0,8}".prop_map(|value| text(&value)),
-        // Larger than what fits into a key row, and than what fits into an arena chunk.
+        // Too large for a key row, and too large for an arena chunk.
         1 => (1000usize..20_000, any::<u8>()).prop_map(|(len, byte)| Bytes::from(vec![byte; len])),
     ]
 }
@@ -63,7 +63,7 @@ fn any_condition() -> impl Strategy<Value = Option<Condition>> {
     prop_oneof![3 => Just(None), 1 => kind.prop_map(|kind| Some(Condition { kind: Some(kind) }))]
 }
 
-/// A lease by its position among those granted (0: none), or a time to live.
+/// Returns a lease by its position among those granted (0: none), or a time to live.
 fn any_end() -> impl Strategy<Value = (u64, u64)> {
     prop_oneof![
         6 => Just((0, 0)),
@@ -257,7 +257,7 @@ fn any_change_of_access() -> impl Strategy<Value = Operation> {
     ]
 }
 
-/// A caller. One that was judged at 0 was judged by older roles, any other by the present ones.
+/// Generates a caller. With `judged_at` 0, it was authorized under older roles, and otherwise under the current ones.
 fn any_caller() -> impl Strategy<Value = Option<Caller>> {
     let caller =
         (prop::sample::select(NAMES.to_vec()), prop::sample::select(vec!["", "", "1", "2"]), 0u64..3);

@@ -1,4 +1,4 @@
-//! What the tests of the store share. Here: short ways to write commands.
+//! Shared test support. This file has shorthands for commands.
 
 pub(crate) mod compare;
 pub(crate) mod histories;

@@ -1,4 +1,4 @@
-//! A row store in memory that counts its calls, and can be told to refuse some.
+//! An in-memory row store that counts its calls and can inject failures.
 
 use std::ops::{Bound, Range};
 use std::sync::Arc;
@@ -8,13 +8,13 @@ use balsa_store::row_store::{Change, Replacement, RowIter, RowSnapshot, RowStore
 use balsa_store::{MemoryRows, RowStoreError};
 use bytes::Bytes;
 
-/// Clones share the same row store.
+/// An instrumented row store. Clones share their rows and counters.
 #[derive(Clone)]
 pub(crate) struct Probe {
     row_store: MemoryRows,
     /// How many more reads succeed. Reading that there are no more rows counts too.
     pub(crate) reads_left: Arc<AtomicI64>,
-    /// The bytes of all rows read. A walk that finds nothing counts as one byte.
+    /// The bytes of all rows read. A scan that finds nothing counts as one byte.
     pub(crate) read: Arc<AtomicUsize>,
     /// The largest number of bytes staged at once.
     pub(crate) staged: Arc<AtomicUsize>,

@@ -16,15 +16,15 @@ use balsa_store::row_store::RowStore;
 use balsa_store::{FlushJob, LockStanding, MemoryRows, StagedSnapshot, Store, StoreConfig, View};
 use bytes::Bytes;
 
-/// Where a rig's state is stored, and what a power failure does to it.
+/// The storage of a rig, with its behaviour on power failure.
 pub(crate) trait Disk {
-    /// The row store after a start.
+    /// Opens the row store, as after a restart.
     fn open(&mut self) -> Arc<dyn RowStore>;
     /// Records the state that [`Disk::crash`] returns to. Called while the row store is still open.
     fn freeze(&mut self) {}
-    /// Power fails. All handles to the row store have already been dropped.
+    /// Simulates a power failure. All handles to the row store have already been dropped.
     fn crash(&mut self);
-    /// Another, blank node.
+    /// Creates the empty disk of another node.
     fn blank(&mut self) -> Self;
 }
 
@@ -178,7 +178,7 @@ impl<D: Disk> Rig<D> {
         reply
     }
 
-    /// The standings of all places that locks have returned, and of the one that this entry may return.
+    /// Returns the status of every lock request so far, and of the request that this entry may create.
     fn standings(&self, index: u64) -> Vec<(u64, [LockStanding; 2])> {
         let view = self.store.as_ref().unwrap().reader().view();
         let standing = |token| ["lock", "lock/a"].map(|name| view.lock_standing(&text(name), token));
@@ -230,7 +230,7 @@ impl<D: Disk> Rig<D> {
         check_leases(store, &self.model, self.published.cleared);
     }
 
-    /// Readers see what was published, but nothing newer.
+    /// Checks that readers see the published state, and nothing newer.
     fn check_published(&self) {
         check_view(&self.store.as_ref().unwrap().reader().view(), &self.published);
         for (view, model) in &self.held {

@@ -1,4 +1,4 @@
-//! Disk space comes back, whatever the size of the values and however little space is free.
+//! Tests that compaction reclaims disk space for values of any size, even on a nearly full disk.
 
 use super::*;
 use crate::command::{self, Clear, Command, Compact, Operation, Put};
