@@ -317,6 +317,11 @@ impl Cluster {
         &self.nodes[node].address
     }
 
+    /// Returns the client addresses of all nodes, running or not.
+    pub fn addresses(&self) -> Vec<String> {
+        self.nodes.iter().map(|node| node.address.clone()).collect()
+    }
+
     /// A node's process.
     pub fn process(&mut self, node: usize) -> &mut Process {
         &mut self.nodes[node].process

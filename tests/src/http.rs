@@ -107,6 +107,10 @@ impl<'a> Ask<'a> {
     pub fn put(path: &'a str, body: &'a str) -> Ask<'a> {
         Ask { method: "PUT", path, headers: &[("content-type", "application/json")], body }
     }
+
+    fn body_bytes(&self) -> Bytes {
+        Bytes::copy_from_slice(self.body.as_bytes())
+    }
 }
 
 /// By address: what proves to a node of a closed cluster that these requests come from an administrator.
@@ -143,6 +147,18 @@ impl Connection {
         Connection { address: address.into(), sender: None }
     }
 
+    /// Connects to `address` immediately.
+    pub async fn open(address: &str) -> Result<Connection, NoAnswer> {
+        let mut connection = Connection::new(address);
+        connection.dial().await?;
+        Ok(connection)
+    }
+
+    /// Returns whether the next request can use an established TCP connection.
+    pub fn is_open(&self) -> bool {
+        self.sender.as_ref().is_some_and(|sender| !sender.is_closed())
+    }
+
     /// The address, as `host:port`.
     pub fn address(&self) -> &str {
         &self.address
@@ -150,8 +166,18 @@ impl Connection {
 
     /// Sends a request and waits for the whole answer. After a failure, the next request opens a new connection.
     pub async fn send(&mut self, ask: Ask<'_>, patience: Duration) -> Result<Answer, NoAnswer> {
+        self.send_with_body(ask, ask.body_bytes(), patience).await
+    }
+
+    /// Sends a request like [`Connection::send`], but with `body`, which need not be text, in place of the request's own.
+    pub async fn send_with_body(
+        &mut self,
+        ask: Ask<'_>,
+        body: Bytes,
+        patience: Duration,
+    ) -> Result<Answer, NoAnswer> {
         let mut sent = false;
-        let outcome = timeout(patience, self.exchange(ask, &mut sent)).await.unwrap_or_else(|_| {
+        let outcome = timeout(patience, self.exchange(ask, body, &mut sent)).await.unwrap_or_else(|_| {
             Err(if sent { NoAnswer::Late } else { NoAnswer::NotSent("no connection in time".to_string()) })
         });
         if outcome.is_err() {
@@ -160,13 +186,18 @@ impl Connection {
         outcome
     }
 
-    async fn exchange(&mut self, ask: Ask<'_>, sent: &mut bool) -> Result<Answer, NoAnswer> {
-        let (parts, body) = self.ask(ask, sent).await?.into_parts();
+    async fn exchange(&mut self, ask: Ask<'_>, body: Bytes, sent: &mut bool) -> Result<Answer, NoAnswer> {
+        let (parts, body) = self.ask(ask, body, sent).await?.into_parts();
         let body = body.collect().await.map_err(broke)?.to_bytes();
         Ok(Answer { status: parts.status.as_u16(), headers: parts.headers, body })
     }
 
-    async fn ask(&mut self, ask: Ask<'_>, sent: &mut bool) -> Result<Response<Incoming>, NoAnswer> {
+    async fn ask(
+        &mut self,
+        ask: Ask<'_>,
+        body: Bytes,
+        sent: &mut bool,
+    ) -> Result<Response<Incoming>, NoAnswer> {
         let mut request = Request::builder().method(ask.method).uri(ask.path).header("host", &self.address);
         for (name, value) in ask.headers.iter().filter(|(_, value)| !value.is_empty()) {
             request = request.header(*name, *value);
@@ -174,8 +205,7 @@ impl Connection {
         if let Some(shown) = administrator(&self.address, &ask) {
             request = request.header("authorization", shown);
         }
-        let body = Full::new(Bytes::copy_from_slice(ask.body.as_bytes()));
-        let request = request.body(body).map_err(|error| NoAnswer::NotSent(error.to_string()))?;
+        let request = request.body(Full::new(body)).map_err(|error| NoAnswer::NotSent(error.to_string()))?;
         let sender = self.dial().await?;
         *sent = true;
         sender.send_request(request).await.map_err(broke)
@@ -211,7 +241,9 @@ impl Endless {
     /// Requests one, on its own connection.
     pub async fn open(address: &str, ask: Ask<'_>, patience: Duration) -> Result<Endless, NoAnswer> {
         let mut connection = Connection::new(address);
-        let asked = timeout(patience, connection.ask(ask, &mut false)).await.unwrap_or(Err(NoAnswer::Late));
+        let asked = timeout(patience, connection.ask(ask, ask.body_bytes(), &mut false))
+            .await
+            .unwrap_or(Err(NoAnswer::Late));
         let (parts, body) = asked?.into_parts();
         Ok(Endless { status: parts.status.as_u16(), body })
     }

@@ -67,5 +67,5 @@ impl Striker for LeaderStopper<'_> {
 
 /// A plan of the failover test for all nodes of a cluster.
 pub fn plan(cluster: &Cluster) -> Plan {
-    Plan::new((0..cluster.size()).map(|node| cluster.address(node).to_string()))
+    Plan::new(cluster.addresses())
 }

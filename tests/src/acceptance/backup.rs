@@ -6,9 +6,8 @@
 //! value.
 
 use super::disk;
-use super::load::{self, Keys, Work};
-use super::paced::{Latencies, Paced, Rate};
-use super::verdict::{Verdict, mib, miss, thousands};
+use super::load::{self, Keys, Latencies, Load, Operation, Pace, Workload};
+use super::verdict::{Verdict, median, mib, miss, thousands};
 use crate::backup;
 use crate::cluster::{Cluster, PATIENCE, eventually};
 use crate::failure::{Context, Outcome, ensure};
@@ -24,8 +23,8 @@ const TOOK_MAX: Duration = Duration::from_secs(10);
 /// The factor by which the p99 of puts may grow during a backup.
 const GROWTH_MAX: f64 = 2.0;
 /// The steady load.
-const PER_SECOND: u64 = 500;
-const WRITERS: u64 = 16;
+const PACE: Pace = Pace::Steady { per_second: 500.0 };
+const WRITERS: usize = 16;
 /// After writing the keys, the time for the store to clean up and the disk to become quiet.
 const CALM: Duration = Duration::from_secs(3);
 
@@ -52,25 +51,23 @@ pub async fn run(options: &Options) -> Outcome<Verdict> {
 
 async fn run_on(cluster: &Cluster, options: &Options, folder: &Path) -> Outcome<Verdict> {
     let keys = options.keys;
-    let addresses: Vec<String> = (0..NODES).map(|node| cluster.address(node).to_string()).collect();
-    let put = load::run(&addresses, CONNECTIONS, Work::Put { round: 0 }, Keys::Each(0..keys)).await?;
+    let addresses = cluster.addresses();
+    let put = load::run(&addresses, CONNECTIONS, Operation::Put { round: 0 }, Keys::Each(0..keys)).await?;
     println!("{} keys put: {:.0} put/s", thousands(keys), put.per_second());
 
-    let rate = Rate { per_second: PER_SECOND, connections: WRITERS, keys };
-    let load = Paced::start(&addresses, rate);
+    let mut load =
+        Load::start(&addresses, Workload { pace: PACE, ..Workload::overwrite(WRITERS, keys) }).await?;
     tokio::time::sleep(CALM).await;
     let (mut quiet, mut beside, mut took) = (Vec::new(), Vec::new(), Vec::new());
-    drop(load.take());
     for round in 0..options.rounds {
-        tokio::time::sleep(options.span).await;
-        let latencies = load.take();
+        let latencies = load.measure(options.span).await?.succeeded;
         println!("round {round}: put p50 and p99 {} without a backup", both(&latencies));
         quiet.push(latencies.percentile(99.0));
     }
     for round in 0..options.rounds {
         let node = round % NODES;
         let into = folder.join(round.to_string());
-        let (slowest, bytes, latencies) = back_up(&load, &addresses[node], &into, options.span).await?;
+        let (slowest, bytes, latencies) = back_up(&mut load, &addresses[node], &into, options.span).await?;
         println!(
             "round {round}: backup of {} from node {node} in {:.2} s; put p50 and p99 {} meanwhile",
             mib(bytes),
@@ -80,8 +77,8 @@ async fn run_on(cluster: &Cluster, options: &Options, folder: &Path) -> Outcome<
         took.push(slowest);
         beside.push(latencies.percentile(99.0));
     }
-    load.finish().await?;
-    let (quiet, beside) = (median(&mut quiet), median(&mut beside));
+    load.stop().await?;
+    let (quiet, beside) = (median(quiet), median(beside));
     let growth = beside.as_secs_f64() / quiet.as_secs_f64().max(1e-9);
     let slowest = took.iter().max().copied().unwrap_or_default();
 
@@ -112,21 +109,21 @@ async fn run_on(cluster: &Cluster, options: &Options, folder: &Path) -> Outcome<
 /// told at once about freed space (`mount -o discard`), deleting one would stall the puts of the next round. Returns the
 /// longest time, the bytes, and the latencies of the puts.
 async fn back_up(
-    load: &Paced,
+    load: &mut Load,
     address: &str,
     into: &Path,
     span: Duration,
 ) -> Outcome<(Duration, u64, Latencies)> {
     let begun = Instant::now();
     let (mut slowest, mut bytes, mut number) = (Duration::ZERO, 0, 0);
-    drop(load.take());
+    load.take_stats()?;
     while begun.elapsed() < span {
         let started = Instant::now();
         bytes = backup::take(address, &into.with_extension(number.to_string())).await?.bytes;
         slowest = slowest.max(started.elapsed());
         number += 1;
     }
-    Ok((slowest, bytes, load.take()))
+    Ok((slowest, bytes, load.take_stats()?.succeeded))
 }
 
 /// Takes a backup once all nodes have the same digest, which it must match.
@@ -158,7 +155,7 @@ async fn live_again(file: &Path, kept: &BackupAnswer, keys: u64) -> Outcome<()> 
         format!("the backup is {kept:?}, the restored state {state:?}")
     })?;
     let address = [restored.address(0).to_string()];
-    let get = load::run(&address, CONNECTIONS, Work::GetStale { round: 0 }, Keys::Each(0..keys)).await?;
+    let get = load::run(&address, CONNECTIONS, Operation::GetStale { round: 0 }, Keys::Each(0..keys)).await?;
     println!("all values read from the restored node: {:.0} get/s", get.per_second());
     Ok(())
 }
@@ -170,9 +167,4 @@ fn both(latencies: &Latencies) -> String {
 
 fn ms(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1_000.0
-}
-
-fn median(durations: &mut [Duration]) -> Duration {
-    durations.sort_unstable();
-    durations.get(durations.len() / 2).copied().unwrap_or_default()
 }

@@ -56,7 +56,7 @@ pub async fn run(options: &Options) -> Outcome<String> {
 }
 
 async fn strike_and_verify(cluster: &mut Cluster, options: &Options) -> Outcome<String> {
-    let addresses: Vec<String> = (0..NODES).map(|node| cluster.address(node).to_string()).collect();
+    let addresses = cluster.addresses();
     let writers = Writers::start(addresses, options.per_second, options.seed);
     let mut strikes = Strikes { random: Random::new(options.seed), ..Strikes::default() };
     let started = Instant::now();

@@ -5,7 +5,7 @@
 //! load, plus the log. Finally all keys are deleted, and the store must shrink. Anonymous memory is bounded throughout.
 
 use super::disk;
-use super::load::{self, Done, Keys, Work};
+use super::load::{self, Keys, Operation, Stats};
 use super::verdict::{mib, thousands};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Outcome, ensure};
@@ -142,7 +142,7 @@ impl Scenario<'_> {
                 mib(before),
                 waited.as_secs()
             );
-            writes = writes.and(done);
+            writes += done;
         }
         let overwritten = self.settled_bytes().await?;
         println!("  overwritten: directory {}", mib(overwritten));
@@ -157,26 +157,26 @@ impl Scenario<'_> {
             "{} loaded, {} overwritten, {emptied}, longest write {} ms",
             mib(loaded),
             mib(overwritten),
-            writes.longest.as_millis()
+            writes.succeeded.max().as_millis()
         ))
     }
 
     /// Overwrites each key once, in random order, and compacts history along the way and at the end.
-    async fn overwrite(&self, round: u64) -> Outcome<Done> {
+    async fn overwrite(&self, round: u64) -> Outcome<Stats> {
         let mut order: Vec<u64> = (0..self.keys).collect();
         let mut random = Random::new(round);
         order.sort_by_cached_key(|_| random.draw());
-        let mut done = Done::default();
+        let mut done = Stats::default();
         for part in order.chunks(order.len().div_ceil(COMPACTIONS_PER_ROUND)) {
-            done = done.and(self.put(round, Keys::Listed(part.into())).await?);
+            done += self.put(round, Keys::Listed(part.into())).await?;
             self.compact().await?;
         }
         Ok(done)
     }
 
-    async fn put(&self, round: u64, keys: Keys) -> Outcome<Done> {
-        let work = Work::PutIncompressible { round, bytes: self.value_bytes };
-        load::run(std::slice::from_ref(&self.address), self.connections, work, keys).await
+    async fn put(&self, round: u64, keys: Keys) -> Outcome<Stats> {
+        let operation = Operation::PutIncompressible { round, bytes: self.value_bytes };
+        load::run(std::slice::from_ref(&self.address), self.connections, operation, keys).await
     }
 
     /// Compacts all history.
@@ -250,8 +250,8 @@ impl Scenario<'_> {
     }
 }
 
-fn describe(writes: &Done) -> String {
-    format!("{:.0} put/s, longest {} ms", writes.per_second(), writes.longest.as_millis())
+fn describe(writes: &Stats) -> String {
+    format!("{:.0} put/s, longest {} ms", writes.per_second(), writes.succeeded.max().as_millis())
 }
 
 /// The highest values sampled so far.

@@ -4,7 +4,7 @@
 //! separate measurement polls the leader every millisecond for the keys of single leases, to see how late they end.
 
 use super::disk;
-use super::paced::{Latencies, Paced, Rate};
+use super::load::{Latencies, Load, Pace, Workload};
 use super::verdict::{Verdict, miss, thousands};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Failure, Outcome};
@@ -25,7 +25,9 @@ const GRANT_ATTEMPTS: usize = 4;
 /// One in this many leases has a key.
 const KEY_EACH: u64 = 10;
 /// The steady load.
-const PUTS: Rate = Rate { per_second: 200, connections: 20, keys: 20 };
+const PUT_PACE: Pace = Pace::Steady { per_second: 200.0 };
+const PUT_CONNECTIONS: usize = 20;
+const PUT_KEYS: u64 = 20;
 /// The factor by which the p99 of puts may grow while leases end.
 const SLOWER_MAX: f64 = 2.0;
 /// Below twice this time, a put is not considered slow.
@@ -101,14 +103,14 @@ impl Round {
 
 /// Grants leases that expire at the same moment, and measures puts before it and until the leases are gone.
 async fn round(cluster: &Cluster, options: &Options, time: &mut Duration) -> Outcome<Round> {
-    let addresses: Vec<String> = (0..NODES).map(|node| cluster.address(node).to_string()).collect();
     let due = grant_in_time(cluster, options, time).await?;
-    let puts = Paced::start(&addresses, PUTS);
+    let workload = Workload { pace: PUT_PACE, ..Workload::overwrite(PUT_CONNECTIONS, PUT_KEYS) };
+    let mut puts = Load::start(&cluster.addresses(), workload).await?;
     tokio::time::sleep_until(due.into()).await;
-    let before = puts.take();
+    let before = puts.take_stats()?.succeeded;
     let ended = gone(cluster).await?;
-    let during = puts.take();
-    puts.finish().await?;
+    let during = puts.take_stats()?.succeeded;
+    puts.stop().await?;
     let took = ended.saturating_duration_since(due);
     println!("puts before: {}", text(&before));
     println!("puts while {} leases end: {}", thousands(options.leases), text(&during));

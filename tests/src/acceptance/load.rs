@@ -1,278 +1,450 @@
-//! A very light load generator: raw HTTP/1.1 in a closed loop on many connections, with requests written from one buffer.
+//! The load generator of the acceptance tests.
 //!
-//! Keys are numbered, and each value is computed from its key. So any number of keys can be checked without a list of what
-//! was written. There are no retries: an unexpected answer ends the load.
+//! A [`Workload`] describes what to send and at which [`Pace`]. [`run`] sends a finite workload, and [`Load`] keeps one
+//! running in the background. Each connection has one request in flight at a time. There are no retries: an unexpected
+//! response or a closed connection fails the load.
+//!
+//! Keys are numbered, and each value is derived from its key, so reads can be verified without a record of the writes.
 
-use crate::failure::{Context, Failure, Outcome, ensure};
+use crate::failure::{Context, Outcome, ensure};
+use crate::http::{Ask, Connection};
 use crate::random::Random;
+use bytes::Bytes;
+use hdrhistogram::Histogram;
 use std::io::Write;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use std::ops::{AddAssign, Range};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 
-/// Bytes of a value.
+/// The size of a [`value`].
 pub const VALUE_BYTES: usize = 256;
-/// How long to wait for an answer.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// The longest head of an answer.
-const HEAD_BYTES_MAX: usize = 16 << 10;
 
-/// The name of a key.
-pub fn key(number: u64) -> String {
-    format!("key-{number:010}")
+/// The requests of a load.
+#[derive(Clone, Debug)]
+pub struct Workload {
+    /// The number of connections, which are spread evenly over the nodes.
+    pub connections: usize,
+    /// The operation that is sent for each key.
+    pub operation: Operation,
+    /// The keys to use.
+    pub keys: Keys,
+    /// The schedule of the requests.
+    pub pace: Pace,
+    /// The load fails if a request takes longer than this.
+    pub timeout: Duration,
 }
 
-/// The value of a key in a round of writes.
-pub fn value(number: u64, round: u64, into: &mut Vec<u8>) {
-    into.clear();
-    let mut random = Random::new(number ^ (round << 48));
-    while into.len() < VALUE_BYTES {
-        // Each random number gives sixteen hexadecimal digits, so that values do not compress well.
-        let _ = write!(into, "{:016x}", random.draw());
+impl Workload {
+    /// Returns a closed-loop workload.
+    pub const fn new(connections: usize, operation: Operation, keys: Keys) -> Workload {
+        Workload { connections, operation, keys, pace: Pace::ClosedLoop, timeout: Duration::from_secs(20) }
+    }
+
+    /// Returns a closed-loop workload that overwrites random keys among the first `keys` until it is stopped.
+    pub const fn overwrite(connections: usize, keys: u64) -> Workload {
+        let keys = Keys::Random { below: keys, duration: Duration::MAX };
+        Workload::new(connections, Operation::Put { round: 0 }, keys)
     }
 }
 
-/// Writes `bytes` random bytes that follow from the key and the round.
-fn incompressible_value(number: u64, round: u64, bytes: usize, into: &mut Vec<u8>) {
-    into.clear();
-    let mut random = Random::new(number ^ (round << 48));
-    while into.len() < bytes {
-        into.extend_from_slice(&random.draw().to_le_bytes());
-    }
-    into.truncate(bytes);
-}
-
-/// The operation for each key.
+/// The operation that a load sends for each key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
-    /// Put the value of this round.
+pub enum Operation {
+    /// Puts the key's [`value`].
     Put {
-        /// The round.
+        /// Selects the value.
         round: u64,
     },
-    /// Put random bytes, which differ in each round.
+    /// Puts random bytes.
     PutIncompressible {
-        /// The round.
+        /// Selects the value.
         round: u64,
         /// The size of each value.
         bytes: usize,
     },
-    /// Put the value of round 0, with a time to live.
-    PutEnding {
-        /// How long the key lasts.
+    /// Puts the key's value for round 0 with a TTL.
+    PutWithTtl {
+        /// The time until the key expires.
         ttl: Duration,
     },
-    /// Get it from the local state of a node, and compare it with the value of this round.
+    /// Reads the key from the node's local state, and verifies its value.
     GetStale {
-        /// The round.
+        /// Selects the expected value.
         round: u64,
     },
 }
 
-/// The keys that a load uses.
+/// The keys of a load. The load ends when they are exhausted.
 #[derive(Clone, Debug)]
 pub enum Keys {
-    /// Each of these once, in order.
-    Each(std::ops::Range<u64>),
-    /// Each of these once, in the given order.
+    /// Each key of the range once, in ascending order.
+    Each(Range<u64>),
+    /// Each key of the list once, in the given order.
     Listed(Arc<[u64]>),
-    /// Random keys below this number, until the time is up.
+    /// Uniformly random keys.
     Random {
-        /// The number of keys.
+        /// The exclusive upper bound of the key numbers.
         below: u64,
-        /// The duration.
-        lasts: Duration,
+        /// How long the load runs.
+        duration: Duration,
     },
 }
 
-/// The results of a load.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Done {
-    /// Requests with the expected answer.
-    pub requests: u64,
-    /// The duration of the load.
-    pub took: Duration,
-    /// The duration of the longest request.
-    pub longest: Duration,
+/// The schedule of a load's requests.
+#[derive(Clone, Copy, Debug)]
+pub enum Pace {
+    /// Each connection sends its next request as soon as it has the previous response.
+    ClosedLoop,
+    /// A fixed rate. Latency is measured from when a request was due, which avoids coordinated omission: a stall counts
+    /// for every request that it delays.
+    Steady {
+        /// Requests per second over all connections.
+        per_second: f64,
+    },
+    /// A fixed rate above the cluster's capacity. Status 503 is expected, and a request is skipped if it becomes due
+    /// while its connection is busy. Latency is measured from when a request was sent.
+    Overload {
+        /// Requests per second over all connections.
+        per_second: f64,
+    },
 }
 
-impl Done {
-    /// Requests per second.
+/// Runs a closed loop against the nodes at `addresses` until `keys` are exhausted.
+pub async fn run(
+    addresses: &[String],
+    connections: usize,
+    operation: Operation,
+    keys: Keys,
+) -> Outcome<Stats> {
+    Load::start(addresses, Workload::new(connections, operation, keys)).await?.join().await
+}
+
+/// A load that runs in the background. Dropping it cancels its requests.
+#[derive(Debug)]
+pub struct Load {
+    shared: Arc<Shared>,
+    workers: JoinSet<Outcome<()>>,
+    last_taken: Instant,
+}
+
+impl Load {
+    /// Opens all connections to the nodes at `addresses`, and then starts to send.
+    pub async fn start(addresses: &[String], workload: Workload) -> Outcome<Load> {
+        let mut connections = Vec::new();
+        for address in addresses.iter().cycle().take(workload.connections) {
+            connections.push(Connection::open(address).await.context(format!("connect to {address}"))?);
+        }
+        let started = Instant::now();
+        let shared = Arc::new(Shared {
+            workload,
+            started,
+            keys_used: AtomicU64::new(0),
+            stop: AtomicBool::new(false),
+            stats: Mutex::default(),
+        });
+        let workers = (0..).zip(connections).map(|(id, connection)| Arc::clone(&shared).work(id, connection));
+        Ok(Load { workers: workers.collect(), shared, last_taken: started })
+    }
+
+    /// Returns the statistics since the previous call, or since the start. Fails if a request has failed.
+    pub fn take_stats(&mut self) -> Outcome<Stats> {
+        while let Some(result) = self.workers.try_join_next() {
+            result.context("join a load worker")??;
+        }
+        let stats = std::mem::take(&mut *self.shared.stats());
+        let since = std::mem::replace(&mut self.last_taken, Instant::now());
+        Ok(Stats { elapsed: self.last_taken - since, ..stats })
+    }
+
+    /// Discards the statistics so far, and returns those of the next `duration`.
+    pub async fn measure(&mut self, duration: Duration) -> Outcome<Stats> {
+        self.take_stats()?;
+        tokio::time::sleep(duration).await;
+        self.take_stats()
+    }
+
+    /// Stops sending, and waits for the requests in flight.
+    pub async fn stop(self) -> Outcome<()> {
+        self.shared.stop.store(true, Ordering::Relaxed);
+        self.join().await.map(drop)
+    }
+
+    async fn join(mut self) -> Outcome<Stats> {
+        while let Some(result) = self.workers.join_next().await {
+            result.context("join a load worker")??;
+        }
+        self.take_stats()
+    }
+}
+
+/// The results of a load during a period.
+#[derive(Clone, Debug, Default)]
+pub struct Stats {
+    /// The length of the period.
+    pub elapsed: Duration,
+    /// The requests that succeeded.
+    pub succeeded: Latencies,
+    /// The requests that were rejected under [`Pace::Overload`].
+    pub rejected: Latencies,
+    /// The number of requests that were skipped under [`Pace::Overload`].
+    pub skipped: u64,
+}
+
+impl Stats {
+    /// Returns the successful requests per second.
     pub fn per_second(&self) -> f64 {
-        self.requests as f64 / self.took.as_secs_f64().max(1e-9)
-    }
-
-    /// Combines the results of two loads.
-    #[must_use]
-    pub fn and(self, other: Done) -> Done {
-        Done {
-            requests: self.requests + other.requests,
-            took: self.took + other.took,
-            longest: self.longest.max(other.longest),
-        }
+        self.succeeded.count() as f64 / self.elapsed.as_secs_f64().max(1e-9)
     }
 }
 
-/// Runs a load on `connections` connections, spread over the nodes at `addresses`.
-pub async fn run(addresses: &[String], connections: usize, work: Work, keys: Keys) -> Outcome<Done> {
-    let started = Instant::now();
-    let next = Arc::new(AtomicU64::new(match &keys {
-        Keys::Each(range) => range.start,
-        Keys::Listed(_) | Keys::Random { .. } => 0,
-    }));
-    let mut tasks = JoinSet::new();
-    for number in 0..connections {
-        let address = addresses[number % addresses.len()].clone();
-        let (next, keys) = (Arc::clone(&next), keys.clone());
-        tasks.spawn(async move {
-            let mut connection = Raw::open(&address).await?;
-            let mut random = Random::new(number as u64);
-            let (mut requests, mut longest) = (0, Duration::ZERO);
-            loop {
-                let key = match &keys {
-                    Keys::Each(range) => {
-                        Some(next.fetch_add(1, Ordering::Relaxed)).filter(|at| *at < range.end)
-                    }
-                    Keys::Listed(list) => list.get(next.fetch_add(1, Ordering::Relaxed) as usize).copied(),
-                    Keys::Random { below, lasts } => {
-                        (started.elapsed() < *lasts).then(|| random.below(*below))
-                    }
-                };
-                let Some(key) = key else { return Ok::<_, Failure>((requests, longest)) };
-                let asked = Instant::now();
-                connection.carry_out(work, key).await?;
-                longest = longest.max(asked.elapsed());
-                requests += 1;
+impl AddAssign for Stats {
+    fn add_assign(&mut self, other: Stats) {
+        self.elapsed += other.elapsed;
+        self.succeeded.0 += other.succeeded.0;
+        self.rejected.0 += other.rejected.0;
+        self.skipped += other.skipped;
+    }
+}
+
+/// A histogram of latencies in microseconds, with three significant digits.
+#[derive(Clone, Debug)]
+pub struct Latencies(Histogram<u64>);
+
+impl Default for Latencies {
+    fn default() -> Latencies {
+        Latencies(Histogram::new(3).expect("three digits are supported"))
+    }
+}
+
+impl Latencies {
+    /// Returns the number of requests.
+    pub fn count(&self) -> u64 {
+        self.0.len()
+    }
+
+    /// Returns the number of requests that took at most `limit`.
+    pub fn count_within(&self, limit: Duration) -> u64 {
+        self.0.count_between(0, limit.as_micros() as u64)
+    }
+
+    /// Returns the latency that `percent` percent of the requests did not exceed, or zero if there were none.
+    pub fn percentile(&self, percent: f64) -> Duration {
+        Duration::from_micros(self.0.value_at_percentile(percent))
+    }
+
+    /// Returns the highest latency.
+    pub fn max(&self) -> Duration {
+        Duration::from_micros(self.0.max())
+    }
+
+    fn record(&mut self, latency: Duration) {
+        self.0.record(latency.as_micros() as u64).expect("the histogram grows as needed");
+    }
+}
+
+/// Returns the name of key `number`.
+pub fn key(number: u64) -> String {
+    format!("key-{number:010}")
+}
+
+/// Returns the value of key `number` in a round of writes. It consists of random hexadecimal digits.
+pub fn value(number: u64, round: u64) -> Bytes {
+    random_value(number, round, VALUE_BYTES, |value, word| {
+        write!(value, "{word:016x}").expect("writing to a Vec cannot fail");
+    })
+}
+
+/// Builds a value of `bytes` bytes from random words that depend only on the key and the round.
+fn random_value(number: u64, round: u64, bytes: usize, append: impl Fn(&mut Vec<u8>, u64)) -> Bytes {
+    let mut random = Random::new(number ^ (round << 48));
+    let mut value = Vec::with_capacity(bytes);
+    while value.len() < bytes {
+        append(&mut value, random.draw());
+    }
+    value.truncate(bytes);
+    value.into()
+}
+
+/// The state that a [`Load`] shares with its workers.
+#[derive(Debug)]
+struct Shared {
+    workload: Workload,
+    started: Instant,
+    /// The position in [`Keys::Each`] or [`Keys::Listed`].
+    keys_used: AtomicU64,
+    stop: AtomicBool,
+    stats: Mutex<Stats>,
+}
+
+/// The expected outcomes of a request.
+enum Reply {
+    Succeeded,
+    Rejected,
+}
+
+impl Shared {
+    /// Sends requests on one connection until the keys are exhausted or the load is stopped.
+    async fn work(self: Arc<Self>, id: u32, mut connection: Connection) -> Outcome<()> {
+        let Workload { connections, pace, .. } = self.workload;
+        let mut random = Random::new(id.into());
+        // The connections take turns, so that the requests are evenly spaced.
+        let spacing = match pace {
+            Pace::ClosedLoop => Duration::ZERO,
+            Pace::Steady { per_second } | Pace::Overload { per_second } => {
+                Duration::from_secs_f64(1.0 / per_second)
             }
-        });
-    }
-    let mut done = Done::default();
-    while let Some(ended) = tasks.join_next().await {
-        let (requests, longest) = ended.context("run a load's connection")??;
-        done = done.and(Done { requests, took: Duration::ZERO, longest });
-    }
-    Ok(Done { took: started.elapsed(), ..done })
-}
-
-/// A connection with its buffers.
-pub(super) struct Raw {
-    address: String,
-    stream: TcpStream,
-    request: Vec<u8>,
-    answer: Vec<u8>,
-    value: Vec<u8>,
-}
-
-impl Raw {
-    pub(super) async fn open(address: &str) -> Outcome<Raw> {
-        let stream = TcpStream::connect(address).await.context(format!("connect to {address}"))?;
-        let _ = stream.set_nodelay(true); // without it, requests are only slower
-        Ok(Raw {
-            address: address.to_string(),
-            stream,
-            request: Vec::new(),
-            answer: Vec::with_capacity(4 << 10),
-            value: Vec::with_capacity(VALUE_BYTES),
-        })
-    }
-
-    async fn carry_out(&mut self, work: Work, number: u64) -> Outcome<()> {
-        let (status, body) = self.ask(work, number).await?;
-        let said = &self.answer[body];
-        ensure(status == 200, || {
-            let said = String::from_utf8_lossy(said);
-            format!("{work:?} of {} at {} was answered {status} {said}", key(number), self.address)
-        })?;
-        ensure(!matches!(work, Work::GetStale { .. }) || *said == self.value[..], || {
-            let said = String::from_utf8_lossy(said);
-            format!("{work:?} of {} at {} returned a wrong value: {said}", key(number), self.address)
-        })
-    }
-
-    /// Sends a request, and returns the status of the answer and the position of its body in `answer`, whatever the status.
-    pub(super) async fn ask(&mut self, work: Work, number: u64) -> Outcome<(u16, std::ops::Range<usize>)> {
-        let key = key(number);
-        self.request.clear();
-        match work {
-            Work::Put { round } | Work::GetStale { round } => value(number, round, &mut self.value),
-            Work::PutEnding { .. } => value(number, 0, &mut self.value),
-            Work::PutIncompressible { round, bytes } => {
-                incompressible_value(number, round, bytes, &mut self.value)
-            }
-        }
-        let length = self.value.len();
-        let ttl = match work {
-            Work::PutEnding { ttl } => format!("?ttl={}ms", ttl.as_millis()),
-            _ => String::new(),
         };
-        let written = match work {
-            Work::Put { .. } | Work::PutIncompressible { .. } | Work::PutEnding { .. } => write!(
-                self.request,
-                "PUT /v1/kv/{key}{ttl} HTTP/1.1\r\nhost: h\r\ncontent-type: text/plain\r\ncontent-length: {length}\r\n\r\n"
+        let interval = spacing * connections as u32;
+        let mut due = self.started + spacing * id;
+        loop {
+            if !interval.is_zero() {
+                sleep_until(due).await;
+            }
+            let Some(key) = self.next_key(&mut random) else { return Ok(()) };
+            let since = if matches!(pace, Pace::Steady { .. }) { due } else { Instant::now() };
+            let reply = self.send(&mut connection, key).await?;
+            let now = Instant::now();
+            let mut stats = self.stats();
+            match reply {
+                Reply::Succeeded => stats.succeeded.record(now - since),
+                Reply::Rejected => stats.rejected.record(now - since),
+            }
+            due += interval;
+            while matches!(pace, Pace::Overload { .. }) && due < now {
+                due += interval;
+                stats.skipped += 1;
+            }
+        }
+    }
+
+    fn next_key(&self, random: &mut Random) -> Option<u64> {
+        if self.stop.load(Ordering::Relaxed) {
+            return None;
+        }
+        let position = || self.keys_used.fetch_add(1, Ordering::Relaxed) as usize;
+        match &self.workload.keys {
+            Keys::Each(range) => range.clone().nth(position()),
+            Keys::Listed(list) => list.get(position()).copied(),
+            Keys::Random { below, duration } => {
+                (self.started.elapsed() < *duration).then(|| random.below(*below))
+            }
+        }
+    }
+
+    /// Sends the operation for key `number`, and verifies the response.
+    async fn send(&self, connection: &mut Connection, number: u64) -> Outcome<Reply> {
+        let Workload { operation, pace, timeout, .. } = self.workload;
+        let (query, value) = match operation {
+            Operation::Put { round } => (String::new(), value(number, round)),
+            Operation::PutIncompressible { round, bytes } => (
+                String::new(),
+                random_value(number, round, bytes, |value, word| value.extend(word.to_le_bytes())),
             ),
-            Work::GetStale { .. } => {
-                write!(self.request, "GET /v1/kv/{key}?consistency=stale&raw HTTP/1.1\r\nhost: h\r\n\r\n")
-            }
+            Operation::PutWithTtl { ttl } => (format!("?ttl={}ms", ttl.as_millis()), value(number, 0)),
+            Operation::GetStale { round } => ("?consistency=stale&raw".to_owned(), value(number, round)),
         };
-        written.context("write a request")?;
-        if !matches!(work, Work::GetStale { .. }) {
-            self.request.extend_from_slice(&self.value);
+        let path = format!("/v1/kv/{}{query}", key(number));
+        let is_read = matches!(operation, Operation::GetStale { .. });
+
+        // `Connection` would reconnect silently.
+        ensure(connection.is_open(), || format!("{} closed a connection", connection.address()))?;
+        let response = if is_read {
+            connection.send(Ask::get(&path), timeout).await
+        } else {
+            let put = Ask { headers: &[("content-type", "text/plain")], ..Ask::put(&path, "") };
+            connection.send_with_body(put, value.clone(), timeout).await
+        };
+        let address = connection.address();
+        let response = response.context(format_args!("complete {operation:?} of {path} at {address}"))?;
+        if response.status == 503 && matches!(pace, Pace::Overload { .. }) {
+            return Ok(Reply::Rejected);
         }
-        let exchanged = tokio::time::timeout(PATIENCE, self.exchange()).await;
-        let what = format!("{work:?} of {key} at {}", self.address);
-        exchanged.context(format!("get an answer to {what}"))?.context(&what)
+        ensure(response.status == 200, || {
+            format!("{operation:?} of {path} at {address} failed: {} {}", response.status, response.text())
+        })?;
+        ensure(!is_read || response.body == value, || {
+            format!("{operation:?} of {path} at {address} returned a wrong value: {}", response.text())
+        })?;
+        Ok(Reply::Succeeded)
     }
 
-    /// Sends the prepared request, and returns the status of the answer and the position of its body in `answer`.
-    async fn exchange(&mut self) -> std::io::Result<(u16, std::ops::Range<usize>)> {
-        self.stream.write_all(&self.request).await?;
-        self.answer.clear();
-        let end = loop {
-            self.read_more().await?;
-            if let Some(at) = self.answer.windows(4).position(|bytes| bytes == b"\r\n\r\n") {
-                break at + 4;
-            }
-            if self.answer.len() > HEAD_BYTES_MAX {
-                return Err(std::io::Error::other("the head of the answer is too long"));
-            }
-        };
-        let head = String::from_utf8_lossy(&self.answer[..end]).into_owned();
-        let status = head.get(9..12).and_then(|status| status.parse().ok());
-        let length = head.lines().find_map(|line| {
-            let (name, value) = line.split_once(':')?;
-            name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse::<usize>().ok()).flatten()
-        });
-        let (Some(status), Some(length)) = (status, length) else {
-            return Err(std::io::Error::other(format!("the answer has no status or no length: {head}")));
-        };
-        while self.answer.len() < end + length {
-            self.read_more().await?;
-        }
-        Ok((status, end..end + length))
-    }
-
-    async fn read_more(&mut self) -> std::io::Result<()> {
-        match self.stream.read_buf(&mut self.answer).await? {
-            0 => Err(std::io::Error::other("the connection was closed")),
-            _ => Ok(()),
-        }
+    fn stats(&self) -> MutexGuard<'_, Stats> {
+        self.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use axum::http::StatusCode;
+
+    /// Starts a server that gives the same response to every request after `delay`, and returns its address.
+    async fn serve(status: StatusCode, body: Bytes, delay: Duration) -> [String; 1] {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let router = axum::Router::new().fallback(move |_: Bytes| async move {
+            tokio::time::sleep(delay).await;
+            (status, body)
+        });
+        tokio::spawn(async { axum::serve(listener, router).await });
+        [address]
+    }
+
+    /// Sends ten puts on one connection.
+    async fn put_ten(addresses: &[String], pace: Pace) -> Outcome<Stats> {
+        let workload = Workload { pace, ..Workload::new(1, Operation::Put { round: 0 }, Keys::Each(5..15)) };
+        Load::start(addresses, workload).await?.join().await
+    }
 
     #[test]
-    fn a_value_follows_from_its_key_and_round() {
-        let (mut one, mut other) = (Vec::new(), Vec::new());
-        value(7, 0, &mut one);
-        value(7, 0, &mut other);
-        assert_eq!((one.len(), &one), (VALUE_BYTES, &other));
-        value(7, 1, &mut other);
-        assert_ne!(one, other);
+    fn a_value_depends_on_its_key_and_round() {
+        assert_eq!(value(7, 0).len(), VALUE_BYTES);
+        assert_eq!(value(7, 0), value(7, 0));
+        assert_ne!(value(7, 0), value(7, 1));
+        assert_ne!(value(7, 0), value(8, 0));
+    }
+
+    #[test]
+    fn percentiles() {
+        let mut latencies = Latencies::default();
+        assert_eq!(latencies.percentile(99.0), Duration::ZERO);
+        (1..=200).for_each(|us| latencies.record(Duration::from_micros(us)));
+        assert_eq!(
+            [50.0, 99.0, 100.0].map(|percent| latencies.percentile(percent).as_micros()),
+            [100, 198, 200]
+        );
+        assert_eq!(latencies.count_within(Duration::from_micros(20)), 20);
+        assert_eq!(latencies.count_within(Duration::from_secs(5)), 200);
+    }
+
+    #[tokio::test]
+    async fn reads_verify_the_value() {
+        let server = serve(StatusCode::OK, value(3, 0), Duration::ZERO).await;
+        let get = Operation::GetStale { round: 0 };
+        assert_eq!(run(&server, 2, get, Keys::Each(3..4)).await.unwrap().succeeded.count(), 1);
+        let error = run(&server, 2, get, Keys::Each(3..5)).await.unwrap_err();
+        assert!(error.0.contains("wrong value"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn only_an_overload_tolerates_rejections_and_skips_requests() {
+        let server = serve(StatusCode::SERVICE_UNAVAILABLE, Bytes::new(), Duration::from_millis(5)).await;
+        let error = put_ten(&server, Pace::ClosedLoop).await.unwrap_err();
+        assert!(error.0.contains("failed: 503"), "{error}");
+        let stats = put_ten(&server, Pace::Overload { per_second: 1_000.0 }).await.unwrap();
+        assert_eq!((stats.succeeded.count(), stats.rejected.count()), (0, 10));
+        assert!(stats.skipped >= 39, "{}", stats.skipped);
+    }
+
+    #[tokio::test]
+    async fn a_steady_load_measures_from_when_a_request_was_due() {
+        let server = serve(StatusCode::OK, Bytes::new(), Duration::from_millis(10)).await;
+        let stats = put_ten(&server, Pace::Steady { per_second: 1_000.0 }).await.unwrap();
+        // The last request is due after 9 ms, and completes after 100 ms at the earliest.
+        assert!(stats.succeeded.max() >= Duration::from_millis(91), "{:?}", stats.succeeded.max());
+        assert_eq!((stats.succeeded.count(), stats.skipped), (10, 0));
     }
 }

@@ -5,7 +5,7 @@
 //! the machine affect both.
 
 use super::disk;
-use super::load::{self, Done, Keys, VALUE_BYTES, Work};
+use super::load::{self, Keys, Operation, Stats, VALUE_BYTES};
 use super::verdict::{Verdict, mib, miss, thousands};
 use crate::cluster::{Cluster, PATIENCE, compare_digests};
 use crate::failure::{Context, Failure, Outcome, ensure};
@@ -47,19 +47,21 @@ pub async fn million(keys: u64) -> Outcome<Verdict> {
 }
 
 async fn million_on(cluster: &mut Cluster, keys: u64) -> Outcome<Verdict> {
-    let addresses = addresses(cluster);
+    let addresses = cluster.addresses();
     let disk = DiskWatch::start(cluster);
-    let put = load::run(&addresses, CONNECTIONS, Work::Put { round: 0 }, Keys::Each(0..keys)).await?;
+    let put = load::run(&addresses, CONNECTIONS, Operation::Put { round: 0 }, Keys::Each(0..keys)).await?;
     println!("wrote {} keys of {VALUE_BYTES} bytes: {}", thousands(keys), rate(&put));
     let loaded = peak(cluster, "after the load")?;
-    let get = load::run(&addresses, CONNECTIONS, Work::GetStale { round: 0 }, Keys::Each(0..keys)).await?;
+    let get =
+        load::run(&addresses, CONNECTIONS, Operation::GetStale { round: 0 }, Keys::Each(0..keys)).await?;
     println!("read all of them, from the nodes in turn: {}", rate(&get));
     let scanned = peak(cluster, "after the scan")?;
     let disk_peak = disk.stop().await?;
     let kept = disk_bytes(cluster)?;
     println!("disk space per node: {} now, {} at most", mib(kept), mib(disk_peak));
     let back = restart(cluster, keys).await?;
-    let get = load::run(&addresses, CONNECTIONS, Work::GetStale { round: 0 }, Keys::Each(0..keys)).await?;
+    let get =
+        load::run(&addresses, CONNECTIONS, Operation::GetStale { round: 0 }, Keys::Each(0..keys)).await?;
     println!("read all of them again: {}", rate(&get));
     let restarted = peak(cluster, "after the restart and another scan")?;
     let resident = loaded.max(scanned).max(restarted);
@@ -91,15 +93,16 @@ pub async fn ten_million(keys: u64, burst: Duration) -> Outcome<Verdict> {
 }
 
 async fn ten_million_on(few: &Cluster, many: &mut Cluster, keys: u64, burst: Duration) -> Outcome<Verdict> {
-    let (few_addresses, addresses) = (addresses(few), addresses(many));
-    load::run(&few_addresses, CONNECTIONS, Work::Put { round: 0 }, Keys::Each(0..FEW_KEYS)).await?;
-    let (mut small, mut large) = (Done::default(), Done::default());
+    let (few_addresses, addresses) = (few.addresses(), many.addresses());
+    load::run(&few_addresses, CONNECTIONS, Operation::Put { round: 0 }, Keys::Each(0..FEW_KEYS)).await?;
+    let (mut small, mut large) = (Stats::default(), Stats::default());
     let (mut first, mut last) = (0, 0);
     for turn in 0..TURNS {
-        let overwrite = Keys::Random { below: FEW_KEYS, lasts: burst };
-        let among_few = load::run(&few_addresses, CONNECTIONS, Work::Put { round: 1 }, overwrite).await?;
+        let overwrite = Keys::Random { below: FEW_KEYS, duration: burst };
+        let among_few =
+            load::run(&few_addresses, CONNECTIONS, Operation::Put { round: 1 }, overwrite).await?;
         let new = Keys::Each(keys * turn / TURNS..keys * (turn + 1) / TURNS);
-        let among_many = load::run(&addresses, CONNECTIONS, Work::Put { round: 0 }, new).await?;
+        let among_many = load::run(&addresses, CONNECTIONS, Operation::Put { round: 0 }, new).await?;
         last = largest(many, Process::resident_bytes)?;
         if first == 0 && keys * (turn + 1) / TURNS >= FILLED_KEYS {
             first = last;
@@ -113,22 +116,23 @@ async fn ten_million_on(few: &Cluster, many: &mut Cluster, keys: u64, burst: Dur
             mib(last),
             mib(disk_bytes(many)?)
         );
-        (small, large) = (small.and(among_few), large.and(among_many));
+        small += among_few;
+        large += among_many;
     }
-    let (mut small_over, mut large_over) = (Done::default(), Done::default());
+    let (mut small_over, mut large_over) = (Stats::default(), Stats::default());
     for _ in 0..3 {
-        let overwrite = |below| Keys::Random { below, lasts: burst };
-        let put = Work::Put { round: 1 };
-        small_over = small_over.and(load::run(&few_addresses, CONNECTIONS, put, overwrite(FEW_KEYS)).await?);
+        let overwrite = |below| Keys::Random { below, duration: burst };
+        let put = Operation::Put { round: 1 };
+        small_over += load::run(&few_addresses, CONNECTIONS, put, overwrite(FEW_KEYS)).await?;
         // Keys keep the same value, so that later reads need not know which keys were overwritten.
-        let put = Work::Put { round: 0 };
-        large_over = large_over.and(load::run(&addresses, CONNECTIONS, put, overwrite(keys)).await?);
+        let put = Operation::Put { round: 0 };
+        large_over += load::run(&addresses, CONNECTIONS, put, overwrite(keys)).await?;
     }
     println!("random keys overwritten: {}; in the small load: {}", rate(&large_over), rate(&small_over));
     let loaded = peak(many, "after the load")?;
     let back = restart(many, keys).await?;
-    let sample = Keys::Random { below: keys, lasts: burst };
-    let get = load::run(&addresses, CONNECTIONS, Work::GetStale { round: 0 }, sample).await?;
+    let sample = Keys::Random { below: keys, duration: burst };
+    let get = load::run(&addresses, CONNECTIONS, Operation::GetStale { round: 0 }, sample).await?;
     println!("random keys read: {}", rate(&get));
     let resident = loaded.max(peak(many, "after the restart")?);
     ensure_resident(resident)?;
@@ -163,12 +167,8 @@ async fn start() -> Outcome<Cluster> {
     Cluster::start(NODES, &[]).await
 }
 
-fn addresses(cluster: &Cluster) -> Vec<String> {
-    (0..cluster.size()).map(|node| cluster.address(node).to_string()).collect()
-}
-
-fn rate(done: &Done) -> String {
-    format!("{:.0}/s for {:.1} s", done.per_second(), done.took.as_secs_f64())
+fn rate(done: &Stats) -> String {
+    format!("{:.0}/s for {:.1} s", done.per_second(), done.elapsed.as_secs_f64())
 }
 
 /// The largest value among the nodes.
@@ -245,8 +245,7 @@ async fn restart(cluster: &mut Cluster, keys: u64) -> Outcome<Back> {
 
 async fn first_answer(address: &str, key: u64, consistency: &str, started: Instant) -> Outcome<Duration> {
     let path = format!("/v1/kv/{}?consistency={consistency}&raw", load::key(key));
-    let mut wanted = Vec::new();
-    load::value(key, 0, &mut wanted);
+    let wanted = load::value(key, 0);
     loop {
         let answer = send(address, Ask::get(&path), Duration::from_secs(5)).await;
         let took = started.elapsed();

@@ -1,38 +1,33 @@
-//! `overload`: at twice the saturating load, a cluster must do about as much work, and refuse the excess quickly.
+//! `overload`: at twice the saturating load, a cluster must keep most of its throughput and reject the excess quickly.
 //!
-//! In both runs, all nodes share one processor, and the load generator uses another. First, a closed loop finds the peak.
-//! Then an open loop offers twice as much: each of many connections sends a put when it is due, and skips it if it is still
-//! waiting for the previous answer. Only puts that finish within a client's patience count.
+//! All nodes share one CPU, and the load generator uses another. A closed loop finds the peak throughput first. Then an
+//! open loop offers twice that rate. Only puts that complete within a client's deadline count as goodput.
 
 use super::disk;
-use super::load::{self, Keys, Raw, Work};
-use super::paced::Latencies;
+use super::load::{self, Keys, Load, Operation, Pace, Workload};
 use super::verdict::{Verdict, miss, thousands};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::random::Random;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::process::Command;
-use tokio::task::JoinSet;
 
 const NODES: usize = 3;
-/// Connections of the closed loops; the faster one counts.
-const CLOSED: [usize; 2] = [64, 512];
-/// Connections of the open loop.
-const OPEN: u64 = 10_000;
+/// The connection counts with which the peak throughput is measured. The best result counts.
+const CLOSED_LOOP_CONNECTIONS: [usize; 2] = [64, 512];
+const OPEN_LOOP_CONNECTIONS: usize = 10_000;
 const KEYS: u64 = 10_000;
-/// The factor by which the cluster is overloaded.
+/// The offered load as a multiple of the peak throughput.
 const FACTOR: f64 = 2.0;
-/// How long a client is willing to wait: the deadline of an operation in the other tests' loads.
-const WILLING: Duration = Duration::from_secs(5);
-/// Puts that finish within this time are also counted separately.
-const SOON: Duration = Duration::from_secs(1);
-/// The least share of the peak that must still be done.
+/// A client's deadline for an operation, as in the other acceptance tests.
+const DEADLINE: Duration = Duration::from_secs(5);
+/// Puts that complete within this time are also reported separately.
+const FAST: Duration = Duration::from_secs(1);
+/// The minimum goodput as a fraction of the peak throughput.
 const GOODPUT_MIN: f64 = 0.8;
-/// The limit for the p99 of the time until a refusal.
-const REFUSAL_MAX: Duration = Duration::from_millis(50);
-/// The time from the start of the open loop to the measurement.
-const SETTLING: Duration = Duration::from_secs(2);
+/// The maximum p99 latency of rejections.
+const REJECTION_P99_MAX: Duration = Duration::from_millis(50);
+/// How long the open loop runs before it is measured.
+const WARM_UP: Duration = Duration::from_secs(2);
 
 /// Options of the test.
 #[derive(Debug, Clone)]
@@ -56,55 +51,64 @@ async fn run_on(cluster: &mut Cluster, options: &Options) -> Outcome<Verdict> {
         pin(pid, 0).await?;
     }
     pin(std::process::id(), 1).await?;
-    let addresses: Vec<String> = (0..NODES).map(|node| cluster.address(node).to_string()).collect();
+    let addresses = cluster.addresses();
     let mut peak = 0.0_f64;
-    for connections in CLOSED {
-        let keys = Keys::Random { below: KEYS, lasts: options.span };
-        let done = load::run(&addresses, connections, Work::Put { round: 0 }, keys).await?;
-        println!("{connections} connections in a closed loop: {:.0} puts/s", done.per_second());
-        peak = peak.max(done.per_second());
+    for connections in CLOSED_LOOP_CONNECTIONS {
+        let keys = Keys::Random { below: KEYS, duration: options.span };
+        let stats = load::run(&addresses, connections, Operation::Put { round: 0 }, keys).await?;
+        println!("{connections} connections in a closed loop: {:.0} puts/s", stats.per_second());
+        peak = peak.max(stats.per_second());
     }
     let changes = leader_changes(cluster).await?;
 
     let offered = peak * FACTOR;
-    let seen = open_loop(&addresses, offered, options.span).await?;
-    let span = options.span.as_secs_f64();
-    let goodput = seen.done as f64 / span;
+    let pace = Pace::Overload { per_second: offered };
+    let mut load =
+        Load::start(&addresses, Workload { pace, ..Workload::overwrite(OPEN_LOOP_CONNECTIONS, KEYS) })
+            .await?;
+    tokio::time::sleep(WARM_UP).await;
+    let stats = load.measure(options.span).await?;
+    load.stop().await?;
+
+    let per_second = |count: u64| count as f64 / stats.elapsed.as_secs_f64();
+    let in_time = stats.succeeded.count_within(DEADLINE);
+    let goodput = per_second(in_time);
     let share = goodput / peak;
-    let refusals = Latencies::of(seen.refused_us);
-    let refusal = refusals.percentile(99.0);
+    let rejection_p99 = stats.rejected.percentile(99.0);
     println!(
-        "{offered:.0} puts/s offered on {} connections: {goodput:.0} done in time ({:.0} within {SOON:?}), {:.0} refused, \
-         {:.0} too late, {:.0} not sent, a second",
-        thousands(OPEN),
-        seen.soon as f64 / span,
-        refusals.count() as f64 / span,
-        seen.late as f64 / span,
-        seen.missed as f64 / span,
+        "{offered:.0} puts/s offered on {} connections; per second: {goodput:.0} completed in time ({:.0} within \
+         {FAST:?}), {:.0} rejected, {:.0} too late, {:.0} not sent",
+        thousands(OPEN_LOOP_CONNECTIONS as u64),
+        per_second(stats.succeeded.count_within(FAST)),
+        per_second(stats.rejected.count()),
+        per_second(stats.succeeded.count() - in_time),
+        per_second(stats.skipped),
     );
-    println!("refusals took {:?} (median) and {refusal:?} (p99)", refusals.percentile(50.0));
+    println!("rejections took {:?} (median) and {rejection_p99:?} (p99)", stats.rejected.percentile(50.0));
     let elections = leader_changes(cluster).await? - changes;
     let figures = format!(
-        "peak {peak:.0} puts/s; at twice the load {goodput:.0} puts/s done ({share:.2}), refusals within {} ms, \
+        "peak {peak:.0} puts/s; at twice the load {goodput:.0} puts/s done ({share:.2}), rejections within {} ms, \
          {elections} elections",
-        refusal.as_millis()
+        rejection_p99.as_millis()
     );
     ensure(elections == 0, || format!("the load caused elections: {figures}"))?;
     Ok(Verdict::of(
         figures,
         [
-            miss(share >= GOODPUT_MIN, || format!("less than {GOODPUT_MIN} of the peak was done")),
-            miss(refusal <= REFUSAL_MAX, || format!("refusals took longer than {REFUSAL_MAX:?}")),
+            miss(share >= GOODPUT_MIN, || format!("the goodput is below {GOODPUT_MIN} of the peak")),
+            miss(rejection_p99 <= REJECTION_P99_MAX, || {
+                format!("rejections took longer than {REJECTION_P99_MAX:?}")
+            }),
         ],
     ))
 }
 
-/// Pins all threads of a process to one processor.
-async fn pin(pid: u32, processor: u32) -> Outcome<()> {
-    let arguments = ["--all-tasks", "--cpu-list", "--pid", &processor.to_string(), &pid.to_string()];
+/// Pins all threads of a process to one CPU.
+async fn pin(pid: u32, cpu: u32) -> Outcome<()> {
+    let arguments = ["--all-tasks", "--cpu-list", "--pid", &cpu.to_string(), &pid.to_string()];
     let done = Command::new("taskset").args(arguments).output().await.context("run taskset (util-linux)")?;
     ensure(done.status.success(), || {
-        format!("taskset: {}: this test needs two processors", String::from_utf8_lossy(&done.stderr).trim())
+        format!("taskset: {}: this test needs two CPUs", String::from_utf8_lossy(&done.stderr).trim())
     })
 }
 
@@ -112,69 +116,7 @@ async fn leader_changes(cluster: &Cluster) -> Outcome<u64> {
     let mut changes = 0;
     for node in 0..NODES {
         let seen = cluster.look(node).await?;
-        changes += seen.ok_or_else(|| Failure(format!("node {node} does not answer")))?.leader_changes;
+        changes += seen.ok_or_else(|| Failure(format!("node {node} does not respond")))?.leader_changes;
     }
     Ok(changes)
-}
-
-/// The outcomes of the puts in an open loop.
-#[derive(Debug, Default)]
-struct Seen {
-    done: u64,
-    soon: u64,
-    late: u64,
-    missed: u64,
-    refused_us: Vec<u64>,
-}
-
-async fn open_loop(addresses: &[String], per_second: f64, span: Duration) -> Outcome<Seen> {
-    let interval = Duration::from_secs_f64(OPEN as f64 / per_second);
-    let mut connections = Vec::new();
-    for number in 0..OPEN {
-        connections.push(Raw::open(&addresses[number as usize % addresses.len()]).await?);
-    }
-    let begin = Instant::now() + SETTLING;
-    let end = begin + span;
-    let mut tasks = JoinSet::new();
-    for (number, mut connection) in (0..OPEN).zip(connections) {
-        let first = begin - SETTLING + interval.mul_f64(number as f64 / OPEN as f64);
-        tasks.spawn(async move {
-            let (mut seen, mut random, mut due) = (Seen::default(), Random::new(number), first);
-            while due < end {
-                tokio::time::sleep_until(due.into()).await;
-                let sent = Instant::now();
-                let (status, _) = connection.ask(Work::Put { round: 0 }, random.below(KEYS)).await?;
-                let took = sent.elapsed();
-                let counts = (begin..end).contains(&(sent + took));
-                match status {
-                    200 if took <= WILLING => {
-                        seen.done += u64::from(counts);
-                        seen.soon += u64::from(counts && took <= SOON);
-                    }
-                    200 => seen.late += u64::from(counts),
-                    503 if counts => {
-                        seen.refused_us.push(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
-                    }
-                    503 => {}
-                    other => return Err(Failure(format!("a put was answered {other}"))),
-                }
-                due += interval;
-                while due < Instant::now() {
-                    due += interval;
-                    seen.missed += u64::from(counts);
-                }
-            }
-            Ok(seen)
-        });
-    }
-    let mut all = Seen::default();
-    while let Some(ended) = tasks.join_next().await {
-        let seen = ended.context("run a client")??;
-        all.done += seen.done;
-        all.soon += seen.soon;
-        all.late += seen.late;
-        all.missed += seen.missed;
-        all.refused_us.extend(seen.refused_us);
-    }
-    Ok(all)
 }

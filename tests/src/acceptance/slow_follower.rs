@@ -4,9 +4,9 @@
 //! changes on the machine affect all alike: all nodes healthy, a follower dead, the same follower slow. The medians over
 //! all rounds are compared. There must be no election, because a slow disk is no reason for one (contract, issue 4).
 
-use super::closed_loop::{Load, Span};
 use super::disk;
-use super::verdict::{Verdict, mib, miss, thousands};
+use super::load::{Load, Stats, Workload};
+use super::verdict::{Verdict, median, mib, miss, thousands};
 use crate::cluster::{Cluster, Disks, PATIENCE, eventually};
 use crate::failure::{Outcome, ensure};
 use std::time::Duration;
@@ -23,6 +23,10 @@ pub struct Options {
 }
 
 const NODES: usize = 3;
+/// The number of keys that are overwritten.
+const KEYS: u64 = 10_000;
+/// The longest time that a write may take.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much longer a sync takes on the slow disk.
 const STALL: Duration = Duration::from_millis(150);
 /// In every second round, only one in this many syncs stalls: an occasional stall is a different problem from a slow disk.
@@ -33,11 +37,11 @@ const SHARE_LEAST: f64 = 0.8;
 const WARM_UP: Duration = Duration::from_secs(1);
 
 /// The results of a round.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 struct Round {
-    sound: Span,
-    dead: Span,
-    slow: Span,
+    sound: Stats,
+    dead: Stats,
+    slow: Stats,
 }
 
 /// Runs the test, and returns its measurements.
@@ -61,9 +65,9 @@ async fn measure_and_judge(cluster: &mut Cluster, options: &Options) -> Outcome<
     );
     let mut rounds = Vec::new();
     for number in 0..options.rounds {
-        let sound = span(cluster, &all, options, number).await?;
+        let sound = span(cluster, &all, options).await?;
         cluster.kill(victim)?;
-        let dead = span(cluster, &living, options, number).await?;
+        let dead = span(cluster, &living, options).await?;
         cluster.restart(victim)?;
         cluster.wait_until_ready(victim).await?;
         catch_up(cluster).await?;
@@ -71,19 +75,19 @@ async fn measure_and_judge(cluster: &mut Cluster, options: &Options) -> Outcome<
             true => cluster.disk(victim).stall(STALL)?,
             false => cluster.disk(victim).stall_sometimes(STALL, SOMETIMES)?,
         }
-        let slow = span(cluster, &all, options, number).await?;
+        let slow = span(cluster, &all, options).await?;
         let lag = lag(cluster, leader, victim).await?;
         cluster.disk(victim).heal()?;
         catch_up(cluster).await?;
         println!(
             "  {number}: healthy {:.0}/s (slowest {} ms), one dead {:.0}/s ({} ms), one slow {:.0}/s ({} ms), {} \
              entries behind; leader {}, victim {}",
-            sound.per_second,
-            sound.slowest.as_millis(),
-            dead.per_second,
-            dead.slowest.as_millis(),
-            slow.per_second,
-            slow.slowest.as_millis(),
+            sound.per_second(),
+            sound.succeeded.max().as_millis(),
+            dead.per_second(),
+            dead.succeeded.max().as_millis(),
+            slow.per_second(),
+            slow.succeeded.max().as_millis(),
             thousands(lag),
             mib(cluster.process(leader).resident_bytes()?),
             mib(cluster.process(victim).resident_bytes()?),
@@ -100,9 +104,9 @@ async fn measure_and_judge(cluster: &mut Cluster, options: &Options) -> Outcome<
 }
 
 fn judge(rounds: &[Round]) -> Verdict {
-    let sound = median(rounds, |round| round.sound.per_second);
-    let dead = median(rounds, |round| round.dead.per_second) / sound;
-    let slow = median(rounds, |round| round.slow.per_second) / sound;
+    let sound = median(rounds.iter().map(|round| round.sound.per_second()));
+    let dead = median(rounds.iter().map(|round| round.dead.per_second())) / sound;
+    let slow = median(rounds.iter().map(|round| round.slow.per_second())) / sound;
     let figures = format!(
         "{sound:.0} writes/s when healthy, {dead:.2} of it with one dead, {slow:.2} with one slow, 0 elections"
     );
@@ -114,11 +118,13 @@ fn judge(rounds: &[Round]) -> Verdict {
     Verdict::of(figures, misses)
 }
 
-async fn span(cluster: &Cluster, at: &[usize], options: &Options, seed: u32) -> Outcome<Span> {
+async fn span(cluster: &Cluster, at: &[usize], options: &Options) -> Outcome<Stats> {
     let addresses: Vec<String> = at.iter().map(|node| cluster.address(*node).to_string()).collect();
-    let mut load = Load::start(&addresses, options.clients, seed.into());
-    let measured = load.measure(WARM_UP, options.span).await?;
-    load.finish().await?;
+    let workload = Workload { timeout: WRITE_TIMEOUT, ..Workload::overwrite(options.clients, KEYS) };
+    let mut load = Load::start(&addresses, workload).await?;
+    tokio::time::sleep(WARM_UP).await;
+    let measured = load.measure(options.span).await?;
+    load.stop().await?;
     Ok(measured)
 }
 
@@ -138,10 +144,4 @@ async fn lag(cluster: &Cluster, leader: usize, victim: usize) -> Outcome<u64> {
     let applied = async |node| Ok(cluster.look(node).await?.map_or(0, |seen| seen.store.applied_index));
     let (behind, ahead) = (applied(victim).await?, applied(leader).await?);
     Ok(ahead.saturating_sub(behind))
-}
-
-fn median(rounds: &[Round], figure: impl Fn(&Round) -> f64) -> f64 {
-    let mut figures: Vec<f64> = rounds.iter().map(figure).collect();
-    figures.sort_by(f64::total_cmp);
-    figures[figures.len() / 2]
 }

@@ -5,8 +5,8 @@
 //! plateau if the average of the last third of the samples is at most slightly higher than that of the middle third. A
 //! margin is needed because files and memory grow and shrink with every flush and compaction.
 
-use super::closed_loop::Load;
 use super::disk;
+use super::load::{Load, Workload};
 use super::verdict::{mib, thousands};
 use crate::cluster::Cluster;
 use crate::failure::{Outcome, ensure};
@@ -25,6 +25,10 @@ pub struct Options {
 }
 
 const NODES: usize = 3;
+/// The number of keys that are overwritten.
+const KEYS: u64 = 10_000;
+/// The longest time that a write may take.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size of a log segment in bytes.
 const SEGMENT_BYTES: u64 = 16 << 20;
 /// The segment size for a run of a minute; about the smallest possible.
@@ -66,9 +70,10 @@ pub async fn run(options: &Options) -> Outcome<String> {
 }
 
 async fn soak(cluster: &mut Cluster, options: &Options) -> Outcome<String> {
-    let addresses: Vec<String> = (0..NODES).map(|node| cluster.address(node).to_string()).collect();
     println!("{NODES} nodes, {} clients in a closed loop, for {:?}", options.clients, options.duration);
-    let mut load = Load::start(&addresses, options.clients, 1);
+    let workload = Workload { timeout: WRITE_TIMEOUT, ..Workload::overwrite(options.clients, KEYS) };
+    let mut load = Load::start(&cluster.addresses(), workload).await?;
+    let mut written = 0;
     let started = Instant::now();
     let mut seconds = tokio::time::interval(Duration::from_secs(1));
     seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -76,16 +81,16 @@ async fn soak(cluster: &mut Cluster, options: &Options) -> Outcome<String> {
     let mut lines = 0;
     while started.elapsed() < options.duration {
         seconds.tick().await;
-        load.check()?;
+        written += load.take_stats()?.succeeded.count();
         let sample = sample(cluster)?;
         if started.elapsed() >= options.duration / LINES * lines {
             lines += 1;
-            show(started.elapsed(), load.answered(), &sample);
+            show(started.elapsed(), written, &sample);
         }
         samples.push(sample);
     }
-    let (written, took) = (load.answered(), started.elapsed());
-    load.finish().await?;
+    let took = started.elapsed();
+    load.stop().await?;
     let (index, digest) = cluster.wait_until_digests_agree().await?;
     println!("all nodes are at index {index} with digest {digest}");
     let segment_bytes = if options.small { SMALL_SEGMENT_BYTES } else { SEGMENT_BYTES };

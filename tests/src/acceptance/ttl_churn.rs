@@ -7,7 +7,7 @@
 
 use super::disk;
 use super::leases::gone;
-use super::load::{self, Keys, Work};
+use super::load::{self, Keys, Operation};
 use super::verdict::{Verdict, mib, miss, thousands};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Outcome, ensure};
@@ -50,11 +50,11 @@ pub async fn run(keys: u64) -> Outcome<Verdict> {
 }
 
 async fn run_on(cluster: &mut Cluster, keys: u64) -> Outcome<Verdict> {
-    let addresses: Vec<String> = (0..NODES).map(|node| cluster.address(node).to_string()).collect();
+    let addresses = cluster.addresses();
     let mut rounds = Vec::new();
     for round in 1..=ROUNDS {
-        let put =
-            load::run(&addresses, CONNECTIONS, Work::PutEnding { ttl: TTL }, Keys::Each(0..keys)).await?;
+        let put = load::run(&addresses, CONNECTIONS, Operation::PutWithTtl { ttl: TTL }, Keys::Each(0..keys))
+            .await?;
         gone(cluster).await?;
         write_out(cluster).await?;
         let resident = settled(cluster).await?;

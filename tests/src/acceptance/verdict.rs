@@ -60,6 +60,13 @@ pub fn conclude(name: &str, outcome: Outcome<impl Into<Verdict>>) -> ExitCode {
     }
 }
 
+/// Returns the median (the upper one for an even count), or the default value if there are no `values`.
+pub fn median<T: Copy + Default + PartialOrd>(values: impl IntoIterator<Item = T>) -> T {
+    let mut sorted: Vec<T> = values.into_iter().collect();
+    sorted.sort_by(|a, b| a.partial_cmp(b).expect("a measurement is not NaN"));
+    sorted.get(sorted.len() / 2).copied().unwrap_or_default()
+}
+
 /// A number with thousands separators: `5,213`.
 pub fn thousands(number: u64) -> String {
     let digits = number.to_string();

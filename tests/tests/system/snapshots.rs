@@ -1,6 +1,6 @@
 //! Snapshots between real processes: a node joins far behind while writes continue, over connections that break.
 
-use balsa_tests::acceptance::load::{self, Keys, Work};
+use balsa_tests::acceptance::load::{self, Keys, Operation};
 use balsa_tests::cluster::{Cluster, PATIENCE, eventually};
 use balsa_tests::failure::{Context, Outcome};
 use std::time::Duration;
@@ -30,7 +30,7 @@ async fn a_snapshot_over_a_link_that_breaks_is_resumed_while_writes_go_on() -> O
     // With one or two voters, the leader then keeps leading even if a busy machine stalls its disk for seconds.
     let mut cluster = Cluster::start(1, &[&SMALL[..], &["--election-stretch-max", "20"]].concat()).await?;
     let address = [cluster.address(0).to_string()];
-    load::run(&address, 64, Work::Put { round: 0 }, Keys::Each(0..KEYS)).await?;
+    load::run(&address, 64, Operation::Put { round: 0 }, Keys::Each(0..KEYS)).await?;
     let first = cluster.metric(0, "balsa_log_first_index").await?;
     assert!(first > 1, "the log was not released, so no snapshot is needed");
 
@@ -38,15 +38,15 @@ async fn a_snapshot_over_a_link_that_breaks_is_resumed_while_writes_go_on() -> O
     proxy.pause_bulk_at(Some(PAUSE_AT));
     let writing = {
         let address = address.clone();
-        let overwrite = Keys::Random { below: KEYS, lasts: Duration::from_secs(6) };
-        tokio::spawn(async move { load::run(&address, 4, Work::Put { round: 0 }, overwrite).await })
+        let overwrite = Keys::Random { below: KEYS, duration: Duration::from_secs(6) };
+        tokio::spawn(async move { load::run(&address, 4, Operation::Put { round: 0 }, overwrite).await })
     };
     eventually("the snapshot to reach the pause", PATIENCE, async || {
         Ok((proxy.bulk_bytes() >= PAUSE_AT).then_some(()))
     })
     .await?;
     // The transfer cannot end before these writes do, so they fail if a snapshot blocks writes.
-    load::run(&address, 4, Work::Put { round: 0 }, Keys::Each(0..100)).await?;
+    load::run(&address, 4, Operation::Put { round: 0 }, Keys::Each(0..100)).await?;
     assert_eq!(cluster.metric(joined, "balsa_snapshots_in_progress{direction=\"in\"}").await?, 1);
     proxy.pause_bulk_at(None);
     cluster.wait_until_ready(joined).await?;
@@ -74,6 +74,6 @@ async fn a_snapshot_over_a_link_that_breaks_is_resumed_while_writes_go_on() -> O
     .await?;
     cluster.wait_until_digests_agree().await?;
     let last = cluster.address(joined).to_string();
-    load::run(&[last], 32, Work::GetStale { round: 0 }, Keys::Each(0..KEYS)).await?;
+    load::run(&[last], 32, Operation::GetStale { round: 0 }, Keys::Each(0..KEYS)).await?;
     Ok(())
 }
