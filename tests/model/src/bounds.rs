@@ -3,7 +3,8 @@
 use crate::world::{Bounds, Scene};
 use balsa_raft::{Change, NodeId};
 
-fn nothing() -> Bounds {
+/// Returns the bounds that all others start from: three voters on slow disks, one election timeout and one heartbeat.
+pub fn base() -> Bounds {
     Bounds {
         name: "",
         about: "",
@@ -17,6 +18,7 @@ fn nothing() -> Bounds {
         changes: 0,
         transfers: 0,
         patience: 0,
+        disconnects: 0,
         reads: 0,
         change: Vec::new(),
         fast_disks: false,
@@ -32,7 +34,7 @@ pub fn small() -> Vec<Bounds> {
             about: "3 nodes, 1 election timeout, 1 entry",
             proposals: 1,
             heartbeats: 0,
-            ..nothing()
+            ..base()
         },
         Bounds {
             name: "one-crash",
@@ -40,7 +42,7 @@ pub fn small() -> Vec<Bounds> {
             proposals: 1,
             heartbeats: 0,
             crashes: 1,
-            ..nothing()
+            ..base()
         },
         // The outgoing voter leads, and its own disk is the one that does not have the change yet.
         Bounds {
@@ -53,14 +55,14 @@ pub fn small() -> Vec<Bounds> {
             changes: 1,
             crashes: 1,
             change: vec![Change::AddVoter(NodeId(2)), Change::Remove(NodeId(1))],
-            ..nothing()
+            ..base()
         },
         Bounds {
             name: "overwritten",
             about: "3 nodes; the first leads term 2 alone, with its first entry under way to its disk, while the others elect \
                     the second; 1 heartbeat",
             opening: vec![Scene::Elect(&[1, 2]), Scene::Elect(&[2, 3])],
-            ..nothing()
+            ..base()
         },
         Bounds {
             name: "read-behind",
@@ -74,7 +76,7 @@ pub fn small() -> Vec<Bounds> {
                 Scene::Elect(&[2, 3]),
                 Scene::Settle(&[2, 3]),
             ],
-            ..nothing()
+            ..base()
         },
         Bounds {
             name: "two-terms",
@@ -84,7 +86,7 @@ pub fn small() -> Vec<Bounds> {
             heartbeats: 0,
             crashes: 1,
             fast_disks: true,
-            ..nothing()
+            ..base()
         },
     ]
 }
@@ -101,7 +103,7 @@ pub fn large() -> Vec<Bounds> {
             proposals: 1,
             heartbeats: 0,
             fast_disks: true,
-            ..nothing()
+            ..base()
         },
         Bounds {
             name: "joint-undone",
@@ -111,7 +113,7 @@ pub fn large() -> Vec<Bounds> {
             changes: 1,
             change: vec![Change::Remove(NodeId(2))],
             fast_disks: true,
-            ..nothing()
+            ..base()
         },
         Bounds {
             name: "joint-once",
@@ -122,7 +124,7 @@ pub fn large() -> Vec<Bounds> {
             changes: 1,
             change: joint.clone(),
             fast_disks: true,
-            ..nothing()
+            ..base()
         },
         Bounds {
             name: "read-asked",
@@ -132,7 +134,7 @@ pub fn large() -> Vec<Bounds> {
             reads: 1,
             fast_disks: true,
             opening: vec![Scene::Elect(&[1, 2]), Scene::Settle(&[1, 2])],
-            ..nothing()
+            ..base()
         },
         Bounds {
             name: "read-joint",
@@ -144,7 +146,7 @@ pub fn large() -> Vec<Bounds> {
             change: joint.clone(),
             fast_disks: true,
             opening: vec![Scene::Elect(&[1, 2]), Scene::Settle(&[1, 2, 3])],
-            ..nothing()
+            ..base()
         },
         Bounds {
             name: "slow-disks",
@@ -156,7 +158,7 @@ pub fn large() -> Vec<Bounds> {
             crashes: 2,
             transfers: 1,
             patience: 2,
-            ..nothing()
+            ..base()
         },
         Bounds {
             name: "rivals",
@@ -167,7 +169,7 @@ pub fn large() -> Vec<Bounds> {
             proposals: 1,
             crashes: 1,
             fast_disks: true,
-            ..nothing()
+            ..base()
         },
         Bounds {
             name: "joint",
@@ -179,7 +181,7 @@ pub fn large() -> Vec<Bounds> {
             crashes: 1,
             change: joint,
             fast_disks: true,
-            ..nothing()
+            ..base()
         },
     ]
 }

@@ -16,5 +16,3 @@ pub mod world;
 pub mod bounds;
 
 pub mod search;
-
-pub mod checker;

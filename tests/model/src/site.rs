@@ -29,6 +29,8 @@ pub enum Input {
     /// The node has not heard from its leader for so long that it would vote for another, but its own timer has not run out
     /// yet.
     Patience,
+    /// The connection to the node with this ID breaks.
+    ConnectionLost(u64),
     /// It is time for a heartbeat.
     Heartbeat,
     /// A client proposes the next value.
@@ -165,6 +167,7 @@ impl Site {
                     }
                 }
             }
+            Input::ConnectionLost(peer) => self.raft.handle_connection_lost(NodeId(peer)),
             Input::Heartbeat => self.raft.tick(),
             // A refusal changes nothing, so the result does not matter here.
             Input::Propose => {

@@ -57,6 +57,8 @@ pub struct Bounds {
     pub transfers: u8,
     /// How many times a leader checks its quorum, or a node loses patience with its leader.
     pub patience: u8,
+    /// How many times a follower loses the connection to its leader.
+    pub disconnects: u8,
     /// The membership change.
     pub change: Vec<Change>,
     /// How many reads there are.
@@ -77,6 +79,7 @@ struct Budget {
     changes: u8,
     transfers: u8,
     patience: u8,
+    disconnects: u8,
     reads: u8,
 }
 
@@ -168,6 +171,7 @@ impl Model {
                 changes: self.bounds.changes,
                 transfers: self.bounds.transfers,
                 patience: self.bounds.patience,
+                disconnects: self.bounds.disconnects,
                 reads: self.bounds.reads,
             },
             question: None,
@@ -257,6 +261,9 @@ impl Model {
             may(leads && budget.patience > 0, Input::Timeout);
             let follows = !leads && facts.leader.is_some() && facts.role == Role::Follower;
             may(follows && budget.patience > 0, Input::Patience);
+            if let Some(leader) = facts.leader {
+                may(follows && budget.disconnects > 0, Input::ConnectionLost(leader.0));
+            }
             may(leads && budget.proposals > 0, Input::Propose);
             let committed = self.tables.truths[world.truth as usize].committed.len() as u64;
             may(leads && budget.reads > 0, Input::Read(committed));
@@ -285,6 +292,7 @@ impl Model {
             Input::Transfer(_) => next.budget.transfers -= 1,
             Input::Crash => next.budget.crashes -= 1,
             Input::Patience => next.budget.patience -= 1,
+            Input::ConnectionLost(_) => next.budget.disconnects -= 1,
             Input::Read(_) => next.budget.reads -= 1,
             Input::Ask => {
                 next.budget.reads -= 1;

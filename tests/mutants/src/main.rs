@@ -35,12 +35,7 @@ struct Package {
 }
 
 const PACKAGES: &[Package] = &[
-    Package {
-        name: "balsa-raft",
-        folder: "node/raft",
-        files: &["node/raft/src/**/*.rs"],
-        left_out: &["every_order"],
-    },
+    Package { name: "balsa-raft", folder: "node/raft", files: &["node/raft/src/**/*.rs"], left_out: &[] },
     Package { name: "balsa-log", folder: "node/log", files: &["node/log/src/*.rs"], left_out: &[] },
     Package {
         name: "balsa-store",

@@ -1,6 +1,5 @@
 //! Integration tests of the consensus core. Most of them run whole clusters in one thread, with [`harness`].
 
-mod every_order;
 mod following;
 mod harness;
 mod hasten;
