@@ -1,5 +1,6 @@
 //! The cost of the disk alone: fdatasync after small writes to a file whose length does not change, like the log's segments.
 
+use super::verdict::median;
 use crate::failure::{Context, Outcome};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -43,19 +44,13 @@ impl Probe {
             self.took.push(started.elapsed());
             self.at = (self.at + APPEND_BYTES) % FILE_BYTES;
         }
-        Ok(median(&self.took[first..]))
+        Ok(median(self.took[first..].iter().copied()))
     }
 
     /// The median of all measurements.
     pub fn median(&self) -> Duration {
-        median(&self.took)
+        median(self.took.iter().copied())
     }
-}
-
-fn median(took: &[Duration]) -> Duration {
-    let mut sorted = took.to_vec();
-    sorted.sort_unstable();
-    sorted.get(sorted.len() / 2).copied().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! repeatedly deleted by force. No acknowledged write may be lost, the median gap must stay within the limit, and two
 //! processes must never write to the same directory.
 
+use super::verdict::median;
 use crate::cluster::eventually;
 use crate::failure::{Failure, Outcome, ensure};
 use crate::k8s::{Load, LoadReport, Namespace, Pod, Release, Steady, process};
@@ -50,9 +51,9 @@ async fn strike_and_judge(namespace: &Namespace, options: &Options) -> Outcome<S
         killed.operation_longest_ms
     );
     killed.ensure_unharmed()?;
-    let median = median(&gaps);
-    ensure(gaps.is_empty() || median <= GAP_MEDIAN_MAX_MS, || {
-        format!("the median gap after kill -9 is {median} ms, more than {GAP_MEDIAN_MAX_MS} ms")
+    let gap_median = median(gaps.iter().copied());
+    ensure(gaps.is_empty() || gap_median <= GAP_MEDIAN_MAX_MS, || {
+        format!("the median gap after kill -9 is {gap_median} ms, more than {GAP_MEDIAN_MAX_MS} ms")
     })?;
 
     let load = Load::start(namespace, "load-delete", &Steady::default()).await?;
@@ -72,12 +73,12 @@ async fn strike_and_judge(namespace: &Namespace, options: &Options) -> Outcome<S
     let index = release.wait_until_digests_agree(HEAL_LIMIT).await?;
     println!("all members are at index {index} with the same digest");
     Ok(format!(
-        "{} kills, gap median {median} ms, longest {} ms; {} Pods deleted by force, gap median {} ms, longest {} ms; \
+        "{} kills, gap median {gap_median} ms, longest {} ms; {} Pods deleted by force, gap median {} ms, longest {} ms; \
          {} writes, 0 lost, 0 twice, 0 errors, no folder with two writers",
         gaps.len(),
         gaps.iter().max().unwrap_or(&0),
         delete_gaps.len(),
-        self::median(&delete_gaps),
+        median(delete_gaps.iter().copied()),
         delete_gaps.iter().max().unwrap_or(&0),
         killed.writes.ok + deleted.writes.ok,
     ))
@@ -148,10 +149,4 @@ async fn wait_until_elected(release: &Release<'_>, old: &Pod, term: u64, at: Sys
 fn gaps(report: &LoadReport, strikes: &[SystemTime]) -> Vec<u64> {
     let ends = strikes.iter().skip(1).copied().chain([SystemTime::now()]);
     strikes.iter().zip(ends).map(|(from, to)| report.pause_between(*from, to)).collect()
-}
-
-fn median(gaps: &[u64]) -> u64 {
-    let mut sorted = gaps.to_vec();
-    sorted.sort_unstable();
-    sorted.get(sorted.len() / 2).copied().unwrap_or(0)
 }

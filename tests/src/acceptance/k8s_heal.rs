@@ -81,12 +81,6 @@ async fn under_load(
     Ok(report)
 }
 
-/// What must hold no matter how long the cluster was unavailable.
-fn ensure_nothing_lost(report: &LoadReport) -> Outcome<()> {
-    let violations: Vec<&String> = report.lost.iter().chain(&report.twice).chain(&report.untrue).collect();
-    ensure(violations.is_empty(), || format!("{} violations; the first: {}", violations.len(), violations[0]))
-}
-
 async fn cluster_id(release: &Release<'_>) -> Outcome<String> {
     let seen = release.wait_for_leader(PATIENCE).await?;
     seen.cluster.ok_or_else(|| Failure("the leader does not report its cluster".into()))
@@ -118,7 +112,7 @@ async fn all_pods(release: &Release<'_>) -> Outcome<()> {
         namespace.kubectl(&delete).await?;
         release.wait_until_whole(MEMBERS, PATIENCE).await.map(|_| ())
     });
-    ensure_nothing_lost(&report.await?)?;
+    report.await?.ensure_consistent()?;
     ensure(cluster_id(release).await? == before, || "another cluster replaced the first".into())
 }
 
@@ -168,7 +162,7 @@ async fn cut(release: &Release<'_>, node: &str) -> Outcome<()> {
         lab.script(&["heal", node]).await?;
         release.wait_until_whole(MEMBERS, PATIENCE).await.map(|_| ())
     });
-    ensure_nothing_lost(&report.await?)
+    report.await?.ensure_consistent()
 }
 
 /// Scales down to one member, and deletes its volume.

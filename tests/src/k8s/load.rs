@@ -1,4 +1,4 @@
-//! A steady load from a Pod in the cluster, like that of an application: `balsa load`, from the image.
+//! A Pod that runs `balsa load` inside the Kubernetes cluster, and a parser for its JSON report.
 
 use super::{Attached, NAME, Namespace};
 use crate::cluster::eventually;
@@ -74,12 +74,17 @@ pub struct Pause {
 }
 
 impl LoadReport {
-    /// Fails if a write was lost or applied twice, or an operation failed within its deadline.
-    pub fn ensure_unharmed(&self) -> Outcome<()> {
+    /// Fails if a write was lost or applied twice, or a response was false. This must hold through any outage.
+    pub fn ensure_consistent(&self) -> Outcome<()> {
         let violations: Vec<&String> = self.lost.iter().chain(&self.twice).chain(&self.untrue).collect();
         ensure(violations.is_empty(), || {
             format!("{} violations; the first: {}", violations.len(), violations[0])
-        })?;
+        })
+    }
+
+    /// Fails if the report is not [consistent](Self::ensure_consistent), or an operation failed within its deadline.
+    pub fn ensure_unharmed(&self) -> Outcome<()> {
+        self.ensure_consistent()?;
         let errors = |counts: &Counts| counts.not_applied + counts.applied + counts.unknown;
         let failed = errors(&self.writes) + errors(&self.reads);
         ensure(failed == 0, || format!("{failed} operations failed; the first: {:?}", self.first_errors))

@@ -7,6 +7,7 @@ use super::Release;
 use crate::failure::{Context, Failure, Outcome, ensure};
 use crate::http::{Ask, send};
 use crate::ports;
+use balsa_wire::percent::encode_segment;
 use serde_json::Value;
 use std::path::Path;
 use std::process::Stdio;
@@ -66,7 +67,7 @@ impl Prometheus {
 
     /// The current value of an expression, one for each series.
     pub async fn query(&self, expression: &str) -> Outcome<Vec<Value>> {
-        let found = self.api(&format!("/api/v1/query?query={}", encode(expression))).await?;
+        let found = self.api(&format!("/api/v1/query?query={}", encode_segment(expression))).await?;
         Ok(found["data"]["result"].as_array().cloned().unwrap_or_default())
     }
 
@@ -92,12 +93,6 @@ impl Prometheus {
         ensure(answer.is_success(), || format!("Prometheus answered {path} with {}", answer.text()))?;
         answer.json()
     }
-}
-
-/// Percent-encodes the value of a query parameter.
-fn encode(text: &str) -> String {
-    let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-._~".contains(byte);
-    text.bytes().map(|b| if plain(&b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
 }
 
 /// Returns the documented configuration, with this test's namespace, proxy address, rules and interval.
