@@ -4,6 +4,8 @@
 //! operations overlap. Equal options give equal histories.
 
 use crate::history::{Condition, History, Kind, Operation, Outcome, Step, Text, Txn};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::collections::BTreeMap;
 
 /// The kind of history to generate.
@@ -27,21 +29,11 @@ pub struct Options {
     pub txns_per_mille: u64,
 }
 
-/// SplitMix64 (Steele, Lea and Flood, 2014).
-#[derive(Clone, Copy, Debug)]
-struct Random(u64);
+struct Random(SplitMix64);
 
 impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
     fn below(&mut self, limit: u64) -> u64 {
-        self.next() % limit.max(1)
+        self.0.next_u64() % limit.max(1)
     }
 }
 
@@ -58,8 +50,13 @@ struct Run {
 
 /// Generates a history.
 pub fn generate(options: Options) -> History {
-    let mut run =
-        Run { random: Random(options.seed), options, store: BTreeMap::new(), revision: 0, written: 0 };
+    let mut run = Run {
+        random: Random(SplitMix64::seed_from_u64(options.seed)),
+        options,
+        store: BTreeMap::new(),
+        revision: 0,
+        written: 0,
+    };
     // The time at which each client is free again.
     let mut clients: Vec<(u64, u64)> = (0..options.clients.max(1) as u64).map(|client| (client, 0)).collect();
     let mut operations = Vec::with_capacity(options.operations);

@@ -8,6 +8,8 @@ use super::cpu;
 use super::requests::{Kind, Op, Prepared, headers, prepare};
 use super::{Failure, Load, Plan, Target};
 use hdrhistogram::Histogram;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -212,22 +214,19 @@ impl Tally {
     }
 }
 
-/// Chooses keys, each as often as another (xorshift64, Marsaglia 2003).
+/// A source of uniformly random key numbers.
 struct Keys {
-    state: u64,
+    random: SplitMix64,
     count: usize,
 }
 
 impl Keys {
     fn new(seed: u64, count: usize) -> Keys {
-        Keys { state: (seed + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15), count }
+        Keys { random: SplitMix64::seed_from_u64(seed), count }
     }
 
     fn next(&mut self) -> usize {
-        self.state ^= self.state << 13;
-        self.state ^= self.state >> 7;
-        self.state ^= self.state << 17;
-        (self.state % self.count as u64) as usize
+        (self.random.next_u64() % self.count as u64) as usize
     }
 }
 

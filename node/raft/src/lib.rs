@@ -81,8 +81,6 @@ pub mod status;
 
 pub mod error;
 
-mod random;
-
 // The second evening: held messages, and pace.
 mod persist;
 

@@ -13,11 +13,12 @@ use crate::membership::Membership;
 use crate::message::{Body, Message};
 use crate::pace::Pace;
 use crate::persist::{After, Completed, Pipeline, fold};
-use crate::random::SplitMix;
 use crate::ready::{Persist, PersistToken, ReadConfirmed, ReadId, Ready, Resignation, SnapshotMeta};
 use crate::role::RoleState;
 use crate::status::{PeerStatus, Role, Status};
 use crate::types::{Entry, EntryKind, HardState, Index, NodeId, Term};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -95,7 +96,7 @@ pub struct Raft {
     pub(crate) elapsed: u32,
     /// The number of ticks after which the election timer expires.
     pub(crate) timeout: u32,
-    random: SplitMix,
+    random: SplitMix64,
     /// The term and context of the last heartbeat that was answered.
     pub(crate) answered: (Term, u64),
     /// Peers to which this node's connection is broken.
@@ -158,7 +159,7 @@ impl Raft {
             heard: None,
             elapsed: 0,
             timeout: 0,
-            random: SplitMix(seed),
+            random: SplitMix64::seed_from_u64(seed),
             answered: (Term(0), 0),
             disconnected: BTreeSet::new(),
             reads_confirmed: Vec::new(),
@@ -488,7 +489,9 @@ impl Raft {
     pub(crate) fn reset_election_timer(&mut self) {
         self.elapsed = 0;
         let least = self.pace.timeout();
-        self.timeout = least + self.random.below(least);
+        // Scales 64 random bits to `0..least`. The golden scripts depend on this exact mapping.
+        let jitter = (u128::from(self.random.next_u64()) * u128::from(least)) >> 64;
+        self.timeout = least + jitter as u32;
     }
 
     /// Whether a write to the log has been in flight for an election timeout (hazard 13). Such a node does not campaign.

@@ -190,6 +190,8 @@ pub(crate) mod hex_id {
 mod tests {
     use super::*;
     use balsa_log::SimDisk;
+    use rand_xoshiro::SplitMix64;
+    use rand_xoshiro::rand_core::{Rng, SeedableRng};
     use std::sync::Arc;
 
     fn sample() -> Identity {
@@ -216,11 +218,8 @@ mod tests {
         let (disk, folder) = folder();
         assert_eq!(load(&folder).unwrap(), None);
         save(&folder, &sample()).unwrap();
-        let mut random = 0u64;
-        disk.power_loss(&mut || {
-            random = random.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-            random >> 7
-        });
+        let mut random = SplitMix64::seed_from_u64(0);
+        disk.power_loss(&mut || random.next_u64());
         assert_eq!(load(&folder).unwrap(), Some(sample()));
     }
 

@@ -335,7 +335,7 @@ fn without_time(text: &str) -> String {
                 _ => 'o',
             });
             rest = &rest[name.len() + digits..];
-        } else if let Some(after) = rest.strip_prefix("SplitMix(") {
+        } else if let Some(after) = rest.strip_prefix("SplitMix64 { x: ") {
             rest = &after[number(after).1..];
         } else if let Some(name) = TIMES.iter().find(|name| rest.starts_with(**name)) {
             rest = &rest[name.len()..];
@@ -355,9 +355,8 @@ mod tests {
 
     #[test]
     fn only_time_and_chance_are_left_out() {
-        let text =
-            "Raft { now: 12, elapsed: 3, random: SplitMix(77), issued: PersistToken(9), x: PersistToken(7) }";
-        assert_eq!(without_time(text), "Raft {,f, random: ), issued: T0), x: T2) }");
+        let text = "Raft { now: 12, elapsed: 3, random: SplitMix64 { x: 77 }, issued: PersistToken(9), x: PersistToken(7) }";
+        assert_eq!(without_time(text), "Raft {,f, random:  }, issued: T0), x: T2) }");
         let moments = "Raft { now: 99, moved_at: 99, since: 98, heard_at: Some(35) }";
         assert_eq!(without_time(moments), "Raft {,n,r,o) }");
         let membership = Membership::of_voters([1, 2, 3].map(NodeId));

@@ -1,47 +1,47 @@
-//! The only source of random numbers in tests: a seeded generator (SplitMix64).
+//! Seeded random choices for the simulator, the fuzzer and the acceptance tests.
+//!
+//! Recorded seeds reproduce failures, so the output of every method must stay the same.
 
-/// A generator. Equal seeds give equal numbers.
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
+
+/// A deterministic random number generator.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Random {
-    state: u64,
-}
+pub struct Random(SplitMix64);
 
 impl Random {
     /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Random {
-        Random { state: seed ^ 0x6a09_e667_f3bc_c909 }
+        // The constant separates this sequence from that of a Raft node with the same seed.
+        Random(SplitMix64::seed_from_u64(seed ^ 0x6a09_e667_f3bc_c909))
     }
 
-    /// The next number.
+    /// Returns 64 random bits.
     pub fn draw(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.state;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.next_u64()
     }
 
-    /// A number below `bound` (which is not 0).
+    /// Returns a number in `0..bound`. Panics if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.draw() % bound
     }
 
-    /// A number in `[low, high)`.
+    /// Returns a number in `low..high`, or `low` if both are equal.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below((high - low).max(1))
     }
 
-    /// True `per_mille` times in a thousand.
+    /// Returns true with a probability of `per_mille` in 1,000.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
 
-    /// One of these values.
-    pub fn pick<'a, V>(&mut self, of: &'a [V]) -> &'a V {
-        &of[self.below(of.len() as u64) as usize]
+    /// Returns a random element of `values`, which must not be empty.
+    pub fn pick<'a, V>(&mut self, values: &'a [V]) -> &'a V {
+        &values[self.below(values.len() as u64) as usize]
     }
 
-    /// A separate generator, so that what one consumer draws does not affect another.
+    /// Returns an independent generator, so that the draws of one consumer do not affect another.
     pub fn fork(&mut self) -> Random {
         Random::new(self.draw())
     }

@@ -11,13 +11,13 @@
 //!
 //! What it does not model: a torn block that cannot be read at all. No log opens with such a block, because a read error may
 //! pass, and what is there may have been acknowledged. Nor does it model misdirected writes, and the loss of synced data
-//! (use [`SimDisk::edit`] for that). There is no clock, and no randomness except [`SplitMix`], which callers seed.
+//! (use [`SimDisk::edit`] for that). There is no clock, and callers supply all randomness.
 
 mod faults;
 mod image;
 mod names;
 
-pub use faults::{Counters, Fault, Op, OpKind, SplitMix};
+pub use faults::{Counters, Fault, Op, OpKind};
 
 use super::{Disk, DiskFile, SharedDisk};
 use faults::Faults;

@@ -4,8 +4,10 @@
 use crate::support::{
     IDENTITY, Model, SEGMENT_BYTES, Step, config, folder, open, path, prepare, run, script, tell,
 };
-use balsa_log::files::sim::{Fault, OpKind, SplitMix};
+use balsa_log::files::sim::{Fault, OpKind};
 use balsa_log::{Log, LogConfig, LogError, LogStart, LogWrite, SimDisk};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::io::ErrorKind;
 
 /// Restarts after a fault and checks the contents.
@@ -14,7 +16,7 @@ fn restart(disk: &SimDisk, mut model: Model, created: bool, seed: Option<u64>, c
     match seed {
         None => disk.crash(),
         Some(seed) => {
-            let mut random = SplitMix::new(seed);
+            let mut random = SplitMix64::seed_from_u64(seed);
             disk.power_loss(&mut || random.next_u64());
         }
     }
@@ -155,7 +157,7 @@ fn a_full_disk_refuses_entries_and_nothing_else() {
         if round % 2 == 1 {
             // The node can start on the full disk.
             drop(log);
-            let mut random = SplitMix::new(round);
+            let mut random = SplitMix64::seed_from_u64(round);
             disk.power_loss(&mut || random.next_u64());
             let (reopened, recovered) = open(&disk).unwrap();
             model.recovered(&recovered, "on a full disk");

@@ -3,10 +3,11 @@
 
 use crate::support::{IDENTITY, View, folder, path};
 use balsa_log::files::BLOCK_BYTES;
-use balsa_log::files::sim::SplitMix;
 use balsa_log::{Log, LogConfig, LogStart, LogWrite, Recovered, SimDisk};
 use balsa_raft::{Entry, EntryKind, HardState, Index, NodeId, Term};
 use bytes::Bytes;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::fmt::Write;
 
 const FIRST_SEGMENT: &str = "0000000000000001.log";
@@ -176,7 +177,7 @@ fn a_log_of_the_first_release_is_continued() {
             };
             let appended = go_on().ok();
             for seed in 0..20 {
-                let (disk, mut random) = (base.fork(), SplitMix::new(seed));
+                let (disk, mut random) = (base.fork(), SplitMix64::seed_from_u64(seed));
                 disk.power_loss(&mut || random.next_u64());
                 let context = format!(
                     "after {written} batches (and a torn one: {torn}), power lost at call {nth}, seed {seed}"

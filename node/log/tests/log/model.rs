@@ -3,11 +3,12 @@
 use crate::support::{
     IDENTITY, Model, SEGMENT_BYTES, Step, View, config, folder, open, prepare, run, script,
 };
-use balsa_log::files::sim::SplitMix;
 use balsa_log::{Log, LogConfig, LogWrite, OpenError, SimDisk};
 use balsa_raft::{Entry, EntryKind, Index, Term};
 use bytes::Bytes;
 use proptest::prelude::*;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 #[derive(Clone, Copy, Debug)]
 enum Action {
@@ -58,7 +59,7 @@ proptest! {
                 }
                 Action::Restart => disk.crash(),
                 Action::PowerLoss(seed) => {
-                    let mut random = SplitMix::new(seed);
+                    let mut random = SplitMix64::seed_from_u64(seed);
                     disk.power_loss(&mut || random.next_u64());
                 }
             }
@@ -69,7 +70,7 @@ proptest! {
         }
         log.mark().unwrap();
         model.acknowledge_all();
-        let mut random = SplitMix::new(1);
+        let mut random = SplitMix64::seed_from_u64(1);
         disk.power_loss(&mut || random.next_u64());
         let (_, recovered) = open(&disk).unwrap();
         prop_assert_eq!(recovered.torn_tail_bytes, 0);

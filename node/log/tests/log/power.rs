@@ -5,8 +5,9 @@ use crate::support::{
     IDENTITY, Model, Step, View, config, folder, open, path, run, script, tell, thoroughness,
 };
 use balsa_log::files::BLOCK_BYTES;
-use balsa_log::files::sim::SplitMix;
 use balsa_log::{Log, LogConfig, SimDisk};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 /// Runs the script until the `nth` call and all later ones fail, when the process dies. `None`: there were fewer calls.
 fn run_until(nth: u64) -> Option<(SimDisk, Model, bool)> {
@@ -46,7 +47,7 @@ fn power_loss_at_every_call() {
         calls += 1;
         for seed in 0..seeds {
             let disk = base.fork();
-            let mut random = SplitMix::new(seed * 7919 + calls);
+            let mut random = SplitMix64::seed_from_u64(seed * 7919 + calls);
             match seed {
                 0 => disk.power_loss(&mut || 0),
                 1 => disk.power_loss(&mut || u64::MAX),
@@ -80,7 +81,7 @@ fn power_loss_at_every_call_of_a_recovery() {
         if !created {
             continue;
         }
-        let mut random = SplitMix::new(calls);
+        let mut random = SplitMix64::seed_from_u64(calls);
         base.power_loss(&mut || random.next_u64());
         for nth in 1.. {
             let disk = base.fork();
@@ -137,7 +138,7 @@ fn the_process_dies_at_every_call_after_segments_became_longer_or_shorter() {
             let (disk, mut model, context) = (base.fork(), model.clone(), format!("{context}, call {nth}"));
             disk.halt_at(nth);
             let ended = go_on(&disk, after, &mut model, &context);
-            let mut random = SplitMix::new(nth);
+            let mut random = SplitMix64::seed_from_u64(nth);
             disk.power_loss(&mut || random.next_u64());
             disk.clear_faults();
             for _ in 0..2 {

@@ -1,7 +1,9 @@
 //! The simulated disk behaves as documented.
 
-use balsa_log::files::sim::{Fault, OpKind, SplitMix};
+use balsa_log::files::sim::{Fault, OpKind};
 use balsa_log::{Disk, SimDisk};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -38,7 +40,7 @@ fn power_loss_is_deterministic_and_forks_are_apart() {
     file.write_all_at(&[7; 64 << 10], 0).unwrap();
     let lose = |seed| {
         let disk = base.fork();
-        let mut random = SplitMix::new(seed);
+        let mut random = SplitMix64::seed_from_u64(seed);
         disk.power_loss(&mut || random.next_u64());
         disk.contents(&at("a")).unwrap()
     };

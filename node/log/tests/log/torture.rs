@@ -5,8 +5,10 @@ use crate::support::{
     IDENTITY, Model, SEGMENT_BYTES, Step, View, config, folder, open, path, run, script, tell, thoroughness,
 };
 use balsa_log::files::BLOCK_BYTES;
-use balsa_log::files::sim::{Fault, OpKind, SplitMix};
+use balsa_log::files::sim::{Fault, OpKind};
 use balsa_log::{Log, LogConfig, LogIdentity, LogStart, OpenError, SimDisk};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::path::{Path, PathBuf};
 
 /// A log after the script, stopped cleanly: a marker is the last thing in it.
@@ -420,12 +422,12 @@ fn recycled_segments_do_not_bring_back_the_past() {
     let disk = SimDisk::new();
     let (mut model, log, _) = run(&disk, &script());
     let mut log = log.unwrap();
-    let mut random = SplitMix::new(9);
+    let mut random = SplitMix64::seed_from_u64(9);
     for round in 0..200 {
         for step in [Step::Append(2, 200), Step::Release(2), Step::Prepare, Step::Append(1, 100)] {
             model.step(&mut log, step).unwrap();
         }
-        if random.below(2) == 0 {
+        if random.next_u64().is_multiple_of(2) {
             drop(log);
             disk.power_loss(&mut || random.next_u64());
             let (reopened, recovered) = open(&disk).unwrap();

@@ -6,22 +6,15 @@
 use crate::harness::oracle::Oracle;
 use crate::harness::{Cluster, Disk, Question};
 use balsa_raft::{Change, Config, Index, Membership, NodeId, ReadId, SnapshotOutcome};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::collections::BTreeSet;
 
-/// SplitMix64.
-struct Random(u64);
+struct Random(SplitMix64);
 
 impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
     fn below(&mut self, bound: usize) -> usize {
-        (self.next() % bound.max(1) as u64) as usize
+        (self.0.next_u64() % bound.max(1) as u64) as usize
     }
 
     fn percent(&mut self, chance: usize) -> bool {
@@ -49,7 +42,7 @@ struct Life {
 
 impl Life {
     fn new(seed: u64) -> Life {
-        let mut random = Random(seed);
+        let mut random = Random(SplitMix64::seed_from_u64(seed));
         let founders = [1, 3, 3, 5][random.below(4)];
         let spare = 2;
         let config = Config {
@@ -58,7 +51,7 @@ impl Life {
             gather_appends: [true, false][random.below(2)],
             max_inflight_bytes: [64, 1 << 20][random.below(2)],
             max_apply_bytes: [64, 1 << 20][random.below(2)],
-            ..Config::with_defaults(NodeId(1), random.next())
+            ..Config::with_defaults(NodeId(1), random.0.next_u64())
         };
         let membership = Membership::of_voters((1..=founders).map(NodeId));
         let mut cluster = Cluster::founded(config, &membership);

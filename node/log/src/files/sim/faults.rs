@@ -131,29 +131,3 @@ impl Faults {
         }
     }
 }
-
-/// A small generator of random numbers (splitmix64): deterministic, for simulations only.
-#[derive(Clone, Debug)]
-pub struct SplitMix(u64);
-
-impl SplitMix {
-    /// The same seed gives the same numbers.
-    pub fn new(seed: u64) -> SplitMix {
-        SplitMix(seed)
-    }
-
-    /// The next number, uniform over all 64 bits.
-    pub fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    /// A number below `limit`, which must not be 0. (The bias does not matter here.)
-    pub fn below(&mut self, limit: u64) -> u64 {
-        assert!(limit > 0, "a number below 0");
-        self.next_u64() % limit
-    }
-}
