@@ -1,7 +1,7 @@
-//! A small HTTP client that distinguishes requests that were never sent from those whose outcome is unknown.
+//! A thin wrapper around hyper's HTTP/1.1 connection, for tests that must control the connection.
 //!
-//! A [`Connection`] is a TCP connection with keep-alive, opened when needed. It does not retry, follow redirects or decode,
-//! and sends paths unchanged.
+//! Unlike a pooled client, a [`Connection`] uses a single TCP connection, never retries, and sends paths without
+//! normalizing them. Its errors distinguish a request that was never sent from one with an unknown outcome.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -13,65 +13,64 @@ use std::collections::HashMap;
 use std::sync::{LazyLock, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 use crate::failure::{Context, Failure, Outcome, ensure};
 use balsa_wire::problem::Problem;
 use serde::de::DeserializeOwned;
 
-/// Why there is no answer.
+/// The reason why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum NoAnswer {
     /// The request was never sent.
     #[error("cannot connect: {0}")]
     NotSent(String),
-    /// It may have arrived.
+    /// The connection broke. The request may have arrived.
     #[error("the connection was lost: {0}")]
     Broke(String),
-    /// It may have arrived, and may still be answered.
+    /// The request timed out. It may have arrived, and may still take effect.
     #[error("no answer in time")]
     Late,
 }
 
-/// An answer.
+/// A complete response.
 #[derive(Debug, Clone)]
 pub struct Answer {
-    /// Its status.
+    /// The status code.
     pub status: u16,
-    /// Its headers.
+    /// The headers.
     pub headers: HeaderMap,
-    /// Its body.
+    /// The body.
     pub body: Bytes,
 }
 
 impl Answer {
-    /// Whether the status is 2xx.
+    /// Returns whether the status is 2xx.
     pub fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
     }
 
-    /// The answer, which must be 2xx. `what` describes the request.
+    /// Fails unless the status is 2xx. `what` names the request in the error.
     pub fn well(self, what: &str) -> Outcome<Answer> {
         ensure(self.is_success(), || format!("{what} was answered {} {}", self.status, self.text()))?;
         Ok(self)
     }
 
-    /// The body as text, for messages.
+    /// Returns the body as text, for messages.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// The value of a header, if it exists and is text.
+    /// Returns the value of a header, if it exists and is text.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// The body as JSON.
+    /// Returns the body as JSON.
     pub fn json<T: DeserializeOwned>(&self) -> Outcome<T> {
         serde_json::from_slice(&self.body).context(format!("read the answer {} {}", self.status, self.text()))
     }
 
-    /// The body as a problem document.
+    /// Returns the body as a problem document.
     pub fn problem(&self) -> Outcome<Problem> {
         match self.header("content-type") {
             Some(balsa_wire::problem::CONTENT_TYPE) => self.json(),
@@ -98,12 +97,12 @@ pub struct Ask<'a> {
 }
 
 impl<'a> Ask<'a> {
-    /// A GET.
+    /// Returns a GET request.
     pub fn get(path: &'a str) -> Ask<'a> {
         Ask { method: "GET", path, headers: &[], body: "" }
     }
 
-    /// A PUT with a JSON body.
+    /// Returns a PUT request with a JSON body.
     pub fn put(path: &'a str, body: &'a str) -> Ask<'a> {
         Ask { method: "PUT", path, headers: &[("content-type", "application/json")], body }
     }
@@ -113,17 +112,17 @@ impl<'a> Ask<'a> {
     }
 }
 
-/// By address: what proves to a node of a closed cluster that these requests come from an administrator.
+/// The administrator's `authorization` header for each node that requires authentication, by address.
 static ADMINISTRATORS: LazyLock<RwLock<HashMap<String, String>>> = LazyLock::new(RwLock::default);
 
-/// From now on, requests to this address show this token, unless they have an `authorization` header of their own. An empty one
-/// stands for none.
+/// Authenticates all later requests to `address` with `token`. A request can override this with its own `authorization`
+/// header, or suppress it with an empty one.
 pub fn administer(address: &str, token: String) {
     let mut known = ADMINISTRATORS.write().unwrap_or_else(PoisonError::into_inner);
     known.insert(address.to_owned(), format!("Bearer {token}"));
 }
 
-/// The header for a request to this address.
+/// Returns the `authorization` header to add to a request, if any.
 fn administrator(address: &str, ask: &Ask<'_>) -> Option<String> {
     let is_own = ask.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("authorization"));
     let known = ADMINISTRATORS.read().unwrap_or_else(PoisonError::into_inner);
@@ -142,7 +141,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// A connection that is opened when it is first needed; `address` is `host:port`.
+    /// Creates a connection to `address` (`host:port`) that is opened on first use.
     pub fn new(address: impl Into<String>) -> Connection {
         Connection { address: address.into(), sender: None }
     }
@@ -159,14 +158,14 @@ impl Connection {
         self.sender.as_ref().is_some_and(|sender| !sender.is_closed())
     }
 
-    /// The address, as `host:port`.
+    /// Returns the address, as `host:port`.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Sends a request and waits for the whole answer. After a failure, the next request opens a new connection.
-    pub async fn send(&mut self, ask: Ask<'_>, patience: Duration) -> Result<Answer, NoAnswer> {
-        self.send_with_body(ask, ask.body_bytes(), patience).await
+    /// Sends a request and waits for the whole response. After a failure, the next request opens a new connection.
+    pub async fn send(&mut self, ask: Ask<'_>, timeout: Duration) -> Result<Answer, NoAnswer> {
+        self.send_with_body(ask, ask.body_bytes(), timeout).await
     }
 
     /// Sends a request like [`Connection::send`], but with `body`, which need not be text, in place of the request's own.
@@ -174,12 +173,17 @@ impl Connection {
         &mut self,
         ask: Ask<'_>,
         body: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Answer, NoAnswer> {
         let mut sent = false;
-        let outcome = timeout(patience, self.exchange(ask, body, &mut sent)).await.unwrap_or_else(|_| {
-            Err(if sent { NoAnswer::Late } else { NoAnswer::NotSent("no connection in time".to_string()) })
-        });
+        let outcome =
+            tokio::time::timeout(timeout, self.exchange(ask, body, &mut sent)).await.unwrap_or_else(|_| {
+                Err(if sent {
+                    NoAnswer::Late
+                } else {
+                    NoAnswer::NotSent("no connection in time".to_string())
+                })
+            });
         if outcome.is_err() {
             self.sender = None;
         }
@@ -229,29 +233,29 @@ impl Connection {
     }
 }
 
-/// An endless answer: its head, and a body that arrives in pieces.
+/// A streaming response.
 #[derive(Debug)]
 pub struct Endless {
-    /// Its status.
+    /// The status code.
     pub status: u16,
     body: Incoming,
 }
 
 impl Endless {
-    /// Requests one, on its own connection.
-    pub async fn open(address: &str, ask: Ask<'_>, patience: Duration) -> Result<Endless, NoAnswer> {
+    /// Sends a request on a new connection, and waits for the response headers.
+    pub async fn open(address: &str, ask: Ask<'_>, timeout: Duration) -> Result<Endless, NoAnswer> {
         let mut connection = Connection::new(address);
-        let asked = timeout(patience, connection.ask(ask, ask.body_bytes(), &mut false))
+        let asked = tokio::time::timeout(timeout, connection.ask(ask, ask.body_bytes(), &mut false))
             .await
             .unwrap_or(Err(NoAnswer::Late));
         let (parts, body) = asked?.into_parts();
         Ok(Endless { status: parts.status.as_u16(), body })
     }
 
-    /// The next piece, or `None` if the answer has ended or nothing arrived in time.
-    pub async fn next(&mut self, patience: Duration) -> Option<Bytes> {
+    /// Returns the next chunk, or `None` if the response has ended or nothing arrived in time.
+    pub async fn next(&mut self, timeout: Duration) -> Option<Bytes> {
         loop {
-            let frame = timeout(patience, self.body.frame()).await.ok()??.ok()?;
+            let frame = tokio::time::timeout(timeout, self.body.frame()).await.ok()??.ok()?;
             if let Ok(piece) = frame.into_data() {
                 return Some(piece);
             }
@@ -260,6 +264,6 @@ impl Endless {
 }
 
 /// Sends a request on its own connection.
-pub async fn send(address: &str, ask: Ask<'_>, patience: Duration) -> Result<Answer, NoAnswer> {
-    Connection::new(address).send(ask, patience).await
+pub async fn send(address: &str, ask: Ask<'_>, timeout: Duration) -> Result<Answer, NoAnswer> {
+    Connection::new(address).send(ask, timeout).await
 }

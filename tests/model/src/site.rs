@@ -362,6 +362,10 @@ mod tests {
         let membership = Membership::of_voters([1, 2, 3].map(NodeId));
         let mut buffer = String::new();
         let fresh = Site::founder(NodeId(1), &membership);
+        assert!(
+            !without_time(&format!("{fresh:?}")).contains("SplitMix"),
+            "the generator's state is part of the fingerprint"
+        );
         let mut ticked = fresh.clone();
         ticked.input(Input::Heartbeat, None, &[]);
         assert_eq!(fresh.fingerprint(&mut buffer), ticked.fingerprint(&mut buffer));

@@ -1,6 +1,6 @@
 //! Seeded random choices for the simulator, the fuzzer and the acceptance tests.
 //!
-//! Recorded seeds reproduce failures, so the output of every method must stay the same.
+//! Recorded seeds reproduce failures, so the output of every method must not change.
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};

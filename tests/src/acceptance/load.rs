@@ -1,6 +1,6 @@
 //! The load generator of the acceptance tests.
 //!
-//! A [`Workload`] describes what to send and at which [`Pace`]. [`run`] sends a finite workload, and [`Load`] keeps one
+//! A [`Workload`] describes the requests and their [`Pace`]. [`run`] sends a finite workload, and [`Load`] keeps one
 //! running in the background. Each connection has one request in flight at a time. There are no retries: an unexpected
 //! response or a closed connection fails the load.
 //!

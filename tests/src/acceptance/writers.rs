@@ -1,8 +1,8 @@
-//! Clients that write in an open loop: a fixed number of writes per second, whatever happens to the earlier ones.
+//! The retrying clients of `crash-loop`, which record the outcome of every write so that it can be verified later.
 //!
-//! Every write has its own key and `Idempotency-Key`, which all retries repeat until the deadline. In the end, the client
-//! knows one of three things about a write, as defined in the contract: acknowledged, not applied, or unknown. Some requests
-//! are deliberately sent twice, at once or one after the other, to two nodes: this must not change anything.
+//! Writes start at a fixed rate, regardless of earlier ones. Each has its own key and `Idempotency-Key`, and is retried on
+//! other nodes until its deadline. Its outcome is then acknowledged, not applied, or unknown. To test deduplication, some
+//! writes are deliberately sent to two nodes, either concurrently or in sequence.
 
 use crate::failure::{Context, Failure, Outcome};
 use crate::http::{Answer, Ask, Connection, NoAnswer};
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
 
-/// A client gives up on a write after this time.
+/// The deadline of a write, including all retries.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// A client tries another node after this time.
 const ATTEMPT: Duration = Duration::from_secs(2);
@@ -28,17 +28,17 @@ const LARGE_BYTES: usize = 20_000;
 /// The shortest and longest pause between attempts, in milliseconds. It doubles each time.
 const BACKOFF_MS: (u64, u64) = (5, 200);
 
-/// What a client finally knows about a write.
+/// The outcome of a write, as seen by its client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Known {
-    /// Answered with 2xx: it was applied at this revision.
+    /// The write succeeded, and was applied at this revision.
     Acknowledged {
-        /// The revision in the answer.
+        /// The revision in the response.
         revision: u64,
     },
-    /// Every attempt was refused or never sent: the write was not applied, and never will be.
+    /// Every attempt was rejected or never sent: the write was not applied, and never will be.
     NotApplied,
-    /// At least one attempt has no definite answer.
+    /// At least one attempt has an unknown outcome.
     Unknown,
 }
 
@@ -47,7 +47,7 @@ pub enum Known {
 pub struct Record {
     /// Its number, which determines its [`key`] and [`value`].
     pub number: u64,
-    /// What the client knows.
+    /// The outcome.
     pub known: Known,
     /// How many times it was sent.
     pub attempts: u32,
@@ -157,15 +157,15 @@ async fn write(shared: Arc<Shared>, number: u64, mut random: Random) -> Outcome<
     let mut attempts = 0;
     while started.elapsed() < DEADLINE {
         attempts += 1;
-        let patience = ATTEMPT.min(DEADLINE.saturating_sub(started.elapsed()));
+        let timeout = ATTEMPT.min(DEADLINE.saturating_sub(started.elapsed()));
         let other = (node + 1 + random.below(nodes - 1)) % nodes;
         let attempt = if number % 10 == 5 && attempts == 1 {
             shared.repeated.fetch_add(1, Ordering::Relaxed);
             let (one, two) =
-                tokio::join!(shared.attempt(number, node, patience), shared.attempt(number, other, patience));
+                tokio::join!(shared.attempt(number, node, timeout), shared.attempt(number, other, timeout));
             both(number, one?, two?)?
         } else {
-            shared.attempt(number, node, patience).await?
+            shared.attempt(number, node, timeout).await?
         };
         match attempt {
             Attempt::Acknowledged(answer) => {
@@ -208,8 +208,8 @@ fn same(number: u64, one: &Answer, two: &Answer) -> Outcome<()> {
 }
 
 impl Shared {
-    async fn attempt(&self, number: u64, node: u64, patience: Duration) -> Outcome<Attempt> {
-        let answer = match self.send(number, node, patience).await {
+    async fn attempt(&self, number: u64, node: u64, timeout: Duration) -> Outcome<Attempt> {
+        let answer = match self.send(number, node, timeout).await {
             Ok(answer) => answer,
             Err(NoAnswer::NotSent(_)) => return Ok(Attempt::NotApplied),
             Err(NoAnswer::Broke(_) | NoAnswer::Late) => return Ok(Attempt::Unknown),
@@ -225,9 +225,9 @@ impl Shared {
         }
     }
 
-    /// Sends an acknowledged write again: the answer must be the same, and marked as a replay.
+    /// Sends an acknowledged write again: the response must be identical, and marked as a replay.
     async fn repeat(&self, number: u64, node: u64, first: &Answer) -> Outcome<()> {
-        // Without an answer, there is nothing to compare.
+        // Without a response, there is nothing to compare.
         let Attempt::Acknowledged(again) = self.attempt(number, node, ATTEMPT).await? else { return Ok(()) };
         self.repeated.fetch_add(1, Ordering::Relaxed);
         same(number, first, &again)?;
@@ -239,7 +239,7 @@ impl Shared {
         }
     }
 
-    async fn send(&self, number: u64, node: u64, patience: Duration) -> Result<Answer, NoAnswer> {
+    async fn send(&self, number: u64, node: u64, timeout: Duration) -> Result<Answer, NoAnswer> {
         let (path, body) = (format!("/{}", key(number)), format!("{{\"value\":{}}}", value(number)));
         let id = format!("request-{number}");
         let headers = [("content-type", "application/json"), (IDEMPOTENCY_KEY, id.as_str())];
@@ -249,7 +249,7 @@ impl Shared {
         let idle = &self.idle[client * self.addresses.len() + node];
         let reused = idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let mut connection = reused.unwrap_or_else(|| Connection::new(&self.addresses[node]));
-        let answer = connection.send(ask, patience).await;
+        let answer = connection.send(ask, timeout).await;
         if answer.is_ok() {
             idle.lock().unwrap_or_else(PoisonError::into_inner).push(connection);
         }

@@ -39,13 +39,13 @@ enum Test {
     Docs,
     /// Checks that realistic user input gives either the expected result or an error that names the cause.
     UserInput {
-        /// Run only the areas whose names contain this text.
+        /// Run only the areas with this text in their name.
         #[arg(default_value = "")]
         only: String,
     },
     /// Checks the CLI's output in a terminal, and that its output in a pipe matches the released build's.
     CliOutput {
-        /// Run only the areas whose names contain this text.
+        /// Run only the areas with this text in their name.
         #[arg(default_value = "")]
         only: String,
     },
@@ -177,13 +177,13 @@ enum Test {
         #[arg(long)]
         leases: Option<u64>,
     },
-    /// Checks that keys whose TTL has expired do not leak memory.
+    /// Checks that expired keys do not leak memory.
     TtlChurn {
         /// The number of keys in each of three rounds [default: 1000000, quick: 100000]
         #[arg(long)]
         keys: Option<u64>,
     },
-    /// Runs the linearizability checker on large histories, and on those in `BALSA_TESTDATA`, whose verdicts are known.
+    /// Runs the linearizability checker on large histories, and on those with known verdicts in `BALSA_TESTDATA`.
     Histories,
     /// Checks that a cluster keeps its throughput at twice the saturating load, and rejects the excess quickly.
     Overload {
