@@ -61,14 +61,14 @@ pub fn run(before: PathBuf, pairs: u32) -> Outcome<Verdict> {
         "medians of {pairs} pairs: puts {puts:.2}, gets {gets:.2} of the other build, for {cost_of_puts:.2} and {cost_of_gets:.2} \
          of its processor time"
     );
-    let judge = |at: usize, ratio, cost| {
+    let evaluate = |at: usize, ratio, cost| {
         let (name, least, most) = (LOADS[at].0, RATIO_MIN[at], COST_MAX[at]);
         [
             miss(ratio >= least, || format!("{name} reach less than {least} of the other build")),
             miss(cost <= most, || format!("{name} take more than {most} of its processor time")),
         ]
     };
-    Ok(Verdict::of(figures, [judge(0, puts, cost_of_puts), judge(1, gets, cost_of_gets)].concat()))
+    Ok(Verdict::of(figures, [evaluate(0, puts, cost_of_puts), evaluate(1, gets, cost_of_gets)].concat()))
 }
 
 fn measure(targets: [&Target; 2], load: Load) -> Outcome<[Measured; 2]> {

@@ -2,7 +2,7 @@
 //!
 //! Three nodes of Balsa, three of etcd (with its JSON gateway and default fsync) and the client crate's baseline all run at
 //! once, but only one of them is under load at a time. Everything happens in one run, in interleaved rounds, and medians
-//! count. Between the loads, fdatasync is measured on the same disk. `judge` has the limits.
+//! count. Between the loads, fdatasync is measured on the same disk. `evaluate` has the limits.
 
 use super::disk;
 use super::etcd::{self, Etcd};
@@ -44,7 +44,7 @@ pub fn run(options: &Options) -> ExitCode {
         Ok((report, sync)) => {
             println!("\nmedians of {} rounds\n{report}", options.rounds);
             println!("fdatasync of 4 KiB, median {:.3} ms\n", sync.as_secs_f64() * 1_000.0);
-            verdict(options, &judge(&report, sync), &report)
+            verdict(options, &evaluate(&report, sync), &report)
         }
     }
 }
@@ -112,7 +112,7 @@ pub(super) fn target(cluster: &mut Cluster) -> Target {
 
 /// A measurement and its limit.
 #[derive(Debug, Clone, PartialEq)]
-struct Bar {
+struct Threshold {
     what: &'static str,
     figure: f64,
     bound: Bound,
@@ -124,7 +124,7 @@ enum Bound {
     Max(f64),
 }
 
-impl Bar {
+impl Threshold {
     fn holds(&self) -> bool {
         match self.bound {
             Bound::Min(least) => self.figure >= least,
@@ -143,33 +143,33 @@ impl Bar {
 }
 
 /// All measurements that have a limit.
-fn judge(report: &Report, sync: Duration) -> Vec<Bar> {
+fn evaluate(report: &Report, sync: Duration) -> Vec<Threshold> {
     let find = |target, load: Load| report.find(target, load.op, load.connections);
-    let mut bars = Vec::new();
-    let mut bar = |what, figure: Option<f64>, bound| {
-        bars.extend(figure.map(|figure| Bar { what, figure, bound }));
+    let mut thresholds = Vec::new();
+    let mut threshold = |what, figure: Option<f64>, bound| {
+        thresholds.extend(figure.map(|figure| Threshold { what, figure, bound }));
     };
     let ratio = |of: Option<&Figures>, to: Option<&Figures>| Some(of?.per_second / to?.per_second.max(1.0));
     let (put, get) = (find(Kind::Balsa, PUT_64), find(Kind::Balsa, GET_64));
     let (etcd_put, etcd_get) = (find(Kind::Etcd, PUT_64), find(Kind::Etcd, GET_64));
-    bar("puts by 64, of the baseline", ratio(put, find(Kind::Baseline, PUT_64)), Bound::Min(0.15));
-    bar("gets by 64, of the baseline", ratio(get, find(Kind::Baseline, GET_64)), Bound::Min(0.45));
-    bar("puts by 64, of etcd's", ratio(put, etcd_put), Bound::Min(2.5));
-    bar("gets by 64, of etcd's", ratio(get, etcd_get), Bound::Min(2.5));
+    threshold("puts by 64, of the baseline", ratio(put, find(Kind::Baseline, PUT_64)), Bound::Min(0.15));
+    threshold("gets by 64, of the baseline", ratio(get, find(Kind::Baseline, GET_64)), Bound::Min(0.45));
+    threshold("puts by 64, of etcd's", ratio(put, etcd_put), Bound::Min(2.5));
+    threshold("gets by 64, of etcd's", ratio(get, etcd_get), Bound::Min(2.5));
     let p99 = |figures: Option<&Figures>| Some(figures?.p99_us as f64 / 1_000.0);
     if let Some(etcd) = p99(etcd_put) {
-        bar("p99 of puts by 64 beside etcd's, ms", p99(put), Bound::Max(etcd));
+        threshold("p99 of puts by 64 beside etcd's, ms", p99(put), Bound::Max(etcd));
     }
     if let (Some(one), Some(baseline)) = (find(Kind::Balsa, PUT_1), find(Kind::Baseline, PUT_1)) {
         let floor = sync.as_secs_f64() * 1_000_000.0 + baseline.p50_us as f64;
         let figure = one.p50_us as f64 / floor;
-        bar("p50 of a lone put, of fdatasync + baseline", Some(figure), Bound::Max(2.2));
+        threshold("p50 of a lone put, of fdatasync + baseline", Some(figure), Bound::Max(2.2));
     }
-    bar("server cpu of 100k puts, s", put.and_then(|put| put.server_cpu_s_per_100k), Bound::Max(6.0));
-    bar("server cpu of 100k gets, s", get.and_then(|get| get.server_cpu_s_per_100k), Bound::Max(2.5));
-    bar("elections under load", Some(elections(report) as f64), Bound::Max(0.0));
-    bar("failed requests", Some(errors(report) as f64), Bound::Max(0.0));
-    bars
+    threshold("server cpu of 100k puts, s", put.and_then(|put| put.server_cpu_s_per_100k), Bound::Max(6.0));
+    threshold("server cpu of 100k gets, s", get.and_then(|get| get.server_cpu_s_per_100k), Bound::Max(2.5));
+    threshold("elections under load", Some(elections(report) as f64), Bound::Max(0.0));
+    threshold("failed requests", Some(errors(report) as f64), Bound::Max(0.0));
+    thresholds
 }
 
 /// Balsa's own figures: etcd's are not judged.
@@ -185,12 +185,12 @@ fn errors(report: &Report) -> u64 {
     own(report).map(|round| round.errors).sum()
 }
 
-fn verdict(options: &Options, bars: &[Bar], report: &Report) -> ExitCode {
-    for bar in bars {
-        println!("{}", bar.line());
+fn verdict(options: &Options, thresholds: &[Threshold], report: &Report) -> ExitCode {
+    for threshold in thresholds {
+        println!("{}", threshold.line());
     }
     let baseline = report.find(Kind::Baseline, Op::Put, 64).map_or(0.0, |figures| figures.per_second);
-    let missed: Vec<&Bar> = bars.iter().filter(|bar| !bar.holds()).collect();
+    let missed: Vec<&Threshold> = thresholds.iter().filter(|threshold| !threshold.holds()).collect();
     let put = report.find(Kind::Balsa, Op::Put, 64).map_or(0.0, |figures| figures.per_second);
     let get = report.find(Kind::Balsa, Op::Get, 64).map_or(0.0, |figures| figures.per_second);
     let figures = format!("{put:.0} puts/s, {get:.0} gets/s, baseline {baseline:.0}/s");
@@ -198,8 +198,8 @@ fn verdict(options: &Options, bars: &[Bar], report: &Report) -> ExitCode {
     if options.quick && !broken {
         let outcome = format!(
             "{figures}; no failed request, no election; {} of {} limits met, which a quick run does not require",
-            bars.len() - missed.len(),
-            bars.len()
+            thresholds.len() - missed.len(),
+            thresholds.len()
         );
         return conclude("bench-ratio", Ok(outcome));
     }
@@ -210,10 +210,12 @@ fn verdict(options: &Options, bars: &[Bar], report: &Report) -> ExitCode {
         return ExitCode::from(EXIT_VOID);
     }
     match missed.as_slice() {
-        [] => conclude("bench-ratio", Ok(format!("{figures}; all {} limits met", bars.len()))),
+        [] => conclude("bench-ratio", Ok(format!("{figures}; all {} limits met", thresholds.len()))),
         missed => {
-            let names: Vec<String> =
-                missed.iter().map(|bar| format!("{} {:.2}", bar.what, bar.figure)).collect();
+            let names: Vec<String> = missed
+                .iter()
+                .map(|threshold| format!("{} {:.2}", threshold.what, threshold.figure))
+                .collect();
             let said = format!("{figures}; missed: {}", names.join("; "));
             conclude("bench-ratio", if broken { Err(Failure(said)) } else { Ok(Verdict::Missed(said)) })
         }
@@ -255,14 +257,14 @@ mod tests {
     }
 
     fn missed(rounds: Vec<Figures>) -> Vec<&'static str> {
-        let bars = judge(&Report::of(rounds), Duration::from_micros(250));
-        bars.iter().filter(|bar| !bar.holds()).map(|bar| bar.what).collect()
+        let thresholds = evaluate(&Report::of(rounds), Duration::from_micros(250));
+        thresholds.iter().filter(|threshold| !threshold.holds()).map(|threshold| threshold.what).collect()
     }
 
     #[test]
     fn each_bar_can_be_missed() {
         assert_eq!(missed(good()), Vec::<&str>::new());
-        assert_eq!(judge(&Report::of(good()), Duration::from_micros(250)).len(), 10);
+        assert_eq!(evaluate(&Report::of(good()), Duration::from_micros(250)).len(), 10);
         let slow = |at: usize, per_second: f64| {
             let mut rounds = good();
             rounds[at].per_second = per_second;
@@ -292,6 +294,6 @@ mod tests {
     fn without_etcd_only_the_baseline_is_compared_with() {
         let rounds: Vec<Figures> =
             good().into_iter().filter(|round| round.case.target != Kind::Etcd).collect();
-        assert_eq!(judge(&Report::of(rounds), Duration::from_micros(250)).len(), 7);
+        assert_eq!(evaluate(&Report::of(rounds), Duration::from_micros(250)).len(), 7);
     }
 }

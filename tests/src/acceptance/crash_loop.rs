@@ -58,7 +58,7 @@ pub async fn run(options: &Options) -> Outcome<String> {
 async fn strike_and_verify(cluster: &mut Cluster, options: &Options) -> Outcome<String> {
     let addresses = cluster.addresses();
     let writers = Writers::start(addresses, options.per_second, options.seed);
-    let mut strikes = Strikes { random: Random::new(options.seed), ..Strikes::default() };
+    let mut strikes = CrashInjector { random: Random::new(options.seed), ..CrashInjector::default() };
     let started = Instant::now();
     for kill in 1..=options.kills {
         strikes.strike(cluster, &writers).await?;
@@ -87,7 +87,7 @@ async fn strike_and_verify(cluster: &mut Cluster, options: &Options) -> Outcome<
 }
 
 #[derive(Debug)]
-struct Strikes {
+struct CrashInjector {
     random: Random,
     strikes: u64,
     of_all: u64,
@@ -95,13 +95,13 @@ struct Strikes {
     compared: u64,
 }
 
-impl Default for Strikes {
-    fn default() -> Strikes {
-        Strikes { random: Random::new(0), strikes: 0, of_all: 0, slowest: Duration::ZERO, compared: 0 }
+impl Default for CrashInjector {
+    fn default() -> CrashInjector {
+        CrashInjector { random: Random::new(0), strikes: 0, of_all: 0, slowest: Duration::ZERO, compared: 0 }
     }
 }
 
-impl Strikes {
+impl CrashInjector {
     /// Kills one node or all, restarts them, and waits until the cluster accepts writes again.
     async fn strike(&mut self, cluster: &mut Cluster, writers: &Writers) -> Outcome<()> {
         self.strikes += 1;

@@ -32,11 +32,11 @@ pub async fn run(options: &Options) -> Outcome<Verdict> {
     disk::require_real()?;
     let mut cluster = Cluster::start(NODES, &[]).await?;
     let plan = Plan { strikes: options.strikes, ..plan(&cluster) };
-    let outcome = strike_and_judge(&mut cluster, &plan, options.how).await;
+    let outcome = strike_and_evaluate(&mut cluster, &plan, options.how).await;
     cluster.explain(outcome)
 }
 
-async fn strike_and_judge(cluster: &mut Cluster, plan: &Plan, how: How) -> Outcome<Verdict> {
+async fn strike_and_evaluate(cluster: &mut Cluster, plan: &Plan, how: How) -> Outcome<Verdict> {
     println!(
         "{NODES} nodes, {} writes/s and {} reads/s by {} clients, {} strikes",
         plan.writes_per_second, plan.reads_per_second, plan.clients, plan.strikes
@@ -49,7 +49,7 @@ async fn strike_and_judge(cluster: &mut Cluster, plan: &Plan, how: How) -> Outco
     let (index, digest) = cluster.wait_until_digests_agree().await?;
     println!("all nodes are at index {index} with digest {digest}");
     ensure_unharmed(&report)?;
-    Ok(judge(&report, how))
+    Ok(evaluate(&report, how))
 }
 
 /// Checks that nothing was lost or applied twice, and that no operation failed within its deadline.
@@ -65,7 +65,7 @@ pub(super) fn ensure_unharmed(report: &Report) -> Outcome<()> {
     })
 }
 
-fn judge(report: &Report, how: How) -> Verdict {
+fn evaluate(report: &Report, how: How) -> Verdict {
     let (median_max, longest_max) = match how {
         How::Kill => (KILL_GAP_MEDIAN_MAX, KILL_GAP_MAX),
         How::Terminate => (TERMINATE_GAP_MAX, TERMINATE_GAP_MAX),

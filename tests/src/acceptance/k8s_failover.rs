@@ -31,10 +31,10 @@ const MEMBERS: u32 = 3;
 
 /// Runs the test, and returns its measurements.
 pub async fn run(options: &Options) -> Outcome<String> {
-    Namespace::with("balsa-failover", async |namespace| strike_and_judge(namespace, options).await).await
+    Namespace::with("balsa-failover", async |namespace| strike_and_evaluate(namespace, options).await).await
 }
 
-async fn strike_and_judge(namespace: &Namespace, options: &Options) -> Outcome<String> {
+async fn strike_and_evaluate(namespace: &Namespace, options: &Options) -> Outcome<String> {
     let release = Release::install(namespace, &[]).await?;
     release.wait_until_whole(MEMBERS, HEAL_LIMIT).await?;
 

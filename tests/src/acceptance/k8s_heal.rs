@@ -21,10 +21,10 @@ const MEMBERS: u32 = 3;
 
 /// Runs the test, and returns its measurements. `quick`: lost volumes only.
 pub async fn run(quick: bool) -> Outcome<String> {
-    Namespace::with("balsa-heal", async |namespace| heal_and_judge(namespace, quick).await).await
+    Namespace::with("balsa-heal", async |namespace| heal_and_evaluate(namespace, quick).await).await
 }
 
-async fn heal_and_judge(namespace: &Namespace, quick: bool) -> Outcome<String> {
+async fn heal_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<String> {
     let release = Release::install(namespace, &[]).await?;
     release.wait_until_whole(MEMBERS, PATIENCE).await?;
     let cluster = cluster_id(&release).await?;

@@ -20,10 +20,10 @@ const MOST: u32 = 5;
 
 /// Runs the test, and returns its measurements.
 pub async fn run(quick: bool) -> Outcome<String> {
-    Namespace::with("balsa-scale", async |namespace| scale_and_judge(namespace, quick).await).await
+    Namespace::with("balsa-scale", async |namespace| scale_and_evaluate(namespace, quick).await).await
 }
 
-async fn scale_and_judge(namespace: &Namespace, quick: bool) -> Outcome<String> {
+async fn scale_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<String> {
     let release = Release::install(namespace, &[&format!("replicaCount={FOUNDERS}")]).await?;
     release.wait_until_whole(FOUNDERS, PATIENCE).await?;
     // From 5 to 1, most members are removed, perhaps including the leader. Later ones find the volumes that were left

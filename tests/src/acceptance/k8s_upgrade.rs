@@ -33,10 +33,10 @@ const FOLLOWS: &str = "\"role\":\"Follower\"";
 
 /// Runs the test, and returns its measurements. `quick`: no rolling restart and no plain `helm upgrade`.
 pub async fn run(quick: bool) -> Outcome<String> {
-    Namespace::with("balsa-upgrade", async |namespace| roll_and_judge(namespace, quick).await).await
+    Namespace::with("balsa-upgrade", async |namespace| roll_and_evaluate(namespace, quick).await).await
 }
 
-async fn roll_and_judge(namespace: &Namespace, quick: bool) -> Outcome<String> {
+async fn roll_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<String> {
     let (old, new) = (namespace.lab().old_image()?, namespace.lab().image());
     let release = Release::install_image(namespace, old, &[]).await?;
     release.wait_until_whole(MEMBERS, ROLLOUT_LIMIT).await?;

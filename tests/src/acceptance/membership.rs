@@ -49,7 +49,7 @@ const CALM: Duration = Duration::from_secs(1);
 pub async fn run(options: &Options) -> Outcome<String> {
     disk::require_real()?;
     let mut walk = Walk::begin().await?;
-    let outcome = walk.go_and_judge(options).await;
+    let outcome = walk.go_and_evaluate(options).await;
     walk.cluster.explain(outcome)
 }
 
@@ -75,7 +75,7 @@ impl Walk {
         Ok(Walk { cluster, addresses, nodes, steps: Vec::new() })
     }
 
-    async fn go_and_judge(&mut self, options: &Options) -> Outcome<String> {
+    async fn go_and_evaluate(&mut self, options: &Options) -> Outcome<String> {
         let Load { per_second, clients } = options.load;
         println!(
             "1 to {NODES} nodes and back {} times, {per_second} writes/s and {per_second} reads/s by {clients} clients",

@@ -48,11 +48,11 @@ struct Round {
 pub async fn run(options: &Options) -> Outcome<Verdict> {
     disk::require_real()?;
     let mut cluster = Cluster::start_on(Disks::Faulty, NODES, &[]).await?;
-    let outcome = measure_and_judge(&mut cluster, options).await;
+    let outcome = measure_and_evaluate(&mut cluster, options).await;
     cluster.explain(outcome)
 }
 
-async fn measure_and_judge(cluster: &mut Cluster, options: &Options) -> Outcome<Verdict> {
+async fn measure_and_evaluate(cluster: &mut Cluster, options: &Options) -> Outcome<Verdict> {
     let all: Vec<usize> = (0..NODES).collect();
     let leader = cluster.wait_for_leader(&all).await?;
     let victim = (leader + 1) % NODES;
@@ -100,10 +100,10 @@ async fn measure_and_judge(cluster: &mut Cluster, options: &Options) -> Outcome<
             })?;
         }
     }
-    Ok(judge(&rounds))
+    Ok(evaluate(&rounds))
 }
 
-fn judge(rounds: &[Round]) -> Verdict {
+fn evaluate(rounds: &[Round]) -> Verdict {
     let sound = median(rounds.iter().map(|round| round.sound.per_second()));
     let dead = median(rounds.iter().map(|round| round.dead.per_second())) / sound;
     let slow = median(rounds.iter().map(|round| round.slow.per_second())) / sound;

@@ -94,7 +94,7 @@ async fn soak(cluster: &mut Cluster, options: &Options) -> Outcome<String> {
     let (index, digest) = cluster.wait_until_digests_agree().await?;
     println!("all nodes are at index {index} with digest {digest}");
     let segment_bytes = if options.small { SMALL_SEGMENT_BYTES } else { SEGMENT_BYTES };
-    let plateau = judge(&samples, segment_bytes)?;
+    let plateau = evaluate(&samples, segment_bytes)?;
     let per_second = written as f64 / took.as_secs_f64();
     Ok(format!(
         "{} overwrites in {:.0} s ({per_second:.0}/s), {plateau}",
@@ -127,7 +127,7 @@ fn sample(cluster: &mut Cluster) -> Outcome<Sample> {
 }
 
 /// Compares the averages of the middle and the last third. Returns a line with the worst node's values of each kind.
-fn judge(samples: &[Sample], segment_bytes: u64) -> Outcome<String> {
+fn evaluate(samples: &[Sample], segment_bytes: u64) -> Outcome<String> {
     let third = samples.len() / 3;
     ensure(third >= 5, || format!("{} samples are too few to see a plateau", samples.len()))?;
     let (middle, last) = (&samples[third..2 * third], &samples[2 * third..]);
@@ -165,14 +165,14 @@ mod tests {
     #[test]
     fn what_goes_up_and_down_is_a_plateau() {
         let sawtooth = samples(|second| (40 << 20) + (second % 7) * (2 << 20));
-        assert!(judge(&sawtooth, SMALL_SEGMENT_BYTES).is_ok());
+        assert!(evaluate(&sawtooth, SMALL_SEGMENT_BYTES).is_ok());
     }
 
     #[test]
     fn what_grows_slowly_is_found() {
         // Grows by one percent per second.
         let grows = samples(|second| (100 << 20) + second * (1 << 20));
-        let Failure(why) = judge(&grows, SMALL_SEGMENT_BYTES).expect_err("it grows");
+        let Failure(why) = evaluate(&grows, SMALL_SEGMENT_BYTES).expect_err("it grows");
         assert!(why.contains("log grows"), "{why}");
     }
 }
