@@ -1,8 +1,9 @@
 //! Backups: received from a node and checked as they arrive, or verified in a file.
 
+use crate::Client;
+use crate::connections::describe;
 use crate::error::{Cause, ReadError};
 use crate::transport::{Retry, plain};
-use crate::{Client, transport};
 use balsa_wire::backup::{BackupAnswer, BackupError, Header, Reader, Totals};
 use bytes::Bytes;
 use reqwest::Method;
@@ -85,7 +86,7 @@ async fn next_bytes(answer: &mut reqwest::Response, endpoint: &str) -> Result<Op
     match tokio::time::timeout(STALL_TIMEOUT, answer.chunk()).await {
         Ok(Ok(bytes)) => Ok(bytes),
         Ok(Err(error)) => {
-            Err(no_answer(format!("the connection broke during the backup: {}", transport::describe(&error))))
+            Err(no_answer(format!("the connection broke during the backup: {}", describe(&error))))
         }
         Err(_) => Err(no_answer(format!("nothing more of the backup came for {STALL_TIMEOUT:?}"))),
     }

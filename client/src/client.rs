@@ -1,19 +1,13 @@
-//! The client: how it is built, and the calls it offers.
+//! [`Client`], its [`Builder`], and cluster administration. Other methods are defined next to the request types that they return.
 
 use crate::connections::Scheme;
 use crate::credentials::Token;
 use crate::endpoints::Endpoints;
 use crate::error::{BuildError, Cause, ReadError, WriteError};
-use crate::range::{DeleteRange, Range};
-use crate::recipes::{Election, KeptLease, LockRequest};
-use crate::request::{Clear, Delete, Get, Put};
 use crate::transport::{ExactlyOnce, Request, Retry, Transport, parse, plain, random};
-use crate::txn::Txn;
-use crate::watch::Watch;
 use balsa_wire::address;
 use balsa_wire::cluster::{AddMember, ClusterAnswer, MembershipAnswer, Role, TransferLeadership};
 use balsa_wire::history::{CompactAnswer, CompactRequest};
-use bytes::Bytes;
 use reqwest::Method;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -171,95 +165,10 @@ impl Client {
         Client::builder().endpoints(address::endpoints(endpoints)).build()
     }
 
-    /// Reads a key: its current value, confirmed by a quorum. `None`: it does not exist.
-    pub fn get(&self, key: impl Into<String>) -> Get {
-        Get::new(self.clone(), key.into())
-    }
-
-    /// Sets a key to `value`, as JSON.
-    pub fn put(&self, key: impl Into<String>, value: &(impl Serialize + ?Sized)) -> Put {
-        Put::json(self.clone(), key.into(), serde_json::value::to_raw_value(value).map(Box::<str>::from))
-    }
-
-    /// Sets a key to bytes of a type, as in `text/plain`.
-    pub fn put_raw(&self, key: impl Into<String>, content_type: &str, bytes: impl Into<Bytes>) -> Put {
-        Put::raw(self.clone(), key.into(), content_type.to_owned(), bytes.into())
-    }
-
-    /// Deletes a key. It is not an error if the key does not exist.
-    pub fn delete(&self, key: impl Into<String>) -> Delete {
-        Delete::new(self.clone(), key.into())
-    }
-
-    /// Watches a key: every change from now on, or from an earlier revision on.
-    ///
-    /// ```no_run
-    /// # async fn example(client: balsa_client::Client) -> Result<(), balsa_client::WatchError> {
-    /// use balsa_client::WatchEvent;
-    ///
-    /// let mut watch = client.watch_key("app/config");
-    /// loop {
-    ///     match watch.next().await? {
-    ///         WatchEvent::Put { item, .. } => println!("{} at revision {}", item.key, item.revision),
-    ///         WatchEvent::Delete { key, .. } => println!("{key} is gone"),
-    ///         WatchEvent::Progress { revision } => println!("nothing else up to {revision}"),
-    ///     }
-    /// }
-    /// # }
-    /// ```
-    pub fn watch_key(&self, key: &str) -> Watch {
-        Watch::of_key(self.clone(), key)
-    }
-
-    /// As [`Client::watch_key`], for all keys that start with `prefix`; if it is empty, for all keys.
-    pub fn watch_prefix(&self, prefix: &str) -> Watch {
-        Watch::of_prefix(self.clone(), prefix)
-    }
-
     /// Discards history: revisions below this one can no longer be read.
     pub async fn compact(&self, revision: u64) -> Result<CompactAnswer, WriteError> {
         let body = CompactRequest { revision };
         self.write(&with_json(Method::POST, "/v1/compact".to_owned(), Retry::Recognised, &body)?).await
-    }
-
-    /// Deletes all keys.
-    pub fn clear(&self) -> Clear {
-        Clear::new(self.clone())
-    }
-
-    /// Reads a range: all keys, unless its methods narrow it down.
-    pub fn range(&self) -> Range {
-        Range::new(self.clone())
-    }
-
-    /// Deletes all keys that start with `prefix`, in batches. An empty prefix is refused.
-    pub fn delete_prefix(&self, prefix: impl Into<String>) -> DeleteRange {
-        DeleteRange::prefix(self.clone(), prefix.into())
-    }
-
-    /// Deletes keys from `start` up to but not including `end`, in batches.
-    pub fn delete_range(&self, start: impl Into<String>, end: impl Into<String>) -> DeleteRange {
-        DeleteRange::span(self.clone(), start.into(), end.into())
-    }
-
-    /// A transaction: conditions and operations on several keys, all at one revision.
-    pub fn txn(&self) -> Txn {
-        Txn::new(self.clone())
-    }
-
-    /// Grants a lease and keeps it alive in the background, for keys and locks that should end with this process.
-    pub async fn session(&self, ttl: Duration) -> Result<KeptLease, WriteError> {
-        KeptLease::open(self.clone(), ttl).await
-    }
-
-    /// Acquires a lock.
-    pub fn lock(&self, name: impl Into<String>) -> LockRequest {
-        LockRequest::new(self.clone(), name.into())
-    }
-
-    /// An election between the candidates for one name.
-    pub fn election(&self, name: impl Into<String>) -> Election {
-        Election::new(self.clone(), name.into())
     }
 
     /// Sends a read and parses its answer.

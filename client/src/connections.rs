@@ -8,12 +8,12 @@ use crate::connector::{ConnectTimeouts, Connector};
 #[cfg(feature = "tls")]
 use crate::credentials::ca_of_machine;
 use crate::dns::Dns;
-use crate::transport::describe;
 #[cfg(feature = "tls")]
 use crate::trust::{Trusted, tls_config};
 use balsa_wire::address::host_and_port;
 use reqwest::{Client, Method, RequestBuilder, Url};
 use std::collections::HashMap;
+use std::error::Error;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -181,6 +181,16 @@ impl Connections {
         let builder = builder.tls_backend_preconfigured(self.tls.clone());
         builder.build()
     }
+}
+
+/// Describes the root cause of an error. reqwest's own message only says which step failed.
+pub(crate) fn describe(error: &reqwest::Error) -> String {
+    if error.is_timeout() {
+        return "timed out".to_owned();
+    }
+    let error: &dyn Error = error;
+    let cause = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
+    cause.to_string().split(" (os error").next().unwrap_or_default().to_owned()
 }
 
 /// Wraps reqwest's connector service in the limits of `connector`.

@@ -10,6 +10,26 @@ use reqwest::Method;
 use serde::de::DeserializeOwned;
 use std::future::IntoFuture;
 
+impl Client {
+    /// Starts a range read. It covers all keys unless the methods of [`Range`] narrow it.
+    pub fn range(&self) -> Range {
+        Range { client: self.clone(), query: Vec::new(), cursor: None, is_over: false }
+    }
+
+    /// Deletes all keys that start with `prefix`, in batches. An empty prefix is rejected; use [`Client::clear`] instead.
+    pub fn delete_prefix(&self, prefix: impl Into<String>) -> DeleteRange {
+        // An empty prefix is left out, so that the node rejects the request.
+        let prefix = prefix.into();
+        let query = if prefix.is_empty() { Vec::new() } else { vec![("prefix", prefix)] };
+        DeleteRange { client: self.clone(), query }
+    }
+
+    /// Deletes keys from `start` up to but not including `end`, in batches.
+    pub fn delete_range(&self, start: impl Into<String>, end: impl Into<String>) -> DeleteRange {
+        DeleteRange { client: self.clone(), query: vec![("start", start.into()), ("end", end.into())] }
+    }
+}
+
 /// A read of a range, page by page, all of one revision. `.await` gives all of its items; [`Range::page`] one page.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless it is awaited"]
@@ -21,10 +41,6 @@ pub struct Range {
 }
 
 impl Range {
-    pub(crate) fn new(client: Client) -> Range {
-        Range { client, query: Vec::new(), cursor: None, is_over: false }
-    }
-
     fn with(mut self, name: &'static str, value: impl Into<String>) -> Range {
         self.query.push((name, value.into()));
         self
@@ -136,18 +152,6 @@ impl IntoFuture for Range {
 pub struct DeleteRange {
     client: Client,
     query: Vec<(&'static str, String)>,
-}
-
-impl DeleteRange {
-    pub(crate) fn prefix(client: Client, prefix: String) -> DeleteRange {
-        // The node refuses a request without a prefix. `Client::clear` is there to delete everything.
-        let query = if prefix.is_empty() { Vec::new() } else { vec![("prefix", prefix)] };
-        DeleteRange { client, query }
-    }
-
-    pub(crate) fn span(client: Client, start: String, end: String) -> DeleteRange {
-        DeleteRange { client, query: vec![("start", start), ("end", end)] }
-    }
 }
 
 impl IntoFuture for DeleteRange {

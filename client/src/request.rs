@@ -8,8 +8,50 @@ use balsa_wire::percent;
 use balsa_wire::problem::Code;
 use bytes::Bytes;
 use reqwest::Method;
+use serde::Serialize;
 use std::future::IntoFuture;
 use std::time::Duration;
+
+impl Client {
+    /// Reads a key. The read is linearizable by default, and resolves to `None` if the key does not exist.
+    pub fn get(&self, key: impl Into<String>) -> Get {
+        Get { client: self.clone(), key: key.into(), stale: false, revision: None }
+    }
+
+    /// Sets a key to `value`, serialized as JSON.
+    pub fn put(&self, key: impl Into<String>, value: &(impl Serialize + ?Sized)) -> Put {
+        let body =
+            serde_json::value::to_raw_value(value).map(|value| Bytes::from(format!("{{\"value\":{value}}}")));
+        Put {
+            change: Change::new(self.clone(), key.into()),
+            content_type: "application/json".to_owned(),
+            body: body
+                .map_err(|error| Cause::Invalid(format!("the value cannot be serialised as JSON: {error}"))),
+        }
+    }
+
+    /// Sets a key to raw bytes with a content type such as `text/plain`.
+    pub fn put_raw(&self, key: impl Into<String>, content_type: &str, bytes: impl Into<Bytes>) -> Put {
+        // The node would expect a JSON body to have the form `{"value": ...}`.
+        let is_json = content_type.split(';').next().is_some_and(|kind| kind.trim() == "application/json");
+        let body = if is_json {
+            Err(Cause::Invalid("use `put` for a JSON value".to_owned()))
+        } else {
+            Ok(bytes.into())
+        };
+        Put { change: Change::new(self.clone(), key.into()), content_type: content_type.to_owned(), body }
+    }
+
+    /// Deletes a key. It is not an error if the key does not exist.
+    pub fn delete(&self, key: impl Into<String>) -> Delete {
+        Delete(Change::new(self.clone(), key.into()))
+    }
+
+    /// Deletes all keys.
+    pub fn clear(&self) -> Clear {
+        Clear(self.clone())
+    }
+}
 
 /// A raw value.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -33,10 +75,6 @@ pub struct Get {
 }
 
 impl Get {
-    pub(crate) fn new(client: Client, key: String) -> Get {
-        Get { client, key, stale: false, revision: None }
-    }
-
     /// Reads from the node that is asked, without a quorum: faster, but the value may be out of date.
     pub fn stale(mut self) -> Get {
         self.stale = true;
@@ -152,26 +190,10 @@ impl Change {
 pub struct Put {
     change: Change,
     content_type: String,
-    body: Result<Bytes, String>,
+    body: Result<Bytes, Cause>,
 }
 
 impl Put {
-    pub(crate) fn json(client: Client, key: String, value: Result<Box<str>, serde_json::Error>) -> Put {
-        let body = value.map(|value| Bytes::from(format!("{{\"value\":{value}}}")));
-        Put {
-            change: Change::new(client, key),
-            content_type: "application/json".to_owned(),
-            body: body.map_err(|error| format!("the value cannot be serialised as JSON: {error}")),
-        }
-    }
-
-    pub(crate) fn raw(client: Client, key: String, content_type: String, bytes: Bytes) -> Put {
-        // The node would expect such a body to be `{"value": ...}`.
-        let is_json = content_type.split(';').next().is_some_and(|kind| kind.trim() == "application/json");
-        let body = if is_json { Err("use `put` for a JSON value".to_owned()) } else { Ok(bytes) };
-        Put { change: Change::new(client, key), content_type, body }
-    }
-
     /// Only if the key is at this revision.
     pub fn if_revision(mut self, revision: u64) -> Put {
         self.change.condition = Some(Condition::Revision(revision));
@@ -222,7 +244,7 @@ impl IntoFuture for Put {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let mut request = self.change.request(Method::PUT)?;
-            request.body = self.body.map_err(|why| WriteError::NotApplied(Cause::Invalid(why)))?;
+            request.body = self.body.map_err(WriteError::NotApplied)?;
             request.headers.push(("content-type", self.content_type));
             self.change.client.write(&request).await
         })
@@ -235,10 +257,6 @@ impl IntoFuture for Put {
 pub struct Delete(Change);
 
 impl Delete {
-    pub(crate) fn new(client: Client, key: String) -> Delete {
-        Delete(Change::new(client, key))
-    }
-
     /// Only if the key is at this revision.
     pub fn if_revision(mut self, revision: u64) -> Delete {
         self.0.condition = Some(Condition::Revision(revision));
@@ -274,12 +292,6 @@ impl IntoFuture for Delete {
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct Clear(Client);
-
-impl Clear {
-    pub(crate) fn new(client: Client) -> Clear {
-        Clear(client)
-    }
-}
 
 impl IntoFuture for Clear {
     type Output = Result<ClearAnswer, WriteError>;

@@ -4,7 +4,7 @@
 //! nothing about keys or the rules of the store.
 
 use crate::boot_clock::BootInstant;
-use crate::connections::{Connections, Permit, Scheme};
+use crate::connections::{Connections, Permit, Scheme, describe};
 use crate::connector::ConnectTimeouts;
 use crate::credentials::Token;
 use crate::endpoints::Endpoints;
@@ -18,7 +18,6 @@ use balsa_wire::problem::{CONTENT_TYPE, Code, Outcome, Problem};
 use bytes::{Bytes, BytesMut};
 use reqwest::header::HeaderMap;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
-use std::error::Error;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -597,16 +596,6 @@ pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 pub(crate) fn random() -> u32 {
     // Jitter could do without randomness, but idempotency keys cannot.
     getrandom::u32().unwrap_or_else(|error| unreachable!("the system gives no randomness: {error}"))
-}
-
-/// Describes the root cause of an error. reqwest's own message only says which step failed.
-pub(crate) fn describe(error: &reqwest::Error) -> String {
-    if error.is_timeout() {
-        return "timed out".to_owned();
-    }
-    let error: &dyn Error = error;
-    let cause = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
-    cause.to_string().split(" (os error").next().unwrap_or_default().to_owned()
 }
 
 /// How the cluster tells the retry of a write from another write.

@@ -29,11 +29,14 @@ pub struct Txn {
     invalid: Option<String>,
 }
 
-impl Txn {
-    pub(crate) fn new(client: Client) -> Txn {
-        Txn { client, request: TxnRequest::default(), otherwise: false, invalid: None }
+impl Client {
+    /// Starts a transaction, whose conditions and operations are evaluated atomically at one revision.
+    pub fn txn(&self) -> Txn {
+        Txn { client: self.clone(), request: TxnRequest::default(), otherwise: false, invalid: None }
     }
+}
 
+impl Txn {
     /// Uses a request in the format of the HTTP API.
     pub fn request(mut self, request: TxnRequest) -> Txn {
         self.request = request;

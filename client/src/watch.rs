@@ -116,15 +116,34 @@ struct Connection {
     heard: Instant,
 }
 
+impl Client {
+    /// Watches a key for changes, starting now or at the revision given to [`Watch::from`].
+    ///
+    /// ```no_run
+    /// # async fn example(client: balsa_client::Client) -> Result<(), balsa_client::WatchError> {
+    /// use balsa_client::WatchEvent;
+    ///
+    /// let mut watch = client.watch_key("app/config");
+    /// loop {
+    ///     match watch.next().await? {
+    ///         WatchEvent::Put { item, .. } => println!("{} at revision {}", item.key, item.revision),
+    ///         WatchEvent::Delete { key, .. } => println!("{key} was deleted"),
+    ///         WatchEvent::Progress { revision } => println!("up to date at revision {revision}"),
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub fn watch_key(&self, key: &str) -> Watch {
+        Watch::new(self.clone(), "key", key)
+    }
+
+    /// Watches all keys that start with `prefix`. An empty prefix matches every key.
+    pub fn watch_prefix(&self, prefix: &str) -> Watch {
+        Watch::new(self.clone(), "prefix", prefix)
+    }
+}
+
 impl Watch {
-    pub(crate) fn of_key(client: Client, key: &str) -> Watch {
-        Watch::new(client, "key", key)
-    }
-
-    pub(crate) fn of_prefix(client: Client, prefix: &str) -> Watch {
-        Watch::new(client, "prefix", prefix)
-    }
-
     fn new(client: Client, what: &str, name: &str) -> Watch {
         Watch {
             client,

@@ -3,6 +3,7 @@
 //!
 //! It runs as long as its standard input is open, so that it never outlives the process that started it.
 
+use super::requests::BASELINE_RESPONSE;
 use super::{Failure, Kind, Target};
 use axum::Router;
 use axum::http::header::{CONTENT_TYPE, HeaderValue};
@@ -18,9 +19,6 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// The subcommand that runs the server.
 pub const SUBCOMMAND: &str = "bench-baseline";
-
-/// Its answer, as long as that to a put.
-pub(super) const ANSWER: &[u8; 60] = b"{\"key\":\"bench/00000\",\"revision\":1000000000,\"baseline\":true}\n";
 
 /// The largest head of a request, in bytes, as in the node.
 const HEAD_BYTES_MAX: usize = 128 * 1024;
@@ -102,7 +100,7 @@ async fn speak(stream: TcpStream, router: Router) {
 
 /// Axum reads the whole body before it calls this.
 async fn answer(_body: Bytes) -> Response {
-    let mut response = Response::new(Bytes::from_static(ANSWER).into());
+    let mut response = Response::new(Bytes::from_static(BASELINE_RESPONSE).into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }

@@ -10,6 +10,10 @@ use serde::Serialize;
 /// The prefix of all keys. They are left in the cluster.
 const PREFIX: &str = "bench/";
 
+/// The baseline server's response body, which is as long as a node's response to a put.
+pub(super) const BASELINE_RESPONSE: &[u8; 60] =
+    b"{\"key\":\"bench/00000\",\"revision\":1000000000,\"baseline\":true}\n";
+
 /// An operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
@@ -100,7 +104,7 @@ pub(super) fn prepare(
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     }
     let answer_bytes_min = match (kind, op) {
-        (Kind::Baseline, _) => super::baseline::ANSWER.len(),
+        (Kind::Baseline, _) => BASELINE_RESPONSE.len(),
         (_, Op::Get) => value_bytes,
         (_, Op::Put) => 2,
     };

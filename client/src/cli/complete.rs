@@ -7,8 +7,6 @@ use super::tree::DELIMITER;
 use crate::Client;
 use std::time::Duration;
 
-pub(super) const SUBCOMMAND: &str = "complete-names";
-
 /// How long a person waits for a list without noticing.
 const TIME_MAX: Duration = Duration::from_millis(300);
 /// The most names in a list.

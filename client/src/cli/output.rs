@@ -411,7 +411,7 @@ fn member_table(members: &[Member], colours: bool) -> String {
             Cell::plain(member.slot.to_string()),
             Cell::plain(member.id.clone()),
             Cell::plain(role),
-            Cell::health(member.health, colours),
+            Cell::health(name(&member.health), member.health, colours),
             or_dash(member.lag.map(|lag| lag.to_string())),
             or_dash(member.version.clone()),
             or_dash(member.feature_level.map(|level| level.to_string())),

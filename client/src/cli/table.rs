@@ -1,6 +1,5 @@
 //! Tables of text, with coloured cells.
 
-use super::output::name;
 use balsa_wire::cluster::Health;
 
 /// A cell of a table, and its colour.
@@ -21,14 +20,15 @@ impl Cell {
         Cell { text: text.into(), paint: "" }
     }
 
-    pub(super) fn health(health: Health, colours: bool) -> Cell {
+    /// Returns a cell in the colour of `health`, if `colours` is set.
+    pub(super) fn health(text: String, health: Health, colours: bool) -> Cell {
         let paint = match health {
             _ if !colours => "",
             Health::Healthy => GREEN,
             Health::Unreachable => RED,
             _ => YELLOW,
         };
-        Cell { text: name(&health), paint }
+        Cell { text, paint }
     }
 }
 
@@ -63,9 +63,9 @@ mod tests {
         let cell = |text: &str| Cell::plain(text);
         let rows = [vec![cell("1"), cell("long cell")], vec![cell("22"), cell("x")]];
         assert_eq!(table(&["a", "b"], rows.into_iter()), "a   b\n1   long cell\n22  x\n");
-        let rows = [vec![Cell::health(Health::Unreachable, true), cell("x")]];
+        let rows = [vec![Cell::health("unreachable".into(), Health::Unreachable, true), cell("x")]];
         let painted = table(&["health", "b"], rows.into_iter());
         assert_eq!(painted, "health       b\n\x1b[31munreachable\x1b[0m  x\n");
-        assert_eq!(Cell::health(Health::Unreachable, false).paint, "");
+        assert_eq!(Cell::health("unreachable".into(), Health::Unreachable, false).paint, "");
     }
 }

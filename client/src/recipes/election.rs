@@ -15,11 +15,14 @@ pub struct Election {
     ttl: Duration,
 }
 
-impl Election {
-    pub(crate) fn new(client: Client, name: String) -> Election {
-        Election { client, name, ttl: Duration::from_secs(10) }
+impl Client {
+    /// Returns a handle to the leader election with this name.
+    pub fn election(&self, name: impl Into<String>) -> Election {
+        Election { client: self.clone(), name: name.into(), ttl: Duration::from_secs(10) }
     }
+}
 
+impl Election {
     /// How long a leader that died remains the leader. Default: 10 s.
     pub fn ttl(mut self, ttl: Duration) -> Election {
         self.ttl = ttl;

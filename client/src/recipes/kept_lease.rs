@@ -16,13 +16,16 @@ pub struct KeptLease {
     is_closed: bool,
 }
 
-impl KeptLease {
-    pub(crate) async fn open(client: Client, ttl: Duration) -> Result<KeptLease, WriteError> {
-        let asked = BootInstant::now();
-        let granted = client.grant_lease(ttl).await?;
-        Ok(KeptLease::of(client, granted.lease, ttl, asked))
+impl Client {
+    /// Grants a lease and keeps it alive in the background. Use it for keys and locks that should expire with this process.
+    pub async fn session(&self, ttl: Duration) -> Result<KeptLease, WriteError> {
+        let sent_at = BootInstant::now();
+        let granted = self.grant_lease(ttl).await?;
+        Ok(KeptLease::of(self.clone(), granted.lease, ttl, sent_at))
     }
+}
 
+impl KeptLease {
     /// Takes over a lease. `asked`: when the request that granted it was sent.
     pub(super) fn of(client: Client, lease: u64, ttl: Duration, asked: BootInstant) -> KeptLease {
         let keep_alive = Arc::new(KeepAlive::start(client.clone(), lease, ttl, asked));

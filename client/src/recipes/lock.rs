@@ -43,22 +43,24 @@ pub struct LockRequest {
     invalid: Option<String>,
 }
 
-impl LockRequest {
-    pub(crate) fn new(client: Client, name: String) -> LockRequest {
-        let (asked, ttl, wait) = (AcquireLock::default(), TTL, Duration::ZERO);
+impl Client {
+    /// Starts a request to acquire the lock with this name.
+    pub fn lock(&self, name: impl Into<String>) -> LockRequest {
         LockRequest {
-            client,
-            name,
-            asked,
-            ttl,
-            wait,
+            client: self.clone(),
+            name: name.into(),
+            asked: AcquireLock::default(),
+            ttl: TTL,
+            wait: Duration::ZERO,
             given: None,
             is_lease_dedicated: true,
             owner: None,
             invalid: None,
         }
     }
+}
 
+impl LockRequest {
     /// How long the lock stays taken if its holder dies. Default: 10 s.
     pub fn ttl(mut self, ttl: Duration) -> LockRequest {
         self.ttl = ttl;
@@ -118,7 +120,7 @@ impl LockRequest {
         }
         // The lease is kept alive while waiting, too: the place in the queue goes with it if the caller dies or is
         // cancelled.
-        let own = KeptLease::open(self.client.clone(), self.ttl).await?;
+        let own = self.client.session(self.ttl).await?;
         self.ask(Some(own)).await
     }
 

@@ -448,7 +448,7 @@ Examples:
         all: Option<PathBuf>,
     },
     /// Names for completion scripts: what may come as the last of these words
-    #[command(name = super::complete::SUBCOMMAND, hide = true)]
+    #[command(name = "complete-names", hide = true)]
     Complete {
         /// The words after `balsa`
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
