@@ -3,9 +3,15 @@
 //! Nothing is normalised, and decoding an encoded key returns the same key. Encoded text never contains a `+`, because in a
 //! query it means a space.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use std::borrow::Cow;
 
-/// Why a part of a path or query cannot be decoded.
+/// The characters to encode in a path segment: all but the unreserved ones (RFC 3986 section 2.3).
+const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+/// The characters to encode in a path of several segments.
+const PATH: &AsciiSet = &SEGMENT.remove(b'/');
+
+/// An error from decoding a path or query component.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DecodeError {
     /// A `%` is not followed by two hexadecimal digits.
@@ -33,7 +39,7 @@ impl std::fmt::Display for DecodeError {
 
 impl std::error::Error for DecodeError {}
 
-/// Decodes a name or value in a query, where `+` is a space: HTML forms and the libraries of most languages write it so.
+/// Decodes a name or value in a query, where `+` is a space: HTML forms and most URL libraries encode spaces that way.
 pub fn decode_query(text: &str) -> Result<Cow<'_, str>, DecodeError> {
     if !text.contains('+') {
         return decode(text);
@@ -41,35 +47,21 @@ pub fn decode_query(text: &str) -> Result<Cow<'_, str>, DecodeError> {
     decode(&text.replace('+', " ")).map(|decoded| Cow::Owned(decoded.into_owned()))
 }
 
-/// Decodes a part of a path, where `+` is `+`. Borrows it if there is nothing to decode.
+/// Decodes part of a path, where `+` is literal. Borrows `text` if there is nothing to decode.
 pub fn decode(text: &str) -> Result<Cow<'_, str>, DecodeError> {
-    let bytes = text.as_bytes();
-    let Some(first) = bytes.iter().position(|b| *b == b'%') else {
-        return Ok(Cow::Borrowed(text));
-    };
-    let mut decoded = Vec::with_capacity(bytes.len());
-    decoded.extend_from_slice(&bytes[..first]);
-    let mut at = first;
-    while at < bytes.len() {
-        if bytes[at] == b'%' {
-            let high = bytes.get(at + 1).copied().and_then(hex_value);
-            let low = bytes.get(at + 2).copied().and_then(hex_value);
-            let (Some(high), Some(low)) = (high, low) else {
-                return Err(DecodeError::Malformed { at });
-            };
-            decoded.push(high << 4 | low);
-            at += 3;
-        } else {
-            decoded.push(bytes[at]);
-            at += 1;
+    // The library passes malformed escapes through, which would silently address a different key.
+    for (at, _) in text.match_indices('%') {
+        let digits = text.as_bytes().get(at + 1..at + 3);
+        if !digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)) {
+            return Err(DecodeError::Malformed { at });
         }
     }
-    String::from_utf8(decoded).map(Cow::Owned).map_err(|_| DecodeError::NotUtf8)
+    percent_decode_str(text).decode_utf8().map_err(|_| DecodeError::NotUtf8)
 }
 
 /// Encodes `key` as a single path segment (`/{key}`), including its slashes.
 pub fn encode_segment(key: &str) -> String {
-    encode(key, is_unreserved)
+    utf8_percent_encode(key, SEGMENT).to_string()
 }
 
 /// Encodes `key` as the rest of a path (`/v1/kv/{key}`), without encoding its slashes.
@@ -81,32 +73,8 @@ pub fn encode_path(key: &str) -> String {
     if key.split('/').any(|segment| segment == "." || segment == "..") {
         encode_segment(key)
     } else {
-        encode(key, |b| is_unreserved(b) || b == b'/')
+        utf8_percent_encode(key, PATH).to_string()
     }
-}
-
-fn encode(key: &str, stays: impl Fn(u8) -> bool) -> String {
-    let mut encoded = String::with_capacity(key.len());
-    for byte in key.bytes() {
-        if stays(byte) {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push('%');
-            encoded.push(char::from(HEX[usize::from(byte >> 4)]));
-            encoded.push(char::from(HEX[usize::from(byte & 15)]));
-        }
-    }
-    encoded
-}
-
-const HEX: [u8; 16] = *b"0123456789ABCDEF";
-
-fn is_unreserved(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~')
-}
-
-fn hex_value(digit: u8) -> Option<u8> {
-    char::from(digit).to_digit(16).map(|value| value as u8)
 }
 
 #[cfg(test)]
@@ -158,6 +126,7 @@ mod tests {
             ("к", "%D0%BA", "%D0%BA"),
             ("a/../b", "a%2F..%2Fb", "a%2F..%2Fb"),
             ("...", "...", "..."),
+            ("-_~*\0", "-_~%2A%00", "-_~%2A%00"),
         ] {
             assert_eq!(encode_segment(key), segment);
             assert_eq!(encode_path(key), path);

@@ -3,7 +3,8 @@
 
 use crate::key::{ClusterKeys, Key, KeyId};
 use crate::token::{Digest, digest_of};
-use balsa_wire::base64;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::crypto::{CryptoProvider, JwtSigner, JwtVerifier, KeyUtils};
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use jsonwebtoken::errors::{Error, ErrorKind};
@@ -246,7 +247,7 @@ fn wrong(error: Error) -> NotProven {
 }
 
 fn url_safe(bytes: &[u8]) -> String {
-    base64::encode(bytes).trim_end_matches('=').replace('+', "-").replace('/', "_")
+    URL_SAFE_NO_PAD.encode(bytes)
 }
 
 /// A signature as tokens have it: both numbers with all their digits.
