@@ -3,7 +3,7 @@
 use crate::connections::Scheme;
 use crate::credentials::Token;
 use crate::endpoints::Endpoints;
-use crate::error::{BuildError, Cause, ReadError, WriteError};
+use crate::error::{BuildError, Cause, ReadError, SetupError, WriteError};
 use crate::transport::{ExactlyOnce, Request, Retry, Transport, parse, plain, random};
 use balsa_wire::address;
 use balsa_wire::cluster::{AddMember, ClusterAnswer, MembershipAnswer, Role, TransferLeadership};
@@ -101,10 +101,10 @@ impl Builder {
         let (endpoints, scheme) = match encrypted.len() {
             0 => (&self.endpoints, Scheme::Http),
             all if all == self.endpoints.len() => {
-                (&encrypted, Scheme::encrypted(self.ca).map_err(BuildError::Http)?)
+                (&encrypted, Scheme::encrypted(self.ca).map_err(SetupError::into_build_error)?)
             }
             _ => {
-                return Err(BuildError::Http("either all endpoints begin with https://, or none".to_owned()));
+                return Err(SetupError::MixedSchemes.into_build_error());
             }
         };
         for endpoint in endpoints {
@@ -123,10 +123,10 @@ impl Builder {
             (None, Some(path)) => Token::in_file(path),
             (None, None) => Token::of_machine(),
         };
-        token.check().map_err(BuildError::Http)?;
+        token.check().map_err(SetupError::into_build_error)?;
         let endpoints = Endpoints::new(addresses, start);
         let transport = Transport::new(endpoints, scheme, token, self.timeout, self.exactly_once);
-        let transport = transport.map_err(BuildError::Http)?;
+        let transport = transport.map_err(SetupError::into_build_error)?;
         Ok(Client { transport: Arc::new(transport), timeout: self.timeout })
     }
 }

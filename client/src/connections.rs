@@ -8,6 +8,7 @@ use crate::connector::{ConnectTimeouts, Connector};
 #[cfg(feature = "tls")]
 use crate::credentials::ca_of_machine;
 use crate::dns::Dns;
+use crate::error::{Cause, SetupError};
 #[cfg(feature = "tls")]
 use crate::trust::{Trusted, tls_config};
 use balsa_wire::address::host_and_port;
@@ -41,14 +42,14 @@ pub(crate) enum Scheme {
 impl Scheme {
     /// Returns HTTPS that trusts these certificates (PEM), or by default those configured on this machine.
     #[cfg(feature = "tls")]
-    pub(crate) fn encrypted(certificates: Option<Vec<u8>>) -> Result<Scheme, String> {
+    pub(crate) fn encrypted(certificates: Option<Vec<u8>>) -> Result<Scheme, SetupError> {
         let given = |certificates| Ok(Trusted { certificates, file: None });
         certificates.map_or_else(ca_of_machine, given).map(Scheme::Https)
     }
 
     #[cfg(not(feature = "tls"))]
-    pub(crate) fn encrypted(_: Option<Vec<u8>>) -> Result<Scheme, String> {
-        Err("https:// needs balsa-client with its feature `tls`".to_owned())
+    pub(crate) fn encrypted(_: Option<Vec<u8>>) -> Result<Scheme, SetupError> {
+        Err(SetupError::TlsDisabled)
     }
 }
 
@@ -98,7 +99,7 @@ impl Permit {
 }
 
 impl Connections {
-    pub(crate) fn new(scheme: &Scheme, timeouts: ConnectTimeouts) -> Result<Connections, String> {
+    pub(crate) fn new(scheme: &Scheme, timeouts: ConnectTimeouts) -> Result<Connections, SetupError> {
         Ok(Connections {
             is_encrypted: !matches!(scheme, Scheme::Http),
             timeouts,
@@ -118,11 +119,13 @@ impl Connections {
         endpoint: &str,
         method: Method,
         target: &str,
-    ) -> Result<RequestBuilder, String> {
+    ) -> Result<RequestBuilder, Cause> {
         let scheme = if self.is_encrypted { "https" } else { "http" };
-        let url = Url::parse(&format!("{scheme}://{endpoint}{target}")).map_err(|error| error.to_string())?;
+        let unusable = |error| Cause::NoAnswer { endpoint: endpoint.to_owned(), error };
+        let url = Url::parse(&format!("{scheme}://{endpoint}{target}"))
+            .map_err(|error| unusable(error.to_string()))?;
         let pool = self.pool(endpoint);
-        Ok(pool.http.as_ref().map_err(describe)?.request(method, url))
+        Ok(pool.http.as_ref().map_err(|error| unusable(describe(error)))?.request(method, url))
     }
 
     /// Returns the connector of this endpoint.

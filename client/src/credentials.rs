@@ -1,11 +1,13 @@
 //! What a client shows to nodes, and what nodes have to show to it: given by the program, or else found on this machine.
 
+use crate::error::SetupError;
 #[cfg(feature = "tls")]
 use crate::trust::Trusted;
 use balsa_wire::problem::Problem;
-use balsa_wire::secrets::{self, masked};
+use balsa_wire::secrets;
 use std::env;
 use std::fs;
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -52,7 +54,7 @@ impl Token {
     }
 
     /// Fails if there is to be one in a file that has none.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), SetupError> {
         match self {
             Token::File(path, _) => token_in(path).map(drop),
             Token::None | Token::Given(_) => Ok(()),
@@ -96,28 +98,26 @@ impl Token {
     }
 }
 
-fn token_in(path: &Path) -> Result<String, String> {
-    let token =
-        fs::read(path).map_err(|error| error.to_string()).and_then(|file| Ok(secrets::token_in(&file)?));
-    token.map_err(|why| masked(&format!("the token in {} cannot be read: {why}", path.display())))
+fn token_in(path: &Path) -> Result<String, SetupError> {
+    let token = fs::read(path).and_then(|file| secrets::token_in(&file).map_err(io::Error::other));
+    token.map_err(|error| SetupError::TokenFile { path: path.to_owned(), error })
 }
 
 /// The certificates that nodes must show: those in `BALSA_CA` or in the file that it names, or this Pod's.
 #[cfg(feature = "tls")]
-pub(crate) fn ca_of_machine() -> Result<Trusted, String> {
+pub(crate) fn ca_of_machine() -> Result<Trusted, SetupError> {
     ca_in(variable("BALSA_CA"))
 }
 
 #[cfg(feature = "tls")]
-fn ca_in(given: Option<String>) -> Result<Trusted, String> {
+fn ca_in(given: Option<String>) -> Result<Trusted, SetupError> {
     if let Some(text) = given.as_ref().filter(|text| text.contains("-----BEGIN ")) {
         return Ok(Trusted { certificates: text.trim().into(), file: None });
     }
     let of_pod = || Some(Path::new(OF_POD).join("ca.crt")).filter(|path| path.exists());
     let file = given.map(PathBuf::from).or_else(of_pod);
-    let file = file.ok_or("for https://, set BALSA_CA to the file that `balsa-node ca` prints")?;
-    let unreadable = |error| masked(&format!("the certificates {} cannot be read: {error}", file.display()));
-    let certificates = fs::read(&file).map_err(unreadable)?;
+    let file = file.ok_or(SetupError::NoCa)?;
+    let certificates = fs::read(&file).map_err(|error| SetupError::CaFile { path: file.clone(), error })?;
     Ok(Trusted { certificates, file: Some(file) })
 }
 
@@ -198,7 +198,7 @@ mod tests {
         fs::write(&path, "").unwrap();
         token.refused();
         assert_eq!(shown().as_deref(), Some("two"), "it is being written");
-        assert!(token.check().unwrap_err().ends_with("token cannot be read: it is empty"));
+        assert!(token.check().unwrap_err().to_string().ends_with("token cannot be read: it is empty"));
         fs::remove_file(&path).unwrap();
         token.refused();
         assert_eq!(shown().as_deref(), Some("two"), "it is being replaced");

@@ -5,6 +5,8 @@
 
 use balsa_wire::address;
 use balsa_wire::problem::{Code, Outcome, Problem};
+use balsa_wire::secrets::masked;
+use std::path::PathBuf;
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -116,6 +118,51 @@ pub enum BuildError {
     /// The HTTP library could not start.
     #[error("cannot start the HTTP client: {0}")]
     Http(String),
+}
+
+/// An error from loading credentials or configuring TLS. Paths are masked, because users paste secrets in their place.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SetupError {
+    #[error("either all endpoints begin with https://, or none")]
+    MixedSchemes,
+    #[error("{}", masked(&format!("the token in {} cannot be read: {error}", path.display())))]
+    TokenFile { path: PathBuf, error: std::io::Error },
+    #[cfg(not(feature = "tls"))]
+    #[error("https:// needs balsa-client with its feature `tls`")]
+    TlsDisabled,
+    #[cfg(feature = "tls")]
+    #[error("for https://, set BALSA_CA to the file that `balsa-node ca` prints")]
+    NoCa,
+    #[cfg(feature = "tls")]
+    #[error("{}", masked(&format!("the certificates {} cannot be read: {error}", path.display())))]
+    CaFile { path: PathBuf, error: std::io::Error },
+    #[cfg(feature = "tls")]
+    #[error("{}{error}", path.as_ref().map_or_else(String::new, |path| format!("{}: ", path.display())))]
+    InvalidCa { path: Option<PathBuf>, error: InvalidCa },
+    #[cfg(feature = "tls")]
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
+}
+
+/// The reason why PEM text cannot serve as a trust store.
+#[cfg(feature = "tls")]
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InvalidCa {
+    #[error("there are no certificates to trust; `balsa-node ca` prints them")]
+    Empty,
+    #[error("the certificates are damaged: {0}")]
+    Pem(#[from] rustls::pki_types::pem::Error),
+    #[error("the certificates are damaged: {0}")]
+    Certificate(#[from] rustls::Error),
+    #[error("the certificates are damaged: {0}")]
+    Verifier(#[from] rustls::client::VerifierBuilderError),
+}
+
+impl SetupError {
+    /// Converts to the public error type, which carries only the message.
+    pub(crate) fn into_build_error(self) -> BuildError {
+        BuildError::Http(self.to_string())
+    }
 }
 
 fn not_an_endpoint(text: &str) -> String {

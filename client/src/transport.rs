@@ -8,7 +8,7 @@ use crate::connections::{Connections, Permit, Scheme, describe};
 use crate::connector::ConnectTimeouts;
 use crate::credentials::Token;
 use crate::endpoints::Endpoints;
-use crate::error::Cause;
+use crate::error::{Cause, SetupError};
 use crate::retry::{Attempt, EndpointFault, KEY_MEMORY, RetryState, Step};
 use crate::session::{Session, Ticket};
 use balsa_wire::cluster::ClusterAnswer;
@@ -115,7 +115,7 @@ impl Transport {
         token: Token,
         timeout: Duration,
         exactly_once: ExactlyOnce,
-    ) -> Result<Transport, String> {
+    ) -> Result<Transport, SetupError> {
         let attempt_timeout = attempt_timeout(timeout);
         let max = attempt_timeout / 2;
         let connect_timeouts = ConnectTimeouts { initial: CONNECT_TIMEOUT_INITIAL.min(max), max };
@@ -264,9 +264,10 @@ impl Transport {
         if let Some(name) = path.split('/').find(|segment| matches!(*segment, "." | "..")) {
             return Err(invalid(format!("the name `{name}` cannot be written in a URL; use another one")));
         }
-        let sending = self.connections.request(endpoint, request.method.clone(), &request.target);
-        let mut sending = sending
-            .map_err(|error| Attempt::NotSent(Cause::NoAnswer { endpoint: endpoint.to_owned(), error }))?;
+        let mut sending = self
+            .connections
+            .request(endpoint, request.method.clone(), &request.target)
+            .map_err(Attempt::NotSent)?;
         if let Some(token) = self.token.for_endpoint(endpoint, self.connections.is_encrypted) {
             sending = sending.bearer_auth(token);
         }

@@ -1,8 +1,8 @@
-//! Which nodes a client believes that they are some: those that show a certificate of the cluster.
+//! Server certificate verification against the cluster's CA certificates.
 //!
-//! The file with the cluster's certificates is read again for each new connection, so a program goes on while the cluster gets another
-//! key.
+//! The CA file is read again for each new connection, so that a client keeps working across a key rotation.
 
+use crate::error::{InvalidCa, SetupError};
 use balsa_wire::secrets;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
@@ -11,7 +11,6 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
-use std::fmt::Display;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,18 +24,15 @@ pub(crate) struct Trusted {
 }
 
 /// Builds the TLS configuration. With `None`, for plain HTTP, it trusts no certificate.
-pub(crate) fn tls_config(trusted: Option<&Trusted>) -> Result<ClientConfig, String> {
+pub(crate) fn tls_config(trusted: Option<&Trusted>) -> Result<ClientConfig, SetupError> {
     let provider = Arc::new(ring::default_provider());
     let config =
-        ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
-    let config = config.map_err(|error| error.to_string())?;
+        ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
     let Some(trusted) = trusted else {
         return Ok(config.with_root_certificates(RootCertStore::empty()).with_no_client_auth());
     };
-    let now = verifier(&trusted.certificates, &provider).map_err(|why| match &trusted.file {
-        Some(file) => format!("{}: {why}", file.display()),
-        None => why,
-    })?;
+    let now = verifier(&trusted.certificates, &provider)
+        .map_err(|error| SetupError::InvalidCa { path: trusted.file.clone(), error })?;
     let known = Mutex::new((trusted.certificates.clone(), now));
     let follows = Follows { file: trusted.file.clone(), provider, known };
     Ok(config.dangerous().with_custom_certificate_verifier(Arc::new(follows)).with_no_client_auth())
@@ -45,17 +41,15 @@ pub(crate) fn tls_config(trusted: Option<&Trusted>) -> Result<ClientConfig, Stri
 fn verifier(
     certificates: &[u8],
     provider: &Arc<CryptoProvider>,
-) -> Result<Arc<WebPkiServerVerifier>, String> {
-    let damaged = |error: &dyn Display| format!("the certificates are damaged: {error}");
+) -> Result<Arc<WebPkiServerVerifier>, InvalidCa> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(secrets::text_of(certificates).as_bytes()) {
-        roots.add(certificate.map_err(|error| damaged(&error))?).map_err(|error| damaged(&error))?;
+        roots.add(certificate?)?;
     }
     if roots.is_empty() {
-        return Err("there are no certificates to trust; `balsa-node ca` prints them".to_owned());
+        return Err(InvalidCa::Empty);
     }
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
-    verifier.build().map_err(|error| damaged(&error))
+    Ok(WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build()?)
 }
 
 /// The library's verifier, with the certificates that the file has now.

@@ -2,6 +2,7 @@
 
 use super::requests::{HTTPS, Prepared};
 use crate::credentials::ca_of_machine;
+use crate::error::SetupError;
 use crate::trust::tls_config;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -12,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -49,11 +50,11 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 /// A connection, plain or with TLS.
 type Stream = Box<dyn Duplex>;
 
-/// Made once: it is the same for all connections.
-fn connector() -> Result<TlsConnector, String> {
-    static MADE: OnceLock<Result<TlsConnector, String>> = OnceLock::new();
-    let make = || Ok(TlsConnector::from(Arc::new(tls_config(Some(&ca_of_machine()?))?)));
-    MADE.get_or_init(make).clone()
+/// Returns the TLS connector, which all connections share.
+fn connector() -> Result<&'static TlsConnector, &'static SetupError> {
+    static CONNECTOR: LazyLock<Result<TlsConnector, SetupError>> =
+        LazyLock::new(|| Ok(TlsConnector::from(Arc::new(tls_config(Some(&ca_of_machine()?))?))));
+    CONNECTOR.as_ref()
 }
 
 async fn dial(endpoint: &str) -> io::Result<Stream> {

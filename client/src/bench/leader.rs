@@ -7,6 +7,7 @@ use balsa_wire::cluster::{ClusterAnswer, Role};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Uri};
 use serde::Deserialize;
+use serde::de::Error as _;
 
 /// The state of the servers.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -60,17 +61,18 @@ struct EtcdHeader {
 }
 
 /// The server's term, and whether it leads.
-fn of_answer(kind: Kind, body: &[u8]) -> Result<(u64, bool), String> {
+fn of_answer(kind: Kind, body: &[u8]) -> serde_json::Result<(u64, bool)> {
     match kind {
         Kind::Baseline => Ok((0, false)),
         Kind::Balsa => {
-            let seen: ClusterAnswer = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+            let seen: ClusterAnswer = serde_json::from_slice(body)?;
             Ok((seen.term, seen.role == Role::Leader))
         }
         Kind::Etcd => {
-            let status: EtcdStatus = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+            let status: EtcdStatus = serde_json::from_slice(body)?;
             let term = status.raft_term.parse();
-            let term = term.map_err(|_| format!("`{}` is not a term", status.raft_term))?;
+            let term =
+                term.map_err(|_| serde_json::Error::custom(format!("`{}` is not a term", status.raft_term)))?;
             Ok((term, status.leader == status.header.member_id))
         }
     }
@@ -84,9 +86,9 @@ mod tests {
     fn terms_and_leaders_are_found() {
         let etcd =
             br#"{"header":{"member_id":"1","raft_term":"4"},"version":"3.6.1","leader":"9","raftTerm":"4"}"#;
-        assert_eq!(of_answer(Kind::Etcd, etcd), Ok((4, false)));
+        assert_eq!(of_answer(Kind::Etcd, etcd).unwrap(), (4, false));
         let leading = br#"{"header":{"member_id":"9"},"leader":"9","raftTerm":"4"}"#;
-        assert_eq!(of_answer(Kind::Etcd, leading), Ok((4, true)));
+        assert_eq!(of_answer(Kind::Etcd, leading).unwrap(), (4, true));
         assert!(of_answer(Kind::Etcd, b"{}").is_err());
         assert!(of_answer(Kind::Balsa, b"{}").is_err());
     }

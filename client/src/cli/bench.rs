@@ -25,11 +25,7 @@ pub(super) async fn run(endpoints: &[&str], args: BenchArgs, output: &Output) ->
     });
     if !args.etcd.is_empty() {
         let urls: Vec<&str> = args.etcd.iter().map(String::as_str).collect();
-        targets.push(Target {
-            kind: Kind::Etcd,
-            endpoints: addresses(&urls).map_err(CliError::Usage)?,
-            pids: args.etcd_pid,
-        });
+        targets.push(Target { kind: Kind::Etcd, endpoints: addresses(&urls)?, pids: args.etcd_pid });
     }
     let mut plan = Plan::new(targets);
     let ops = if args.op.is_empty() { vec![Op::Put, Op::Get] } else { args.op };
@@ -70,10 +66,10 @@ fn to_dial(endpoint: &str) -> Option<String> {
 }
 
 /// `host:port` of each URL.
-fn addresses(urls: &[&str]) -> Result<Vec<String>, String> {
+fn addresses(urls: &[&str]) -> Result<Vec<String>, CliError> {
     let address = |url: &&str| {
         let address = address::of_endpoint(url).map(str::to_owned);
-        address.ok_or_else(|| format!("`{url}` is not of the form http://HOST:PORT"))
+        address.ok_or_else(|| CliError::Usage(format!("`{url}` is not of the form http://HOST:PORT")))
     };
     urls.iter().map(address).collect()
 }
@@ -85,7 +81,7 @@ mod tests {
     #[test]
     fn urls_become_addresses() {
         let urls = ["http://a:1", "b:2", "http://[::1]:3/"];
-        assert_eq!(addresses(&urls), Ok(vec!["a:1".to_owned(), "b:2".to_owned(), "[::1]:3".to_owned()]));
+        assert_eq!(addresses(&urls).unwrap(), ["a:1", "b:2", "[::1]:3"]);
         for url in ["https://a:1", "a", "", "http://a:1/x", "u@a:1"] {
             assert!(addresses(&[url]).is_err(), "{url}");
         }

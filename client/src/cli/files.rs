@@ -29,7 +29,7 @@ pub(super) async fn export(client: &Client, output: &Output, args: ExportArgs) -
     }
     let relative = |item: Item| Item { key: item.key[args.prefix.len()..].to_owned(), ..item };
     let found: Vec<Item> = found.into_values().map(relative).collect();
-    let text = write(&found, args.format).map_err(CliError::Failed)?;
+    let text = write(&found, args.format).map_err(|error| CliError::Failed(format!("{error:#}")))?;
     let mut lossy = found.iter().filter(|item| !is_preserved(item, args.format));
     if let Some(first) = lossy.next() {
         output.note(&format!(
@@ -53,9 +53,9 @@ pub(super) async fn export(client: &Client, output: &Output, args: ExportArgs) -
 
 pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -> Result<(), CliError> {
     let text = input::text(&args.file)?;
-    let (format, entries) = read(&text, &args.file, args.format).map_err(|why| {
+    let (format, entries) = read(&text, &args.file, args.format).map_err(|error| {
         let name = if is_stdout(&args.file) { Path::new("standard input") } else { &args.file };
-        CliError::Usage(format!("{}: {why}", name.display()))
+        CliError::Usage(format!("{}: {error:#}", name.display()))
     })?;
     if entries.is_empty() && args.prune {
         return Err(CliError::Usage("the file has no keys, so --prune would delete everything".to_owned()));
@@ -81,7 +81,7 @@ pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -
     many::write(client, output, changes, args.dry_run).await
 }
 
-fn write(all: &[Item], format: FileFormat) -> Result<String, String> {
+fn write(all: &[Item], format: FileFormat) -> anyhow::Result<String> {
     match format {
         FileFormat::Json => Ok(object::write(all)),
         FileFormat::Env => env::write(all),
@@ -90,7 +90,7 @@ fn write(all: &[Item], format: FileFormat) -> Result<String, String> {
 }
 
 /// Parses a file, detecting its format unless one is given. Exports of other stores count as [`FileFormat::Items`].
-fn read(text: &str, file: &Path, format: Option<FileFormat>) -> Result<(FileFormat, Vec<Item>), String> {
+fn read(text: &str, file: &Path, format: Option<FileFormat>) -> anyhow::Result<(FileFormat, Vec<Item>)> {
     let format = match format {
         Some(format) => format,
         None if items::is_detected(text) => FileFormat::Items,
@@ -141,7 +141,7 @@ fn value_json(item: &Item) -> String {
 mod tests {
     use super::*;
 
-    fn values(name: &str, text: &str) -> Result<String, String> {
+    fn values(name: &str, text: &str) -> anyhow::Result<String> {
         let (_, all) = read(text, Path::new(name), None)?;
         let line = |item: &Item| format!("{}={}", item.key, value_json(item));
         Ok(all.iter().map(line).collect::<Vec<_>>().join(" "))
@@ -167,7 +167,7 @@ mod tests {
                 r#"a="/w==""#,
             ),
         ] {
-            assert_eq!(values("-", text).as_deref(), Ok(expected), "{text}");
+            assert_eq!(values("-", text).unwrap(), expected, "{text}");
         }
     }
 
@@ -207,7 +207,10 @@ mod tests {
             ("-", r#"{"items":[{"key":"a","value":1}],"more":false,"revision":1}"#, "list of items"),
         ] {
             let result = values(name, text);
-            assert!(result.as_ref().is_err_and(|error| error.contains(why)), "{text}: {result:?}");
+            assert!(
+                result.as_ref().is_err_and(|error| format!("{error:#}").contains(why)),
+                "{text}: {result:?}"
+            );
         }
     }
 

@@ -5,18 +5,18 @@
 
 use super::value_json;
 use crate::cli::value::{json_item, string};
+use anyhow::{anyhow, ensure};
 use balsa_wire::kv::Item;
 
 const LINE_ENDS: [char; 2] = ['\n', '\r'];
 
-pub(super) fn write(items: &[Item]) -> Result<String, String> {
+pub(super) fn write(items: &[Item]) -> anyhow::Result<String> {
     let line = |item: &Item| {
-        if !is_shell_variable(&item.key) {
-            return Err(format!(
-                "`{}` cannot be the name of a variable; use --format json",
-                item.key.escape_debug()
-            ));
-        }
+        ensure!(
+            is_shell_variable(&item.key),
+            "`{}` cannot be the name of a variable; use --format json",
+            item.key.escape_debug()
+        );
         Ok(format!("{}={}\n", item.key, quoted(&text_of(item))))
     };
     items.iter().map(line).collect()
@@ -27,7 +27,7 @@ pub(super) fn text_of(item: &Item) -> String {
     item.json::<String>().unwrap_or_else(|_| value_json(item))
 }
 
-pub(super) fn read(text: &str) -> Result<Vec<Item>, String> {
+pub(super) fn read(text: &str) -> anyhow::Result<Vec<Item>> {
     let mut items = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
@@ -37,7 +37,7 @@ pub(super) fn read(text: &str) -> Result<Vec<Item>, String> {
         }
         let (item, after) = assignment(rest).map_err(|why| {
             let before = &text[..text.len() - rest.len()];
-            format!("line {} {why}", before.replace("\r\n", "\n").matches(LINE_ENDS).count() + 1)
+            anyhow!("line {} {why}", before.replace("\r\n", "\n").matches(LINE_ENDS).count() + 1)
         })?;
         items.push(item);
         rest = after.trim_start();

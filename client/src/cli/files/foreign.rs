@@ -3,6 +3,7 @@
 
 use super::PLAIN_TEXT;
 use crate::cli::value::{json_item, string};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use balsa_wire::base64;
 use balsa_wire::kv::Item;
 use serde::Deserialize;
@@ -40,17 +41,17 @@ struct EtcdEntry {
 }
 
 /// Loads another store's export. Returns `None` if the file is in no known foreign format.
-pub(super) fn read(text: &str, file: &Path) -> Result<Option<Vec<Item>>, String> {
+pub(super) fn read(text: &str, file: &Path) -> anyhow::Result<Option<Vec<Item>>> {
     if let Ok(fields) = serde_json::from_str::<Fields<'_>>(text) {
         if fields.get("header").is_some_and(|header| has_fields(header, &["cluster_id"])) {
             return etcd(text)
                 .map(Some)
-                .map_err(|why| format!("this looks like the output of etcdctl, but {why}"));
+                .map_err(|error| anyhow!("this looks like the output of etcdctl, but {error:#}"));
         }
         return match json_format(&fields) {
-            Some(what) => Err(format!(
-                "this looks like {what}; to store each top-level field as a key, use --format json"
-            )),
+            Some(what) => {
+                bail!("this looks like {what}; to store each top-level field as a key, use --format json")
+            }
             None => Ok(None),
         };
     }
@@ -58,23 +59,22 @@ pub(super) fn read(text: &str, file: &Path) -> Result<Option<Vec<Item>>, String>
         return consul(text).map(Some);
     }
     match text_format(text, file) {
-        Some(what) => Err(format!(
+        Some(what) => bail!(
             "this looks like {what}, which cannot be imported; convert it to a JSON object, or use --format env for KEY=VALUE lines"
-        )),
+        ),
         None => Ok(None),
     }
 }
 
-fn consul(text: &str) -> Result<Vec<Item>, String> {
-    let entries: Vec<ConsulEntry> = serde_json::from_str(text)
-        .map_err(|error| format!("this JSON array is not the output of `consul kv export`: {error}"))?;
+fn consul(text: &str) -> anyhow::Result<Vec<Item>> {
+    let entries: Vec<ConsulEntry> =
+        serde_json::from_str(text).context("this JSON array is not the output of `consul kv export`")?;
     let load = |ConsulEntry { key, flags, value }| {
-        if flags != 0 {
-            return Err(format!(
-                "the Consul key `{key}` has flags, which Balsa cannot store; set them to 0 in the file"
-            ));
-        }
-        let mut item = bytes_item(key, value).map_err(|why| format!("in this Consul export, {why}"))?;
+        ensure!(
+            flags == 0,
+            "the Consul key `{key}` has flags, which Balsa cannot store; set them to 0 in the file"
+        );
+        let mut item = bytes_item(key, value).map_err(|error| anyhow!("in this Consul export, {error:#}"))?;
         let content_type = if item.value.is_some() { PLAIN_TEXT } else { "application/octet-stream" };
         item.content_type = Some(content_type.to_owned());
         Ok(item)
@@ -82,25 +82,24 @@ fn consul(text: &str) -> Result<Vec<Item>, String> {
     entries.into_iter().map(load).collect()
 }
 
-fn etcd(text: &str) -> Result<Vec<Item>, String> {
-    let range: EtcdRange = serde_json::from_str(text).map_err(|error| format!("it is malformed: {error}"))?;
-    if range.more {
-        return Err("it is incomplete; export it without --limit".to_owned());
-    }
-    if range.kvs.iter().all(|entry| entry.value.is_none()) {
-        return Err("it has no values; check the prefix, and export it without --keys-only".to_owned());
-    }
+fn etcd(text: &str) -> anyhow::Result<Vec<Item>> {
+    let range: EtcdRange = serde_json::from_str(text).context("it is malformed")?;
+    ensure!(!range.more, "it is incomplete; export it without --limit");
+    ensure!(
+        range.kvs.iter().any(|entry| entry.value.is_some()),
+        "it has no values; check the prefix, and export it without --keys-only"
+    );
     let load = |EtcdEntry { key, value }| {
         let name = base64::decode(&key).and_then(|bytes| String::from_utf8(bytes).ok());
-        bytes_item(name.ok_or_else(|| format!("the key `{key}` is not UTF-8 in base64"))?, value)
+        bytes_item(name.with_context(|| format!("the key `{key}` is not UTF-8 in base64"))?, value)
     };
     range.kvs.into_iter().map(load).collect()
 }
 
 /// Returns an item with the empty content type, in the form in which a node would report it.
-fn bytes_item(key: String, encoded: Option<String>) -> Result<Item, String> {
+fn bytes_item(key: String, encoded: Option<String>) -> anyhow::Result<Item> {
     let bytes = base64::decode(encoded.as_deref().unwrap_or_default());
-    let bytes = bytes.ok_or_else(|| format!("the value of `{key}` is not valid base64"))?;
+    let bytes = bytes.with_context(|| format!("the value of `{key}` is not valid base64"))?;
     let value = std::str::from_utf8(&bytes).ok().and_then(|text| string(text).ok());
     let value_base64 = value.is_none().then(|| base64::encode(&bytes));
     Ok(Item { value, value_base64, content_type: Some(String::new()), ..json_item(key, Box::default()) })

@@ -4,6 +4,7 @@
 
 use crate::cli::output::{json, on_one_line};
 use crate::cli::value::json_item;
+use anyhow::{Context as _, bail};
 use balsa_wire::base64;
 use balsa_wire::kv::Item;
 use serde::Serialize;
@@ -41,26 +42,26 @@ pub(super) fn is_detected(text: &str) -> bool {
     })
 }
 
-pub(super) fn read(text: &str) -> Result<Vec<Item>, String> {
+pub(super) fn read(text: &str) -> anyhow::Result<Vec<Item>> {
     let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
-    lines.map(|(at, line)| item(line).map_err(|why| format!("line {}: {why}", at + 1))).collect()
+    lines.map(|(at, line)| item(line).with_context(|| format!("line {}", at + 1))).collect()
 }
 
-fn item(line: &str) -> Result<Item, String> {
-    let mut fields: Fields = serde_json::from_str(line).map_err(|error| error.to_string())?;
-    let key: String = take(&mut fields, "key")?.ok_or("`key` is missing")?;
+fn item(line: &str) -> anyhow::Result<Item> {
+    let mut fields: Fields = serde_json::from_str(line)?;
+    let key: String = take(&mut fields, "key")?.context("`key` is missing")?;
     let content_type: Option<String> = take(&mut fields, "content_type")?;
     let value_base64: Option<String> = take(&mut fields, "value_base64")?;
     let value_text: Option<String> = take(&mut fields, "value_text")?;
     let mut value = fields.remove("value");
     if let Some(name) = fields.keys().find(|name| !METADATA.contains(&name.as_str())) {
-        return Err(format!("the field `{name}` cannot be imported"));
+        bail!("the field `{name}` cannot be imported");
     }
     // If the two disagree, somebody has edited `value`.
     if let Some(exact) = value_text
         && value.as_ref().is_some_and(|value| value.get() == on_one_line(exact.clone()))
     {
-        value = Some(RawValue::from_string(exact).map_err(|error| format!("`value_text`: {error}"))?);
+        value = Some(RawValue::from_string(exact).context("`value_text`")?);
     }
     let item = Item { value, value_base64, content_type, ..json_item(key, Box::default()) };
     let why = match (&item.value, &item.value_base64) {
@@ -72,10 +73,10 @@ fn item(line: &str) -> Result<Item, String> {
         }
         _ => return Ok(item),
     };
-    Err(why.to_owned())
+    bail!(why)
 }
 
-fn take<T: DeserializeOwned>(fields: &mut Fields, name: &str) -> Result<Option<T>, String> {
+fn take<T: DeserializeOwned>(fields: &mut Fields, name: &str) -> anyhow::Result<Option<T>> {
     let parsed = fields.remove(name).map(|field| serde_json::from_str(field.get()));
-    parsed.transpose().map_err(|error| format!("`{name}`: {error}"))
+    parsed.transpose().with_context(|| format!("`{name}`"))
 }

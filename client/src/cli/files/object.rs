@@ -4,6 +4,7 @@ use super::value_json;
 use crate::cli::output::json;
 use crate::cli::terminal::{Look, arranged, compact};
 use crate::cli::value::json_item;
+use anyhow::Context as _;
 use balsa_wire::kv::Item;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
@@ -15,13 +16,13 @@ pub(super) fn write(items: &[Item]) -> String {
 }
 
 /// Parses an object. A value that spans lines is compacted, because its indentation belongs to the file.
-pub(super) fn read(text: &str) -> Result<Vec<Item>, String> {
-    let invalid = |error| format!("this is not a JSON object: {error}");
-    let fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(text.trim()).map_err(invalid)?;
+pub(super) fn read(text: &str) -> anyhow::Result<Vec<Item>> {
+    const INVALID: &str = "this is not a JSON object";
+    let fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(text.trim()).context(INVALID)?;
     let mut items = Vec::new();
     for (key, mut value) in fields {
         if value.get().contains('\n') {
-            value = RawValue::from_string(compact(value.get())).map_err(invalid)?;
+            value = RawValue::from_string(compact(value.get())).context(INVALID)?;
         }
         items.push(json_item(key, value));
     }
