@@ -118,7 +118,7 @@ macro_rules! settings {
             const NAMES: &[&str] = &[$(stringify!($name),)* $(stringify!($oname),)*];
 
             /// Sets the setting with this name to what the text says; an empty one sets nothing.
-            fn set(&mut self, name: &str, text: &str) -> Result<(), String> {
+            fn set(&mut self, name: &str, text: &str) -> Result<(), file::FieldError> {
                 match file::setting(name)? {
                     $(stringify!($name) => file::put(stringify!($name), &mut self.$name, text),)*
                     $(stringify!($oname) => file::put(stringify!($oname), &mut self.$oname, text),)*

@@ -3,10 +3,10 @@
 use crate::config::parser;
 use crate::data_dir::{FolderLock, LockError, PID_FILE, cluster_key};
 use crate::http_call;
+use anyhow::{anyhow, bail};
 use balsa_tls::{PeerTls, ca_certificates, new_key};
 use clap::Args;
 use hyper::Method;
-use std::fmt::Display;
 use std::fs::{self, File};
 use std::future::Future;
 use std::io::Write;
@@ -74,14 +74,14 @@ struct Node {
 }
 
 /// Runs a cluster until `shutdown` resolves or all its nodes have ended.
-pub async fn run(mut args: DevArgs, shutdown: impl Future<Output = ()>) -> Result<(), String> {
+pub async fn run(mut args: DevArgs, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
     let mut shutdown = std::pin::pin!(shutdown);
     check_folder(&args)?;
     check_ports(&args)?;
     args.secure |= args.data.join(KEY).exists();
     let key = if args.secure { Some(make_key(&args.data)?) } else { None };
     let program =
-        std::env::current_exe().map_err(|error| format!("cannot find the path of this program: {error}"))?;
+        std::env::current_exe().map_err(|error| anyhow!("cannot find the path of this program: {error}"))?;
     let etcd_port = free_etcd_port(&args);
     let mut nodes = Vec::new();
     for number in 1..=args.nodes {
@@ -99,45 +99,45 @@ pub async fn run(mut args: DevArgs, shutdown: impl Future<Output = ()>) -> Resul
 }
 
 /// The key in this directory, which is made if there is none.
-fn make_key(data: &Path) -> Result<PeerTls, String> {
+fn make_key(data: &Path) -> anyhow::Result<PeerTls> {
     let (path, certificates) = (data.join(KEY), data.join(CERTIFICATES));
-    let cannot = |what: &Path, error: &dyn Display| format!("cannot write {}: {error}", what.display());
-    fs::create_dir_all(data).map_err(|error| cannot(data, &error))?;
+    let cannot = |what: &Path, error| anyhow!("cannot write {}: {error}", what.display());
+    fs::create_dir_all(data).map_err(|error| cannot(data, error))?;
     if !path.exists() {
         if folder_of(data, 1).exists() {
-            return Err(format!(
+            bail!(
                 "{} contains a cluster that was founded without a key, and would stay open: set another --data",
                 data.display()
-            ));
+            );
         }
-        let new = new_key().map_err(|error| error.to_string())?;
+        let new = new_key()?;
         let file = File::options().create_new(true).write(true).mode(0o600).open(&path);
-        file.and_then(|mut file| file.write_all(new.as_bytes())).map_err(|error| cannot(&path, &error))?;
+        file.and_then(|mut file| file.write_all(new.as_bytes())).map_err(|error| cannot(&path, error))?;
     }
     let (_, keys) = cluster_key::read(&path)?;
-    let authority = ca_certificates(&keys).map_err(|error| error.to_string())?;
-    fs::write(&certificates, authority).map_err(|error| cannot(&certificates, &error))?;
-    PeerTls::new(&keys, true).map_err(|error| error.to_string())
+    let authority = ca_certificates(&keys)?;
+    fs::write(&certificates, authority).map_err(|error| cannot(&certificates, error))?;
+    Ok(PeerTls::new(&keys, true)?)
 }
 
 /// Refuses data of a cluster that is running, or has another number of nodes: that would found a second cluster, or none.
-fn check_folder(args: &DevArgs) -> Result<(), String> {
+fn check_folder(args: &DevArgs) -> anyhow::Result<()> {
     let there = (1..=99u16).filter(|number| folder_of(&args.data, *number).exists()).count();
     if there != 0 && there != usize::from(args.nodes) {
-        return Err(format!(
+        bail!(
             "{} contains a cluster of {there} nodes; use --nodes {there}, or another --data",
             args.data.display()
-        ));
+        );
     }
     let is_in_use = |number| is_in_use(&folder_of(&args.data, number));
     if let Some(number) = (1..=args.nodes).find(|number| is_in_use(*number)) {
         let folder = folder_of(&args.data, number);
         let pid = fs::read_to_string(folder.join(PID_FILE)).unwrap_or_default();
-        return Err(format!(
+        bail!(
             "a node that is running uses {} (process {}); stop it, or set another --data",
             folder.display(),
             pid.trim()
-        ));
+        );
     }
     Ok(())
 }
@@ -148,11 +148,11 @@ fn is_in_use(folder: &Path) -> bool {
 
 /// Checks that all ports are free: a node could not use one that is taken, and whoever answers there would look like the
 /// node.
-fn check_ports(args: &DevArgs) -> Result<(), String> {
+fn check_ports(args: &DevArgs) -> anyhow::Result<()> {
     for number in 1..=args.nodes {
         for address in [client_address(args, number), peer_address(args, number)] {
             TcpListener::bind(&address).map_err(|error| {
-                format!(
+                anyhow!(
                     "cannot listen on {address}: {error}; stop the program that uses this port, or set another --base-port"
                 )
             })?;
@@ -179,9 +179,9 @@ fn folder_of(data: &Path, number: u16) -> PathBuf {
     data.join(format!("node-{number}"))
 }
 
-fn start(program: &Path, args: &DevArgs, number: u16, etcd_port: Option<u16>) -> Result<Node, String> {
+fn start(program: &Path, args: &DevArgs, number: u16, etcd_port: Option<u16>) -> anyhow::Result<Node> {
     let folder = folder_of(&args.data, number);
-    fs::create_dir_all(&folder).map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
+    fs::create_dir_all(&folder).map_err(|error| anyhow!("cannot create {}: {error}", folder.display()))?;
     let founders: Vec<String> =
         (1..=args.nodes).map(|other| format!("{}={}", other - 1, peer_address(args, other))).collect();
     let mut arguments: Vec<String> = [
@@ -229,10 +229,10 @@ fn quoted(word: &str) -> String {
     if word.chars().all(is_plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }
 
-fn spawn(program: &Path, arguments: &[String], folder: &Path) -> Result<Child, String> {
+fn spawn(program: &Path, arguments: &[String], folder: &Path) -> anyhow::Result<Child> {
     let log_path = folder.join("node.log");
     let log = File::options().create(true).append(true).open(&log_path);
-    let log = log.map_err(|error| format!("cannot write {}: {error}", log_path.display()))?;
+    let log = log.map_err(|error| anyhow!("cannot write {}: {error}", log_path.display()))?;
     let mut command = Command::new(program);
     for variable in OF_ONE_NODE {
         command.env_remove(variable);
@@ -243,7 +243,7 @@ fn spawn(program: &Path, arguments: &[String], folder: &Path) -> Result<Child, S
         .stdout(Stdio::null())
         .stderr(log)
         .spawn()
-        .map_err(|error| format!("cannot start {}: {error}", program.display()))
+        .map_err(|error| anyhow!("cannot start {}: {error}", program.display()))
 }
 
 /// Prints the cluster's nodes once there is a leader, and reports nodes that end. Returns when none is left.
@@ -252,7 +252,7 @@ async fn watch(
     nodes: &mut [Node],
     key: Option<&PeerTls>,
     etcd_port: Option<u16>,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let addresses: Vec<(u16, String)> =
         nodes.iter().map(|node| (node.slot, node.client_address.clone())).collect();
     let mut told = false;
@@ -271,7 +271,7 @@ async fn watch(
                 let program = quoted(&program.to_string_lossy());
                 say!("  to restart it, until you stop it yourself: {program} {}", words.join(" "));
                 if nodes.iter().all(|node| node.ended) {
-                    return Err("all nodes have ended".to_string());
+                    bail!("all nodes have ended");
                 }
             }
         }
@@ -410,7 +410,7 @@ mod tests {
         let address = taken.local_addr().unwrap();
         let args =
             DevArgs { nodes: 1, base_port: address.port(), data: folder.path().join("data"), secure: false };
-        let error = run(args.clone(), std::future::pending()).await.unwrap_err();
+        let error = run(args.clone(), std::future::pending()).await.unwrap_err().to_string();
         assert!(error.contains(&format!("cannot listen on {address}")), "{error}");
         assert!(!args.data.exists());
     }

@@ -1,20 +1,48 @@
-//! One HTTP request to a node's client API, for a joining node, `pre-stop` and `dev`. Users have the client crate. With a cluster
-//! key, a node proves that it has it, and may ask for everything.
+//! Single HTTP requests from one node process to a node's client API, used for joining, `pre-stop` and `dev`.
+//!
+//! With a cluster key, the request uses the peers' mTLS, which authenticates the caller as an administrator. That handshake
+//! belongs to [`balsa_tls::connect`], so this module runs hyper on the resulting stream instead of using a pooled client.
 
 use balsa_tls::{PeerTls, Stream};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{Method, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
-use std::fmt::Display;
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// Sends a request to `address` (`host:port`). The error is for people to read.
+/// A failed [`call`], with the URL that was requested.
+#[derive(Debug, thiserror::Error)]
+#[error("{url}: {error}")]
+pub(crate) struct CallError {
+    url: String,
+    error: HttpError,
+}
+
+/// The reason why a request got no complete response.
+#[derive(Debug, thiserror::Error)]
+pub enum HttpError {
+    /// Resolving the name, connecting or the TLS handshake failed.
+    #[error(transparent)]
+    Connect(#[from] io::Error),
+    /// The request has an invalid path or header.
+    #[error(transparent)]
+    Request(#[from] hyper::http::Error),
+    /// The connection failed before the response headers arrived.
+    #[error(transparent)]
+    Protocol(#[from] hyper::Error),
+    /// The response body is incomplete or too large.
+    #[error(transparent)]
+    Body(Box<dyn std::error::Error + Send + Sync>),
+    /// The timeout elapsed.
+    #[error("no answer in time")]
+    Timeout,
+}
+
+/// Sends a request with a JSON body to `address` (`host:port`), and returns the response's status and body.
 pub(crate) async fn call(
     tls: Option<&PeerTls>,
     method: Method,
@@ -22,51 +50,47 @@ pub(crate) async fn call(
     path: &str,
     json: Vec<u8>,
     timeout: Duration,
-) -> Result<(StatusCode, Bytes), String> {
-    let say = |error: &dyn Display| format!("http://{address}{path}: {error}");
+) -> Result<(StatusCode, Bytes), CallError> {
     let exchange = async {
-        let found = balsa_peer::resolve::resolve(address).await.map_err(|error| say(&error))?;
-        let stream = connect(&found, tls).await.map_err(|error| say(&error))?;
+        let stream = connect(address, tls).await?;
         let request = Request::builder()
             .method(method)
             .uri(path)
             .header(header::HOST, address)
             .header(header::CONTENT_TYPE, "application/json")
-            .body(Full::new(Bytes::from(json)))
-            .map_err(|error| say(&error))?;
-        send(stream, request).await.map_err(|error| say(&error))
+            .body(Full::new(Bytes::from(json)))?;
+        send(stream, request).await
     };
-    tokio::time::timeout(timeout, exchange).await.map_err(|_| say(&"no answer in time"))?
+    let result = tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(HttpError::Timeout));
+    result.map_err(|error| CallError { url: format!("http://{address}{path}"), error })
 }
 
-/// Connects to the first of these addresses that answers.
-async fn connect(addresses: &[SocketAddr], tls: Option<&PeerTls>) -> io::Result<Stream> {
-    let mut failed = io::Error::other("it has no address");
-    for address in addresses {
-        match balsa_tls::connect(*address, tls).await {
-            Ok((stream, _)) => return Ok(stream),
-            Err(error) => failed = error,
-        }
-    }
-    Err(failed)
-}
-
-/// One request over a connection of its own.
+/// Sends one request on `stream`, reads the whole response, and closes the connection.
 pub(crate) async fn send<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     stream: S,
     request: Request<Full<Bytes>>,
-) -> Result<(StatusCode, Bytes), String> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| error.to_string())?;
+) -> Result<(StatusCode, Bytes), HttpError> {
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let driver = tokio::spawn(connection);
-    let answered = async {
-        let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
+    let exchange = async {
+        let response = sender.send_request(request).await?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-        Ok((status, body.map_err(|error| error.to_string())?.to_bytes()))
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
+        Ok((status, body.map_err(HttpError::Body)?.to_bytes()))
     };
-    let answered = answered.await;
+    let result = exchange.await;
     driver.abort();
-    answered
+    result
+}
+
+/// Resolves `address` and tries each IP address in turn. Returns the last error if none connects.
+async fn connect(address: &str, tls: Option<&PeerTls>) -> io::Result<Stream> {
+    let mut last_error = io::Error::other("it has no address");
+    for address in balsa_peer::resolve::resolve(address).await? {
+        match balsa_tls::connect(address, tls).await {
+            Ok((stream, _)) => return Ok(stream),
+            Err(error) => last_error = error,
+        }
+    }
+    Err(last_error)
 }

@@ -8,6 +8,7 @@
 mod queue;
 
 use crate::config::{Config, LogFormat};
+use anyhow::anyhow;
 use queue::Queue;
 use rustix::fs::{FileType, fstat};
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -21,15 +22,15 @@ use tracing_subscriber::fmt::MakeWriter;
 static QUEUE: OnceLock<Queue> = OnceLock::new();
 
 /// Starts to write the messages that the settings ask for.
-pub fn start(config: &Config) -> Result<(), String> {
+pub fn start(config: &Config) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(&config.log_filter).map_err(|error| {
-        format!(
+        anyhow!(
             "log_filter is {}: {error}; use LEVEL or MODULE=LEVEL, separated by commas",
             config.log_filter
         )
     })?;
     if !fstat(io::stderr()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_file()) {
-        start_queue().map_err(|error| format!("cannot start the thread that writes the log: {error}"))?;
+        start_queue().map_err(|error| anyhow!("cannot start the thread that writes the log: {error}"))?;
     }
     let is_journal = matches!(config.log_format, LogFormat::Text) && goes_to_journal();
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);

@@ -1,6 +1,7 @@
 //! The server binary: `balsa-node serve` runs a node, and `balsa-node dev` a cluster on this machine. The other commands are
 //! for Kubernetes and for repair.
 
+use anyhow::{Context as _, anyhow};
 use balsa_node::config::{self, Config, ServeArgs, Settings};
 use balsa_node::data_dir::cluster_key;
 use balsa_node::dev::{self, DevArgs};
@@ -93,7 +94,7 @@ fn main() -> ExitCode {
         Command::Restore(args) => restore(args),
         Command::SetAside(args) => set_aside(&args),
         Command::ClearAside(args) => clear_aside(&args),
-        Command::NewKey => new_key().map_err(|error| error.to_string()).map(|key| print!("{key}")),
+        Command::NewKey => new_key().map(|key| print!("{key}")).map_err(Into::into),
         Command::Ca { cluster_key } => ca(&cluster_key).map(|certificates| print!("{certificates}")),
         Command::AdminToken(args) => admin_token(&args).map(|token| println!("{token}")),
         Command::Dev(args) => run(1, async { dev::run(args, terminated_or_hung_up()).await }),
@@ -101,6 +102,7 @@ fn main() -> ExitCode {
     let code = match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
+            // Every message already includes its cause, so printing the source chain would repeat it.
             say(&error);
             ExitCode::FAILURE
         }
@@ -135,12 +137,10 @@ fn say(what: impl Display) {
     logging::write_line(format!("balsa-node: {}\n", masked(&what.to_string())));
 }
 
-fn serve(args: ServeArgs) -> Result<(), String> {
+fn serve(args: ServeArgs) -> anyhow::Result<()> {
     let unknown = environment::warning(std::env::vars_os());
-    let config = args.load().map_err(|error| {
-        unknown.iter().for_each(say); // this may be the reason
-        error.to_string()
-    })?;
+    // A misspelled variable may be the reason why the settings are invalid.
+    let config = args.load().inspect_err(|_| unknown.iter().for_each(say))?;
     logging::start(&config)?;
     if let Some(unknown) = unknown {
         tracing::warn!("{unknown}");
@@ -156,12 +156,12 @@ fn serve(args: ServeArgs) -> Result<(), String> {
     run(threads, async {
         // People send SIGHUP to have certificates read again, which happens without it. The handler only keeps the node alive.
         let _hangups = signal(SignalKind::hangup());
-        server::serve(config, terminated()).await.map_err(|error| error.to_string())
+        Ok(server::serve(config, terminated()).await?)
     })
 }
 
-fn pre_stop(args: ServeArgs) -> Result<(), String> {
-    let config = args.load().map_err(|error| error.to_string())?;
+fn pre_stop(args: ServeArgs) -> anyhow::Result<()> {
+    let config = args.load()?;
     run(1, async {
         let released = pre_stop::wait(&config).await?;
         say(format_args!("the Pod may stop: {released}"));
@@ -196,29 +196,25 @@ fn parse_cluster(text: &str) -> Result<u64, String> {
     }
 }
 
-fn recover(args: RepairArgs, json: bool, new_cluster: Option<u64>) -> Result<(), String> {
+fn recover(args: RepairArgs, json: bool, new_cluster: Option<u64>) -> anyhow::Result<()> {
     let config = Config::from_settings(Settings { data: Some(args.data), ..Settings::default() });
     let recovery = repair::recover(&config, args.yes, new_cluster);
-    let said = match (json, args.yes) {
-        (false, _) => recovery.map(|recovery| recovery.to_string()).map_err(|error| error.to_string()),
-        (true, true) => {
-            recovery.map_err(|error| error.to_string()).and_then(|recovery| to_json(&recovery.to_answer()))
-        }
-        (true, false) => match recovery {
-            Ok(recovery) => to_json(&RecoveryLook::Member(recovery.to_answer())),
-            Err(RepairError::Begun(left)) => to_json(&RecoveryLook::Begun(left.to_answer())),
-            Err(RepairError::Restoring) => to_json(&RecoveryLook::Restoring),
-            Err(error @ RepairError::Nothing(_)) => {
-                to_json(&RecoveryLook::Nothing { why: error.to_string() })
-            }
-            Err(error) => Err(error.to_string()),
-        },
+    let report = match recovery {
+        recovery if !json => recovery.map(|recovery| recovery.to_string()).map_err(Into::into),
+        Ok(recovery) if args.yes => to_json(&recovery.to_answer()),
+        Err(error) if args.yes => Err(error.into()),
+        // A dry run reports the state of the data directory, even if it cannot be recovered.
+        Ok(recovery) => to_json(&RecoveryLook::Member(recovery.to_answer())),
+        Err(RepairError::Begun(left)) => to_json(&RecoveryLook::Begun(left.to_answer())),
+        Err(RepairError::Restoring) => to_json(&RecoveryLook::Restoring),
+        Err(error @ RepairError::Nothing(_)) => to_json(&RecoveryLook::Nothing { why: error.to_string() }),
+        Err(error) => Err(error.into()),
     };
-    tell(said, args.report.as_deref())
+    tell(report, args.report.as_deref())
 }
 
-fn to_json(said: &impl Serialize) -> Result<String, String> {
-    serde_json::to_string(said).map_err(|error| error.to_string())
+fn to_json(report: &impl Serialize) -> anyhow::Result<String> {
+    Ok(serde_json::to_string(report)?)
 }
 
 /// Arguments of `restore`.
@@ -264,7 +260,7 @@ struct RestoreArgs {
     json: bool,
 }
 
-fn restore(args: RestoreArgs) -> Result<(), String> {
+fn restore(args: RestoreArgs) -> anyhow::Result<()> {
     let settings = Settings {
         data: Some(args.repair.data),
         slot: Some(args.slot),
@@ -273,20 +269,16 @@ fn restore(args: RestoreArgs) -> Result<(), String> {
         ..Settings::default()
     };
     let mut config = Config::from_settings(settings);
-    let completed = config.complete().map_err(|error| error.to_string());
     let tokens = if args.without_tokens { Tokens::Dropped } else { Tokens::Kept };
-    let restored = completed.and_then(|()| {
-        repair::restore(&config, &args.file, tokens, args.repair.yes).map_err(|error| error.to_string())
+    let report = config.complete().map_err(Into::into).and_then(|()| {
+        let restored = repair::restore(&config, &args.file, tokens, args.repair.yes)?;
+        if args.json { to_json(&restored.to_answer()) } else { Ok(restored.to_string()) }
     });
-    let said = restored.and_then(|restored| match args.json {
-        true => to_json(&restored.to_answer()),
-        false => Ok(restored.to_string()),
-    });
-    tell(said, args.repair.report.as_deref())
+    tell(report, args.repair.report.as_deref())
 }
 
-fn set_aside(args: &RepairArgs) -> Result<(), String> {
-    let kept = repair::set_aside(&args.data, args.yes).map_err(|error| error.to_string());
+fn set_aside(args: &RepairArgs) -> anyhow::Result<()> {
+    let kept = repair::set_aside(&args.data, args.yes).map_err(Into::into);
     let said = kept.map(|kept| match (kept, args.yes) {
         (None, _) => format!("{} is empty", args.data.display()),
         (Some(kept), true) => format!("the data was moved to {}", kept.display()),
@@ -314,8 +306,8 @@ struct ClearArgs {
     yes: bool,
 }
 
-fn clear_aside(args: &ClearArgs) -> Result<(), String> {
-    let kept = repair::clear_aside(&args.data, args.yes).map_err(|error| error.to_string())?;
+fn clear_aside(args: &ClearArgs) -> anyhow::Result<()> {
+    let kept = repair::clear_aside(&args.data, args.yes)?;
     for kept in &kept {
         println!("{}{}", if args.yes { "deleted " } else { "" }, kept.display());
     }
@@ -327,9 +319,9 @@ fn clear_aside(args: &ClearArgs) -> Result<(), String> {
     Ok(())
 }
 
-fn ca(path: &Path) -> Result<String, String> {
+fn ca(path: &Path) -> anyhow::Result<String> {
     let (_, keys) = cluster_key::read(path)?;
-    ca_certificates(&keys).map_err(|error| error.to_string())
+    Ok(ca_certificates(&keys)?)
 }
 
 /// Arguments of `admin-token`.
@@ -346,35 +338,35 @@ struct AdminTokenArgs {
     name: String,
 }
 
-fn admin_token(args: &AdminTokenArgs) -> Result<String, String> {
+fn admin_token(args: &AdminTokenArgs) -> anyhow::Result<String> {
     let copy = || args.data.as_deref().and_then(cluster_key::copy_in);
     let path = args.cluster_key.clone().or_else(copy);
-    let path = path.ok_or(
+    let path = path.context(
         "there is no cluster key: give its file with --cluster-key, or a node's data directory with --data",
     )?;
     let (_, keys) = cluster_key::read(&path)?;
-    jwt::admin_token(&keys, &args.name).map_err(|error| error.to_string())
+    Ok(jwt::admin_token(&keys, &args.name)?)
 }
 
 /// Prints the result of a repair, and writes the result or the error to the report file.
-fn tell(said: Result<String, String>, report: Option<&Path>) -> Result<(), String> {
+fn tell(said: anyhow::Result<String>, report: Option<&Path>) -> anyhow::Result<()> {
     if let Some(report) = report {
-        let text = said.as_ref().unwrap_or_else(|why| why);
-        std::fs::write(report, text).map_err(|error| {
-            format!("cannot write the report to {}: {error}; it would have been: {text}", report.display())
+        let text = said.as_ref().map_or_else(ToString::to_string, Clone::clone);
+        std::fs::write(report, &text).map_err(|error| {
+            anyhow!("cannot write the report to {}: {error}; it would have been: {text}", report.display())
         })?;
     }
     println!("{}", said?);
     Ok(())
 }
 
-fn run(threads: usize, future: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+fn run(threads: usize, future: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .enable_all()
         .build();
-    let runtime = runtime.map_err(|error| format!("cannot start threads: {error}"))?;
+    let runtime = runtime.map_err(|error| anyhow!("cannot start threads: {error}"))?;
     let outcome = runtime.block_on(future);
     runtime.shutdown_background(); // remaining tasks no longer matter
     outcome

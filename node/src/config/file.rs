@@ -25,23 +25,47 @@ pub(super) fn read(path: &Path) -> Result<Settings, ConfigError> {
     if bytes.is_empty() && path == Path::new("/dev/null") {
         return Ok(Settings::default());
     }
-    settings(bytes).map_err(|why| ConfigError::Malformed { path: path.to_owned(), why })
+    settings(bytes).map_err(|error| ConfigError::Malformed { path: path.to_owned(), why: error.to_string() })
 }
 
-fn settings(bytes: Vec<u8>) -> Result<Settings, String> {
-    let text = decoded(bytes).ok_or("it is not UTF-8")?;
+/// The reason why the contents of a settings file are invalid.
+#[derive(Debug, thiserror::Error)]
+enum FileError {
+    #[error("it is not UTF-8")]
+    NotUtf8,
+    #[error("it is empty; write {{}} for no settings")]
+    Empty,
+    #[error("{error}{hint}")]
+    Json { error: serde_json::Error, hint: &'static str },
+    #[error("{error}{}", line.map_or_else(String::new, |line| format!(" (line {line})")))]
+    Field { error: FieldError, line: Option<usize> },
+}
+
+/// The reason why one field of a settings file is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FieldError {
+    #[error("there is no setting `{name}`{}", similar.as_ref().map_or_else(String::new, |name| format!("; is it `{name}`?")))]
+    Unknown { name: String, similar: Option<String> },
+    #[error("{setting} is {text}: {why}")]
+    Invalid { setting: &'static str, text: String, why: String },
+    #[error("{0} is set twice")]
+    Duplicate(&'static str),
+}
+
+fn settings(bytes: Vec<u8>) -> Result<Settings, FileError> {
+    let text = decoded(bytes).ok_or(FileError::NotUtf8)?;
     let text = text.trim_start_matches(BYTE_ORDER_MARK);
     if text.trim().is_empty() {
-        return Err("it is empty; write {} for no settings".into());
+        return Err(FileError::Empty);
     }
     let Members(members) =
-        serde_json::from_str(text).map_err(|error| format!("{error}{}", hint(text, &error)))?;
+        serde_json::from_str(text).map_err(|error| FileError::Json { hint: hint(text, &error), error })?;
     let mut settings = Settings::default();
     for (name, value) in members {
-        settings.set(&name, &text_of(&value)).map_err(|why| {
+        settings.set(&name, &text_of(&value)).map_err(|error| {
             let quoted = format!("\"{name}\"");
             let line = text.lines().enumerate().filter(|(_, line)| line.contains(&quoted)).last();
-            line.map_or_else(|| why.clone(), |(at, _)| format!("{why} (line {})", at + 1))
+            FileError::Field { error, line: line.map(|(at, _)| at + 1) }
         })?;
     }
     Ok(settings)
@@ -106,28 +130,35 @@ fn text_of(value: &Json) -> String {
 }
 
 /// The setting that `name` means, be it written as that of a flag, a variable or a member of a file.
-pub(super) fn setting(name: &str) -> Result<&'static str, String> {
+pub(super) fn setting(name: &str) -> Result<&'static str, FieldError> {
     let plain = |name: &str| name.replace(['-', '_', '.', ' '], "").to_lowercase();
     let (settings, wanted) = (Settings::NAMES, plain(name));
     let wanted = wanted.strip_prefix("balsa").unwrap_or(&wanted);
     let found = settings.iter().find(|setting| plain(setting) == wanted);
     found.copied().ok_or_else(|| {
         let similar = similar(&name.to_uppercase().replace('-', "_")).map(str::to_lowercase);
-        let meant = similar.filter(|meant| settings.contains(&meant.as_str()));
-        let meant = meant.map_or_else(String::new, |meant| format!("; is it `{meant}`?"));
-        format!("there is no setting `{name}`{meant}")
+        let similar = similar.filter(|similar| settings.contains(&similar.as_str()));
+        FieldError::Unknown { name: name.to_owned(), similar }
     })
 }
 
 /// Sets a setting to what `text` says.
-pub(super) fn put<T: Value>(setting: &'static str, value: &mut Option<T>, text: &str) -> Result<(), String> {
+pub(super) fn put<T: Value>(
+    setting: &'static str,
+    value: &mut Option<T>,
+    text: &str,
+) -> Result<(), FieldError> {
     if bare(text).is_empty() {
         return Ok(());
     }
-    let read = T::read(setting, OsStr::new(text)).map_err(|why| format!("{setting} is {text}: {why}"))?;
+    let read = T::read(setting, OsStr::new(text)).map_err(|why| FieldError::Invalid {
+        setting,
+        text: text.to_owned(),
+        why,
+    })?;
     match value.replace(read) {
         None => Ok(()),
-        Some(_) => Err(format!("{setting} is set twice")),
+        Some(_) => Err(FieldError::Duplicate(setting)),
     }
 }
 
@@ -162,7 +193,7 @@ mod tests {
             br#"{"BALSA_SLOT": 1, "overlayBytes": "16MiB", "BALSA_ELECTION_TIMEOUT_MS": 1000, "LOG_FORMAT": "json"}"#.into(),
             format!("{}, \"join\": \"\", \"advertise\": null}}", plain.trim_end_matches('}')).into_bytes(),
         ] {
-            assert_eq!(settings(file.clone()).as_ref(), Ok(&expected), "{}", String::from_utf8_lossy(&file));
+            assert_eq!(settings(file.clone()).unwrap(), expected, "{}", String::from_utf8_lossy(&file));
         }
     }
 
@@ -196,8 +227,10 @@ mod tests {
             ("{\"slot\": 1,\n\"SLOT\": 1}", "slot is set twice (line 2)"),
         ] {
             let read = settings(file.into());
-            assert!(read.as_ref().is_err_and(|why| why.contains(says)), "{file}\n{read:?}");
+            assert!(read.as_ref().is_err_and(|error| error.to_string().contains(says)), "{file}\n{read:?}");
         }
-        assert!(settings(b"{\"slot\": \"\xFF\"}".into()).is_err_and(|why| why.contains("UTF-8")));
+        assert!(
+            settings(b"{\"slot\": \"\xFF\"}".into()).is_err_and(|error| error.to_string().contains("UTF-8"))
+        );
     }
 }

@@ -5,7 +5,6 @@
 use super::identity;
 use balsa_log::{Folder, durable_file};
 use balsa_tls::ClusterKeys;
-use std::fmt::Display;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -14,11 +13,19 @@ use std::path::{Path, PathBuf};
 const COPY: &str = "cluster.key";
 const CLOSED: &str = "peers-have-key";
 
-/// Reads a key file. The error is for people.
-pub fn read(path: &Path) -> Result<(Vec<u8>, ClusterKeys), String> {
-    let wrong = |why: &dyn Display| format!("cluster_key is {}: {why}", path.display());
-    let file = fs::read(path).map_err(|error| wrong(&error))?;
-    let keys = ClusterKeys::parse(&file).map_err(|error| wrong(&error))?;
+/// An error from reading or parsing a cluster key file.
+#[derive(Debug, thiserror::Error)]
+#[error("cluster_key is {}: {error}", path.display())]
+pub struct KeyFileError {
+    path: PathBuf,
+    error: io::Error,
+}
+
+/// Reads a key file, and returns its contents together with the parsed keys.
+pub fn read(path: &Path) -> Result<(Vec<u8>, ClusterKeys), KeyFileError> {
+    let failed = |error| KeyFileError { path: path.to_owned(), error };
+    let file = fs::read(path).map_err(failed)?;
+    let keys = ClusterKeys::parse(&file).map_err(io::Error::other).map_err(failed)?;
     Ok((file, keys))
 }
 

@@ -2,7 +2,7 @@
 //! server.
 
 use super::Api;
-use super::api::refusal;
+use super::error::{ApiError, FileError};
 use crate::config::Config;
 use crate::http::ServiceAccounts;
 use balsa_log::{Folder, durable_file};
@@ -41,7 +41,8 @@ async fn follow(
     accounts: Arc<ServiceAccounts>,
 ) {
     let read = |keys: &[u8]| {
-        ServiceAccountKeys::new(keys, &api.account_file("token")?, &issuers, accounts.audience())
+        let own_token = api.account_file("token").map_err(|error| error.to_string())?;
+        ServiceAccountKeys::new(keys, &own_token, &issuers, accounts.audience())
     };
     if let Ok(Ok(keys)) = fs::read(folder.path.join(KEPT)).map(|kept| read(&kept)) {
         accounts.learn(keys, false);
@@ -49,12 +50,13 @@ async fn follow(
     let (mut kept, mut is_told) = (Bytes::new(), false);
     loop {
         let fetched = match &file {
-            Some(file) => {
-                fs::read(file).map(Bytes::from).map_err(|error| format!("{}: {error}", file.display()))
-            }
+            Some(file) => fs::read(file)
+                .map(Bytes::from)
+                .map_err(|error| FileError { path: file.clone(), error }.into()),
             None => api.account_keys().await,
         };
-        match fetched.and_then(|keys| read(&keys).map(|read| (keys, read))) {
+        match fetched.map_err(|error| error.to_string()).and_then(|keys| read(&keys).map(|read| (keys, read)))
+        {
             Ok((keys, read)) => {
                 accounts.learn(read, true);
                 if keys != kept {
@@ -82,14 +84,13 @@ async fn follow(
 }
 
 impl Api {
-    async fn account_keys(&self) -> Result<Bytes, String> {
+    async fn account_keys(&self) -> Result<Bytes, ApiError> {
         match self.call(Method::GET, "/openid/v1/jwks", None).await? {
             (StatusCode::OK, keys) => Ok(keys),
-            (status @ (StatusCode::NOT_FOUND | StatusCode::FORBIDDEN), _) => Err(format!(
-                "the API server answers {status} at /openid/v1/jwks; enable service account issuer discovery, or put the keys \
-                 in a file and set `kubernetes_jwks`"
-            )),
-            (status, body) => Err(refusal(status, &body)),
+            (status @ (StatusCode::NOT_FOUND | StatusCode::FORBIDDEN), _) => {
+                Err(ApiError::NoIssuerDiscovery(status))
+            }
+            (status, body) => Err(ApiError::from_response(status, &body)),
         }
     }
 }

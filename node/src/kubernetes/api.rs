@@ -6,8 +6,9 @@
 //! decisions.
 
 use super::decide::{Seen, StatefulSet};
+use super::error::{ApiError, FileError, RequestError};
 use crate::data_dir::identity::hex_id;
-use crate::http_call;
+use crate::http_call::{self, HttpError};
 use balsa_engine::status::ClusterId;
 use balsa_peer::resolve;
 use bytes::Bytes;
@@ -15,7 +16,8 @@ use http_body_util::Full;
 use hyper::{Method, Request, StatusCode, header};
 use serde::Deserialize;
 use serde_json::json;
-use std::fmt::Display;
+use std::error::Error;
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -150,7 +152,7 @@ impl Api {
         format!("{}-{what}", self.stateful_set)
     }
 
-    pub(super) fn object_path(&self, kind: &str, name: &str) -> Result<String, String> {
+    pub(super) fn object_path(&self, kind: &str, name: &str) -> Result<String, ApiError> {
         Ok(format!("/api/v1/namespaces/{}/{kind}/{name}", self.namespace()?))
     }
 
@@ -164,8 +166,8 @@ impl Api {
         match asked.await {
             Ok((StatusCode::OK, body)) => read_stateful_set(&body),
             Ok((StatusCode::NOT_FOUND, _)) => Seen::Missing,
-            Ok((status, body)) => Seen::Unanswered(refusal(status, &body)),
-            Err(why) => Seen::Unanswered(why),
+            Ok((status, body)) => Seen::Unanswered(ApiError::from_response(status, &body).to_string()),
+            Err(error) => Seen::Unanswered(error.to_string()),
         }
     }
 
@@ -178,12 +180,12 @@ impl Api {
         }
     }
 
-    /// Reads the mark. The error is a sentence for the operator.
-    pub async fn mark(&self) -> Result<Mark, String> {
+    /// Reads the mark.
+    pub async fn mark(&self) -> Result<Mark, ApiError> {
         let (status, body) = self.call(Method::GET, &self.mark_path()?, None).await?;
         match status {
             StatusCode::OK => read_mark(&body),
-            status => Err(self.explain(status, &body)),
+            status => Err(self.mark_error(status, &body)),
         }
     }
 
@@ -193,7 +195,7 @@ impl Api {
     }
 
     /// Writes the mark for `cluster`, unless it has changed since `read`.
-    pub async fn leave_mark(&self, read: &Mark, cluster: ClusterId) -> Result<Marked, String> {
+    pub async fn leave_mark(&self, read: &Mark, cluster: ClusterId) -> Result<Marked, ApiError> {
         let patch = json!({
             "metadata": {"resourceVersion": read.version},
             "data": {"cluster": cluster.to_string()},
@@ -202,33 +204,29 @@ impl Api {
         match status {
             StatusCode::OK => Ok(Marked::Done),
             StatusCode::CONFLICT => Ok(Marked::Conflict),
-            status => Err(self.explain(status, &body)),
+            status => Err(self.mark_error(status, &body)),
         }
     }
 
-    fn mark_path(&self) -> Result<String, String> {
+    fn mark_path(&self) -> Result<String, ApiError> {
         self.object_path("configmaps", &self.mark_name())
     }
 
-    fn explain(&self, status: StatusCode, body: &Bytes) -> String {
+    fn mark_error(&self, status: StatusCode, body: &Bytes) -> ApiError {
         match status {
-            StatusCode::NOT_FOUND => format!(
-                "the ConfigMap {} does not exist. It shows whether this cluster was founded before. The chart creates it \
-                 (empty): install or upgrade the chart",
-                self.mark_name()
-            ),
-            status => refusal(status, body),
+            StatusCode::NOT_FOUND => ApiError::NoMark(self.mark_name()),
+            status => ApiError::from_response(status, body),
         }
     }
 
     /// The namespace of this Pod.
-    pub fn namespace(&self) -> Result<String, String> {
+    pub fn namespace(&self) -> Result<String, ApiError> {
         Ok(self.account_file("namespace")?.trim().to_owned())
     }
 
-    pub(super) fn account_file(&self, name: &str) -> Result<String, String> {
+    pub(super) fn account_file(&self, name: &str) -> Result<String, FileError> {
         let path = self.account.join(name);
-        std::fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))
+        std::fs::read_to_string(&path).map_err(|error| FileError { path, error })
     }
 
     pub(super) async fn call(
@@ -236,10 +234,9 @@ impl Api {
         method: Method,
         path: &str,
         patch: Option<serde_json::Value>,
-    ) -> Result<(StatusCode, Bytes), String> {
-        let say = |why: String| format!("{}: {why}", self.url);
+    ) -> Result<(StatusCode, Bytes), ApiError> {
         let exchange = async {
-            let (scheme, address) = self.url.split_once("://").ok_or("not a URL")?;
+            let (scheme, address) = self.url.split_once("://").ok_or(RequestError::NotUrl)?;
             let token = self.account_file("token")?;
             let request = Request::builder()
                 .method(method)
@@ -249,34 +246,33 @@ impl Api {
                 .header(header::ACCEPT, "application/json, application/jwk-set+json")
                 .header(header::CONTENT_TYPE, "application/merge-patch+json")
                 .body(Full::new(patch.map_or_else(Bytes::new, |patch| patch.to_string().into())))
-                .map_err(|error| error.to_string())?;
-            let found = resolve::resolve(address).await.map_err(|error| error.to_string())?;
-            let stream = TcpStream::connect(&found[..]).await.map_err(|error| error.to_string())?;
+                .map_err(HttpError::from)?;
+            let found = resolve::resolve(address).await?;
+            let stream = TcpStream::connect(&found[..]).await?;
             if scheme == "http" {
-                return http_call::send(stream, request).await;
+                return Ok(http_call::send(stream, request).await?);
             }
             let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
             let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-            let name = ServerName::try_from(host).map_err(|error| error.to_string())?;
-            let stream = self.tls()?.connect(name, stream).await.map_err(|error| error.to_string())?;
-            http_call::send(stream, request).await
+            let name = ServerName::try_from(host).map_err(io::Error::other)?;
+            let stream = self.tls()?.connect(name, stream).await?;
+            Ok(http_call::send(stream, request).await?)
         };
-        match tokio::time::timeout(TIMEOUT, exchange).await {
-            Ok(outcome) => outcome.map_err(say),
-            Err(_) => Err(say(format!("no answer within {} s", TIMEOUT.as_secs()))),
-        }
+        let result =
+            tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or(Err(RequestError::Timeout(TIMEOUT)));
+        result.map_err(|error| ApiError::Request(self.url.to_string(), error))
     }
 
-    fn tls(&self) -> Result<TlsConnector, String> {
+    fn tls(&self) -> Result<TlsConnector, RequestError> {
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(self.account_file("ca.crt")?.as_bytes()) {
-            let certificate = certificate.map_err(|error| format!("cannot parse ca.crt: {error}"))?;
-            roots.add(certificate).map_err(|error| format!("cannot parse ca.crt: {error}"))?;
+            let certificate = certificate.map_err(|error| RequestError::Ca(error.into()))?;
+            roots.add(certificate).map_err(|error| RequestError::Ca(error.into()))?;
         }
         let provider = Arc::new(crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
+            .map_err(io::Error::other)?
             .with_root_certificates(roots)
             .with_no_client_auth();
         Ok(TlsConnector::from(Arc::new(config)))
@@ -302,26 +298,15 @@ fn read_stateful_set(body: &Bytes) -> Seen {
     }
 }
 
-fn read_mark(body: &Bytes) -> Result<Mark, String> {
-    let not_understood = |error: &dyn Display| format!("cannot parse the founding mark: {error}");
-    let object: ConfigMapObject = serde_json::from_slice(body).map_err(|error| not_understood(&error))?;
+fn read_mark(body: &Bytes) -> Result<Mark, ApiError> {
+    let malformed =
+        |error: Box<dyn Error + Send + Sync>| ApiError::Parse("the founding mark".to_owned(), error);
+    let object: ConfigMapObject = serde_json::from_slice(body).map_err(|error| malformed(error.into()))?;
     let MarkData { cluster, given_up } = object.data.unwrap_or_default();
     let ids = given_up.split(',').map(str::trim).filter(|id| !id.is_empty());
     let ids = ids.map(|id| u64::from_str_radix(id, 16).map(ClusterId));
-    let given_up = ids.collect::<Result<_, _>>().map_err(|error| not_understood(&error))?;
+    let given_up = ids.collect::<Result<_, _>>().map_err(|error| malformed(error.into()))?;
     Ok(Mark { cluster, given_up, version: object.metadata.resource_version })
-}
-
-/// The API server's error in words: its `message`, if it sent a Status object.
-pub(super) fn refusal(status: StatusCode, body: &Bytes) -> String {
-    #[derive(Deserialize)]
-    struct Told {
-        message: String,
-    }
-    match serde_json::from_slice::<Told>(body) {
-        Ok(told) => format!("the API server says {status}: {}", told.message),
-        Err(_) => format!("the API server says {status}"),
-    }
 }
 
 /// A cluster ID in a mark, which may be missing.
@@ -371,17 +356,17 @@ mod tests {
             assert!(matches!(found(text), Seen::Unanswered(_)), "{text}");
         }
         let mark = |text: &'static str| read_mark(&Bytes::from(text)).map(|mark| mark.cluster);
-        assert_eq!(mark(r#"{"metadata":{"resourceVersion":"1"}}"#), Ok(None));
-        assert_eq!(mark(r#"{"metadata":{},"data":{"other":"x"}}"#), Ok(None));
-        assert_eq!(mark(r#"{"metadata":{},"data":{"cluster":"00ff"}}"#), Ok(Some(ClusterId(255))));
+        assert_eq!(mark(r#"{"metadata":{"resourceVersion":"1"}}"#).unwrap(), None);
+        assert_eq!(mark(r#"{"metadata":{},"data":{"other":"x"}}"#).unwrap(), None);
+        assert_eq!(mark(r#"{"metadata":{},"data":{"cluster":"00ff"}}"#).unwrap(), Some(ClusterId(255)));
         assert!(
             mark(r#"{"metadata":{},"data":{"cluster":"?"}}"#).is_err(),
             "a damaged mark is not read as none"
         );
         let given_up = |text: &'static str| read_mark(&Bytes::from(text)).map(|mark| mark.given_up);
         let two = r#"{"metadata":{},"data":{"cluster":"3","given_up":"1, 00000000000000ff"}}"#;
-        assert_eq!(given_up(two), Ok(vec![ClusterId(1), ClusterId(255)]));
-        assert_eq!(given_up(r#"{"metadata":{},"data":{"cluster":"3"}}"#), Ok(Vec::new()));
+        assert_eq!(given_up(two).unwrap(), [ClusterId(1), ClusterId(255)]);
+        assert_eq!(given_up(r#"{"metadata":{},"data":{"cluster":"3"}}"#).unwrap(), []);
         assert!(given_up(r#"{"metadata":{},"data":{"given_up":"x"}}"#).is_err());
     }
 }

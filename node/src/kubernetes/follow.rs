@@ -1,8 +1,9 @@
 //! The leader makes the membership follow its StatefulSet. A node that was removed while running waits until its Pod is
 //! wanted again.
 
-use super::Api;
+use super::api::Marked;
 use super::decide::{Decision, Reason, Seen, decide};
+use super::{Api, ApiError};
 use crate::shell::Handle;
 use balsa_engine::request::{AdminError, AdminRequest};
 use balsa_engine::status::{ClusterId, Phase, Role, Status};
@@ -151,13 +152,24 @@ fn leads(status: &Status) -> bool {
     status.phase == Phase::Running && status.role == Role::Leader
 }
 
-async fn mark(api: &Api, cluster: ClusterId) -> Result<(), String> {
+/// An error from confirming or replacing the bootstrap mark.
+#[derive(Debug, thiserror::Error)]
+enum MarkError {
+    #[error(transparent)]
+    Api(#[from] ApiError),
+    #[error("cluster {0} was given up")]
+    GivenUp(ClusterId),
+    #[error("someone else changed it at the same time")]
+    Conflict,
+}
+
+async fn mark(api: &Api, cluster: ClusterId) -> Result<(), MarkError> {
     let read = api.mark().await?;
     if read.cluster == Some(cluster) {
         return Ok(());
     }
     if read.given_up.contains(&cluster) {
-        return Err(format!("cluster {cluster} was given up")); // this node is about to stop
+        return Err(MarkError::GivenUp(cluster)); // this node is about to stop
     }
     match read.cluster {
         Some(other) => {
@@ -166,8 +178,8 @@ async fn mark(api: &Api, cluster: ClusterId) -> Result<(), String> {
         None => tracing::warn!(%cluster, "the founding mark was missing; it is written again"),
     }
     match api.leave_mark(&read, cluster).await? {
-        super::api::Marked::Done => Ok(()),
-        super::api::Marked::Conflict => Err("someone else changed it at the same time".to_owned()),
+        Marked::Done => Ok(()),
+        Marked::Conflict => Err(MarkError::Conflict),
     }
 }
 

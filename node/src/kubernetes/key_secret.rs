@@ -1,8 +1,8 @@
 //! The cluster key in a Secret of Kubernetes, and the certificates for clients in a ConfigMap. Both belong to the chart, which makes
 //! them without content; nodes fill them.
 
-use super::Api;
-use super::api::{Marked, Metadata, refusal};
+use super::api::{Marked, Metadata};
+use super::{Api, ApiError};
 use balsa_tls::{ClusterKeys, ca_certificates, new_key};
 use balsa_wire::base64;
 use hyper::{Method, StatusCode};
@@ -43,15 +43,13 @@ pub struct Claim<'a> {
 }
 
 impl Api {
-    /// The key in this Secret. `Ok(None)`: the cluster has none. The error is a sentence for the operator; what it is about may
-    /// pass.
-    pub async fn cluster_key(&self, secret: &str, claim: Claim<'_>) -> Result<Option<Vec<u8>>, String> {
+    /// Reads the cluster key from this Secret, and fills an empty Secret if `claim` allows it. Returns `None` if the cluster has no key.
+    pub async fn cluster_key(&self, secret: &str, claim: Claim<'_>) -> Result<Option<Vec<u8>>, ApiError> {
         loop {
             let path = self.object_path("secrets", secret)?;
             let read = self.object(&path).await?;
             if let Some(text) = read.get(KEY) {
-                let key = base64::decode(text)
-                    .ok_or_else(|| format!("{KEY} in the Secret {secret} is no Base64"))?;
+                let key = base64::decode(text).ok_or_else(|| ApiError::KeyNotBase64(secret.to_owned()))?;
                 return Ok(Some(key));
             }
             let key = match claim.copy {
@@ -64,11 +62,9 @@ impl Api {
                     // Only a member knows that its cluster has no key: whoever has one fills the Secret within seconds.
                     let may_make = if is_founded { claim.is_member } else { claim.is_first };
                     if !may_make {
-                        return Err(format!(
-                            "no other node has written the key into the Secret {secret} yet"
-                        ));
+                        return Err(ApiError::KeyPending(secret.to_owned()));
                     }
-                    new_key().map_err(|error| error.to_string())?.into_bytes()
+                    new_key()?.into_bytes()
                 }
             };
             let patch = json!({
@@ -83,14 +79,14 @@ impl Api {
     }
 
     /// Publishes the certificates that clients have to trust, unless that has been done for these keys.
-    pub async fn publish_ca(&self, keys: &ClusterKeys) -> Result<(), String> {
+    pub async fn publish_ca(&self, keys: &ClusterKeys) -> Result<(), ApiError> {
         let path = self.object_path("configmaps", &self.name_of("ca"))?;
         let read = self.object(&path).await?;
         let names = keys.names().join(",");
         if read.get("keys") == Some(&names) {
             return Ok(());
         }
-        let certificates = ca_certificates(keys).map_err(|error| error.to_string())?;
+        let certificates = ca_certificates(keys).map_err(ApiError::Certificates)?;
         let patch = json!({
             "metadata": {"resourceVersion": read.metadata.resource_version},
             "data": {"ca.crt": certificates, "keys": names},
@@ -98,25 +94,25 @@ impl Api {
         self.patch(&path, patch).await.map(drop) // after a conflict, the next look decides
     }
 
-    async fn data_needs_key(&self) -> Result<bool, String> {
+    async fn data_needs_key(&self) -> Result<bool, ApiError> {
         let mark = self.object(&self.object_path("configmaps", &self.mark_name())?).await?;
         Ok(mark.get(NEEDS_KEY).is_some())
     }
 
-    async fn patch(&self, path: &str, patch: Value) -> Result<Marked, String> {
+    async fn patch(&self, path: &str, patch: Value) -> Result<Marked, ApiError> {
         match self.call(Method::PATCH, path, Some(patch)).await? {
             (StatusCode::OK, _) => Ok(Marked::Done),
             (StatusCode::CONFLICT, _) => Ok(Marked::Conflict),
-            (status, body) => Err(refusal(status, &body)),
+            (status, body) => Err(ApiError::from_response(status, &body)),
         }
     }
 
-    async fn object(&self, path: &str) -> Result<Object, String> {
+    async fn object(&self, path: &str) -> Result<Object, ApiError> {
         match self.call(Method::GET, path, None).await? {
             (StatusCode::OK, body) => {
-                serde_json::from_slice(&body).map_err(|error| format!("cannot parse {path}: {error}"))
+                serde_json::from_slice(&body).map_err(|error| ApiError::Parse(path.to_owned(), error.into()))
             }
-            (status, body) => Err(refusal(status, &body)),
+            (status, body) => Err(ApiError::from_response(status, &body)),
         }
     }
 }
@@ -127,7 +123,7 @@ mod tests {
     use axum::extract::Request;
 
     /// What a node without a copy gets from an empty Secret, beside this mark.
-    async fn key_beside(mark: Value, is_member: bool) -> Result<Option<Vec<u8>>, String> {
+    async fn key_beside(mark: Value, is_member: bool) -> Result<Option<Vec<u8>>, ApiError> {
         let mark = json!({"metadata": {}, "data": mark}).to_string();
         let routes = axum::Router::new().fallback(async move |request: Request| {
             let is_mark = request.uri().path().ends_with("/configmaps/kv-founding");
@@ -147,11 +143,11 @@ mod tests {
     #[tokio::test]
     async fn a_cluster_that_exists_gets_a_key_only_if_its_restored_data_needs_one() {
         for is_member in [true, false] {
-            assert_eq!(key_beside(json!({"cluster": "c1"}), is_member).await, Ok(None));
+            assert_eq!(key_beside(json!({"cluster": "c1"}), is_member).await.unwrap(), None);
         }
         let restored = || json!({"cluster": "c1", "needs_key": "true"});
         ClusterKeys::parse(&key_beside(restored(), true).await.unwrap().unwrap()).unwrap();
-        let waits = key_beside(restored(), false).await.unwrap_err();
+        let waits = key_beside(restored(), false).await.unwrap_err().to_string();
         assert!(waits.contains("no other node has written the key"), "{waits}");
     }
 }

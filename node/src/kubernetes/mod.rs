@@ -11,12 +11,14 @@
 mod account_keys;
 pub mod api;
 pub mod decide;
+mod error;
 mod follow;
 mod key_secret;
 pub mod pre_stop;
 
 pub use account_keys::follow_account_keys;
 pub use api::Api;
+pub use error::ApiError;
 pub use follow::{follow, wanted_again};
 pub use key_secret::Claim;
 

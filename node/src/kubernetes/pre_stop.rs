@@ -22,6 +22,7 @@ use super::{Api, FORGET_TIME};
 use crate::config::Config;
 use crate::data_dir::cluster_key;
 use crate::http_call;
+use anyhow::Context as _;
 use balsa_status::is_needed;
 use balsa_tls::PeerTls;
 use balsa_wire::cluster::{ClusterAnswer, Phase, Role};
@@ -104,12 +105,10 @@ fn step(wanted: &Result<bool, Unsaid>, node: Option<Phase>, is_needed: bool, tim
 
 /// Waits until the Pod of the node with these settings may stop. After a scale-in, this means until the member has been
 /// removed, however long that takes; the kubelet ends the wait after the Pod's grace period.
-pub async fn wait(config: &Config) -> Result<Released, String> {
-    let Some(api) = config.kubernetes() else {
-        return Err(
-            "kubernetes_stateful_set is not set, so this node does not belong to a StatefulSet".to_owned()
-        );
-    };
+pub async fn wait(config: &Config) -> anyhow::Result<Released> {
+    let api = config
+        .kubernetes()
+        .context("kubernetes_stateful_set is not set, so this node does not belong to a StatefulSet")?;
     let stop_time = Duration::from_millis(config.handover_timeout_ms + config.drain_timeout_ms) + STOP_MARGIN;
     let tls = own_key(config)?;
     let pod = OwnPod { begun: Instant::now(), api, node: own_address(config.listen).to_string(), tls };
@@ -173,12 +172,12 @@ struct OwnPod {
 }
 
 /// The cluster key of the settings, or else the node's copy of it.
-fn own_key(config: &Config) -> Result<Option<PeerTls>, String> {
+fn own_key(config: &Config) -> anyhow::Result<Option<PeerTls>> {
     let Some(path) = config.cluster_key.clone().or_else(|| cluster_key::copy_in(&config.data)) else {
         return Ok(None);
     };
     let (_, keys) = cluster_key::read(&path)?;
-    PeerTls::new(&keys, false).map(Some).map_err(|error| error.to_string())
+    Ok(Some(PeerTls::new(&keys, false)?))
 }
 
 impl Pod for OwnPod {

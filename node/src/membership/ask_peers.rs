@@ -2,7 +2,7 @@
 
 use super::founding::{Question, Reply};
 use balsa_engine::status::ClusterId;
-use balsa_peer::call_control;
+use balsa_peer::{CallError, call_control};
 use balsa_tls::PeerTls;
 use bytes::Bytes;
 use std::time::Duration;
@@ -26,16 +26,28 @@ pub(super) struct Living {
     pub(super) client_address: String,
 }
 
+/// An error from a control request to a peer.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PeerError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("cannot parse its answer: {0}")]
+    Parse(#[from] serde_json::Error),
+}
+
 /// Asks a peer whether it is a member.
-pub(super) async fn hello(address: &str, tls: Option<&PeerTls>) -> Result<Reply, String> {
+pub(super) async fn hello(address: &str, tls: Option<&PeerTls>) -> Result<Reply, PeerError> {
     ask(address, tls, &Question::Hello).await
 }
 
-/// Asks a peer once. The error is for people to read.
-pub(super) async fn ask(address: &str, tls: Option<&PeerTls>, question: &Question) -> Result<Reply, String> {
-    let answer = call_control(address, tls, encode(question), ASK_TIMEOUT).await;
-    let answer = answer.map_err(|error| error.to_string())?;
-    serde_json::from_slice(&answer).map_err(|error| format!("cannot parse its answer: {error}"))
+/// Sends one control request to a peer, without retrying.
+pub(super) async fn ask(
+    address: &str,
+    tls: Option<&PeerTls>,
+    question: &Question,
+) -> Result<Reply, PeerError> {
+    let response = call_control(address, tls, encode(question), ASK_TIMEOUT).await?;
+    Ok(serde_json::from_slice(&response)?)
 }
 
 /// Looks for a member of a cluster, for as long as it takes: asks `peers`, and then the node that takes this one for a
@@ -76,7 +88,7 @@ pub(super) async fn find_member(
                     );
                 }
                 Ok(_) => {}
-                Err(error) => tracing::debug!(address, error, "cannot reach a peer"),
+                Err(error) => tracing::debug!(address, error = error.to_string(), "cannot reach a peer"),
             }
         }
     }

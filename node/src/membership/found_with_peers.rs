@@ -121,7 +121,7 @@ async fn ask_to_agree(
                     return Err(Living { cluster: ClusterId(cluster), client_address });
                 }
                 Ok(other) => tracing::warn!(slot = peer, answer = ?other, "unexpected answer from a peer"),
-                Err(error) => tracing::debug!(slot = peer, error, "cannot reach a peer"),
+                Err(error) => tracing::debug!(slot = peer, error = error.to_string(), "cannot reach a peer"),
             }
             tokio::time::sleep(ASK_INTERVAL).await;
         }
@@ -144,7 +144,7 @@ async fn ask_to_agree(
                 tokio::time::sleep(REFUSED_INTERVAL).await;
             }
             Err(error) => {
-                tracing::debug!(slot, error, "cannot reach a peer");
+                tracing::debug!(slot, error = error.to_string(), "cannot reach a peer");
                 tokio::time::sleep(ASK_INTERVAL).await;
             }
         }
@@ -230,7 +230,9 @@ pub(crate) async fn tell_to_begin(
                     tracing::warn!(slot, address, answer = ?other, "a founder refuses to begin");
                 }
                 Ok(_) => tokio::time::sleep(REFUSED_INTERVAL).await,
-                Err(error) => tracing::debug!(slot, address, error, "cannot reach a founder"),
+                Err(error) => {
+                    tracing::debug!(slot, address, error = error.to_string(), "cannot reach a founder")
+                }
             }
             tokio::time::sleep(ASK_INTERVAL).await;
         }

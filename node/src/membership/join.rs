@@ -1,7 +1,7 @@
 //! How a disk joins: it asks a member of a running cluster, over the client API (`POST /v1/cluster/members`), to add this
 //! node, and then another member if that one does not help.
 
-use super::ask_peers::{ASK_TIMEOUT, FIND_INTERVAL, find_member};
+use super::ask_peers::{ASK_TIMEOUT, FIND_INTERVAL, encode, find_member};
 use super::blank::Blank;
 use super::member::{Member, MemberError, MembershipSettings};
 use crate::data_dir::identity::{self, Identity, mint_id};
@@ -50,7 +50,8 @@ pub(super) async fn join(mut blank: Blank<'_>, mut url: String) -> Result<Member
         blank.waiting.wait_for(format!("{url} to add this node"));
         let asked = ask(&url, &own, blank.settings).await;
         attempts += 1;
-        refusals = if asked.as_ref().is_err_and(|error| error.is_refusal) { refusals + 1 } else { 0 };
+        let is_rejected = matches!(asked, Err(JoinError::Status { status: StatusCode::CONFLICT, .. }));
+        refusals = if is_rejected { refusals + 1 } else { 0 };
         match asked {
             Ok(member) => {
                 if let Some(wanted) = own.cluster.filter(|wanted| *wanted != member.cluster) {
@@ -68,7 +69,7 @@ pub(super) async fn join(mut blank: Blank<'_>, mut url: String) -> Result<Member
                 tracing::info!(cluster = %member.cluster, node = %member.node, slot = member.slot, "joined the cluster");
                 return Ok(member);
             }
-            Err(NotTakenIn { why, .. }) => tracing::warn!(url, error = why, "not added to the cluster yet"),
+            Err(error) => tracing::warn!(url, error = error.to_string(), "not added to the cluster yet"),
         }
         if refusals == REFUSALS_OF_ONE && !own.begun {
             // This identity may have been added and removed again before it could begin. It was never used.
@@ -114,31 +115,34 @@ async fn whom_to_ask_next(blank: &Blank<'_>, own: &Identity, attempt: usize) -> 
     }
 }
 
-/// Why a node was not taken in.
-struct NotTakenIn {
-    /// For people to read.
-    why: String,
-    /// The leader refused the request.
-    is_refusal: bool,
+/// The reason why one attempt to join failed.
+#[derive(Debug, thiserror::Error)]
+enum JoinError {
+    #[error("'{0}' is not a URL like http://host:3000")]
+    InvalidUrl(String),
+    #[error(transparent)]
+    Call(#[from] http_call::CallError),
+    #[error("{url} answered {status}: {body}")]
+    Status { url: String, status: StatusCode, body: String },
+    #[error("cannot parse the answer of {url}: {error}")]
+    Parse { url: String, error: serde_json::Error },
+    #[error("'{0}' is not a hexadecimal id")]
+    InvalidId(String),
+    #[error("the cluster's answer does not list this node")]
+    NotListed,
 }
 
-impl From<String> for NotTakenIn {
-    fn from(why: String) -> NotTakenIn {
-        NotTakenIn { why, is_refusal: false }
-    }
-}
-
-/// Asks once.
-async fn ask(url: &str, own: &Identity, settings: &MembershipSettings) -> Result<Member, NotTakenIn> {
+/// Sends one request to add this node to the cluster at `url`.
+async fn ask(url: &str, own: &Identity, settings: &MembershipSettings) -> Result<Member, JoinError> {
     let address = of_endpoint(url.strip_prefix("https://").unwrap_or(url));
-    let address = address.ok_or_else(|| format!("'{url}' is not a URL like http://host:3000"))?;
+    let address = address.ok_or_else(|| JoinError::InvalidUrl(url.to_owned()))?;
     let request = AddMember {
         id: own.node.to_string(),
         slot: own.slot,
         peer_address: settings.peer_address.clone(),
         client_address: settings.client_address.clone(),
     };
-    let json = serde_json::to_vec(&request).map_err(|error| error.to_string())?;
+    let json = encode(&request).to_vec();
     let asked = http_call::call(
         settings.tls.as_ref(),
         Method::POST,
@@ -149,18 +153,17 @@ async fn ask(url: &str, own: &Identity, settings: &MembershipSettings) -> Result
     );
     let (status, body) = asked.await?;
     if status != StatusCode::OK {
-        let why = format!("{url} answered {status}: {}", String::from_utf8_lossy(&body));
-        return Err(NotTakenIn { why, is_refusal: status == StatusCode::CONFLICT });
+        let body = String::from_utf8_lossy(&body).into_owned();
+        return Err(JoinError::Status { url: url.to_owned(), status, body });
     }
-    let answer = serde_json::from_slice(&body)
-        .map_err(|error| format!("cannot parse the answer of {url}: {error}"))?;
-    Ok(member_of(answer, own.node)?)
+    let answer =
+        serde_json::from_slice(&body).map_err(|error| JoinError::Parse { url: url.to_owned(), error })?;
+    member_of(answer, own.node)
 }
 
 /// This node, as the cluster has added it.
-fn member_of(answer: MembershipAnswer, node: NodeId) -> Result<Member, String> {
-    let id =
-        |text: &str| u64::from_str_radix(text, 16).map_err(|_| format!("'{text}' is not a hexadecimal id"));
+fn member_of(answer: MembershipAnswer, node: NodeId) -> Result<Member, JoinError> {
+    let id = |text: &str| u64::from_str_radix(text, 16).map_err(|_| JoinError::InvalidId(text.to_owned()));
     let cluster = ClusterId(id(&answer.cluster)?);
     let mut peers = Vec::new();
     let mut slot = None;
@@ -170,7 +173,7 @@ fn member_of(answer: MembershipAnswer, node: NodeId) -> Result<Member, String> {
             peer => peers.push((peer, member.peer_address)),
         }
     }
-    let slot = slot.ok_or("the cluster's answer does not list this node")?;
+    let slot = slot.ok_or(JoinError::NotListed)?;
     Ok(Member { cluster, node, slot, peers, to_begin: Vec::new(), clients: BTreeMap::new() })
 }
 

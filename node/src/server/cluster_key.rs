@@ -59,7 +59,12 @@ impl ClusterKey {
                     let path = masked(&path.to_string_lossy());
                     tracing::warn!(%path, copy = %copy.display(), "the file with the cluster key is missing: using the copy");
                 }
-                (Source::File(path.clone()), Some(read(missing.unwrap_or(path)).map_err(ServeError::Key)?.0))
+                (
+                    Source::File(path.clone()),
+                    Some(
+                        read(missing.unwrap_or(path)).map_err(|error| ServeError::Key(error.to_string()))?.0,
+                    ),
+                )
             }
             (None, Some(secret), Some(api)) => {
                 let copy = copy.and_then(|copy| fs::read(copy).ok());
@@ -71,7 +76,7 @@ impl ClusterKey {
                     tracing::warn!(
                         "cluster_key is not set: using the copy in the data directory, as the other members expect"
                     );
-                    (Source::Copy, Some(read(&copy).map_err(ServeError::Key)?.0))
+                    (Source::Copy, Some(read(&copy).map_err(|error| ServeError::Key(error.to_string()))?.0))
                 }
                 None => return Ok(None),
             },
@@ -144,7 +149,10 @@ impl ClusterKey {
             && let Ok(keys) = ClusterKeys::parse(&self.file)
             && let Err(why) = api.publish_ca(&keys).await
         {
-            tracing::warn!(why, "cannot publish the certificate for clients, will try again");
+            tracing::warn!(
+                why = why.to_string(),
+                "cannot publish the certificate for clients, will try again"
+            );
         }
     }
 }
@@ -176,7 +184,7 @@ async fn from_secret(config: &Config, api: &Api, secret: &str, copy: Option<Vec<
     loop {
         let why = match api.cluster_key(secret, claim).await {
             Ok(key) => return key,
-            Err(why) => why,
+            Err(error) => error.to_string(),
         };
         if why != told {
             tracing::warn!(why, "cannot read the cluster key from its Secret");
