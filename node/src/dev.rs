@@ -359,26 +359,12 @@ fn greet_etcd(port: Option<u16>, is_secure: bool) {
     say!("Ctrl-C stops all nodes. The data is kept for the next start.");
 }
 
+/// Waits for the next node to exit, and returns its index and exit status. At least one node must be running.
 async fn next_end(nodes: &mut [Node]) -> (usize, String) {
-    let mut ends = Vec::new();
-    for (at, node) in nodes.iter_mut().enumerate().filter(|(_, node)| !node.ended) {
-        ends.push(Box::pin(async move {
-            let status = node.child.wait().await;
-            (at, status.map_or_else(|error| error.to_string(), |status| status.to_string()))
-        }));
-    }
-    if ends.is_empty() {
-        return std::future::pending().await;
-    }
-    std::future::poll_fn(|context| {
-        for end in &mut ends {
-            if let std::task::Poll::Ready(ended) = end.as_mut().poll(context) {
-                return std::task::Poll::Ready(ended);
-            }
-        }
-        std::task::Poll::Pending
-    })
-    .await
+    let running = nodes.iter_mut().enumerate().filter(|(_, node)| !node.ended);
+    let exits = running.map(|(at, node)| Box::pin(async move { (at, node.child.wait().await) }));
+    let ((at, status), ..) = futures_util::future::select_all(exits).await;
+    (at, status.map_or_else(|error| error.to_string(), |status| status.to_string()))
 }
 
 /// Asks all nodes to stop, and kills those that do not.

@@ -190,9 +190,7 @@ impl Output {
     }
 
     pub(super) fn range_deleted(&self, answer: &RangeDeleteAnswer) {
-        self.print_receipt(answer, || {
-            format!("{} keys deleted, revision {}", answer.deleted, answer.revision)
-        });
+        self.print_receipt(answer, || deleted_text(answer.deleted, answer.revision));
     }
 
     pub(super) fn txn(&self, answer: &TxnAnswer) {
@@ -226,9 +224,7 @@ impl Output {
     }
 
     pub(super) fn revoked(&self, answer: &RevokeAnswer) {
-        self.print_receipt(answer, || {
-            format!("{} keys deleted, revision {}", answer.deleted, answer.revision)
-        });
+        self.print_receipt(answer, || deleted_text(answer.deleted, answer.revision));
     }
 
     pub(super) fn lease_state(&self, state: &LeaseState) {
@@ -255,9 +251,7 @@ impl Output {
     }
 
     pub(super) fn cleared(&self, answer: &ClearAnswer) {
-        self.print_receipt(answer, || {
-            format!("{} keys deleted, revision {}", answer.deleted, answer.revision)
-        });
+        self.print_receipt(answer, || deleted_text(answer.deleted, answer.revision));
     }
 
     /// As [`Output::bytes`]. `keys`: which member has which cluster keys, if any has one.
@@ -367,6 +361,10 @@ impl Output {
         }
         lines
     }
+}
+
+fn deleted_text(keys: u64, revision: u64) -> String {
+    format!("{keys} keys deleted, revision {revision}")
 }
 
 fn time_left(lease: &LeaseState) -> String {
