@@ -80,7 +80,7 @@ pub fn membership(voter: bool) -> MembershipKind {
     if voter { MembershipKind::Voter } else { MembershipKind::Learner }
 }
 
-/// Lists the faults of members that still respond.
+/// Lists the faults of responsive members.
 pub fn diagnostics(status: &Status) -> Diagnostics {
     let fault = |member: &MemberStatus| {
         Some(MemberFault { id: member.id.to_string(), fault: fault_of(member.impairment?) })

@@ -32,7 +32,7 @@ pub struct Cursor {
     /// Events read from history. Together with `unfinished`, they cover all revisions up to `page_through`.
     page: VecDeque<Revision>,
     page_through: u64,
-    /// The changes after that page, whose previous values have not been read yet.
+    /// The changes after that page, still without their previous values.
     unfinished: VecDeque<(Event, Option<Before>)>,
     /// If the cursor is in the middle of a revision that deleted all keys: that revision, and the last key returned.
     clearing: Option<(u64, Option<Bytes>)>,
@@ -43,7 +43,7 @@ pub struct Cursor {
 pub struct Revision {
     /// The revision.
     pub revision: u64,
-    /// Its events; never empty.
+    /// The events; never empty.
     pub events: Vec<Arc<Event>>,
     /// Whether this includes the revision's last event.
     pub is_last: bool,

@@ -103,7 +103,7 @@ struct Group {
 pub struct Interest {
     /// Batches of this generation and later ones include the changes that match the watcher's filter.
     pub generation: u64,
-    /// Notified of each batch with changes of its keys.
+    /// Notified of each batch that changes the watched keys.
     pub news: Arc<Notify>,
 }
 
@@ -186,7 +186,7 @@ impl Interests {
         wanted
     }
 
-    /// Notifies the watchers whose keys have changed in a batch.
+    /// Notifies the watchers of the keys that a batch changes.
     pub fn tell(&self, batch: &Batch) {
         let mut to_notify = Vec::new();
         let mut table = self.lock();
@@ -209,7 +209,7 @@ impl Interests {
     }
 
     /// Notifies the watchers that have registered since the last call. A batch that was being prepared at that time may lack
-    /// what they want, and they may have begun to wait before it was finished.
+    /// their changes, and they may have begun to wait before it was finished.
     pub fn tell_newcomers(&self) {
         let newcomers = std::mem::take(&mut self.lock().newcomers);
         newcomers.iter().for_each(|news| news.notify_waiters());

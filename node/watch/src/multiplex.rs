@@ -112,7 +112,7 @@ impl Multiplex {
         }
     }
 
-    /// Requests a progress notification for each watch whose client would resume from before `revision`.
+    /// Requests a progress notification for each watch that would resume from before `revision`.
     pub fn ask_behind(&mut self, revision: u64) {
         for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.resume_after < revision) {
             watch.owes_progress = true;

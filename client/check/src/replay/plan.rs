@@ -29,7 +29,7 @@ pub(super) struct Plan<'a> {
     pub(super) observers: HashMap<(usize, usize), Observers>,
     /// For each position, the keys whose state from that position was observed. Only a transaction can account for several.
     pub(super) seen_keys: Vec<Vec<usize>>,
-    /// For each key, the operations that saw it absent and returned no revision, sorted by call time.
+    /// For each key, the operations that found it absent and returned no revision, sorted by call time.
     pub(super) absent: Vec<Vec<usize>>,
     /// The writes with an unknown outcome, sorted by call time.
     pub(super) unknown: Vec<usize>,

@@ -327,7 +327,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Checks the operations that observed the state created at the current position.
+    /// Checks the reads that observed the state created at the current position.
     fn check_observers(&mut self, key: usize) -> Result<(), Contradiction> {
         let plan = self.plan;
         let Some(observers) = plan.observers.get(&(key, self.position)) else { return Ok(()) };
