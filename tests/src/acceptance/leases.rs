@@ -211,6 +211,10 @@ async fn lateness(cluster: &Cluster) -> Outcome<String> {
             let sent_at = Instant::now();
             connection.send(Ask::put(&put, r#"{"value":1}"#), PATIENCE).await.context("put")?.well(&put)?;
             let answered_at = Instant::now();
+            // A follower may acknowledge a forwarded put before it has applied it. This linearizable read waits for that, so
+            // a later 404 from a stale read means that the lease has expired.
+            let confirm = format!("/v1/kv/sample/{number}");
+            connection.send(Ask::get(&confirm), PATIENCE).await.context("get")?;
             tokio::time::sleep_until((sent_at + ttl.mul_f64(0.8)).into()).await;
             loop {
                 let answer = connection.send(Ask::get(&get), PATIENCE).await.context("get")?;
