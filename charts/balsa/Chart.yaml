@@ -2,8 +2,8 @@ apiVersion: v2
 name: balsa
 description: A strongly consistent, replicated key-value store that you can operate with curl
 type: application
-version: 0.1.0
-appVersion: 0.1.0
+version: 0.2.0
+appVersion: 0.2.0
 kubeVersion: ">=1.28.0-0"
 keywords: [key-value, raft, database, configuration, locks, leader-election]
 annotations:
@@ -13,4 +13,8 @@ annotations:
   artifacthub.io/operator: "false"
   artifacthub.io/changes: |
     - kind: added
-      description: The first version of the chart
+      description: The failover test runs with `helm test`
+    - kind: added
+      description: The chart works as a dependency of another chart
+    - kind: fixed
+      description: An upgrade is rejected if it would take the quorum
