@@ -1,0 +1,102 @@
+# Development tasks. Run `just` (https://just.systems) to list them. Each recipe is a command that also works on its own.
+
+set positional-arguments
+
+[private]
+default:
+    @just --list --unsorted
+    @echo "Acceptance tests:"
+    @find tests/acceptance -maxdepth 1 -type f -exec basename {} \; | sort | xargs | fold -s -w 100 | sed 's/^/    /'
+
+# Run a three-node cluster on this machine
+[group('develop')]
+dev *args:
+    cargo run --release -- dev "$@"
+
+# Build the node and run its unit and API tests
+[group('develop')]
+quick *args:
+    cargo test "$@"
+
+# Run all tests
+[group('develop')]
+test *args:
+    cargo test --workspace "$@"
+
+# Format the Rust code
+[group('develop')]
+fmt:
+    cargo fmt --all
+
+# Check formatting, lints and dependencies (needs cargo-deny)
+[group('develop')]
+lint:
+    cargo fmt --all --check
+    cargo clippy --workspace --all-targets -- -D warnings
+    cargo deny check bans licenses sources
+
+# Build the API documentation, with warnings denied
+[group('develop')]
+doc:
+    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items
+
+# Regenerate the OpenAPI description and the reference pages
+[group('generate')]
+reference:
+    BALSA_BLESS=1 cargo test --workspace -- reference openapi
+
+# Regenerate the chart's README and the manifests of `kubectl balsa render` (needs helm)
+[group('generate')]
+chart:
+    python3 charts/readme.py
+    deploy/render-chart
+
+# Run an acceptance test; most take --quick
+[group('verify')]
+acceptance name *args:
+    shift && "tests/acceptance/{{ name }}" "$@"
+
+# Simulate clusters under faults, for example with --hours 20
+[group('verify')]
+simulate *args:
+    cargo run --profile acceptance --package balsa-sim -- "$@"
+
+# Run the property tests with fresh seeds
+[group('verify')]
+properties minutes="30":
+    tests/properties "$1"
+
+# Check that balsa-client and balsa-wire are compatible with the releases
+[group('verify')]
+semver:
+    tests/released/semver
+
+# Run everything that must pass before a merge
+[group('verify')]
+ci:
+    .ci/run
+
+# Run the tests that need a Kubernetes cluster
+[group('verify')]
+ci-kubernetes:
+    .ci/kubernetes
+
+# Run everything that must pass before a release (takes most of a day)
+[group('verify')]
+ci-full:
+    .ci/full
+
+# Build the container image without Docker
+[group('release')]
+image *args:
+    deploy/build-image "$@"
+
+# Install Balsa on a local kind cluster
+[group('release')]
+kind-up *args:
+    deploy/kind-up "$@"
+
+# Build the release archives, the Debian package and the chart
+[group('release')]
+dist *args:
+    deploy/dist "$@"
