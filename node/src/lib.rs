@@ -3,9 +3,9 @@
 //! A request enters through a listener, the engine decides what to do, and the answer leaves through the same listener:
 //!
 //! ```text
-//!   http ──► shell: balsa-engine, log, apply ──► http
-//!                       ▲ ▼
-//!                    balsa-peer
+//!   http, etcd ──► service ──► shell: balsa-engine, log, apply
+//!                                          ▲ ▼
+//!                                       balsa-peer
 //! ```
 //!
 //! Each module uses only those above it in this file (checked by `tests/imports`).
@@ -26,6 +26,8 @@ pub mod recent;
 pub mod shell;
 
 pub mod watch;
+
+pub mod service;
 
 pub mod http;
 

@@ -1,9 +1,9 @@
 //! Derives the settings of each part of the node from the one config.
 
 use crate::config::Config;
-use crate::http::{ConnectionLimits, Console, Limits};
 use crate::kubernetes::Api;
 use crate::membership::{Member, MembershipSettings};
+use crate::service::{ConnectionLimits, Console, Limits};
 use crate::shell::StreamSettings;
 use crate::watch::HubConfig;
 use balsa_engine::EngineConfig;
@@ -169,9 +169,9 @@ impl Config {
             write_bytes_in_flight: self.write_bytes_in_flight_max,
             request_timeout: Duration::from_millis(self.request_timeout_ms),
             backup_bytes_per_second: self.backup_bytes_per_second,
-            answer_bytes: Limits::default().answer_bytes,
             history_revisions: self.history_revisions,
             history_age: (self.history_age_ms > 0).then(|| Duration::from_millis(self.history_age_ms)),
+            ..Limits::default()
         }
     }
 

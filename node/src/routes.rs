@@ -1,8 +1,8 @@
-//! Everything that is served, once: the path and the methods of each route.
+//! The route table of the HTTP API: the path, the methods and the required access of each route.
 
 macro_rules! routes {
     ($($name:ident $path:literal $methods:literal,)*) => {
-        /// What a request is for. A fixed set, so that it can be a label of metrics.
+        /// A route of the HTTP API. The set is fixed, so that it can be a metric label.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum Route {
             $(#[doc = concat!("`", $path, "`")] $name,)*
@@ -61,15 +61,15 @@ routes! {
     Nothing "none" "",
 }
 
-/// What a caller needs for a request, whatever its handler asks for besides.
+/// The access that a route requires, in addition to the permissions that its handler checks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Admission {
-    /// Nobody looks who asks: probes and scrapers have no credentials.
-    Everybody,
+pub enum Access {
+    /// No authentication, because probes and scrapers have no credentials.
+    Public,
     /// Credentials must be valid, if there are any.
-    EverybodyKnown,
-    /// Some right, whichever.
-    SomeRight,
+    Authenticated,
+    /// The caller must have at least one permission.
+    AnyPermission,
 }
 
 impl Route {
@@ -90,15 +90,15 @@ impl Route {
         }
     }
 
-    /// What the path has before and after its variable part.
+    /// Returns the parts of the path before and after its variable.
     pub fn around_variable(self) -> (&'static str, &'static str) {
         let label = self.label();
         let (before, after) = label.split_once('{').unwrap_or((label, ""));
         (before, after.split_once('}').map_or("", |(_, after)| after))
     }
 
-    /// Who may ask for this.
-    pub fn admission(self) -> Admission {
+    /// Returns the access that this route requires.
+    pub fn access(self) -> Access {
         match self {
             Route::Livez
             | Route::Readyz
@@ -106,9 +106,9 @@ impl Route {
             | Route::OpenApi
             | Route::Ui
             | Route::Root
-            | Route::Nothing => Admission::Everybody,
-            Route::Whoami => Admission::EverybodyKnown,
-            _ => Admission::SomeRight,
+            | Route::Nothing => Access::Public,
+            Route::Whoami => Access::Authenticated,
+            _ => Access::AnyPermission,
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Shows what HTTP alone costs on this machine: a server that reads the body and answers 60 bytes, with the settings of the
-//! node's HTTP server (`node/src/http/serve.rs`), in a process of its own.
+//! node's HTTP server (`node/src/http/connection.rs`), in a process of its own.
 //!
 //! It runs as long as its standard input is open, so that it never outlives the process that started it.
 

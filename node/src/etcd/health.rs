@@ -1,54 +1,91 @@
-//! What probes ask, by gRPC and by plain HTTP. Nobody looks who asks.
+//! Health checks, by gRPC and by plain HTTP. They need no authentication.
 
-use super::call::{Call, Etcd, Whence};
+use super::call::Call;
+use super::error::EtcdError;
 use super::messages::{Empty, HealthCheckResponse};
-use super::refusal::Refusal;
+use crate::service::{ConnectionInfo, RequestContext, RequestTrace, Service};
 use axum::Json;
 use axum::extract::{RawQuery, State};
 use axum::response::IntoResponse;
-use hyper::{HeaderMap, StatusCode};
-use serde_json::json;
+use hyper::{StatusCode, Uri};
+use serde::Serialize;
 use std::sync::Arc;
 use tonic::Code;
 
 const SERVING: i32 = 1;
+/// The parameter with which `/health` skips the quorum check.
+const SERIALIZABLE: &str = "serializable=true";
 
-/// Whether the node serves clients.
-pub(super) async fn check(call: Arc<Call>, _: Empty) -> Result<HealthCheckResponse, Refusal> {
-    call.confirm_read().await?;
+/// The body of `/health`.
+#[derive(Serialize)]
+struct Health {
+    health: &'static str,
+    reason: String,
+}
+
+/// `grpc.health.v1.Health/Check`: the same checks as `/readyz`.
+pub(super) async fn check(call: Arc<Call>, _: Empty) -> Result<HealthCheckResponse, EtcdError> {
+    check_ready(&call.context).await?;
     Ok(HealthCheckResponse { status: SERVING })
 }
 
-/// `GET /readyz`: the same.
-pub(super) async fn is_ready(State(etcd): State<Etcd>) -> impl IntoResponse {
-    match probe(&etcd, true, false).await {
-        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
-        Err(refusal) => (StatusCode::SERVICE_UNAVAILABLE, refusal.message + "\n"),
-    }
+/// `GET /livez`.
+pub(super) async fn live(State(service): State<Arc<Service>>) -> impl IntoResponse {
+    plain_text(service.check_alive().map_err(EtcdError::from))
 }
 
-/// `GET /health`: also whether it has room. Probes of liveness leave out both, by parameters.
-pub(super) async fn is_healthy(State(etcd): State<Etcd>, RawQuery(query): RawQuery) -> impl IntoResponse {
-    let lacks =
-        |parameter: &str| query.iter().flat_map(|query| query.split('&')).all(|given| given != parameter);
-    match probe(&etcd, lacks("serializable=true"), lacks("exclude=NOSPACE")).await {
-        Ok(()) => (StatusCode::OK, Json(json!({"health": "true", "reason": ""}))),
-        Err(refusal) => {
-            (StatusCode::SERVICE_UNAVAILABLE, Json(json!({"health": "false", "reason": refusal.message})))
+/// `GET /readyz`.
+pub(super) async fn ready(State(service): State<Arc<Service>>) -> impl IntoResponse {
+    plain_text(check_ready(&probe_context(service)).await)
+}
+
+/// `GET /health`: checks liveness, free space and the quorum. Liveness probes skip the last two with parameters.
+pub(super) async fn health(
+    State(service): State<Arc<Service>>,
+    RawQuery(query): RawQuery,
+) -> impl IntoResponse {
+    let (context, query) = (probe_context(service), query.as_deref());
+    let checks = async {
+        context.service.check_alive()?;
+        if !has_parameter(query, "exclude=NOSPACE") && context.status().storage_full.is_some() {
+            return Err(EtcdError::plain(Code::Unavailable, "ALARM NOSPACE"));
+        }
+        if !has_parameter(query, SERIALIZABLE) {
+            context.confirm_read().await?;
+        }
+        Ok(())
+    };
+    match checks.await {
+        Ok(()) => (StatusCode::OK, Json(Health { health: "true", reason: String::new() })),
+        Err(error) => {
+            (StatusCode::SERVICE_UNAVAILABLE, Json(Health { health: "false", reason: error.message }))
         }
     }
 }
 
-async fn probe(etcd: &Etcd, needs_quorum: bool, needs_room: bool) -> Result<(), Refusal> {
-    if !needs_quorum && !needs_room {
-        return Ok(()); // also while the node starts
-    }
-    let call = Call::new(etcd, &mut HeaderMap::new(), Whence::default()).await?;
-    if needs_room && call.status().storage_full.is_some() {
-        return Err(Refusal::plain(Code::Unavailable, "ALARM NOSPACE"));
-    }
-    if needs_quorum {
-        call.confirm_read().await?;
-    }
+/// Returns whether a request is a liveness probe, which is served even at the connection limit.
+pub(super) fn is_liveness_probe(uri: &Uri) -> bool {
+    uri.path() == "/livez" || (uri.path() == "/health" && has_parameter(uri.query(), SERIALIZABLE))
+}
+
+/// Runs the node's readiness checks. As in etcd, a linearizable read must also succeed.
+async fn check_ready(context: &RequestContext) -> Result<(), EtcdError> {
+    context.confirm_read().await?;
+    context.service.check_ready()?;
     Ok(())
+}
+
+fn probe_context(service: Arc<Service>) -> RequestContext {
+    RequestContext::new(service, RequestTrace::start(ConnectionInfo::default()))
+}
+
+fn has_parameter(query: Option<&str>, parameter: &str) -> bool {
+    query.is_some_and(|query| query.split('&').any(|given| given == parameter))
+}
+
+fn plain_text(result: Result<(), EtcdError>) -> (StatusCode, String) {
+    match result {
+        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
+        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, error.message + "\n"),
+    }
 }

@@ -1,5 +1,5 @@
-//! How Protocol Buffers look in JSON: 64-bit numbers are strings, bytes are base64, names stand for some numbers, and members with
-//! their default are left out. Input may have members in camel case, and unknown ones, which are ignored.
+//! The JSON mapping of Protocol Buffers: 64-bit numbers are strings, bytes are base64, enums are names, and fields with
+//! their default value are omitted. Input may use camel case, and unknown fields are ignored.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -7,10 +7,10 @@ use serde_json::Value;
 use std::fmt::Display;
 use std::str::FromStr;
 
-/// Members whose names in the protocol have capitals.
+/// Fields whose names in the protocol have capitals.
 const CAPITALISED: [&str; 7] = ["ID", "TTL", "memberID", "targetID", "peerURLs", "clientURLs", "isLearner"];
 
-/// Whether a member is left out.
+/// Whether a field is left out.
 pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -31,8 +31,8 @@ pub(super) fn read_many<T: DeserializeOwned>(text: &[u8]) -> Result<Vec<T>, serd
 
 fn in_snake_case(value: Value) -> Value {
     match value {
-        Value::Object(members) => {
-            let renamed = members.into_iter().filter(|(_, value)| !value.is_null());
+        Value::Object(fields) => {
+            let renamed = fields.into_iter().filter(|(_, value)| !value.is_null());
             Value::Object(renamed.map(|(name, value)| (snake(&name), in_snake_case(value))).collect())
         }
         Value::Array(items) => Value::Array(items.into_iter().map(in_snake_case).collect()),
@@ -106,12 +106,12 @@ pub(super) mod maybe_number {
     }
 }
 
-fn text_of(bytes: &::bytes::Bytes) -> String {
+fn encode_base64(bytes: &::bytes::Bytes) -> String {
     balsa_wire::base64::encode(bytes)
 }
 
-/// Accepts the alphabet for URLs, too, and does without padding.
-fn bytes_of<E: serde::de::Error>(text: &str) -> Result<::bytes::Bytes, E> {
+/// Decodes standard or URL-safe base64, with or without padding.
+fn decode_base64<E: serde::de::Error>(text: &str) -> Result<::bytes::Bytes, E> {
     let plain: String = text
         .trim_end_matches('=')
         .chars()
@@ -135,13 +135,13 @@ pub(super) mod bytes {
         bytes: &::bytes::Bytes,
         to: S,
     ) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&text_of(bytes))
+        to.serialize_str(&encode_base64(bytes))
     }
 
     pub(in super::super) fn deserialize<'de, D: Deserializer<'de>>(
         from: D,
     ) -> Result<::bytes::Bytes, D::Error> {
-        bytes_of(&String::deserialize(from)?)
+        decode_base64(&String::deserialize(from)?)
     }
 }
 
@@ -153,13 +153,13 @@ pub(super) mod maybe_bytes {
         bytes: &Option<::bytes::Bytes>,
         to: S,
     ) -> Result<S::Ok, S::Error> {
-        bytes.as_ref().map(text_of).serialize(to)
+        bytes.as_ref().map(encode_base64).serialize(to)
     }
 
     pub(in super::super) fn deserialize<'de, D: Deserializer<'de>>(
         from: D,
     ) -> Result<Option<::bytes::Bytes>, D::Error> {
-        bytes_of(&String::deserialize(from)?).map(Some)
+        decode_base64(&String::deserialize(from)?).map(Some)
     }
 }
 
@@ -171,29 +171,29 @@ pub(super) mod many_bytes {
         all: &[::bytes::Bytes],
         to: S,
     ) -> Result<S::Ok, S::Error> {
-        to.collect_seq(all.iter().map(text_of))
+        to.collect_seq(all.iter().map(encode_base64))
     }
 
     pub(in super::super) fn deserialize<'de, D: Deserializer<'de>>(
         from: D,
     ) -> Result<Vec<::bytes::Bytes>, D::Error> {
-        Vec::<String>::deserialize(from)?.iter().map(|text| bytes_of(text)).collect()
+        Vec::<String>::deserialize(from)?.iter().map(|text| decode_base64(text)).collect()
     }
 }
 
-/// Numbers with names. Input may have either.
+/// An enum value, given by number or by name.
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Named {
+enum EnumValue {
     Number(i32),
     Name(String),
 }
 
 /// The number of a name.
-fn number_of<E: serde::de::Error>(named: Named, names: &[&str]) -> Result<i32, E> {
-    match named {
-        Named::Number(number) => Ok(number),
-        Named::Name(name) => match names.iter().position(|known| *known == name) {
+fn number_of<E: serde::de::Error>(value: EnumValue, names: &[&str]) -> Result<i32, E> {
+    match value {
+        EnumValue::Number(number) => Ok(number),
+        EnumValue::Name(name) => match names.iter().position(|known| *known == name) {
             Some(at) => Ok(at as i32),
             None => Err(E::custom(format!("{name} is none of {}", names.join(", ")))),
         },
@@ -202,12 +202,12 @@ fn number_of<E: serde::de::Error>(named: Named, names: &[&str]) -> Result<i32, E
 
 /// Reads a number or its name.
 pub(super) fn read_name<'de, D: Deserializer<'de>>(from: D, names: &[&str]) -> Result<i32, D::Error> {
-    number_of(Named::deserialize(from)?, names)
+    number_of(EnumValue::deserialize(from)?, names)
 }
 
 /// Reads numbers or their names.
 pub(super) fn read_names<'de, D: Deserializer<'de>>(from: D, names: &[&str]) -> Result<Vec<i32>, D::Error> {
-    Vec::<Named>::deserialize(from)?.into_iter().map(|named| number_of(named, names)).collect()
+    Vec::<EnumValue>::deserialize(from)?.into_iter().map(|value| number_of(value, names)).collect()
 }
 
 /// The name of a number; without a name, its digits.
@@ -216,7 +216,7 @@ pub(super) fn name_of(number: i32, names: &[&str]) -> String {
     name.map_or_else(|| number.to_string(), |name| (*name).to_owned())
 }
 
-/// Declares the names of the numbers from 0 on, as a module for serde.
+/// Declares the names of an enum's values, starting at 0, as a module for serde.
 macro_rules! names {
     ($(#[$doc:meta])* $module:ident: $($name:literal),*) => {
         $(#[$doc])*

@@ -1,13 +1,13 @@
-//! Keys: reads, writes and transactions, which are all [`Steps`] of the store.
+//! The KV service. Reads, writes and transactions are all translated into the store's [`Steps`].
 
 use super::call::Call;
+use super::error::EtcdError;
 use super::messages::{
     CompactionRequest, Compare, DeleteRangeRequest, DeleteRangeResponse, Done, KeyValue, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
-use super::refusal::Refusal;
 use super::txn_size;
-use crate::http::problem::Failure;
+use crate::service::{Consistency, Error};
 use balsa_store::access::ALL;
 use balsa_store::command::{
     Answer, Can, Choice, Chosen, Compact, Comparison, Given, Operation, Relation, Select, SortBy, SortOrder,
@@ -23,7 +23,7 @@ use std::sync::Arc;
 const REQUEST_BYTES_MAX: usize = 1536 * 1024;
 
 /// Reads keys.
-pub(super) async fn range(call: Arc<Call>, request: RangeRequest) -> Result<RangeResponse, Refusal> {
+pub(super) async fn range(call: Arc<Call>, request: RangeRequest) -> Result<RangeResponse, EtcdError> {
     let steps = Steps::of([StepKind::Read(select(&request)?)]);
     let (revision, result) = read(&call, steps, request.serializable).await?;
     match result {
@@ -33,40 +33,45 @@ pub(super) async fn range(call: Arc<Call>, request: RangeRequest) -> Result<Rang
             more: selected.more,
             count: selected.count.cast_signed(),
         }),
-        _ => Err(Refusal::misfit()),
+        _ => Err(EtcdError::unexpected_reply()),
     }
 }
 
 /// Runs a step that only reads.
-async fn read(call: &Call, steps: Steps, is_stale: bool) -> Result<(u64, StepResultKind), Refusal> {
-    let view = call.state(is_stale, |caller| caller.judge_steps(&steps)).await?;
+async fn read(call: &Call, steps: Steps, is_stale: bool) -> Result<(u64, StepResultKind), EtcdError> {
+    let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
+    let view = call.read_view(consistency, |caller| caller.check_steps(&steps)).await?;
     let is_quick = steps.few_keys().is_some();
-    let bytes_max = call.limits().answer_bytes / 4;
+    let bytes_max = call.context.limits().response_bytes / 4;
     let read = move || view.run(&steps, bytes_max);
-    single(if is_quick { call.read_few(read).await? } else { call.read_many(read).await? }?)
+    single_result(if is_quick {
+        call.context.read_small(read).await?
+    } else {
+        call.context.read_large(read).await?
+    }?)
 }
 
-/// The revision, and the result of the only step.
-fn single(done: StepsDone) -> Result<(u64, StepResultKind), Refusal> {
+/// Returns the revision and the result of the only step.
+fn single_result(done: StepsDone) -> Result<(u64, StepResultKind), EtcdError> {
     let result = done.results.into_iter().next().and_then(|result| result.kind);
-    Ok((done.revision, result.ok_or_else(Refusal::misfit)?))
+    Ok((done.revision, result.ok_or_else(EtcdError::unexpected_reply)?))
 }
 
 /// Sets a key.
-pub(super) async fn put(call: Arc<Call>, request: PutRequest) -> Result<PutResponse, Refusal> {
+pub(super) async fn put(call: Arc<Call>, request: PutRequest) -> Result<PutResponse, EtcdError> {
     let (size, lease) = (request.encoded_len(), lease_of_id(request.lease));
     let put = write(&call, Steps::of([StepKind::Put(step_put(request)?)]), size).await;
-    // Outside of transactions, etcd looks at the lease before the key.
-    let lacks_lease = |refusal: &Refusal| {
-        *refusal == Unfit::NoKey.into() && lease != 0 && call.view().lease(lease).is_none()
+    // Outside of transactions, etcd checks the lease before the key.
+    let lacks_lease = |error: &EtcdError| {
+        *error == Unfit::NoKey.into() && lease != 0 && call.context.view().lease(lease).is_none()
     };
     let (revision, result) =
-        put.map_err(|refusal| if lacks_lease(&refusal) { Refusal::no_lease() } else { refusal })?;
+        put.map_err(|error| if lacks_lease(&error) { EtcdError::no_lease() } else { error })?;
     match result {
         StepResultKind::Put(done) => {
             Ok(PutResponse { header: call.header(revision), prev_kv: done.previous.map(key_value) })
         }
-        _ => Err(Refusal::misfit()),
+        _ => Err(EtcdError::unexpected_reply()),
     }
 }
 
@@ -74,7 +79,7 @@ pub(super) async fn put(call: Arc<Call>, request: PutRequest) -> Result<PutRespo
 pub(super) async fn delete(
     call: Arc<Call>,
     request: DeleteRangeRequest,
-) -> Result<DeleteRangeResponse, Refusal> {
+) -> Result<DeleteRangeResponse, EtcdError> {
     let size = request.encoded_len();
     let steps = Steps::of([StepKind::Delete(step_delete(request)?)]);
     let (revision, result) = write(&call, steps, size).await?;
@@ -84,80 +89,79 @@ pub(super) async fn delete(
             deleted: done.deleted.cast_signed(),
             prev_kvs: done.previous.into_iter().map(key_value).collect(),
         }),
-        _ => Err(Refusal::misfit()),
+        _ => Err(EtcdError::unexpected_reply()),
     }
 }
 
-/// A transaction.
-pub(super) async fn txn(call: Arc<Call>, request: TxnRequest) -> Result<TxnResponse, Refusal> {
+/// Runs a transaction.
+pub(super) async fn txn(call: Arc<Call>, request: TxnRequest) -> Result<TxnResponse, EtcdError> {
     let size = request.encoded_len();
     txn_size::check(&request)?;
     let is_stale = reads_only_stale(&request);
     let choice = choice(request)?;
     for branch in [&choice.then, &choice.otherwise] {
-        written_by(branch)?;
+        check_duplicates(branch)?;
     }
     let steps = Steps::of([StepKind::Choose(choice)]);
-    let (revision, result) = match steps.changes() {
-        true => write(&call, steps, size).await?,
-        false => read(&call, steps, is_stale).await?,
-    };
+    let (revision, result) =
+        if steps.changes() { write(&call, steps, size).await? } else { read(&call, steps, is_stale).await? };
     match result {
         StepResultKind::Choose(chosen) => {
             Ok(TxnResponse { header: call.header(revision), ..txn_response(chosen) })
         }
-        _ => Err(Refusal::misfit()),
+        _ => Err(EtcdError::unexpected_reply()),
     }
 }
 
 /// Discards the history before a revision.
-pub(super) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Result<Done, Refusal> {
-    let view = call.newest(|caller| caller.check(Can::Admin, ALL)).await?;
-    call.note();
+pub(super) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Result<Done, EtcdError> {
+    let view = call.linearizable_view(|caller| caller.check(Can::Admin, ALL)).await?;
+    call.context.audit();
     let (wanted, newest) = (request.revision, view.revision());
     if wanted > newest.cast_signed() {
         return Err(Unfit::Future.into());
     }
-    // The state at the revision stays readable there, and so do its changes here: the store forgets one revision less.
+    // etcd keeps the compaction revision readable and watchable, so the store must discard one revision less.
     let kept = wanted.checked_sub(1).and_then(|kept| u64::try_from(kept).ok());
-    let revision = kept.ok_or(Refusal::from(Unfit::Compacted))?;
-    // Also if it comes too late: only this entry makes compaction by count wait, so that the next one comes in time.
+    let revision = kept.ok_or(EtcdError::from(Unfit::Compacted))?;
+    // The command is sent even if it is late: it postpones automatic compaction, so that the client's next one is in
+    // time.
     let is_late = view.compacted_revision() >= revision.max(1);
     match call.apply(Operation::Compact(Compact { revision, is_regular: true }), 0).await? {
         Answer::Compacted(_) if is_late => Err(Unfit::Compacted.into()),
         Answer::Compacted(_) => Ok(Done { header: call.header(newest) }),
-        other => Err(Refusal::of_answer(other)),
+        other => Err(EtcdError::from_reply(other)),
     }
 }
 
 /// Runs a step that may change keys. `size`: of the request, in bytes.
-async fn write(call: &Call, steps: Steps, size: usize) -> Result<(u64, StepResultKind), Refusal> {
+async fn write(call: &Call, steps: Steps, size: usize) -> Result<(u64, StepResultKind), EtcdError> {
     if size > REQUEST_BYTES_MAX
-        || largest_put(&steps, |put| put.value.len()) > call.limits().untyped_value_bytes()
+        || largest_put(&steps, |put| put.value.len()) > call.context.limits().untyped_value_bytes()
     {
-        return Err(Refusal::too_large());
+        return Err(EtcdError::too_large());
     }
     let longest = largest_put(&steps, |put| put.key.len());
-    let limit_bytes = call.limits().key_bytes;
+    let limit_bytes = call.context.limits().key_bytes;
     if longest > limit_bytes {
-        return Err(Failure::KeyTooLong { bytes: longest, limit_bytes }.into());
+        return Err(Error::KeyTooLong { bytes: longest, limit_bytes }.into());
     }
     if returns_values(&steps) {
-        call.etcd.api.check_answers()?;
+        call.context.service.check_response_budget()?;
     }
     steps.each(&mut |step| match &step.kind {
         Some(StepKind::Delete(delete)) if delete.span.end.as_ref().is_some_and(Bytes::is_empty) => {
-            call.note()
+            call.context.audit()
         }
         _ => {}
     });
     match call.apply(Operation::Steps(steps), size).await? {
-        Answer::Steps(done) => single(done),
-        other => Err(Refusal::of_answer(other)),
+        Answer::Steps(done) => single_result(done),
+        other => Err(EtcdError::from_reply(other)),
     }
 }
 
-/// Whether the answer to steps may have values in it.
+/// Returns whether the response to a transaction may contain values.
 fn returns_values(steps: &Steps) -> bool {
     let mut returns = false;
     steps.each(&mut |step| {
@@ -184,10 +188,10 @@ fn largest_put(steps: &Steps, size: impl Fn(&StepPut) -> usize) -> usize {
     largest
 }
 
-/// The keys that a request means.
-pub(super) fn span(key: &Bytes, range_end: &Bytes) -> Result<Span, Refusal> {
+/// Converts etcd's `key` and `range_end` to a span.
+pub(super) fn span(key: &Bytes, range_end: &Bytes) -> Result<Span, EtcdError> {
     if key.is_empty() {
-        return Err(Refusal::invalid("key is not provided"));
+        return Err(EtcdError::invalid("key is not provided"));
     }
     let end = match &range_end[..] {
         [] => None,
@@ -197,9 +201,9 @@ pub(super) fn span(key: &Bytes, range_end: &Bytes) -> Result<Span, Refusal> {
     Ok(Span { start: key.clone(), end })
 }
 
-fn select(request: &RangeRequest) -> Result<Select, Refusal> {
+fn select(request: &RangeRequest) -> Result<Select, EtcdError> {
     let span = span(&request.key, &request.range_end)?;
-    let invalid = |_| Refusal::invalid("invalid sort option");
+    let invalid = |_| EtcdError::invalid("invalid sort option");
     Ok(Select {
         span,
         revision: u64::try_from(request.revision).unwrap_or_default(),
@@ -215,15 +219,15 @@ fn select(request: &RangeRequest) -> Result<Select, Refusal> {
     })
 }
 
-fn step_put(request: PutRequest) -> Result<StepPut, Refusal> {
+fn step_put(request: PutRequest) -> Result<StepPut, EtcdError> {
     if request.key.is_empty() {
-        return Err(Refusal::invalid("key is not provided"));
+        return Err(EtcdError::invalid("key is not provided"));
     }
     if request.ignore_value && !request.value.is_empty() {
-        return Err(Refusal::invalid("value is provided"));
+        return Err(EtcdError::invalid("value is provided"));
     }
     if request.ignore_lease && request.lease != 0 {
-        return Err(Refusal::invalid("lease is provided"));
+        return Err(EtcdError::invalid("lease is provided"));
     }
     Ok(StepPut {
         key: request.key,
@@ -235,19 +239,19 @@ fn step_put(request: PutRequest) -> Result<StepPut, Refusal> {
     })
 }
 
-fn step_delete(request: DeleteRangeRequest) -> Result<StepDelete, Refusal> {
+fn step_delete(request: DeleteRangeRequest) -> Result<StepDelete, EtcdError> {
     Ok(StepDelete { span: span(&request.key, &request.range_end)?, want_previous: request.prev_kv })
 }
 
-/// Whether it has operations, and all ask for a stale read.
+/// Returns whether a transaction has operations, and all are serializable reads.
 fn reads_only_stale(txn: &TxnRequest) -> bool {
     let mut ops = txn.success.iter().chain(&txn.failure).peekable();
     ops.peek().is_some() && ops.all(|op| op.request_range.as_ref().is_some_and(|range| range.serializable))
 }
 
-fn choice(txn: TxnRequest) -> Result<Choice, Refusal> {
+fn choice(txn: TxnRequest) -> Result<Choice, EtcdError> {
     let branch = |ops: Vec<RequestOp>| {
-        ops.into_iter().map(|op| Ok(step(op)?.into())).collect::<Result<Vec<_>, Refusal>>()
+        ops.into_iter().map(|op| Ok(step(op)?.into())).collect::<Result<Vec<_>, EtcdError>>()
     };
     Ok(Choice {
         comparisons: txn.compare.into_iter().map(comparison).collect::<Result<_, _>>()?,
@@ -256,17 +260,17 @@ fn choice(txn: TxnRequest) -> Result<Choice, Refusal> {
     })
 }
 
-fn step(op: RequestOp) -> Result<StepKind, Refusal> {
+fn step(op: RequestOp) -> Result<StepKind, EtcdError> {
     Ok(match op {
         RequestOp { request_txn: Some(txn), .. } => StepKind::Choose(choice(txn)?),
         RequestOp { request_delete_range: Some(delete), .. } => StepKind::Delete(step_delete(delete)?),
         RequestOp { request_put: Some(put), .. } => StepKind::Put(step_put(put)?),
         RequestOp { request_range: Some(range), .. } => StepKind::Read(select(&range)?),
-        _ => return Err(Refusal::invalid("key not found")), // that is what etcd says of an operation without any kind
+        _ => return Err(EtcdError::invalid("key not found")), // etcd's error for an empty operation
     })
 }
 
-fn comparison(compare: Compare) -> Result<Comparison, Refusal> {
+fn comparison(compare: Compare) -> Result<Comparison, EtcdError> {
     let span = span(&compare.key, &compare.range_end)?;
     let given = match compare.target {
         0 => Given::Version(compare.version.unwrap_or_default()),
@@ -274,16 +278,19 @@ fn comparison(compare: Compare) -> Result<Comparison, Refusal> {
         2 => Given::Revision(compare.mod_revision.unwrap_or_default()),
         3 => Given::Value(compare.value.unwrap_or_default()),
         4 => Given::Lease(compare.lease.unwrap_or_default()),
-        _ => return Err(Refusal::invalid("invalid comparison target")),
+        _ => return Err(EtcdError::invalid("invalid comparison target")),
     };
-    let relation = Relation::try_from(compare.result).map_err(|_| Refusal::invalid("invalid comparison"))?;
+    let relation =
+        Relation::try_from(compare.result).map_err(|_| EtcdError::invalid("invalid comparison"))?;
     Ok(Comparison { span, relation: relation as i32, given: Some(given) })
 }
 
-/// The keys that a branch may set, and the ranges that it may delete. A key may not be written twice, whichever branches are taken;
-/// only to delete again is fine.
-fn written_by(steps: &[balsa_store::command::Step]) -> Result<(BTreeSet<&Bytes>, Vec<&Span>), Refusal> {
-    let twice = || Refusal::from(Unfit::Twice);
+/// Returns the keys that a branch may put and the ranges that it may delete. Fails if any path through the branch
+/// writes a key twice, unless both writes are deletes.
+fn check_duplicates(
+    steps: &[balsa_store::command::Step],
+) -> Result<(BTreeSet<&Bytes>, Vec<&Span>), EtcdError> {
+    let twice = || EtcdError::from(Unfit::Twice);
     let kinds = || steps.iter().filter_map(|step| step.kind.as_ref());
     let (mut puts, mut deletes) = (BTreeSet::<&Bytes>::new(), Vec::new());
     deletes.extend(kinds().filter_map(|kind| match kind {
@@ -293,7 +300,7 @@ fn written_by(steps: &[balsa_store::command::Step]) -> Result<(BTreeSet<&Bytes>,
     let is_deleted = |deletes: &[&Span], key: &Bytes| deletes.iter().any(|span| span.contains(key));
     for kind in kinds() {
         let StepKind::Choose(choice) = kind else { continue };
-        let (then, otherwise) = (written_by(&choice.then)?, written_by(&choice.otherwise)?);
+        let (then, otherwise) = (check_duplicates(&choice.then)?, check_duplicates(&choice.otherwise)?);
         let later_deletes: Vec<&Span> = then.1.into_iter().chain(otherwise.1).collect();
         let here: BTreeSet<&Bytes> = then.0.into_iter().chain(otherwise.0).collect();
         if here.iter().any(|key| puts.contains(key) || is_deleted(&deletes, key))
@@ -314,13 +321,13 @@ fn written_by(steps: &[balsa_store::command::Step]) -> Result<(BTreeSet<&Bytes>,
     Ok((puts, deletes))
 }
 
-/// A key as etcd's clients see it.
+/// Converts an item to etcd's `KeyValue`.
 pub(super) fn key_value(item: TxnItem) -> KeyValue {
     let TxnItem { key, value } = item;
     key_and_value(key, &value.unwrap_or_default())
 }
 
-/// The same.
+/// Converts a key and its value to etcd's `KeyValue`.
 pub(super) fn key_and_value(key: Bytes, value: &Value) -> KeyValue {
     KeyValue {
         key,
@@ -337,7 +344,7 @@ fn txn_response(chosen: Chosen) -> TxnResponse {
     TxnResponse { header: Some(ResponseHeader::default()), succeeded: chosen.held, responses }
 }
 
-/// The answer to an operation of a transaction. Its header has only the revision.
+/// Converts the result of an operation in a transaction. Its header has only the revision.
 fn response_op(result: StepResult) -> ResponseOp {
     let header =
         Some(ResponseHeader { revision: result.revision.cast_signed(), ..ResponseHeader::default() });

@@ -1,13 +1,13 @@
 //! Leases. Clients choose their IDs, or get random ones.
 
 use super::call::Call;
+use super::error::EtcdError;
 use super::messages::{
     Done, Empty, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
     LeaseRequest, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use super::protocol::Messages;
-use super::refusal::Refusal;
-use crate::http::problem::Failure;
+use crate::service::Error;
 use balsa_engine::request::{Unavailable, WriteError};
 use balsa_store::access::{ALL, Over};
 use balsa_store::command::{
@@ -19,25 +19,25 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 use tonic::Code;
 
-/// Shorter leases last this long, in seconds.
+/// The shortest lease, in seconds. Shorter ones are extended to it.
 const TTL_SECONDS_MIN: i64 = 2;
 /// The longest lease, in seconds.
 const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
-/// How many keys of a revoked lease are deleted at once; the others follow, as after its time.
-const REVOKED_AT_ONCE: u32 = 100_000;
+/// How many keys of a revoked lease are deleted at once. The others follow, as when it expires.
+const REVOKE_KEYS_MAX: u32 = 100_000;
 /// How many leases of a stream are kept alive at once.
-const KEPT_AT_ONCE: usize = 256;
+const KEEP_ALIVES_IN_FLIGHT: usize = 256;
 /// How long a keep-alive that has failed waits for its next attempt.
-const KEEP_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Grants a lease.
 pub(super) async fn grant(
     call: Arc<Call>,
     request: LeaseGrantRequest,
-) -> Result<LeaseGrantResponse, Refusal> {
+) -> Result<LeaseGrantResponse, EtcdError> {
     if request.TTL > TTL_SECONDS_MAX {
-        return Err(Refusal::new(Code::OutOfRange, "too large lease TTL"));
+        return Err(EtcdError::new(Code::OutOfRange, "too large lease TTL"));
     }
     let seconds = request.TTL.max(TTL_SECONDS_MIN);
     let number = match request.ID {
@@ -45,79 +45,90 @@ pub(super) async fn grant(
         id => lease_of_id(id),
     };
     if !may_be_chosen(number) {
-        return Err(Refusal::new(Code::FailedPrecondition, "lease already exists")); // kept for those that are numbered here
+        return Err(EtcdError::new(Code::FailedPrecondition, "lease already exists")); // reserved for IDs that the store assigns
     }
     let grant = GrantLease { ttl_ms: seconds.unsigned_abs() * 1_000, number };
     match call.apply(Operation::GrantLease(grant), 0).await? {
         Answer::LeaseLasts(lasts) => Ok(LeaseGrantResponse {
-            header: call.header(call.view().revision()),
+            header: call.header(call.context.view().revision()),
             ID: lease_id(lasts.lease),
             TTL: seconds,
             error: String::new(),
         }),
-        other => Err(Refusal::of_answer(other)),
+        other => Err(EtcdError::from_reply(other)),
     }
 }
 
-/// A number that is its own ID, and that JavaScript reads and prints exactly: an even one just above 2^53.
-fn random_number() -> Result<u64, Refusal> {
-    let drawn = getrandom::u64().map_err(|error| Refusal::plain(Code::Internal, error))?;
+/// Returns a random lease ID that JavaScript represents exactly: an even number just above 2^53.
+fn random_number() -> Result<u64, EtcdError> {
+    let drawn = getrandom::u64().map_err(|error| EtcdError::plain(Code::Internal, error))?;
     Ok(1 << 53 | drawn >> 16 << 1)
 }
 
 /// Ends a lease with all its keys.
-pub(super) async fn revoke(call: Arc<Call>, request: LeaseRequest) -> Result<Done, Refusal> {
-    let revoke = RevokeLease { lease: lease_of_id(request.ID), keys_max: REVOKED_AT_ONCE };
+pub(super) async fn revoke(call: Arc<Call>, request: LeaseRequest) -> Result<Done, EtcdError> {
+    let revoke = RevokeLease { lease: lease_of_id(request.ID), keys_max: REVOKE_KEYS_MAX };
     match call.apply(Operation::RevokeLease(revoke), 0).await? {
         Answer::LeaseEnded(ended) => Ok(Done { header: call.header(ended.revision) }),
-        other => Err(Refusal::of_answer(other)),
+        other => Err(EtcdError::from_reply(other)),
     }
 }
 
-/// Keeps leases alive. A client sends all its leases on one stream, so several are under way at once; the answers keep their order.
+/// Keeps leases alive. A client sends all its leases on one stream, so several are under way at once; the responses keep their order.
 pub(super) fn keep_alive(
     call: Arc<Call>,
     requests: Messages<LeaseRequest>,
 ) -> Messages<LeaseKeepAliveResponse> {
-    let mut stops = Box::pin(call.hub().closed().fuse());
-    let mut answers =
-        requests.map_ok(move |request| Box::pin(keep(Arc::clone(&call), request))).try_buffered(KEPT_AT_ONCE);
-    // No client ends its stream, so a node that stops would wait in vain.
-    Box::pin(stream::poll_fn(move |context| match answers.poll_next_unpin(context) {
-        Poll::Pending => stops.poll_unpin(context).map(|()| Some(Err(Refusal::stopped()))),
-        answer => answer,
+    let mut stops = Box::pin(call.context.service.hub.closed().fuse());
+    let mut responses = requests
+        .map_ok(move |request| Box::pin(keep(Arc::clone(&call), request)))
+        .try_buffered(KEEP_ALIVES_IN_FLIGHT);
+    // Clients never close this stream, so a stopping node has to end it.
+    Box::pin(stream::poll_fn(move |context| match responses.poll_next_unpin(context) {
+        Poll::Pending => stops.poll_unpin(context).map(|()| Some(Err(EtcdError::stopped()))),
+        response => response,
     }))
 }
 
-async fn keep(stream: Arc<Call>, request: LeaseRequest) -> Result<LeaseKeepAliveResponse, Refusal> {
-    let call = stream.again();
-    if call.caller.name() != stream.caller.name() {
-        // Its token has ended. Without a name, it would hear that its lease is gone.
-        return Err(Refusal::invalid_token());
+async fn keep(stream: Arc<Call>, request: LeaseRequest) -> Result<LeaseKeepAliveResponse, EtcdError> {
+    let call = stream.next_request();
+    let result = keep_one(&stream, &call, request).await;
+    call.finish("/etcdserverpb.Lease/LeaseKeepAlive", result.as_ref().err());
+    result
+}
+
+async fn keep_one(
+    stream: &Call,
+    call: &Call,
+    request: LeaseRequest,
+) -> Result<LeaseKeepAliveResponse, EtcdError> {
+    if call.context.caller.name() != stream.context.caller.name() {
+        // The token is no longer valid. As an anonymous caller, the client would be told that its lease is gone.
+        return Err(EtcdError::invalid_token());
     }
-    call.begin().await?;
-    let ttl_ms = match renew(&call, lease_of_id(request.ID)).await? {
+    call.ensure_revision().await?;
+    let ttl_ms = match renew(call, lease_of_id(request.ID)).await? {
         Answer::LeaseLasts(lasts) => lasts.ttl_ms,
         Answer::NoLease(_) => 0,
-        other => return Err(Refusal::of_answer(other)),
+        other => return Err(EtcdError::from_reply(other)),
     };
-    let header = call.header(call.view().revision());
+    let header = call.header(call.context.view().revision());
     Ok(LeaseKeepAliveResponse { header, ID: request.ID, TTL: ttl_ms.div_ceil(1_000).cast_signed() })
 }
 
-/// A failure ends the stream for all its leases. So a keep-alive needs no place among the writes in flight, and is tried until its
-/// deadline, also if it may have been applied: twice does no harm.
-async fn renew(call: &Call, lease: u64) -> Result<Answer, Failure> {
+/// Renews a lease. An error ends the stream for all its leases, so a keep-alive bypasses admission control and is
+/// retried until its deadline. It is idempotent, so this is safe even if it may have been applied.
+async fn renew(call: &Call, lease: u64) -> Result<Answer, Error> {
     loop {
-        match call.write(None, Operation::KeepLease(KeepLease { lease })).await {
-            Err(Failure::Write(
+        match call.context.write(None, Operation::KeepLease(KeepLease { lease })).await {
+            Err(Error::Write(
                 WriteError::Unavailable(Unavailable::Overloaded { .. })
                 | WriteError::Unknown { .. }
                 | WriteError::Overwritten,
-            )) if Instant::now() + KEEP_PAUSE < call.deadline() => {}
+            )) if Instant::now() + RETRY_BACKOFF < call.context.deadline() => {}
             written => return Ok(written?.0),
         }
-        tokio::time::sleep(KEEP_PAUSE).await;
+        tokio::time::sleep(RETRY_BACKOFF).await;
     }
 }
 
@@ -125,15 +136,15 @@ fn seconds(ms: u64) -> i64 {
     (ms / 1_000).cast_signed()
 }
 
-/// How long a lease still lasts.
+/// Returns the remaining time of a lease.
 pub(super) async fn time_to_live(
     call: Arc<Call>,
     request: LeaseTimeToLiveRequest,
-) -> Result<LeaseTimeToLiveResponse, Refusal> {
-    let view = call.newest(|caller| caller.check(Can::Anything, Over::Any)).await?;
+) -> Result<LeaseTimeToLiveResponse, EtcdError> {
+    let view = call.linearizable_view(|caller| caller.check(Can::Anything, Over::Any)).await?;
     let header = call.header(view.revision());
     let number = lease_of_id(request.ID);
-    let caller = call.caller.judged_anew(&view);
+    let caller = call.context.caller.reauthorized(&view);
     let is_own = view.owner_of_lease(number).is_none_or(|owner| owner == caller.name());
     let may_see = is_own || caller.check(Can::Read, ALL).is_ok();
     let Some(lease) = view.lease(number).filter(|_| may_see) else {
@@ -144,10 +155,11 @@ pub(super) async fn time_to_live(
             ..LeaseTimeToLiveResponse::default()
         });
     };
-    let left_ms = lease.deadline_ms.saturating_sub(call.status().cluster_time_ms);
-    let keys = match request.keys {
-        true => call.read_many(move || view.keys_of_lease(number, usize::MAX)).await?,
-        false => Vec::new(),
+    let left_ms = lease.deadline_ms.saturating_sub(call.context.status().cluster_time_ms);
+    let keys = if request.keys {
+        call.context.read_large(move || view.keys_of_lease(number, usize::MAX)).await?
+    } else {
+        Vec::new()
     };
     let keys = keys.into_iter().filter(|key| caller.check(Can::Read, Over::One(key)).is_ok()).collect();
     Ok(LeaseTimeToLiveResponse {
@@ -159,9 +171,9 @@ pub(super) async fn time_to_live(
     })
 }
 
-/// All leases.
-pub(super) async fn list(call: Arc<Call>, _: Empty) -> Result<LeaseLeasesResponse, Refusal> {
-    let view = call.newest(|caller| caller.check(Can::Read, ALL)).await?;
+/// Lists all leases.
+pub(super) async fn list(call: Arc<Call>, _: Empty) -> Result<LeaseLeasesResponse, EtcdError> {
+    let view = call.linearizable_view(|caller| caller.check(Can::Read, ALL)).await?;
     let leases = view.leases_above(0, usize::MAX);
     let leases = leases.iter().map(|lease| LeaseStatus { ID: lease_id(lease.number) }).collect();
     Ok(LeaseLeasesResponse { header: call.header(view.revision()), leases })

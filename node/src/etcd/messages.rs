@@ -1,20 +1,20 @@
-//! The messages of etcd's API, with their numbers and names on the wire: as Protocol Buffers for gRPC, as JSON for everything else.
+//! The messages of the etcd API. Each is defined once, for Protocol Buffers (gRPC) and for JSON (the gateway).
 //!
-//! What the API describes as one of several members is here a member each, which is the same on the wire.
+//! A `oneof` is declared as separate optional fields, which is the same on the wire.
 
-#![allow(non_snake_case, reason = "members are named as in the protocol, which JSON shows")]
+#![allow(non_snake_case, reason = "fields have the names of the protocol, which appear in JSON")]
 
 use super::json::{self, is_default};
 use bytes::Bytes;
 
-/// Declares messages. Each member has its number, name and type.
+/// Declares messages. Each field has a number, a name and a type.
 macro_rules! messages {
-    ($($(#[$doc:meta])* $name:ident { $($members:tt)* })*) => {
-        $(message! { [$(#[$doc])* $name] [] $($members)* })*
+    ($($(#[$doc:meta])* $name:ident { $($fields:tt)* })*) => {
+        $(message! { [$(#[$doc])* $name] [] $($fields)* })*
     };
 }
 
-/// Translates the members of a message one by one.
+/// Expands the fields of a message one by one.
 macro_rules! message {
     ([$(#[$doc:meta])* $name:ident] [$($done:tt)*]) => {
         $(#[$doc])*
@@ -22,103 +22,103 @@ macro_rules! message {
         #[serde(default)]
         pub(super) struct $name { $($done)* }
     };
-    ($head:tt [$($done:tt)*] $tag:tt $member:ident bytes, $($rest:tt)*) => {
+    ($head:tt [$($done:tt)*] $tag:tt $field:ident bytes, $($rest:tt)*) => {
         message! { $head [$($done)*
             #[prost(bytes = "bytes", tag = $tag)]
             #[serde(with = "json::bytes", skip_serializing_if = "Bytes::is_empty")]
-            pub(super) $member: Bytes,
+            pub(super) $field: Bytes,
         ] $($rest)* }
     };
-    ($head:tt [$($done:tt)*] $tag:tt $member:ident many bytes, $($rest:tt)*) => {
+    ($head:tt [$($done:tt)*] $tag:tt $field:ident many bytes, $($rest:tt)*) => {
         message! { $head [$($done)*
             #[prost(bytes = "bytes", repeated, tag = $tag)]
             #[serde(with = "json::many_bytes", skip_serializing_if = "Vec::is_empty")]
-            pub(super) $member: Vec<Bytes>,
+            pub(super) $field: Vec<Bytes>,
         ] $($rest)* }
     };
-    ($head:tt [$($done:tt)*] $tag:tt $member:ident maybe bytes, $($rest:tt)*) => {
+    ($head:tt [$($done:tt)*] $tag:tt $field:ident maybe bytes, $($rest:tt)*) => {
         message! { $head [$($done)*
             #[prost(bytes = "bytes", optional, tag = $tag)]
             #[serde(with = "json::maybe_bytes", skip_serializing_if = "Option::is_none")]
-            pub(super) $member: Option<Bytes>,
+            pub(super) $field: Option<Bytes>,
         ] $($rest)* }
     };
-    ($head:tt [$($done:tt)*] $tag:tt $member:ident string, $($rest:tt)*) => {
+    ($head:tt [$($done:tt)*] $tag:tt $field:ident string, $($rest:tt)*) => {
         message! { $head [$($done)*
             #[prost(string, tag = $tag)]
             #[serde(skip_serializing_if = "is_default")]
-            pub(super) $member: String,
+            pub(super) $field: String,
         ] $($rest)* }
     };
-    ($head:tt [$($done:tt)*] $tag:tt $member:ident many string, $($rest:tt)*) => {
+    ($head:tt [$($done:tt)*] $tag:tt $field:ident many string, $($rest:tt)*) => {
         message! { $head [$($done)*
             #[prost(string, repeated, tag = $tag)]
             #[serde(skip_serializing_if = "is_default")]
-            pub(super) $member: Vec<String>,
+            pub(super) $field: Vec<String>,
         ] $($rest)* }
     };
-    ($head:tt [$($done:tt)*] $tag:tt $member:ident bool, $($rest:tt)*) => {
+    ($head:tt [$($done:tt)*] $tag:tt $field:ident bool, $($rest:tt)*) => {
         message! { $head [$($done)*
             #[prost(bool, tag = $tag)]
             #[serde(skip_serializing_if = "is_default")]
-            pub(super) $member: bool,
+            pub(super) $field: bool,
         ] $($rest)* }
     };
-    ($head:tt [$($done:tt)*] $tag:tt $member:ident int64, $($rest:tt)*) => {
+    ($head:tt [$($done:tt)*] $tag:tt $field:ident int64, $($rest:tt)*) => {
         message! { $head [$($done)*
             #[prost(int64, tag = $tag)]
             #[serde(with = "json::number", skip_serializing_if = "is_default")]
-            pub(super) $member: i64,
+            pub(super) $field: i64,
         ] $($rest)* }
     };
-    ($head:tt [$($done:tt)*] $tag:tt $member:ident maybe int64, $($rest:tt)*) => {
+    ($head:tt [$($done:tt)*] $tag:tt $field:ident maybe int64, $($rest:tt)*) => {
         message! { $head [$($done)*
             #[prost(int64, optional, tag = $tag)]
             #[serde(with = "json::maybe_number", skip_serializing_if = "Option::is_none")]
-            pub(super) $member: Option<i64>,
+            pub(super) $field: Option<i64>,
         ] $($rest)* }
     };
-    ($head:tt [$($done:tt)*] $tag:tt $member:ident uint64, $($rest:tt)*) => {
+    ($head:tt [$($done:tt)*] $tag:tt $field:ident uint64, $($rest:tt)*) => {
         message! { $head [$($done)*
             #[prost(uint64, tag = $tag)]
             #[serde(with = "json::number", skip_serializing_if = "is_default")]
-            pub(super) $member: u64,
+            pub(super) $field: u64,
         ] $($rest)* }
     };
-    ($head:tt [$($done:tt)*] $tag:tt $member:ident uint32, $($rest:tt)*) => {
+    ($head:tt [$($done:tt)*] $tag:tt $field:ident uint32, $($rest:tt)*) => {
         message! { $head [$($done)*
             #[prost(uint32, tag = $tag)]
             #[serde(skip_serializing_if = "is_default")]
-            pub(super) $member: u32,
+            pub(super) $field: u32,
         ] $($rest)* }
     };
-    // One of several names: a number in Protocol Buffers.
-    ($head:tt [$($done:tt)*] $tag:tt $member:ident one of $names:tt, $($rest:tt)*) => {
+    // An enum, which Protocol Buffers encodes as a number.
+    ($head:tt [$($done:tt)*] $tag:tt $field:ident one of $names:tt, $($rest:tt)*) => {
         message! { $head [$($done)*
             #[prost(int32, tag = $tag)]
             #[serde(with = $names, skip_serializing_if = "is_default")]
-            pub(super) $member: i32,
+            pub(super) $field: i32,
         ] $($rest)* }
     };
-    ($head:tt [$($done:tt)*] $tag:tt $member:ident many of $names:tt, $($rest:tt)*) => {
+    ($head:tt [$($done:tt)*] $tag:tt $field:ident many of $names:tt, $($rest:tt)*) => {
         message! { $head [$($done)*
             #[prost(int32, repeated, tag = $tag)]
             #[serde(with = $names, skip_serializing_if = "Vec::is_empty")]
-            pub(super) $member: Vec<i32>,
+            pub(super) $field: Vec<i32>,
         ] $($rest)* }
     };
-    ($head:tt [$($done:tt)*] $tag:tt $member:ident many $message:ident, $($rest:tt)*) => {
+    ($head:tt [$($done:tt)*] $tag:tt $field:ident many $message:ident, $($rest:tt)*) => {
         message! { $head [$($done)*
             #[prost(message, repeated, tag = $tag)]
             #[serde(skip_serializing_if = "Vec::is_empty")]
-            pub(super) $member: Vec<$message>,
+            pub(super) $field: Vec<$message>,
         ] $($rest)* }
     };
-    ($head:tt [$($done:tt)*] $tag:tt $member:ident $message:ident, $($rest:tt)*) => {
+    ($head:tt [$($done:tt)*] $tag:tt $field:ident $message:ident, $($rest:tt)*) => {
         message! { $head [$($done)*
             #[prost(message, optional, tag = $tag)]
             #[serde(skip_serializing_if = "Option::is_none")]
-            pub(super) $member: Option<$message>,
+            pub(super) $field: Option<$message>,
         ] $($rest)* }
     };
 }
@@ -128,27 +128,27 @@ json::names! {
     orders: "NONE", "ASCEND", "DESCEND"
 }
 json::names! {
-    /// What items are sorted by.
+    /// The field to sort by.
     sort_targets: "KEY", "VERSION", "CREATE", "MOD", "VALUE"
 }
 json::names! {
-    /// How two things compare.
+    /// The operator of a comparison.
     relations: "EQUAL", "GREATER", "LESS", "NOT_EQUAL"
 }
 json::names! {
-    /// What is compared.
+    /// The target of a comparison.
     compare_targets: "VERSION", "CREATE", "MOD", "VALUE", "LEASE"
 }
 json::names! {
-    /// What happened to a key.
+    /// The type of an event.
     event_types: "PUT", "DELETE"
 }
 json::names! {
-    /// Which events a watch leaves out.
+    /// The event types that a watch filters out.
     filters: "NOPUT", "NODELETE"
 }
 json::names! {
-    /// What to do about alarms.
+    /// The action of an alarm request.
     alarm_actions: "GET", "ACTIVATE", "DEACTIVATE"
 }
 json::names! {
@@ -157,7 +157,7 @@ json::names! {
 }
 
 messages! {
-    /// What every answer says about the node and its state.
+    /// The header of every response.
     ResponseHeader { 1 cluster_id uint64, 2 member_id uint64, 3 revision int64, 4 raft_term uint64, }
     /// A key and its value.
     KeyValue {
@@ -196,7 +196,7 @@ messages! {
         1 request_range RangeRequest, 2 request_put PutRequest, 3 request_delete_range DeleteRangeRequest,
         4 request_txn TxnRequest,
     }
-    /// The answer to the operation in the same place.
+    /// The response to the operation at the same position.
     ResponseOp {
         1 response_range RangeResponse, 2 response_put PutResponse, 3 response_delete_range DeleteRangeResponse,
         4 response_txn TxnResponse,
@@ -217,7 +217,7 @@ messages! {
     }
     /// Ends a watch.
     WatchCancelRequest { 1 watch_id int64, }
-    /// What a watch has to say.
+    /// A message on a watch stream.
     WatchResponse {
         1 header ResponseHeader, 2 watch_id int64, 3 created bool, 4 canceled bool, 5 compact_revision int64,
         6 cancel_reason string, 7 fragment bool, 11 events many Event,
@@ -229,24 +229,24 @@ messages! {
     LeaseGrantResponse { 1 header ResponseHeader, 2 ID int64, 3 TTL int64, 4 error string, }
     /// Names a lease.
     LeaseRequest { 1 ID int64, }
-    /// The lease lasts. 0: it has ended.
+    /// The renewed time to live, or 0 if the lease has expired.
     LeaseKeepAliveResponse { 1 header ResponseHeader, 2 ID int64, 3 TTL int64, }
-    /// Asks how long a lease still lasts.
+    /// Requests the remaining time of a lease.
     LeaseTimeToLiveRequest { 1 ID int64, 2 keys bool, }
-    /// How long it still lasts. -1: it has ended.
+    /// The remaining time of a lease, or -1 if it has expired.
     LeaseTimeToLiveResponse { 1 header ResponseHeader, 2 ID int64, 3 TTL int64, 4 grantedTTL int64, 5 keys many bytes, }
     /// All leases.
     LeaseLeasesResponse { 1 header ResponseHeader, 2 leases many LeaseStatus, }
     /// A lease in a list.
     LeaseStatus { 1 ID int64, }
 
-    /// Asks for the members.
+    /// Requests the members.
     MemberListRequest { 1 linearizable bool, }
     /// The members.
     MemberListResponse { 1 header ResponseHeader, 2 members many Member, }
     /// A member.
     Member { 1 ID uint64, 2 name string, 3 peerURLs many string, 4 clientURLs many string, 5 isLearner bool, }
-    /// Asks for alarms, or changes them.
+    /// Requests alarms, or changes them.
     AlarmRequest { 1 action one of "alarm_actions", 2 memberID uint64, 3 alarm one of "alarm_types", }
     /// The present alarms.
     AlarmResponse { 1 header ResponseHeader, 2 alarms many AlarmMember, }
@@ -258,29 +258,29 @@ messages! {
         7 raftAppliedIndex uint64, 8 errors many string, 9 dbSizeInUse int64, 10 isLearner bool, 11 storageVersion string,
         12 dbSizeQuota int64,
     }
-    /// Asks for the digest of everything up to a revision.
+    /// Requests the digest of everything up to a revision.
     HashKVRequest { 1 revision int64, }
     /// The digest.
     HashKVResponse { 1 header ResponseHeader, 2 hash uint32, 3 compact_revision int64, 4 hash_revision int64, }
     /// Names the member that is to lead.
     MoveLeaderRequest { 1 targetID uint64, }
 
-    /// Asks for a token.
+    /// Requests a token.
     AuthenticateRequest { 1 name string, 2 password string, }
     /// The token.
     AuthenticateResponse { 1 header ResponseHeader, 2 token string, }
     /// Whether callers need a token.
     AuthStatusResponse { 1 header ResponseHeader, 2 enabled bool, 3 authRevision uint64, }
 
-    /// Nothing.
+    /// An empty message.
     Empty { }
-    /// An answer that says nothing else.
+    /// A response that has only a header.
     Done { 1 header ResponseHeader, }
-    /// The answer to a health check.
+    /// The response to a health check.
     HealthCheckResponse { 1 status one of "health", }
 }
 
 json::names! {
-    /// Whether a service is there.
+    /// The status in a gRPC health check.
     health: "UNKNOWN", "SERVING", "NOT_SERVING"
 }

@@ -1,29 +1,29 @@
-//! etcd's v3 API, on a port of its own: for programs that speak it, on the same keys, leases and roles as the HTTP API.
+//! The etcd v3 API, on its own port. It translates calls to the [service layer](crate::service), so it has the same keys, leases
+//! and roles as the HTTP API.
 //!
 //! In reading order:
-//! - [`serve`](fn@serve): connections, with `late_acks`; `router`: the table of calls; `protocol`: how they travel, by gRPC and by
-//!   the JSON gateway
-//! - `call`: who asks, and what all answers say; `refusal`: errors in the words that clients look for
-//! - `kv`: reads, writes and transactions, which are all steps of the store; `txn_size`: their limits; `leases`, `members`, `health`
-//! - `watch`: any number of watches on one stream
-//! - `messages`: the protocol, once for both forms; `json`: how it looks in JSON
+//! - `connection`, `delayed_acks`: HTTP/2 and HTTP/1.1 connections.
+//! - `router`: the table of methods. `protocol`: the encoding for gRPC and for the JSON gateway.
+//! - `call`: the state of a call. `error`: the codes and messages that etcd's clients expect.
+//! - `kv`, `txn_size`, `leases`, `members`, `health`, `watch`: the handlers.
+//! - `messages`, `json`: the message types, defined once for both encodings.
 //!
-//! Numbers that clients compare with revisions are true promises: an answer's revision is that of the data in it, and progress of a
-//! watch says only what was sent. A value too high makes caches stale without any error.
+//! Invariant: the revision in a response is that of its data, and a watch reports progress only for events that it has sent.
+//! A revision that is too high would make clients' caches stale without any error.
 
 mod call;
+mod connection;
+mod delayed_acks;
+mod error;
 mod health;
 mod json;
 mod kv;
-mod late_acks;
 mod leases;
 mod members;
 mod messages;
 mod protocol;
-mod refusal;
 mod router;
-mod serve;
 mod txn_size;
 mod watch;
 
-pub use serve::serve;
+pub use connection::serve;

@@ -1,14 +1,14 @@
-//! The two ways in which messages travel: gRPC, and the JSON gateway.
+//! The two encodings of messages: gRPC, and the JSON gateway.
 //!
-//! A single message is read and written here, so that its bytes count against the node's limits for as long as they are in memory.
-//! Streams by gRPC are tonic's.
+//! Unary messages are decoded and encoded here, so that their bytes count against the node's limits for as long as they are in
+//! memory. gRPC streams use tonic's codec.
 
 use super::call::Call;
+use super::error::{ErrorBody, EtcdError};
 use super::json;
 use super::messages::TxnRequest;
-use super::refusal::Refusal;
 use super::txn_size;
-use crate::http::problem::Failure;
+use crate::service::{Error, LARGE_MULTIPLEXED_BYTES};
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -19,10 +19,10 @@ use hyper::body::{Frame, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::json;
 use std::any::TypeId;
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 use tonic::codec::{BufferSettings, EncodeBody};
 use tonic::{Code, Status, Streaming};
@@ -30,22 +30,30 @@ use tonic_prost::ProstCodec;
 
 /// Larger requests count among the writes in flight while they arrive.
 const UNCOUNTED_BYTES: usize = 4 << 10;
-/// The largest request of a stream, or of a stranger: two keys, or a token.
+/// The largest request on a stream or from an unauthenticated client: enough for two keys, or a token.
 pub(super) const SMALL_BYTES_MAX: usize = 32 << 10;
-/// What comes before each message of gRPC: whether it is compressed, and its length.
+/// The length of gRPC's message prefix: a compression flag and the message's length.
 const PREFIX_BYTES: usize = 5;
-/// How long the head of a stream's response waits for the first answer, so that both travel in one packet.
+/// How long the head of a stream's response waits for the first response, so that both travel in one packet.
 const HEAD_WAIT: Duration = Duration::from_millis(50);
 
-/// The requests or answers of a stream.
-pub(super) type Messages<M> = BoxStream<'static, Result<M, Refusal>>;
+/// The requests or responses of a stream.
+pub(super) type Messages<M> = BoxStream<'static, Result<M, EtcdError>>;
 
-/// What can travel both ways.
+/// A message that has both encodings.
 pub(super) trait Message: prost::Message + Default + Serialize + DeserializeOwned + 'static {}
 
 impl<M: prost::Message + Default + Serialize + DeserializeOwned + 'static> Message for M {}
 
-/// See above.
+/// One line of a gateway stream.
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+enum StreamLine<M> {
+    Result(M),
+    Error(ErrorBody),
+}
+
+/// The encoding of a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
     Grpc,
@@ -53,20 +61,20 @@ pub(super) enum Protocol {
 }
 
 impl Protocol {
-    /// That of a request for this path.
+    /// Returns the encoding that a path implies.
     pub(super) fn of(path: &str) -> Protocol {
         let is_service = path.split('/').nth(1).is_some_and(|first| first.contains('.'));
         if is_service { Protocol::Grpc } else { Protocol::Gateway }
     }
 
-    /// The only message of a request.
+    /// Reads the message of a unary call.
     pub(super) async fn read<Q: Message>(
         self,
         call: &Call,
         body: Incoming,
         bytes_max: usize,
-    ) -> Result<Q, Refusal> {
-        let bytes = whole(call, body, bytes_max).await?;
+    ) -> Result<Q, EtcdError> {
+        let bytes = read_body(call, body, bytes_max).await?;
         if self == Protocol::Gateway {
             txn_size::check_json(&bytes)?;
             return json::read(&bytes).map_err(unreadable);
@@ -78,17 +86,17 @@ impl Protocol {
                 }
                 Q::decode(bytes.slice(PREFIX_BYTES..)).map_err(unreadable)
             }
-            Some(([1, ..], _)) => Err(Refusal::plain(Code::Unimplemented, "requests cannot be compressed")),
+            Some(([1, ..], _)) => Err(EtcdError::plain(Code::Unimplemented, "requests cannot be compressed")),
             _ => Err(unreadable("the request is not a single message of gRPC")),
         }
     }
 
-    /// The requests of a stream. Through the gateway, they all come at once.
-    pub(super) async fn read_many<Q: Message>(
+    /// Reads the requests of a stream. Through the gateway, they all arrive at once.
+    pub(super) async fn read_stream<Q: Message>(
         self,
         call: &Call,
         body: Incoming,
-    ) -> Result<Messages<Q>, Refusal> {
+    ) -> Result<Messages<Q>, EtcdError> {
         Ok(match self {
             Protocol::Grpc => {
                 let requests = Streaming::new_request(
@@ -97,63 +105,65 @@ impl Protocol {
                     None,
                     Some(SMALL_BYTES_MAX),
                 );
-                requests.map_err(|status| Refusal::plain(status.code(), status.message())).boxed()
+                requests.map_err(|status| EtcdError::plain(status.code(), status.message())).boxed()
             }
             Protocol::Gateway => {
                 let requests =
-                    json::read_many(&whole(call, body, SMALL_BYTES_MAX).await?).map_err(unreadable)?;
+                    json::read_many(&read_body(call, body, SMALL_BYTES_MAX).await?).map_err(unreadable)?;
                 stream::iter(requests).map(Ok).boxed()
             }
         })
     }
 
-    /// A response with a single message.
-    pub(super) fn answer(self, call: &Call, answer: &impl Message) -> Result<Response, Refusal> {
-        let counted = |bytes: Vec<u8>| call.etcd.api.count_answer(bytes.into(), call.has_written());
+    /// Encodes the response of a unary call.
+    pub(super) fn unary_response(self, call: &Call, message: &impl Message) -> Result<Response, EtcdError> {
+        let counted = |bytes: Vec<u8>| {
+            call.context.service.track_response(bytes.into(), LARGE_MULTIPLEXED_BYTES, call.has_written())
+        };
         if self == Protocol::Gateway {
-            let text = serde_json::to_vec(answer).map_err(|_| Refusal::misfit())?;
+            let text = serde_json::to_vec(message).map_err(|_| EtcdError::unexpected_reply())?;
             return Ok(self.response(counted(text)?.into()));
         }
-        let length = answer.encoded_len();
+        let length = message.encoded_len();
         let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
         bytes.put_u8(0);
-        bytes.put_u32(u32::try_from(length).map_err(|_| Refusal::misfit())?);
-        answer.encode_raw(&mut bytes);
+        bytes.put_u32(u32::try_from(length).map_err(|_| EtcdError::unexpected_reply())?);
+        message.encode_raw(&mut bytes);
         let done = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
         let frames = [Frame::data(counted(bytes)?), Frame::trailers(done)];
         Ok(self.response(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>))))))
     }
 
-    /// A response with a stream of messages. Through the gateway, each is a line. It breaks if large answers have filled the memory, and
-    /// its client comes again.
-    pub(super) async fn answer_many<A: Message>(self, call: &Call, answers: Messages<A>) -> Response {
-        let mut answers = answers.peekable();
-        let _ = tokio::time::timeout(HEAD_WAIT, Pin::new(&mut answers).peek()).await; // late: the head goes alone
+    /// Encodes a streaming response. Through the gateway, each message is a line. The stream breaks if the response
+    /// budget is exhausted, and its client reconnects.
+    pub(super) async fn stream_response<A: Message>(self, call: &Call, responses: Messages<A>) -> Response {
+        let mut responses = responses.peekable();
+        let _ = tokio::time::timeout(HEAD_WAIT, Pin::new(&mut responses).peek()).await; // after the timeout, the head is sent alone
         self.response(match self {
             Protocol::Grpc => {
-                let (encoder, answers) =
-                    (ProstCodec::<A, A>::raw_encoder(buffer()), answers.map_err(Status::from));
-                let body = EncodeBody::new_server(encoder, answers, None, Default::default(), None);
+                let (encoder, responses) =
+                    (ProstCodec::<A, A>::raw_encoder(buffer()), responses.map_err(Status::from));
+                let body = EncodeBody::new_server(encoder, responses, None, Default::default(), None);
                 counted(call, BodyStream::new(body.map_err(axum::Error::new)))
             }
             Protocol::Gateway => {
-                let line = |answer: Result<A, Refusal>| match answer {
-                    Ok(answer) => json!({ "result": answer }),
-                    Err(refusal) => json!({ "error": refusal.document() }),
+                let line = |result: Result<A, EtcdError>| {
+                    let line =
+                        result.map_or_else(|error| StreamLine::Error(error.to_json()), StreamLine::Result);
+                    let mut bytes = serde_json::to_vec(&line).map_err(axum::Error::new)?;
+                    bytes.push(b'\n');
+                    Ok(Frame::data(bytes.into()))
                 };
-                counted(
-                    call,
-                    answers.map(move |answer| Ok(Frame::data(format!("{}\n", line(answer)).into()))),
-                )
+                counted(call, responses.map(line))
             }
         })
     }
 
-    /// A response without any message.
-    pub(super) fn refuse(self, refusal: Refusal) -> Response {
+    /// Encodes an error.
+    pub(super) fn error_response(self, error: EtcdError) -> Response {
         match self {
-            Protocol::Grpc => Status::from(refusal).into_http(),
-            Protocol::Gateway => (refusal.http_status(), Json(refusal.document())).into_response(),
+            Protocol::Grpc => Status::from(error).into_http(),
+            Protocol::Gateway => (error.http_status(), Json(error.to_json())).into_response(),
         }
     }
 
@@ -168,43 +178,48 @@ impl Protocol {
     }
 }
 
-/// A body whose frames count among the answers in memory.
+/// Returns a body whose frames count against the response budget.
 fn counted(
     call: &Call,
     frames: impl Stream<Item = Result<Frame<Bytes>, axum::Error>> + Send + 'static,
 ) -> Body {
-    let api = call.etcd.api.clone();
-    Body::new(StreamBody::new(frames.map(move |frame| match frame?.into_data() {
-        Ok(bytes) => api.count_answer(bytes, false).map(Frame::data).map_err(axum::Error::new),
-        Err(trailers) => Ok(trailers),
+    let service = Arc::clone(&call.context.service);
+    Body::new(StreamBody::new(frames.map(move |frame| {
+        match frame?.into_data() {
+            Ok(bytes) => service
+                .track_response(bytes, LARGE_MULTIPLEXED_BYTES, false)
+                .map(Frame::data)
+                .map_err(axum::Error::new),
+            Err(trailers) => Ok(trailers),
+        }
     })))
 }
 
-/// How a stream buffers each way: little at first, since most messages are small, and up to 32 KiB of them are sent together.
+/// Returns a stream's buffer settings: small at first, like most messages, and up to 32 KiB are sent together.
 fn buffer() -> BufferSettings {
     BufferSettings::new(256, 32 << 10)
 }
 
-fn unreadable(why: impl ToString) -> Refusal {
-    Refusal::plain(Code::InvalidArgument, why)
+fn unreadable(why: impl ToString) -> EtcdError {
+    EtcdError::plain(Code::InvalidArgument, why)
 }
 
-/// All bytes of a request, which must arrive by its deadline.
-async fn whole(call: &Call, mut body: Incoming, bytes_max: usize) -> Result<Bytes, Refusal> {
+/// Reads a request's body, which must arrive by its deadline.
+async fn read_body(call: &Call, mut body: Incoming, bytes_max: usize) -> Result<Bytes, EtcdError> {
     let reading = async {
-        let (mut bytes, mut place) = (BytesMut::new(), None);
+        let (mut bytes, mut permit) = (BytesMut::new(), None);
         while let Some(frame) = body.frame().await {
             let Ok(more) = frame.map_err(unreadable)?.into_data() else { continue };
-            match (bytes.len() + more.len(), &mut place) {
-                (size, _) if size > bytes_max => return Err(Refusal::too_large()),
+            match (bytes.len() + more.len(), &mut permit) {
+                (size, _) if size > bytes_max => return Err(EtcdError::too_large()),
                 (..=UNCOUNTED_BYTES, _) => {}
-                (size, None) => place = Some(call.admit(size)?),
-                (size, Some(place)) => place.grow(size).map_err(Failure::InFlight)?,
+                (size, None) => permit = Some(call.context.admit(size)?),
+                (size, Some(permit)) => permit.grow(size).map_err(Error::WritesOverloaded)?,
             }
             bytes.extend_from_slice(&more);
         }
         Ok(bytes.freeze())
     };
-    let read = tokio::time::timeout_at(call.deadline().into(), reading).await;
-    read.unwrap_or_else(|_| Err(Refusal::new(Code::Unavailable, "request timed out")))
+    let read = tokio::time::timeout_at(call.context.deadline().into(), reading).await;
+    read.unwrap_or_else(|_| Err(EtcdError::new(Code::Unavailable, "request timed out")))
 }

@@ -1,10 +1,11 @@
-//! The table of calls, each by gRPC and through the gateway, and what happens around all of them.
+//! The table of etcd's methods, each by gRPC and through the gateway, and the steps that all calls share.
 
-use super::call::{Call, Etcd, Whence, forget_token, needs_leader};
+use super::call::{self, Call, needs_leader};
+use super::error::EtcdError;
 use super::protocol::{Message, Messages, Protocol, SMALL_BYTES_MAX};
-use super::refusal::Refusal;
 use super::{health, kv, leases, members, watch};
 use crate::metrics::EtcdCall::{self, Delete, Lease, Other, Put, Range, Txn, Watch};
+use crate::service::{ConnectionInfo, Error, RequestContext, RequestTrace, SERVER_TIMING, Service};
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -13,23 +14,22 @@ use balsa_store::command::Can;
 use futures_util::future::{BoxFuture, Either, FutureExt};
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, HeaderMap};
-use hyper::service::Service;
 use hyper::{Method, Request, StatusCode, Uri};
-use hyper_util::service::TowerToHyperService;
-use serde_json::json;
+use serde::Serialize;
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::future::ready;
 use std::sync::Arc;
-use std::time::Instant;
 use tonic::Code;
+use tower::ServiceExt;
+use tracing::Instrument;
 
 /// The largest request that is read. As JSON, it needs a third more than its content.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
-/// What Balsa has in another way: how paths begin, what they are about, and the command for it.
+/// The etcd features that Balsa offers in another way: path prefixes, the feature, and the command to use instead.
 #[rustfmt::skip]
-const ELSEWHERE: [([&str; 2], &str, &str); 8] = [
+const UNIMPLEMENTED: [([&str; 2], &str, &str); 8] = [
     (["/etcdserverpb.Maintenance/Snapshot", "/v3/maintenance/snapshot"], "snapshots", "balsa backup"),
     (["/etcdserverpb.Cluster/MemberAdd", "/v3/cluster/member/add"], "changes of members", "balsa-node serve --join"),
     (["/etcdserverpb.Cluster/", "/v3/cluster/"], "changes of members", "balsa members"),
@@ -40,39 +40,66 @@ const ELSEWHERE: [([&str; 2], &str, &str); 8] = [
     (["/v3electionpb.", "/v3/election/"], "elections", "balsa elect"),
 ];
 
-/// What answers requests.
+/// The client at the other end of a connection.
+#[derive(Clone)]
+pub(super) struct Client {
+    pub(super) connection: ConnectionInfo,
+    /// The common name in its verified certificate.
+    pub(super) certificate_name: Option<Arc<str>>,
+}
+
+/// The body of `/version`.
+#[derive(Clone, Serialize)]
+struct Version {
+    etcdcluster: &'static str,
+    etcdserver: &'static str,
+    storage: &'static str,
+}
+
+/// Dispatches requests to their handlers.
 pub(super) struct Router {
-    /// By their names, which have no variable parts. To pass them through axum would add a tenth to the cost of a read.
+    /// The methods by path. Paths have no variable parts, and routing them through axum would add a tenth to the cost
+    /// of a read.
     calls: HashMap<String, Arc<Route>>,
-    others: TowerToHyperService<axum::Router>,
+    others: axum::Router,
 }
 
 impl Router {
-    /// Answers a request of this client. The future is copied several times for each request, so it holds no more than a call needs.
-    pub(super) fn answer(
+    /// Handles a request. The future is moved several times, so it holds no more than a call needs.
+    pub(super) fn respond(
         &self,
         request: Request<Incoming>,
-        whence: Whence,
+        client: Client,
     ) -> impl Future<Output = Result<Response, Infallible>> + use<> {
         match self.calls.get(request.uri().path()) {
             Some(route) if request.method() == Method::POST => {
                 let (head, body) = request.into_parts();
-                Either::Left(Arc::clone(route).answer(head.headers, body, whence).map(Ok))
+                Either::Left(Arc::clone(route).respond(head.headers, body, client).map(Ok))
             }
             Some(_) => {
-                let refused = (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "POST")], "use POST\n");
-                Either::Right(ready(Ok(refused.into_response())).boxed())
+                let rejected = (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "POST")], "use POST\n");
+                Either::Right(ready(Ok(rejected.into_response())).boxed())
             }
-            None => Either::Right(self.others.call(request).boxed()),
+            None => Either::Right(self.others.clone().oneshot(request).boxed()),
         }
+    }
+
+    /// Responds to a request on a connection that exceeds the connection limit.
+    pub(super) async fn reject(&self, request: Request<Incoming>) -> Result<Response, Infallible> {
+        if health::is_liveness_probe(request.uri()) {
+            return self.others.clone().oneshot(request).await;
+        }
+        let (path, error) = (request.uri().path(), EtcdError::from(Error::TooManyConnections));
+        let is_watch = self.calls.get(path).is_some_and(|route| route.kind == Watch);
+        Ok(Protocol::of(path).error_response(if is_watch { error.for_watches(false) } else { error }))
     }
 }
 
-/// All calls. Older clients know some by a second path of the gateway.
+/// Builds the router. Older clients know some methods by a second gateway path.
 #[rustfmt::skip]
-pub(super) fn router(etcd: Etcd) -> Router {
-    let version = json!({"etcdserver": members::VERSION, "etcdcluster": "3.6.0", "storage": "3.6.0"});
-    let calls = Calls { etcd: etcd.clone(), routes: HashMap::new(), needs_right: true }
+pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
+    let version = Version { etcdcluster: "3.6.0", etcdserver: members::VERSION, storage: "3.6.0" };
+    let calls = RouterBuilder { service: Arc::clone(&service), port_offset, routes: HashMap::new(), needs_permission: true }
         .unary(Range, "/etcdserverpb.KV/Range /v3/kv/range", kv::range)
         .unary(Put, "/etcdserverpb.KV/Put /v3/kv/put", kv::put)
         .unary(Delete, "/etcdserverpb.KV/DeleteRange /v3/kv/deleterange", kv::delete)
@@ -91,151 +118,175 @@ pub(super) fn router(etcd: Etcd) -> Router {
         .unary(Other, "/etcdserverpb.Maintenance/Hash /v3/maintenance/hash", members::hash)
         .unary(Other, "/etcdserverpb.Maintenance/HashKV /v3/maintenance/hashkv", members::hash)
         .unary(Other, "/etcdserverpb.Maintenance/MoveLeader /v3/maintenance/transfer-leadership", members::move_leader)
-        .for_everybody()
+        .public()
         .unary(Other, "/etcdserverpb.Auth/Authenticate /v3/auth/authenticate", members::authenticate)
         .unary(Other, "/etcdserverpb.Auth/AuthStatus /v3/auth/status", members::auth_status)
         .unary(Other, "/grpc.health.v1.Health/Check /v3/health", health::check)
         .routes;
     let others = axum::Router::new()
         .route("/version", get(move || ready(Json(version))))
-        .route("/livez", get("ok\n"))
-        .route("/readyz", get(health::is_ready))
-        .route("/health", get(health::is_healthy))
+        .route("/livez", get(health::live))
+        .route("/readyz", get(health::ready))
+        .route("/health", get(health::health))
         .fallback(unknown)
-        .with_state(etcd);
-    Router { calls, others: TowerToHyperService::new(others) }
+        .with_state(service);
+    Router { calls, others }
 }
 
-/// Everything else of etcd's API.
+/// Rejects any other path.
 async fn unknown(uri: Uri) -> Response {
     let path = uri.path();
-    let refusal = match ELSEWHERE
-        .iter()
-        .find(|(starts, ..)| starts.iter().any(|start| path.starts_with(start)))
-    {
-        Some((_, what, command)) => Refusal::instead(what, command),
-        None if Protocol::of(path) == Protocol::Grpc => Refusal::instead(&format!("{path:?}"), "balsa help"),
-        None => Refusal::plain(
-            Code::NotFound,
-            format!(
-                "etcd's v3 API has no {path:?}; Balsa's own API and /metrics are at the port for clients"
+    let error =
+        match UNIMPLEMENTED.iter().find(|(starts, ..)| starts.iter().any(|start| path.starts_with(start))) {
+            Some((_, what, command)) => EtcdError::unimplemented(what, command),
+            None if Protocol::of(path) == Protocol::Grpc => {
+                EtcdError::unimplemented(&format!("{path:?}"), "balsa help")
+            }
+            None => EtcdError::plain(
+                Code::NotFound,
+                format!(
+                    "etcd's v3 API has no {path:?}; Balsa's own API and /metrics are at the port for clients"
+                ),
             ),
-        ),
-    };
-    Protocol::of(path).refuse(refusal)
+        };
+    Protocol::of(path).error_response(error)
 }
 
-/// The routes so far.
-struct Calls {
-    etcd: Etcd,
+/// Collects the routes.
+struct RouterBuilder {
+    service: Arc<Service>,
+    port_offset: i32,
     routes: HashMap<String, Arc<Route>>,
-    /// Whether the next ones are only for callers who may do anything at all.
-    needs_right: bool,
+    /// Whether the routes that are added next require at least one permission.
+    needs_permission: bool,
 }
 
-impl Calls {
-    /// The next calls need no right.
-    fn for_everybody(self) -> Calls {
-        Calls { needs_right: false, ..self }
+impl RouterBuilder {
+    /// Makes the routes that are added next available without any permission.
+    fn public(self) -> RouterBuilder {
+        RouterBuilder { needs_permission: false, ..self }
     }
 
-    /// A call with one request and one answer.
+    /// Adds a unary method.
     fn unary<Q: Message, A: Message, F>(
         self,
         kind: EtcdCall,
         paths: &'static str,
         handler: fn(Arc<Call>, Q) -> F,
-    ) -> Calls
+    ) -> RouterBuilder
     where
-        F: Future<Output = Result<A, Refusal>> + Send + 'static,
+        F: Future<Output = Result<A, EtcdError>> + Send + 'static,
     {
-        let bytes_max = if self.needs_right { REQUEST_BYTES_MAX } else { SMALL_BYTES_MAX };
+        let bytes_max = if self.needs_permission { REQUEST_BYTES_MAX } else { SMALL_BYTES_MAX };
         self.route(
             kind,
             paths,
             Arc::new(move |protocol, call, body| {
                 Box::pin(async move {
                     let request = protocol.read(&call, body, bytes_max).await?;
-                    protocol.answer(&call, &handler(Arc::clone(&call), request).await?)
+                    protocol.unary_response(&call, &handler(Arc::clone(&call), request).await?)
                 })
             }),
         )
     }
 
-    /// A stream of requests and answers.
+    /// Adds a bidirectional streaming method.
     fn stream<Q: Message, A: Message>(
         self,
         kind: EtcdCall,
         paths: &'static str,
         handler: fn(Arc<Call>, Messages<Q>) -> Messages<A>,
-    ) -> Calls {
+    ) -> RouterBuilder {
         self.route(
             kind,
             paths,
             Arc::new(move |protocol, call, body| {
                 Box::pin(async move {
-                    let requests = protocol.read_many(&call, body).await?;
-                    Ok(protocol.answer_many(&call, handler(Arc::clone(&call), requests)).await)
+                    let requests = protocol.read_stream(&call, body).await?;
+                    Ok(protocol.stream_response(&call, handler(Arc::clone(&call), requests)).await)
                 })
             }),
         )
     }
 
-    fn route(mut self, kind: EtcdCall, paths: &'static str, handler: Handler) -> Calls {
+    fn route(mut self, kind: EtcdCall, paths: &'static str, handler: Handler) -> RouterBuilder {
         for path in paths.split(' ') {
             let older = path.strip_prefix("/v3/").map(|rest| format!("/v3beta/{rest}"));
-            let (etcd, needs_right, handler) = (self.etcd.clone(), self.needs_right, Arc::clone(&handler));
-            let route =
-                Arc::new(Route { etcd, path, protocol: Protocol::of(path), kind, needs_right, handler });
+            let (service, needs_permission, handler) =
+                (Arc::clone(&self.service), self.needs_permission, Arc::clone(&handler));
+            let route = Arc::new(Route {
+                service,
+                port_offset: self.port_offset,
+                path,
+                protocol: Protocol::of(path),
+                kind,
+                needs_permission,
+                handler,
+            });
             self.routes.extend(older.into_iter().chain([path.to_owned()]).map(|path| (path, route.clone())));
         }
         self
     }
 }
 
-/// Reads a request's body, and answers it.
-type Handler =
-    Arc<dyn Fn(Protocol, Arc<Call>, Incoming) -> BoxFuture<'static, Result<Response, Refusal>> + Send + Sync>;
+/// Decodes a request's body, runs its handler and encodes the response.
+type Handler = Arc<
+    dyn Fn(Protocol, Arc<Call>, Incoming) -> BoxFuture<'static, Result<Response, EtcdError>> + Send + Sync,
+>;
 
-/// A call by one of its paths.
+/// A method at one of its paths.
 struct Route {
-    etcd: Etcd,
+    service: Arc<Service>,
+    port_offset: i32,
     path: &'static str,
     protocol: Protocol,
     kind: EtcdCall,
-    needs_right: bool,
+    needs_permission: bool,
     handler: Handler,
 }
 
 impl Route {
-    /// Finds out who asks before anything is read, and afterwards tells metrics and audit log.
-    async fn answer(self: Arc<Route>, mut headers: HeaderMap, body: Incoming, whence: Whence) -> Response {
-        let (started, way) = (Instant::now(), whence.way);
-        if !self.needs_right {
-            // A client whose token has ended still shows it when it asks for another, and would ask again without end.
-            forget_token(&mut headers);
-        }
-        let status = |answered: &Result<_, Refusal>| {
-            answered.as_ref().err().map_or(200, |it| it.http_status().as_u16())
-        };
-        let answering = async {
-            let call = Arc::new(Call::new(&self.etcd, &mut headers, whence).await?);
-            if self.needs_right {
-                call.count_if_anonymous();
-                call.authorize(Can::Anything, Over::Any).await?;
-            }
-            let answered = (self.handler)(self.protocol, Arc::clone(&call), body).await;
-            call.audit(self.path, status(&answered));
-            answered
-        };
-        let answered = answering.await;
-        self.etcd.api.metrics().observe_etcd(self.kind, status(&answered), started.elapsed());
-        answered.unwrap_or_else(|refusal| {
-            self.etcd.note_refusal(way, self.path, &refusal);
-            self.protocol.refuse(match self.kind {
-                Watch => refusal.for_watches(needs_leader(&headers)),
-                _ => refusal,
+    /// Runs a call inside its span, and reports it to the service when it has a response.
+    async fn respond(self: Arc<Route>, headers: HeaderMap, body: Incoming, client: Client) -> Response {
+        let trace = RequestTrace::start(client.connection);
+        let span = trace.span("POST", self.path);
+        let context = RequestContext::new(Arc::clone(&self.service), Arc::clone(&trace));
+        let result = self.call(context, &headers, body, &client).instrument(span.clone()).await;
+
+        let _entered = span.enter();
+        let summary = call::summary(self.path, result.as_ref().err());
+        self.service.metrics.observe_etcd(self.kind, summary.status, trace.started.elapsed());
+        let timing = self.service.finish_request(&trace, &summary);
+        let mut response = result.unwrap_or_else(|error| {
+            self.protocol.error_response(match self.kind {
+                Watch => error.for_watches(needs_leader(&headers)),
+                _ => error,
             })
-        })
+        });
+        response.headers_mut().extend(timing.map(|timing| (SERVER_TIMING, timing)));
+        response
+    }
+
+    /// Authenticates the caller before the body is read, and runs the handler.
+    async fn call(
+        &self,
+        mut context: RequestContext,
+        headers: &HeaderMap,
+        body: Incoming,
+        client: &Client,
+    ) -> Result<Response, EtcdError> {
+        self.service.check_origin(headers)?;
+        let mut credentials = call::credentials(headers, client.certificate_name.as_deref());
+        if !self.needs_permission {
+            // A client still sends its expired token when it requests a new one. Rejecting that would make it retry forever.
+            credentials.authorization = None;
+        }
+        context.authenticate(&credentials).await?;
+        if self.needs_permission {
+            context.count_if_anonymous();
+            context.authorize(Can::Anything, Over::Any).await?;
+        }
+        let call = Arc::new(Call::new(context, self.port_offset, needs_leader(headers)));
+        (self.handler)(self.protocol, call, body).await
     }
 }

@@ -1,42 +1,42 @@
-//! How large a transaction may be. An operation has two bytes on the wire and hundreds in memory, so they are also counted before a
-//! request is decoded.
+//! Limits on the size of a transaction. An operation takes two bytes on the wire and hundreds in memory, so operations are
+//! also counted before a request is decoded.
 
+use super::error::EtcdError;
 use super::messages::TxnRequest;
-use super::refusal::Refusal;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 /// The most comparisons, or operations in a branch, of a transaction and those in it.
 const OPS_MAX: usize = 128;
-/// The same for all branches at all depths together.
+/// The most comparisons and operations in all branches at all depths together.
 const ALL_OPS_MAX: usize = 4_096;
-/// How many transactions may lie within each other. Each is two levels of the log's entry, and every node stops at an entry with more
-/// than the 100 levels that it can decode.
+/// The deepest nesting of transactions. Each adds two levels to the log entry, and every node stops at an entry with
+/// more than the 100 levels that it can decode.
 const DEPTH_MAX: usize = 32;
 /// The most values in the JSON of a comparison or operation.
 const JSON_VALUES_PER_OP: usize = 20;
-/// The numbers on the wire of [`TxnRequest::compare`], and of an operation that is a transaction.
+/// The field numbers of [`TxnRequest::compare`] and of a nested transaction.
 const COMPARE_TAG: u32 = 1;
 const TXN_TAG: u32 = 4;
 
-/// Refuses a transaction that is too wide, too deep, or has too many parts.
-pub(super) fn check(txn: &TxnRequest) -> Result<(), Refusal> {
+/// Rejects a transaction that is too wide, too deep, or has too many parts.
+pub(super) fn check(txn: &TxnRequest) -> Result<(), EtcdError> {
     within(parts(txn, OPS_MAX, DEPTH_MAX), ALL_OPS_MAX)
 }
 
-/// Refuses the bytes of a transaction that [`check`] would refuse for its depth or its parts.
-pub(super) fn check_encoded(txn: &[u8]) -> Result<(), Refusal> {
+/// Rejects an encoded transaction that [`check`] would reject for its depth or its number of parts.
+pub(super) fn check_encoded(txn: &[u8]) -> Result<(), EtcdError> {
     within(encoded_parts(txn, DEPTH_MAX), ALL_OPS_MAX)
 }
 
-/// Refuses JSON with more values than the largest transaction. Keys and values are base64, which has none of these signs.
-pub(super) fn check_json(request: &[u8]) -> Result<(), Refusal> {
-    let values = request.iter().filter(|sign| matches!(sign, b',' | b'[' | b'{')).count();
+/// Rejects JSON with more values than the largest transaction. Keys and values are base64, which has none of these characters.
+pub(super) fn check_json(request: &[u8]) -> Result<(), EtcdError> {
+    let values = request.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count();
     within(Some(values), JSON_VALUES_PER_OP * ALL_OPS_MAX)
 }
 
-fn within(count: Option<usize>, most: usize) -> Result<(), Refusal> {
-    let fits = count.is_some_and(|count| count <= most);
-    if fits { Ok(()) } else { Err(Refusal::invalid("too many operations in txn request")) }
+fn within(count: Option<usize>, limit: usize) -> Result<(), EtcdError> {
+    let fits = count.is_some_and(|count| count <= limit);
+    if fits { Ok(()) } else { Err(EtcdError::invalid("too many operations in txn request")) }
 }
 
 /// The number of comparisons and operations in a transaction; `None` if it is wider or deeper than this.
@@ -47,18 +47,18 @@ fn parts(txn: &TxnRequest, width: usize, depth: usize) -> Option<usize> {
     inner.map(|txn| parts(txn, width, depth)).chain(widths.map(Some)).sum()
 }
 
-/// The same for its bytes, of any width.
+/// Like [`parts`], for an encoded transaction of any width.
 fn encoded_parts(txn: &[u8], depth: usize) -> Option<usize> {
     let depth = depth.checked_sub(1)?;
     let of_part = |(tag, part)| {
-        let inner = members(part).filter(|(kind, _)| tag != COMPARE_TAG && *kind == TXN_TAG);
+        let inner = fields(part).filter(|(kind, _)| tag != COMPARE_TAG && *kind == TXN_TAG);
         inner.map(|(_, txn)| encoded_parts(txn, depth)).chain([Some(1)]).sum::<Option<usize>>()
     };
-    members(txn).map(of_part).sum()
+    fields(txn).map(of_part).sum()
 }
 
-/// The members of a message that have a length, with their numbers. Ends where the decoder would fail.
-fn members(mut rest: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+/// Iterates over the length-delimited fields of a message, with their numbers. Stops where the decoder would fail.
+fn fields(mut rest: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
         while !rest.is_empty() {
             let (tag, kind) = decode_key(&mut rest).ok()?;
@@ -79,7 +79,7 @@ mod tests {
     use prost::Message;
 
     #[test]
-    fn bytes_have_as_many_parts_as_what_they_stand_for() {
+    fn encoded_and_decoded_transactions_have_the_same_count() {
         // Its value looks like operations.
         let put =
             PutRequest { key: "a".into(), value: vec![0x22, 2, 0x12, 0].into(), ..PutRequest::default() };
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_of_many_empty_operations_is_refused_undecoded() {
+    fn too_many_operations_are_rejected_before_decoding() {
         for (count, fits) in [(ALL_OPS_MAX, true), (1_000_000, false)] {
             assert_eq!(check_encoded(&[0x12, 0].repeat(count)).is_ok(), fits);
             assert_eq!(

@@ -1,4 +1,5 @@
-//! Watches: any number on one stream of requests and answers. [`Multiplex`] decides what is said next; this is the protocol around it.
+//! The Watch service: any number of watches on one stream. [`Multiplex`] decides what to send next, and this module
+//! encodes it.
 //!
 //! A session only runs while its connection can send more. So a client that does not read only holds up its own watches, which then go
 //! on from history.
@@ -8,10 +9,11 @@
 //! compaction is about to pass it, and before this node ends the stream.
 
 use super::call::Call;
+use super::error::EtcdError;
 use super::kv::{key_and_value, span};
 use super::messages::{Event, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::protocol::Messages;
-use super::refusal::Refusal;
+use crate::service::Error;
 use crate::watch::hub::STOPPING;
 use crate::watch::{self, Cursor, Filter, Head, Keys, Multiplex, News, RegisterError, Step, What};
 use balsa_store::PastError;
@@ -27,19 +29,19 @@ use std::time::Instant;
 use tokio::sync::watch::Receiver;
 use tonic::Code;
 
-/// The largest answer to a client that asks for fragments, about.
+/// The approximate size of a fragment, for clients that accept fragments.
 const FRAGMENT_BYTES: usize = 1 << 20;
-/// The ID in answers that concern no watch, or all.
+/// The ID in responses that concern no watch, or all.
 const NO_WATCH: i64 = -1;
 
 /// Serves the requests of a stream until the client is gone, or an error sends it to another node.
 pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
-    let mut head = call.hub().subscribe();
+    let mut head = call.context.service.hub.subscribe();
     let seen = *head.borrow_and_update();
     let session = Box::new(Session {
         call,
         requests: requests.fuse(),
-        answers: VecDeque::new(),
+        responses: VecDeque::new(),
         multiplex: Multiplex::default(),
         watches: BTreeMap::new(),
         next_id: 0,
@@ -50,7 +52,7 @@ pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messag
         ending: None,
     });
     Box::pin(stream::try_unfold(session, |mut session| async {
-        Ok(session.next().await?.map(|answer| (answer, session)))
+        Ok(session.next().await?.map(|response| (response, session)))
     }))
 }
 
@@ -58,8 +60,8 @@ pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messag
 struct Session {
     call: Arc<Call>,
     requests: stream::Fuse<Messages<WatchRequest>>,
-    /// Nothing else happens before these are sent, so nothing comes between the fragments of an answer.
-    answers: VecDeque<WatchResponse>,
+    /// Nothing else happens before these are sent, so nothing comes between the fragments of a response.
+    responses: VecDeque<WatchResponse>,
     multiplex: Multiplex,
     watches: BTreeMap<i64, Watch>,
     next_id: i64,
@@ -74,11 +76,11 @@ struct Session {
 
 /// The end of a stream, which follows one last round for progress.
 struct Ending {
-    error: Refusal,
+    error: EtcdError,
     has_last_round_begun: bool,
 }
 
-/// What a client has asked for.
+/// The options of a watch.
 struct Watch {
     span: Span,
     with_prev: bool,
@@ -87,37 +89,37 @@ struct Watch {
 }
 
 impl Session {
-    /// The next answer; `None` if no request will come, and no watch is left.
-    async fn next(&mut self) -> Result<Option<WatchResponse>, Refusal> {
-        while self.answers.is_empty() {
-            match self.multiplex.next(self.call.hub().ring()) {
+    /// Returns the next response, or `None` if the client has closed its side and no watch is left.
+    async fn next(&mut self) -> Result<Option<WatchResponse>, EtcdError> {
+        while self.responses.is_empty() {
+            match self.multiplex.next(self.call.context.service.hub.ring()) {
                 Some(Step::Events(id, events)) => self.send_events(id, &events),
                 Some(Step::Progress(id, revision)) => {
-                    self.answers.push_back(self.answer(id.unwrap_or(NO_WATCH), revision));
+                    self.responses.push_back(self.response(id.unwrap_or(NO_WATCH), revision));
                 }
                 // A watch that is catching up must not delay the others' failover.
                 Some(Step::ReadHistory(id)) if self.ending.is_some() => self.multiplex.remove(id),
                 Some(Step::ReadHistory(id)) => self.read_history(id).await?,
-                // The client then reads the keys anew.
+                // The client then lists the keys again.
                 Some(Step::TooLarge(id, revision)) => self.cancel(id, revision + 1, ""),
                 None if self.requests.is_done() && self.watches.is_empty() => break,
                 None if self.ending.is_some() => self.finish()?,
                 None => self.begin_round().await?,
             }
         }
-        Ok(self.answers.pop_front())
+        Ok(self.responses.pop_front())
     }
 
     /// Begins a round, and takes a request if there is one. Waits for anything new if the round has nothing to do.
-    async fn begin_round(&mut self) -> Result<(), Refusal> {
+    async fn begin_round(&mut self) -> Result<(), EtcdError> {
         while let Some(Some(ids)) = self.news.next().now_or_never() {
             ids.for_each(|id| self.multiplex.wake(id));
         }
-        let followed = self.call.hub().followed();
+        let followed = self.call.context.service.hub.followed();
         let has_work = self.multiplex.begin_round(self.head.borrow().newest);
-        self.judge_again()?;
+        self.reauthorize()?;
         let (has_work, owes_progress) =
-            (has_work || !self.answers.is_empty(), self.multiplex.owes_progress());
+            (has_work || !self.responses.is_empty(), self.multiplex.owes_progress());
         tokio::select! {
             biased;
             _ = self.head.changed() => self.follow_hub(),
@@ -133,12 +135,12 @@ impl Session {
         Ok(())
     }
 
-    /// The hub has something to say to all watches.
+    /// Handles a change of the hub's state that concerns all watches.
     fn follow_hub(&mut self) {
         let head = *self.head.borrow_and_update();
         let before = std::mem::replace(&mut self.seen, head);
         if head.endings > before.endings {
-            let why = if head.why == STOPPING { Refusal::stopped() } else { Refusal::no_leader() };
+            let why = if head.why == STOPPING { EtcdError::stopped() } else { EtcdError::no_leader() };
             let error = why.for_watches(self.call.needs_leader);
             self.ending = Some(Ending { error, has_last_round_begun: false });
             return;
@@ -148,12 +150,12 @@ impl Session {
             let asking = self.watches.iter().filter(|(_, watch)| watch.with_progress);
             asking.for_each(|(id, _)| self.multiplex.ask_one(*id));
         }
-        self.outrun_compaction(head.newest.1);
+        self.refresh_before_compaction(head.newest.1);
     }
 
     /// Sends progress to watches that would resume from the older half of the history that automatic compaction keeps.
-    fn outrun_compaction(&mut self, newest: u64) {
-        let limits = self.call.limits();
+    fn refresh_before_compaction(&mut self, newest: u64) {
+        let limits = self.call.context.limits();
         if limits.history_age.is_some_and(|age| self.refreshed.elapsed() >= age / 2) {
             self.refreshed = Instant::now();
             self.multiplex.ask_behind(newest);
@@ -163,7 +165,7 @@ impl Session {
     }
 
     /// Begins the last round of a stream that is ending, or returns its error once that round is over.
-    fn finish(&mut self) -> Result<(), Refusal> {
+    fn finish(&mut self) -> Result<(), EtcdError> {
         if let Some(ending) = self.ending.take_if(|ending| ending.has_last_round_begun) {
             return Err(ending.error);
         }
@@ -171,44 +173,47 @@ impl Session {
         let head = self.head.borrow().newest;
         self.multiplex.ask_behind(head.1);
         self.multiplex.begin_round(head);
-        self.judge_again()
+        self.reauthorize()
     }
 
-    async fn handle(&mut self, request: WatchRequest) -> Result<(), Refusal> {
+    async fn handle(&mut self, request: WatchRequest) -> Result<(), EtcdError> {
         if let Some(create) = request.create_request {
-            let answer = self.create(create).await?;
-            self.answers.push_back(WatchResponse { created: true, ..answer });
+            let response = self.create(create).await?;
+            self.responses.push_back(WatchResponse { created: true, ..response });
         } else if let Some(cancel) = request.cancel_request {
             self.cancel(cancel.watch_id, 0, "");
         } else if request.progress_request.is_some() && !self.watches.is_empty() {
-            self.multiplex.ask_all(self.call.view().revision());
+            self.multiplex.ask_all(self.call.context.view().revision());
         }
         Ok(())
     }
 
-    /// Begins a watch, or refuses it. Only the end of the stream can tell a client to come again.
-    async fn create(&mut self, create: WatchCreateRequest) -> Result<WatchResponse, Refusal> {
+    /// Creates a watch or rejects it. A transient error ends the stream, because only that makes a client retry.
+    async fn create(&mut self, create: WatchCreateRequest) -> Result<WatchResponse, EtcdError> {
         if create.watch_id != 0 && self.watches.contains_key(&create.watch_id) {
             return Ok(self.canceled(NO_WATCH, "mvcc: duplicate watch ID provided on the WatchStream"));
         }
-        let (span, filter) = match wanted(&create) {
-            Ok(wanted) => wanted,
-            Err(refusal) => return Ok(self.canceled(NO_WATCH, &refusal.message)),
+        let (span, filter) = match parse_create(&create) {
+            Ok(parse_create) => parse_create,
+            Err(error) => return Ok(self.canceled(NO_WATCH, &error.message)),
         };
-        let registration = match self.call.hub().register(filter) {
+        let registration = match self.call.context.service.hub.register(filter) {
             Ok(registration) => registration,
-            Err(RegisterError::Closed) => return Err(Refusal::stopped()),
-            Err(full) => return Ok(self.canceled(NO_WATCH, &full.to_string())),
-        };
-        // Whoever has written something, and watches from now on, must not get it again.
-        let call = self.call.again();
-        let newest = match call.newest(|caller| caller.check(Can::Read, (&span).into())).await {
-            Ok(view) => view.revision(),
-            Err(refusal) if refusal.is_passing() => return Err(refusal.for_watches(call.needs_leader)),
-            Err(refusal) => {
-                call.etcd.note_refusal(call.whence.way, "/etcdserverpb.Watch/Watch", &refusal);
-                return Ok(self.canceled(NO_WATCH, &refusal.message));
+            Err(RegisterError::Closed) => return Err(EtcdError::stopped()),
+            Err(full) => {
+                let full = Error::from(full);
+                self.call.context.service.count_rejection(&full.report());
+                return Ok(self.canceled(NO_WATCH, &full.to_string()));
             }
+        };
+        // A client that has just to_etcd_event a key and then watches from now on must not receive that write.
+        let call = self.call.next_request();
+        let view = call.linearizable_view(|caller| caller.check(Can::Read, (&span).into())).await;
+        call.finish("/etcdserverpb.Watch/Watch", view.as_ref().err());
+        let newest = match view {
+            Ok(view) => view.revision(),
+            Err(error) if error.is_transient() => return Err(error.for_watches(call.needs_leader)),
+            Err(error) => return Ok(self.canceled(NO_WATCH, &error.message)),
         };
         let id = if create.watch_id == 0 { self.free_id() } else { create.watch_id };
         let after = create.start_revision.unsigned_abs().checked_sub(1).unwrap_or(newest);
@@ -221,7 +226,7 @@ impl Session {
         };
         self.news.add(id, registration);
         self.watches.insert(id, watch);
-        Ok(self.answer(id, newest))
+        Ok(self.response(id, newest))
     }
 
     fn free_id(&mut self) -> i64 {
@@ -232,38 +237,41 @@ impl Session {
         self.next_id - 1
     }
 
-    /// Ends the watches that the caller may no longer have. Comes after each look at newer changes, and before they are sent.
-    fn judge_again(&mut self) -> Result<(), Refusal> {
-        if self.call.caller.has_ended() {
-            return Err(Refusal::stopped()); // it may have a newer token by now
+    /// Cancels the watches that the caller is no longer authorized for. Runs after reading newer changes, and before
+    /// sending them.
+    fn reauthorize(&mut self) -> Result<(), EtcdError> {
+        if self.call.context.caller.has_expired() {
+            return Err(EtcdError::stopped()); // it may have a newer token by now
         }
-        if self.call.caller.is_judged_at(self.call.view().position().access) {
+        if self.call.context.caller.is_authorized_at(self.call.context.view().position().access) {
             return Ok(());
         }
-        self.call = Arc::new(self.call.again());
-        let is_refused = |watch: &Watch| self.call.caller.check(Can::Read, (&watch.span).into()).is_err();
-        let refused: Vec<i64> =
+        self.call = Arc::new(self.call.next_request());
+        let is_refused =
+            |watch: &Watch| self.call.context.caller.check(Can::Read, (&watch.span).into()).is_err();
+        let rejected: Vec<i64> =
             self.watches.iter().filter(|(_, watch)| is_refused(watch)).map(|(id, _)| *id).collect();
-        for id in refused {
+        for id in rejected {
             self.cancel(id, 0, "etcdserver: permission denied");
         }
         Ok(())
     }
 
     /// Reads the next events of a watch from history, and ends it if they are compacted.
-    async fn read_history(&mut self, id: i64) -> Result<(), Refusal> {
-        let Some(place) = self.multiplex.cursor(id) else { return Ok(()) };
-        let mut cursor = std::mem::replace(place, Cursor::new(place.filter().clone(), 0, 0));
-        let view = self.call.view();
+    async fn read_history(&mut self, id: i64) -> Result<(), EtcdError> {
+        let Some(slot) = self.multiplex.cursor(id) else { return Ok(()) };
+        let mut cursor = std::mem::replace(slot, Cursor::new(slot.filter().clone(), 0, 0));
+        let view = self.call.context.view();
         let first = view.first_revision();
         let read;
-        (read, *place) = self.call.read_for_watcher(move || (cursor.read_history(&view), cursor)).await?;
+        (read, *slot) =
+            self.call.context.service.read_for_watcher(move || (cursor.read_history(&view), cursor)).await?;
         match read {
-            Ok(()) => self.judge_again()?,
+            Ok(()) => self.reauthorize()?,
             Err(PastError::Compacted { .. }) => self.cancel(id, first, ""),
             Err(error) => {
                 tracing::error!(%error, "cannot read history; ending a watch");
-                return Err(Refusal::stopped());
+                return Err(EtcdError::stopped());
             }
         }
         Ok(())
@@ -276,29 +284,29 @@ impl Session {
         }
         self.news.remove(id);
         self.multiplex.remove(id);
-        self.answers
+        self.responses
             .push_back(WatchResponse { compact_revision: first.cast_signed(), ..self.canceled(id, why) });
     }
 
-    /// One answer, or several fragments if the client takes them.
+    /// Queues events as one response, or as fragments if the client accepts them.
     fn send_events(&mut self, id: i64, events: &[Arc<watch::Event>]) {
         let (Some(watch), Some(last)) = (self.watches.get(&id), events.last()) else { return };
-        self.call.metrics().watch_events.inc_by(events.len() as u64);
-        let (mut answer, mut bytes) = (self.answer(id, last.revision), 0);
-        answer.events.reserve_exact(events.len());
-        for event in events.iter().map(|event| written(event, watch.with_prev)) {
+        self.call.context.service.metrics.watch_events.inc_by(events.len() as u64);
+        let (mut response, mut bytes) = (self.response(id, last.revision), 0);
+        response.events.reserve_exact(events.len());
+        for event in events.iter().map(|event| to_etcd_event(event, watch.with_prev)) {
             let more = if watch.with_fragments { event.encoded_len() } else { 0 };
             if bytes > 0 && bytes + more > FRAGMENT_BYTES {
-                self.answers.push_back(WatchResponse { fragment: true, ..answer });
-                (answer, bytes) = (self.answer(id, last.revision), 0);
+                self.responses.push_back(WatchResponse { fragment: true, ..response });
+                (response, bytes) = (self.response(id, last.revision), 0);
             }
             bytes += more;
-            answer.events.push(event);
+            response.events.push(event);
         }
-        self.answers.push_back(answer);
+        self.responses.push_back(response);
     }
 
-    fn answer(&self, watch_id: i64, revision: u64) -> WatchResponse {
+    fn response(&self, watch_id: i64, revision: u64) -> WatchResponse {
         WatchResponse { header: self.call.header(revision), watch_id, ..WatchResponse::default() }
     }
 
@@ -306,13 +314,13 @@ impl Session {
         WatchResponse {
             canceled: true,
             cancel_reason: why.to_owned(),
-            ..self.answer(id, self.call.view().revision())
+            ..self.response(id, self.call.context.view().revision())
         }
     }
 }
 
-/// The keys and changes that a request asks for.
-fn wanted(create: &WatchCreateRequest) -> Result<(Span, Filter), Refusal> {
+/// Returns the keys and the kinds of events that a request selects.
+fn parse_create(create: &WatchCreateRequest) -> Result<(Span, Filter), EtcdError> {
     // Copies, because the request is a part of the connection's buffer, and a watch lasts long.
     let key = Bytes::copy_from_slice(if create.key.is_empty() { &[0] } else { &create.key });
     let span = span(&key, &Bytes::copy_from_slice(&create.range_end))?;
@@ -323,7 +331,7 @@ fn wanted(create: &WatchCreateRequest) -> Result<(Span, Filter), Refusal> {
         None => Keys::One(key),
         Some(end) if end.is_empty() => Keys::Range(key, None),
         Some(end) if end <= key => {
-            return Err(Refusal::plain(Code::InvalidArgument, "mvcc: watcher range is empty"));
+            return Err(EtcdError::plain(Code::InvalidArgument, "mvcc: watcher range is empty"));
         }
         end if end == end_of_prefix(&key) => Keys::Prefix(key),
         end => Keys::Range(key, end),
@@ -332,8 +340,8 @@ fn wanted(create: &WatchCreateRequest) -> Result<(Span, Filter), Refusal> {
     Ok((span, Filter { keys, puts: !leaves_out(0), deletes: !leaves_out(1), prev: create.prev_kv }))
 }
 
-/// An event as etcd's clients see it.
-fn written(event: &watch::Event, with_prev: bool) -> Event {
+/// Converts an event to etcd's message.
+fn to_etcd_event(event: &watch::Event, with_prev: bool) -> Event {
     let prev = event.prev.as_ref().and_then(Option::as_ref).filter(|_| with_prev);
     let prev_kv = prev.map(|value| key_and_value(event.key.clone(), value));
     match &event.what {

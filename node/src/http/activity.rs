@@ -1,217 +1,181 @@
-//! Tracks what a connection is doing, from the bytes transferred and the requests that begin and end, and whether the client
-//! has hung up.
+//! Tracks the phase of a connection, and whether its client has disconnected.
 //!
-//! Only the connection's own task writes here. The atomics are needed to satisfy the compiler, not because of other threads.
+//! Only the connection's own task writes here. The fields are atomic only because request extensions must be `Sync`.
 
-use super::answer_body::HeadOut;
-use super::stream::{ClientStream, Way};
-use crate::routes::Route;
-use axum::body::Body;
+use super::relay::HeadState;
+use crate::service::{ClientStream, ConnectionInfo, Disconnect};
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::yield_now;
 
-/// What a connection is doing.
+const UNMONITORED: u8 = 0;
+const MONITORED: u8 = 1;
+const DISCONNECTED: u8 = 2;
+
+/// The phase of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Doing {
-    /// It waits for a request, or for the client to read the last answer.
-    Waiting = 0,
-    /// It has received a part of a request's head.
+pub(super) enum Phase {
+    /// Waiting for a request, or for the client to read the last response.
+    Idle = 0,
+    /// Part of a request's head has arrived.
     ReadingHead = 1,
-    /// A request is being answered.
-    Answering = 2,
+    /// A request is being handled.
+    Responding = 2,
 }
 
-/// What a connection is doing, and since when.
+/// The state of a connection. Each of its requests has it as an extension.
 #[derive(Debug)]
 pub(super) struct Activity {
-    /// How the client reaches this node.
-    pub(super) way: Way,
+    /// The connection's address and TLS properties.
+    pub(super) connection: ConnectionInfo,
     opened: Instant,
-    doing: AtomicU8,
+    phase: AtomicU8,
     /// Milliseconds after `opened`.
     since_ms: AtomicU64,
     /// The target of the current request has a `#`.
     has_fragment: AtomicBool,
-    /// For endless answers.
-    head: Arc<HeadOut>,
-    hang_up: HangUp,
+    /// The progress of a relayed response's head.
+    head: Arc<HeadState>,
+    /// [`UNMONITORED`], [`MONITORED`] or [`DISCONNECTED`].
+    disconnect: AtomicU8,
     /// See [`Activity::may_be_sending`].
     may_be_sending: AtomicBool,
-    /// The route of the current request, as its place in [`Route::ALL`].
-    route: AtomicU8,
-    /// What the handler of the current request has not read of its body.
-    unread: Mutex<Option<Body>>,
 }
 
 impl Activity {
-    /// A connection that begins to wait now.
-    pub(super) fn new(way: Way) -> Activity {
+    /// Creates the state of a connection that is idle from now on.
+    pub(super) fn new(connection: ConnectionInfo) -> Activity {
         Activity {
-            way,
+            connection,
             opened: Instant::now(),
-            doing: AtomicU8::new(0),
+            phase: AtomicU8::new(0),
             since_ms: AtomicU64::new(0),
             has_fragment: AtomicBool::new(false),
             head: Arc::default(),
-            hang_up: HangUp::default(),
+            disconnect: AtomicU8::new(UNMONITORED),
             may_be_sending: AtomicBool::new(false),
-            route: AtomicU8::new(Route::Nothing as u8),
-            unread: Mutex::default(),
         }
     }
 
-    /// The route of the current request.
-    pub(super) fn route(&self) -> Route {
-        Route::ALL[usize::from(self.route.load(Ordering::Relaxed))]
-    }
-
-    /// The router has found it.
-    pub(super) fn set_route(&self, route: Route) {
-        self.route.store(route as u8, Ordering::Relaxed);
-    }
-
-    /// What the handler has not read of the request's body, if anything.
-    pub(super) fn take_unread(&self) -> Option<Body> {
-        self.unread.lock().unwrap_or_else(PoisonError::into_inner).take()
-    }
-
-    /// The handler is done with the request's body before its end.
-    pub(super) fn leave_unread(&self, body: Body) {
-        *self.unread.lock().unwrap_or_else(PoisonError::into_inner) = Some(body);
-    }
-
-    /// Whether the head of an endless answer has been sent.
-    pub(super) fn head(&self) -> &Arc<HeadOut> {
+    /// Returns the progress of a relayed response's head.
+    pub(super) fn head(&self) -> &Arc<HeadState> {
         &self.head
     }
 
-    /// Whether the client has hung up.
-    pub(super) fn hang_up(&self) -> &HangUp {
-        &self.hang_up
-    }
-
-    /// Whether the client may still be sending the body of a request that was refused.
+    /// Returns whether the client may still be sending the body of a rejected request.
     pub(super) fn may_be_sending(&self) -> bool {
         self.may_be_sending.load(Ordering::Relaxed)
     }
 
-    /// A request with a body was refused.
-    pub(super) fn note_refused_body(&self) {
+    /// Records that a request with a body was rejected.
+    pub(super) fn note_rejected_body(&self) {
         self.may_be_sending.store(true, Ordering::Relaxed);
     }
 
-    /// Sets what it is doing from now on.
-    pub(super) fn set(&self, doing: Doing) {
-        self.doing.store(doing as u8, Ordering::Relaxed);
-        if doing != Doing::Answering {
-            self.since_ms.store(self.now_ms(), Ordering::Relaxed); // an answer has its own deadline
+    /// Enters a phase.
+    pub(super) fn set(&self, phase: Phase) {
+        self.phase.store(phase as u8, Ordering::Relaxed);
+        if phase != Phase::Responding {
+            self.since_ms.store(self.now_ms(), Ordering::Relaxed); // a request has its own deadline
         }
-        self.hang_up.0.store(0, Ordering::Relaxed); // each request asks for itself
+        self.disconnect.store(UNMONITORED, Ordering::Relaxed);
     }
 
-    /// What it is doing, and for how long, unless it is answering.
-    pub(super) fn get(&self) -> (Doing, Duration) {
-        let doing = match self.doing.load(Ordering::Relaxed) {
-            0 => Doing::Waiting,
-            1 => Doing::ReadingHead,
-            _ => Doing::Answering,
+    /// Returns the phase and its duration. The duration is meaningless while responding.
+    pub(super) fn get(&self) -> (Phase, Duration) {
+        let phase = match self.phase.load(Ordering::Relaxed) {
+            0 => Phase::Idle,
+            1 => Phase::ReadingHead,
+            _ => Phase::Responding,
         };
         let since_ms = self.now_ms().saturating_sub(self.since_ms.load(Ordering::Relaxed));
-        (doing, Duration::from_millis(since_ms))
+        (phase, Duration::from_millis(since_ms))
     }
 
     fn now_ms(&self) -> u64 {
         u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Whether the target of the current request has a `#`; reported once. The HTTP library silently drops everything from
-    /// there on.
+    /// Returns whether the target of the current request has a `#`, once. Hyper silently drops everything from there
+    /// on.
     pub(super) fn take_fragment(&self) -> bool {
         self.has_fragment.swap(false, Ordering::Relaxed)
     }
 
     fn received(&self, bytes: &[u8]) {
-        if self.doing.load(Ordering::Relaxed) == Doing::Waiting as u8 {
-            self.set(Doing::ReadingHead);
+        if self.phase.load(Ordering::Relaxed) == Phase::Idle as u8 {
+            self.set(Phase::ReadingHead);
             self.has_fragment.store(begins_with_fragment(bytes), Ordering::Relaxed);
         }
     }
 
     fn sent(&self) {
-        // A client that reads its answer slowly is not idle.
-        if self.doing.load(Ordering::Relaxed) == Doing::Waiting as u8 {
-            self.set(Doing::Waiting);
+        // A client that reads its response slowly is not idle.
+        if self.phase.load(Ordering::Relaxed) == Phase::Idle as u8 {
+            self.set(Phase::Idle);
         }
     }
 }
 
-/// Whether these bytes begin a request whose target has a `#`. Not recognised if the request line arrives in pieces.
+/// Returns whether these bytes begin a request whose target has a `#`. It is missed if the request line arrives in
+/// pieces.
 fn begins_with_fragment(bytes: &[u8]) -> bool {
     let line = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
     line.contains(&b'#') && line.windows(8).any(|end| end == b" HTTP/1.")
 }
 
-/// Tells a request whether its client has hung up: closed the connection, or its side of it. Hyper reads nothing while it waits
-/// for an answer, so the stream looks instead, but only for a request that wants to know.
-#[derive(Default, Debug)]
-pub(super) struct HangUp(AtomicU8);
-
-const ASKED: u8 = 1;
-const HUNG_UP: u8 = 2;
-
-impl HangUp {
-    /// Resolves when the client hangs up.
-    pub(super) async fn comes(&self) {
-        poll_fn(|_| match self.0.fetch_max(ASKED, Ordering::Relaxed) {
-            HUNG_UP => Poll::Ready(()),
-            _ => Poll::Pending, // the stream wakes the connection's task, and with it the request
+/// Hyper reads nothing while it waits for a response, so [`TrackedStream`] checks for a disconnect instead. It does that only
+/// for requests that wait for a disconnect.
+impl Disconnect for Activity {
+    async fn disconnected(&self) {
+        poll_fn(|_| match self.disconnect.fetch_max(MONITORED, Ordering::Relaxed) {
+            DISCONNECTED => Poll::Ready(()),
+            _ => Poll::Pending, // the stream wakes the connection's task, which polls the request
         })
         .await;
     }
 
-    /// Whether the client has hung up by now.
-    pub(super) async fn has_come(&self) -> bool {
-        self.0.fetch_max(ASKED, Ordering::Relaxed);
-        // Between two turns of a task, the runtime learns what has arrived; in a turn, the stream looks after the request.
+    async fn is_disconnected(&self) -> bool {
+        self.disconnect.fetch_max(MONITORED, Ordering::Relaxed);
+        // The runtime polls for I/O between two polls of a task, and within a poll the stream runs after the request.
         for _ in 0..2 {
             yield_now().await;
         }
-        self.0.load(Ordering::Relaxed) == HUNG_UP
+        self.disconnect.load(Ordering::Relaxed) == DISCONNECTED
     }
 }
 
-/// A stream that records in an [`Activity`] when bytes are transferred, and when the client hangs up.
+/// A stream that records transfers and disconnects in an [`Activity`].
 #[derive(Debug)]
-pub(super) struct Watched<'a> {
+pub(super) struct TrackedStream<'a> {
     stream: &'a mut ClientStream,
     activity: Arc<Activity>,
 }
 
-impl Watched<'_> {
-    pub(super) fn new(stream: &mut ClientStream, activity: Arc<Activity>) -> Watched<'_> {
-        Watched { stream, activity }
+impl TrackedStream<'_> {
+    pub(super) fn new(stream: &mut ClientStream, activity: Arc<Activity>) -> TrackedStream<'_> {
+        TrackedStream { stream, activity }
     }
 
-    /// Looks whether the client has hung up, if the request wants to know.
-    fn look_for_hang_up(&self, cx: &mut Context<'_>) {
-        let HangUp(state) = &self.activity.hang_up;
-        if state.load(Ordering::Relaxed) != ASKED {
+    /// Checks whether the client has disconnected, if the request monitors that.
+    fn check_disconnect(&self, cx: &mut Context<'_>) {
+        let state = &self.activity.disconnect;
+        if state.load(Ordering::Relaxed) != MONITORED {
             return;
         }
-        if self.stream.poll_hang_up(cx) == Poll::Ready(true) {
-            state.store(HUNG_UP, Ordering::Relaxed);
-            cx.waker().wake_by_ref(); // the request has had its turn
+        if self.stream.poll_disconnect(cx) == Poll::Ready(true) {
+            state.store(DISCONNECTED, Ordering::Relaxed);
+            cx.waker().wake_by_ref(); // the request was already polled
         }
     }
 
-    fn noted(&self, wrote: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    fn record_write(&self, wrote: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if matches!(wrote, Poll::Ready(Ok(bytes)) if bytes > 0) {
             self.activity.sent();
         }
@@ -219,7 +183,7 @@ impl Watched<'_> {
     }
 }
 
-impl AsyncRead for Watched<'_> {
+impl AsyncRead for TrackedStream<'_> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -234,10 +198,10 @@ impl AsyncRead for Watched<'_> {
     }
 }
 
-impl AsyncWrite for Watched<'_> {
+impl AsyncWrite for TrackedStream<'_> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let wrote = Pin::new(&mut *self.stream).poll_write(cx, bytes);
-        self.noted(wrote)
+        self.record_write(wrote)
     }
 
     fn poll_write_vectored(
@@ -246,7 +210,7 @@ impl AsyncWrite for Watched<'_> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let wrote = Pin::new(&mut *self.stream).poll_write_vectored(cx, slices);
-        self.noted(wrote)
+        self.record_write(wrote)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -258,7 +222,7 @@ impl AsyncWrite for Watched<'_> {
         if matches!(flushed, Poll::Ready(Ok(()))) {
             self.activity.head.flushed();
         }
-        self.look_for_hang_up(cx);
+        self.check_disconnect(cx);
         flushed
     }
 
@@ -273,18 +237,18 @@ mod tests {
 
     #[test]
     fn bytes_begin_a_request_only_while_waiting() {
-        let activity = Activity::new(Way::default());
+        let activity = Activity::new(ConnectionInfo::default());
         activity.sent();
-        assert_eq!(activity.get().0, Doing::Waiting);
+        assert_eq!(activity.get().0, Phase::Idle);
         activity.received(b"GET /a#b HTTP/1.1\r\n");
-        assert_eq!(activity.get().0, Doing::ReadingHead);
+        assert_eq!(activity.get().0, Phase::ReadingHead);
         assert!(activity.take_fragment());
-        activity.set(Doing::Answering);
+        activity.set(Phase::Responding);
         activity.received(b"{\"value\": 1}");
         activity.sent();
-        assert_eq!(activity.get().0, Doing::Answering);
-        activity.set(Doing::Waiting);
-        assert_eq!(activity.get().0, Doing::Waiting);
+        assert_eq!(activity.get().0, Phase::Responding);
+        activity.set(Phase::Idle);
+        assert_eq!(activity.get().0, Phase::Idle);
         activity.received(b"GET /a HTTP/1.1\r\nreferer: /a#b\r\n");
         assert!(!activity.take_fragment());
     }

@@ -1,20 +1,13 @@
-//! Reads request bodies within their limits, and finds the value in them.
+//! Parses request bodies.
 //!
-//! Invariants: a body never uses more memory than its limit; a value is a slice of the original body, never copied and never
-//! rewritten.
+//! Invariant: a value is a slice of the original body, never copied and never rewritten.
 
-use super::activity::Activity;
-use super::limits::Limits;
+use crate::service::{Limits, TooLarge};
 use bytes::Bytes;
-use http_body_util::BodyExt;
-use hyper::body::Body;
-use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, EXPECT, HeaderMap};
+use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
 
 /// How many bytes the envelope `{"value": …}` may add to the largest value.
 const ENVELOPE_BYTES: usize = 1024;
@@ -22,13 +15,9 @@ const ENVELOPE_BYTES: usize = 1024;
 /// The largest body of requests without a value, in bytes.
 pub(super) const SMALL_BYTES: usize = 16 * 1024;
 
-/// How much of a refused request's body is still read, in bytes, and for how long.
-const DRAIN_BYTES: u64 = 16 << 20;
-const DRAIN_TIME: Duration = Duration::from_secs(1);
-
-/// Why a body was refused.
+/// Why a body was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum BodyError {
+pub(super) enum BodyError {
     /// It exceeds the limit.
     #[error("the {what} is larger than the limit of {limit_bytes} bytes")]
     TooLarge {
@@ -49,17 +38,17 @@ pub enum BodyError {
     /// Not the expected JSON.
     #[error("the body must be {expected}: {why}")]
     Json {
-        /// What this call expects.
+        /// The expected shape of the body.
         expected: &'static str,
         /// The parser's error.
         why: String,
     },
-    /// A member that this call does not know.
+    /// A field that this call does not know.
     #[error("the body must be {expected}: {why}")]
-    UnknownMember {
-        /// What this call expects.
+    UnknownField {
+        /// The expected shape of the body.
         expected: &'static str,
-        /// The parser's error, which names the member.
+        /// The parser's error, which names the field.
         why: String,
     },
     /// A form.
@@ -81,113 +70,19 @@ pub enum BodyError {
 /// How to store text or a file as it is.
 const UPLOAD: &str = "curl -T FILE http://HOST/v1/kv/KEY";
 
-/// The body of a request. What a handler leaves of it goes back to the connection, which may have to read the rest.
-pub(super) struct RequestBody {
-    pub(super) body: axum::body::Body,
-    activity: Arc<Activity>,
-    /// Reading it might ask the client to send it.
-    is_expected: bool,
-}
-
-impl RequestBody {
-    /// The body that came with these headers.
-    pub(super) fn new(body: axum::body::Body, headers: &HeaderMap, activity: &Arc<Activity>) -> RequestBody {
-        RequestBody { body, activity: Arc::clone(activity), is_expected: headers.contains_key(EXPECT) }
-    }
-}
-
-impl Drop for RequestBody {
-    fn drop(&mut self) {
-        if !self.body.is_end_stream() && !self.is_expected {
-            self.activity.leave_unread(std::mem::take(&mut self.body));
-        }
+impl From<TooLarge> for BodyError {
+    fn from(TooLarge { what, limit_bytes }: TooLarge) -> BodyError {
+        BodyError::TooLarge { what, limit_bytes }
     }
 }
 
 /// The longest content type that is stored, in bytes.
 const CONTENT_TYPE_BYTES_MAX: usize = 255;
 
-/// The largest possible size of `body`: its announced length if it has one, and at most `limit`.
-pub(super) fn size_max(body: &axum::body::Body, limit: usize) -> usize {
-    let said = body.size_hint().upper().map_or(limit, |upper| usize::try_from(upper).unwrap_or(usize::MAX));
-    said.min(limit)
-}
-
-/// Reads all of `body`, which must have at most `limit_bytes` and arrive within `timeout` of `started`. Calls `reserve` with
-/// the total capacity before it uses more memory than [`SMALL_BYTES`].
-pub(super) async fn read<E: From<BodyError>>(
-    body: &mut RequestBody,
-    limit_bytes: usize,
-    started: std::time::Instant,
-    timeout: Duration,
-    mut reserve: impl FnMut(usize) -> Result<(), E>,
-) -> Result<Bytes, E> {
-    let body = &mut body.body;
-    if body.size_hint().lower() > limit_bytes as u64 {
-        return Err(BodyError::TooLarge { what: "body", limit_bytes }.into());
-    }
-    if body.is_end_stream() {
-        return Ok(Bytes::new());
-    }
-    let announced = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
-    let reading = async {
-        let mut whole = Bytes::new();
-        let mut joined = Vec::new();
-        while let Some(frame) = body.frame().await {
-            let Ok(data) = frame.map_err(|_| BodyError::Incomplete)?.into_data() else {
-                continue; // trailers
-            };
-            let bytes = whole.len() + joined.len() + data.len();
-            if bytes > limit_bytes {
-                return Err(BodyError::TooLarge { what: "body", limit_bytes }.into());
-            }
-            // Without an announced length, memory is reserved in steps, because most bodies are far smaller than the limit.
-            let capacity = announced.filter(|_| bytes > SMALL_BYTES).unwrap_or(bytes.next_power_of_two());
-            let capacity = capacity.clamp(bytes, limit_bytes);
-            if bytes > SMALL_BYTES {
-                reserve(capacity)?;
-            }
-            if whole.is_empty() && joined.is_empty() {
-                whole = data; // a body in one piece is not copied
-            } else {
-                joined.reserve_exact(capacity - joined.len());
-                joined.extend_from_slice(&std::mem::take(&mut whole));
-                joined.extend_from_slice(&data);
-            }
-        }
-        Ok(if joined.is_empty() { whole } else { joined.into() })
-    };
-    match timeout_at(Instant::from_std(started + timeout), reading).await {
-        Err(_) => Err(BodyError::Late { ms: timeout.as_millis() }.into()),
-        Ok(read) => read,
-    }
-}
-
-/// Reads and discards the rest of a refused request's body, within limits: a client whose connection closes while it sends
-/// sees a broken connection instead of the response. With `Expect: 100-continue`, reading might ask the client to send, so its
-/// connection is closed with more care instead (`serve`). Nor does it wait again for a body that was late or ended early.
-pub(super) async fn drain(body: &mut axum::body::Body, error: Option<&BodyError>) {
-    let is_over = matches!(error, Some(BodyError::Late { .. } | BodyError::Incomplete));
-    if is_over || body.size_hint().lower() > DRAIN_BYTES {
-        return;
-    }
-    let draining = async {
-        let mut drained: u64 = 0;
-        while let Some(Ok(frame)) = body.frame().await {
-            drained += frame.data_ref().map_or(0, |data| data.len() as u64);
-            if drained > DRAIN_BYTES {
-                return;
-            }
-        }
-    };
-    // The answer is the same whether or not this finishes.
-    let _ = tokio::time::timeout(DRAIN_TIME, draining).await;
-}
-
 /// How the body of a PUT is interpreted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Dialect {
-    /// At the root: as JSON, whatever its content type.
+pub(super) enum Dialect {
+    /// At the root: as JSON, regardless of its content type.
     Root,
     /// At `/v1/kv`: according to its content type.
     Full,
@@ -195,19 +90,19 @@ pub enum Dialect {
 
 /// A value from a body.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct NewValue {
+pub(super) struct NewValue {
     /// A slice of the body.
-    pub value: Bytes,
+    pub(super) value: Bytes,
     /// `None` for JSON.
-    pub content_type: Option<String>,
+    pub(super) content_type: Option<String>,
 }
 
-/// Where the value is in a body.
+/// The location of the value in a body.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Format {
-    /// In the member `value` of a JSON object.
+pub(super) enum Format {
+    /// In the field `value` of a JSON object.
     Json,
-    /// The same, in a body that is called a form: `curl -d` does that unless it is told the type.
+    /// Like `Json`, in a body that is labelled as a form, which is the default of `curl -d`.
     JsonAsForm,
     /// The whole body, with this content type.
     Raw(String),
@@ -224,7 +119,7 @@ impl Format {
 }
 
 /// Tells from the headers where the value is in the body.
-pub fn format(dialect: Dialect, headers: &HeaderMap) -> Result<Format, BodyError> {
+pub(super) fn format(dialect: Dialect, headers: &HeaderMap) -> Result<Format, BodyError> {
     if headers.get_all(CONTENT_ENCODING).iter().any(|encoding| encoding != "identity") {
         return Err(BodyError::Encoded);
     }
@@ -258,7 +153,7 @@ pub fn format(dialect: Dialect, headers: &HeaderMap) -> Result<Format, BodyError
 }
 
 /// Whether a raw value may have this content type. The empty type is that of values written through the etcd API.
-pub fn is_storable_type(text: &str) -> bool {
+pub(super) fn is_storable_type(text: &str) -> bool {
     let essence = text.split(';').next().unwrap_or(text).trim();
     text.len() <= CONTENT_TYPE_BYTES_MAX
         && text.bytes().all(|byte| (b' '..=b'~').contains(&byte))
@@ -267,7 +162,7 @@ pub fn is_storable_type(text: &str) -> bool {
 }
 
 /// Extracts the value, which must be within `limits`, from `body`.
-pub fn value(format: Format, body: &Bytes, limits: &Limits) -> Result<NewValue, BodyError> {
+pub(super) fn value(format: Format, body: &Bytes, limits: &Limits) -> Result<NewValue, BodyError> {
     let (value, content_type) = match format {
         Format::Raw(content_type) => (body.clone(), Some(content_type)),
         Format::Json => (body.slice_ref(envelope(body)?.get().as_bytes()), None),
@@ -297,16 +192,16 @@ fn envelope(body: &[u8]) -> Result<&RawValue, BodyError> {
     })
 }
 
-/// Parses a JSON object without unknown members. An empty body counts as `{}`.
-pub fn members<T: DeserializeOwned>(body: &[u8], expected: &'static str) -> Result<T, BodyError> {
+/// Parses a JSON object without unknown fields. An empty body counts as `{}`.
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8], expected: &'static str) -> Result<T, BodyError> {
     object(if body.trim_ascii().is_empty() { b"{}" } else { body }, expected)
 }
 
-/// Parses a JSON object. Serde alone would also accept an array of the members' values. A byte order mark is ignored (RFC 8259
+/// Parses a JSON object. Serde alone would also accept an array of the fields' values. A byte order mark is ignored (RFC 8259
 /// section 8.1): editors on Windows write one.
 fn object<'a, T: Deserialize<'a>>(body: &'a [u8], expected: &'static str) -> Result<T, BodyError> {
     let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
-    let parsed = serde_json::from_slice(body).map_err(|error| match usual_mistake(body) {
+    let parsed = serde_json::from_slice(body).map_err(|error| match common_mistake(body) {
         Some(why) => BodyError::Json { expected, why: why.to_owned() },
         None => not_json(expected, &error),
     })?;
@@ -316,13 +211,13 @@ fn object<'a, T: Deserialize<'a>>(body: &'a [u8], expected: &'static str) -> Res
     Ok(parsed)
 }
 
-/// Whether a body that is no JSON was not meant to be any.
+/// Returns whether an invalid body looks like plain text rather than an attempt at JSON.
 fn is_text(body: &[u8]) -> bool {
-    !matches!(body.trim_ascii_start(), [] | [b'{' | b'[', ..]) && usual_mistake(body).is_none()
+    !matches!(body.trim_ascii_start(), [] | [b'{' | b'[', ..]) && common_mistake(body).is_none()
 }
 
-/// What is wrong with a body that looks like JSON but is none, where the parser would only name a character.
-fn usual_mistake(body: &[u8]) -> Option<&'static str> {
+/// Explains common mistakes, for which the parser would only name a character.
+fn common_mistake(body: &[u8]) -> Option<&'static str> {
     match body.trim_ascii_start() {
         [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] | [0, _, ..] | [_, 0, ..] => {
             Some("it is in UTF-16; save or send it as UTF-8")
@@ -339,13 +234,13 @@ fn usual_mistake(body: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// No members at all.
+/// An object without fields.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Empty {}
+pub(super) struct Empty {}
 
-/// A JSON error in words, without the names of Rust types.
-pub(super) fn in_words(error: &serde_json::Error) -> String {
+/// Describes a JSON error without the names of Rust types.
+pub(super) fn describe_json_error(error: &serde_json::Error) -> String {
     let text = error.to_string();
     match text.split_once("expected struct ") {
         Some((before, after)) => {
@@ -357,10 +252,10 @@ pub(super) fn in_words(error: &serde_json::Error) -> String {
 }
 
 fn not_json(expected: &'static str, error: &serde_json::Error) -> BodyError {
-    let why = in_words(error);
-    // Only serde's message distinguishes an unknown member from other invalid data; a test checks the wording.
+    let why = describe_json_error(error);
+    // Only serde's message distinguishes an unknown field from other invalid data; a test checks the wording.
     if error.is_data() && why.starts_with("unknown field") {
-        BodyError::UnknownMember { expected, why }
+        BodyError::UnknownField { expected, why }
     } else {
         BodyError::Json { expected, why }
     }
@@ -402,7 +297,7 @@ mod tests {
     #[test]
     fn json_from_windows() {
         assert_eq!(json("\u{feff}{\"value\": \"\u{feff}\"}\r\n"), Ok("\"\u{feff}\"".to_owned()));
-        assert!(members::<Empty>("\u{feff}{}".as_bytes(), "empty").is_ok());
+        assert!(parse::<Empty>("\u{feff}{}".as_bytes(), "empty").is_ok());
         let utf_16 = |mark: &[u8]| -> Vec<u8> {
             mark.iter().copied().chain("{\"value\":1}".encode_utf16().flat_map(u16::to_le_bytes)).collect()
         };
@@ -419,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn json_in_a_form_is_json_and_other_forms_are_refused() {
+    fn json_sent_as_a_form_is_accepted_and_other_forms_are_rejected() {
         let value = |body: &'static str| value(Format::JsonAsForm, &Bytes::from(body), &limits());
         assert_eq!(value("{\"value\":1}"), Ok(NewValue { value: Bytes::from("1"), content_type: None }));
         for body in ["", "value=1", "{\"colour\":1}", "a: 1b:  - c"] {
@@ -428,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn text_that_is_no_json_gets_a_hint() {
+    fn plain_text_gets_an_upload_hint() {
         for (body, has_hint) in
             [("hello", true), ("a: 1", true), ("", false), ("{\"value\":", false), ("'1'", false)]
         {
@@ -454,7 +349,7 @@ mod tests {
         ] {
             assert!(matches!(json(body), Err(BodyError::Json { .. })), "{body}: {:?}", json(body));
         }
-        let Err(BodyError::UnknownMember { why, .. }) = json("{\"value\":1,\"ttl\":2}") else {
+        let Err(BodyError::UnknownField { why, .. }) = json("{\"value\":1,\"ttl\":2}") else {
             panic!("{:?}", json("{\"value\":1,\"ttl\":2}"));
         };
         assert!(why.contains("`ttl`"), "{why}");
@@ -499,17 +394,17 @@ mod tests {
     }
 
     #[test]
-    fn members_are_all_known() {
+    fn unknown_fields_are_rejected() {
         for body in ["", " \n", "{}", " { } "] {
-            assert!(members::<Empty>(body.as_bytes(), "empty").is_ok(), "{body:?}");
+            assert!(parse::<Empty>(body.as_bytes(), "empty").is_ok(), "{body:?}");
         }
         for body in ["[", "[]", "1", "x=1"] {
             assert!(
-                matches!(members::<Empty>(body.as_bytes(), "empty"), Err(BodyError::Json { .. })),
+                matches!(parse::<Empty>(body.as_bytes(), "empty"), Err(BodyError::Json { .. })),
                 "{body:?}"
             );
         }
-        let unknown = members::<Empty>(b"{\"a\":1}", "empty");
-        assert!(matches!(unknown, Err(BodyError::UnknownMember { .. })), "{unknown:?}");
+        let unknown = parse::<Empty>(b"{\"a\":1}", "empty");
+        assert!(matches!(unknown, Err(BodyError::UnknownField { .. })), "{unknown:?}");
     }
 }

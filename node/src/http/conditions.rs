@@ -1,17 +1,21 @@
 //! `If-Match` and `If-None-Match` (RFC 9110 section 13).
 //!
-//! Writes accept only the forms that mean one revision, and refuse all others: to ignore a condition would cause lost updates.
+//! Writes accept only the forms that mean one revision, and reject all others: to ignore a condition would cause lost updates.
 //! Reads accept every valid form, because browsers, caches and proxies send them: lists, and tags that a proxy has made weak.
 
-use super::json::{DIGITS_MAX, write_digits};
+use axum::body::{Body, Bytes};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use balsa_store::command::{Condition, ConditionKind, Nothing};
+use futures_util::stream;
 use hyper::header::{
     HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE,
 };
+use std::convert::Infallible;
 
-/// Why a condition was refused.
+/// Why a condition was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ConditionError {
+pub(super) enum ConditionError {
     /// The method does not support this header.
     #[error("{header} is not supported on {on}; {instead}")]
     Unsupported {
@@ -19,40 +23,41 @@ pub enum ConditionError {
         header: HeaderName,
         /// The methods.
         on: &'static str,
-        /// What to use instead.
+        /// The suggested alternative.
         instead: &'static str,
     },
     /// Both headers, or one of them twice.
     #[error("send only one condition: either If-Match or If-None-Match, with a single value")]
     MoreThanOne,
     /// A value that is not supported.
-    #[error("{header} does not support `{value}`; expected {right}")]
+    #[error("{header} does not support `{value}`; expected {expected}")]
     Value {
         /// The header.
         header: HeaderName,
         /// The header's value.
         value: String,
-        /// What is supported.
-        right: &'static str,
+        /// The supported values.
+        expected: &'static str,
     },
 }
 
 const ONLY_KEYS: &str = "conditions work only on single keys";
 
 /// The condition of a PUT or DELETE.
-pub fn of_write(headers: &HeaderMap) -> Result<Option<Condition>, ConditionError> {
-    refuse_dates(headers)?;
-    let kind = match (the_one(headers, IF_MATCH)?, the_one(headers, IF_NONE_MATCH)?) {
+pub(super) fn for_write(headers: &HeaderMap) -> Result<Option<Condition>, ConditionError> {
+    reject_dates(headers)?;
+    let kind = match (single_value(headers, IF_MATCH)?, single_value(headers, IF_NONE_MATCH)?) {
         (None, None) => return Ok(None),
         (Some(_), Some(_)) => return Err(ConditionError::MoreThanOne),
         (Some(value), None) if value.as_bytes() == b"*" => ConditionKind::Exists(Nothing {}),
-        (Some(value), None) => ConditionKind::Revision(
-            revision(value)
-                .ok_or_else(|| wrong(IF_MATCH, value, "one revision in quotes, such as \"7\", or *"))?,
-        ),
+        (Some(value), None) => {
+            ConditionKind::Revision(revision(value).ok_or_else(|| {
+                invalid_value(IF_MATCH, value, "one revision in quotes, such as \"7\", or *")
+            })?)
+        }
         (None, Some(value)) if value.as_bytes() == b"*" => ConditionKind::Absent(Nothing {}),
         (None, Some(value)) => {
-            return Err(wrong(IF_NONE_MATCH, value, "* (the key must not exist) on PUT and DELETE"));
+            return Err(invalid_value(IF_NONE_MATCH, value, "* (the key must not exist) on PUT and DELETE"));
         }
     };
     Ok(Some(Condition { kind: Some(kind) }))
@@ -60,14 +65,14 @@ pub fn of_write(headers: &HeaderMap) -> Result<Option<Condition>, ConditionError
 
 /// The conditions of a read of a key. Dates are ignored, as keys have none (RFC 9110 section 13.1.3).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct OfRead {
+pub(super) struct ReadConditions {
     if_match: Option<Tags>,
     if_none_match: Option<Tags>,
 }
 
-/// What the conditions of a read say about a key that exists.
+/// The result of evaluating the conditions of a read for a key that exists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub(super) enum Evaluation {
     /// Send the key.
     Send,
     /// The client already has it.
@@ -76,39 +81,39 @@ pub enum Verdict {
     Failed,
 }
 
-impl OfRead {
+impl ReadConditions {
     /// Compares the conditions with the revision of the key.
-    pub fn verdict(&self, revision: u64) -> Verdict {
+    pub(super) fn evaluate(&self, revision: u64) -> Evaluation {
         let has = |tags: &Tags| tags.any || tags.revisions.contains(&revision);
         if self.if_match.as_ref().is_some_and(|tags| !has(tags)) {
-            return Verdict::Failed;
+            return Evaluation::Failed;
         }
-        if self.if_none_match.as_ref().is_some_and(has) { Verdict::NotModified } else { Verdict::Send }
+        if self.if_none_match.as_ref().is_some_and(has) { Evaluation::NotModified } else { Evaluation::Send }
     }
 }
 
 /// Parses the conditions of a read of a key.
-pub fn of_read(headers: &HeaderMap) -> Result<OfRead, ConditionError> {
-    Ok(OfRead {
+pub(super) fn for_read(headers: &HeaderMap) -> Result<ReadConditions, ConditionError> {
+    Ok(ReadConditions {
         if_match: tags(headers, IF_MATCH, Comparison::Strong)?,
         if_none_match: tags(headers, IF_NONE_MATCH, Comparison::Weak)?,
     })
 }
 
-/// Checks the conditions of a read whose answers have no `ETag`. Dates and tags from elsewhere say nothing about it; any other
+/// Checks the conditions of a read whose responses have no `ETag`. Dates and tags from elsewhere say nothing about it; any other
 /// condition is a mistake.
-pub fn of_read_without_etag(headers: &HeaderMap) -> Result<(), ConditionError> {
+pub(super) fn check_without_etag(headers: &HeaderMap) -> Result<(), ConditionError> {
     let is_any = headers.get_all(IF_NONE_MATCH).iter().any(|value| value.as_bytes().trim_ascii() == b"*");
-    for (header, is_refused) in [(IF_MATCH, headers.contains_key(IF_MATCH)), (IF_NONE_MATCH, is_any)] {
-        if is_refused {
+    for (header, is_rejected) in [(IF_MATCH, headers.contains_key(IF_MATCH)), (IF_NONE_MATCH, is_any)] {
+        if is_rejected {
             return Err(ConditionError::Unsupported { header, on: "this call", instead: ONLY_KEYS });
         }
     }
     Ok(())
 }
 
-/// Refuses all conditions, on a write that is not about a single key.
-pub fn refuse(headers: &HeaderMap) -> Result<(), ConditionError> {
+/// Rejects all conditions, on a write that is not about a single key.
+pub(super) fn reject(headers: &HeaderMap) -> Result<(), ConditionError> {
     for header in [IF_MATCH, IF_NONE_MATCH, IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE] {
         if headers.contains_key(&header) {
             return Err(ConditionError::Unsupported { header, on: "this call", instead: ONLY_KEYS });
@@ -117,15 +122,14 @@ pub fn refuse(headers: &HeaderMap) -> Result<(), ConditionError> {
     Ok(())
 }
 
-/// The `ETag` of a key at `revision`.
-pub fn etag(revision: u64) -> HeaderValue {
-    let mut text = [b'"'; DIGITS_MAX + 2];
-    let quote = write_digits(revision, &mut text[..=DIGITS_MAX]) - 1;
-    HeaderValue::from_bytes(&text[quote..])
-        .unwrap_or_else(|_| unreachable!("digits in quotes are a header value"))
+/// Returns a 304 response. Its body has no known size, because axum would otherwise add `Content-Length: 0`, which is not the
+/// length of the representation (RFC 9110 section 8.6).
+pub(super) fn not_modified() -> Response {
+    (StatusCode::NOT_MODIFIED, Body::from_stream(stream::empty::<Result<Bytes, Infallible>>()))
+        .into_response()
 }
 
-fn refuse_dates(headers: &HeaderMap) -> Result<(), ConditionError> {
+fn reject_dates(headers: &HeaderMap) -> Result<(), ConditionError> {
     for header in [IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE] {
         if headers.contains_key(&header) {
             let instead = "use If-Match or If-None-Match with a revision";
@@ -135,7 +139,7 @@ fn refuse_dates(headers: &HeaderMap) -> Result<(), ConditionError> {
     Ok(())
 }
 
-fn the_one(headers: &HeaderMap, name: HeaderName) -> Result<Option<&HeaderValue>, ConditionError> {
+fn single_value(headers: &HeaderMap, name: HeaderName) -> Result<Option<&HeaderValue>, ConditionError> {
     let mut values = headers.get_all(name).iter();
     match (values.next(), values.next()) {
         (value, None) => Ok(value),
@@ -143,7 +147,7 @@ fn the_one(headers: &HeaderMap, name: HeaderName) -> Result<Option<&HeaderValue>
     }
 }
 
-/// Parses `"N"`, exactly as [`etag`] writes it.
+/// Parses `"N"`, exactly as an `ETag` is written.
 fn revision(value: &HeaderValue) -> Option<u64> {
     number(value.as_bytes().strip_prefix(b"\"")?.strip_suffix(b"\"")?)
 }
@@ -183,7 +187,7 @@ fn tags(headers: &HeaderMap, name: HeaderName, by: Comparison) -> Result<Option<
             };
             let mut parts = tag.splitn(3, |byte| *byte == b'"');
             let (Some(b""), Some(opaque), Some(after)) = (parts.next(), parts.next(), parts.next()) else {
-                return Err(wrong(name, value, "revisions in quotes, such as \"7\", or *"));
+                return Err(invalid_value(name, value, "revisions in quotes, such as \"7\", or *"));
             };
             revisions.extend(number(opaque).filter(|_| by == Comparison::Weak || !is_weak));
             rest = after;
@@ -192,7 +196,7 @@ fn tags(headers: &HeaderMap, name: HeaderName, by: Comparison) -> Result<Option<
     Ok(found)
 }
 
-/// Parses digits. Revision 0 is refused: no key has it, and it would mean "does not exist".
+/// Parses digits. Revision 0 is rejected: no key has it, and it would mean "does not exist".
 fn number(digits: &[u8]) -> Option<u64> {
     if digits.first() == Some(&b'0') || !digits.iter().all(u8::is_ascii_digit) {
         return None;
@@ -200,13 +204,14 @@ fn number(digits: &[u8]) -> Option<u64> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-fn wrong(header: HeaderName, value: &HeaderValue, right: &'static str) -> ConditionError {
-    ConditionError::Value { header, value: String::from_utf8_lossy(value.as_bytes()).into_owned(), right }
+fn invalid_value(header: HeaderName, value: &HeaderValue, expected: &'static str) -> ConditionError {
+    ConditionError::Value { header, value: String::from_utf8_lossy(value.as_bytes()).into_owned(), expected }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::headers::Etag;
 
     fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
         let mut headers = HeaderMap::new();
@@ -218,7 +223,7 @@ mod tests {
 
     #[test]
     fn writes() {
-        let kind = |pairs: &[_]| of_write(&headers(pairs)).map(|condition| condition.and_then(|c| c.kind));
+        let kind = |pairs: &[_]| for_write(&headers(pairs)).map(|condition| condition.and_then(|c| c.kind));
         assert_eq!(kind(&[]), Ok(None));
         assert_eq!(kind(&[("if-match", "\"7\"")]), Ok(Some(ConditionKind::Revision(7))));
         assert_eq!(kind(&[("if-match", "*")]), Ok(Some(ConditionKind::Exists(Nothing {}))));
@@ -242,13 +247,13 @@ mod tests {
             &[("if-match", "")],
             &[("if-unmodified-since", "Sat, 29 Oct 1994 19:43:31 GMT")],
         ] {
-            assert!(of_write(&headers(pairs)).is_err(), "{pairs:?}");
+            assert!(for_write(&headers(pairs)).is_err(), "{pairs:?}");
         }
     }
 
     #[test]
     fn reads() {
-        use Verdict::*;
+        use Evaluation::*;
         for (pairs, expected) in [
             (&[][..], Send),
             (&[("if-none-match", "\"12\"")], NotModified),
@@ -258,7 +263,7 @@ mod tests {
             (&[("if-none-match", " \"1\" ,, W/\"12\",")], NotModified),
             (&[("if-none-match", "\"1\""), ("if-none-match", "\"12\"")], NotModified),
             (&[("if-none-match", "\"1\", \"2\"")], Send),
-            // Tags of others, and what a compressing proxy makes of ours.
+            // Foreign tags, and ours as a compressing proxy rewrites them.
             (&[("if-none-match", "\"12-gzip\"")], Send),
             (&[("if-none-match", "\"a, \", \"12\"")], NotModified),
             (&[("if-none-match", "\"012\", \"\"")], Send),
@@ -272,17 +277,17 @@ mod tests {
             (&[("if-match", "\"12\""), ("if-none-match", "\"12\"")], NotModified),
             (&[("if-modified-since", "Sat, 29 Oct 1994 19:43:31 GMT")], Send),
         ] {
-            assert_eq!(of_read(&headers(pairs)).map(|read| read.verdict(12)), Ok(expected), "{pairs:?}");
+            assert_eq!(for_read(&headers(pairs)).map(|read| read.evaluate(12)), Ok(expected), "{pairs:?}");
         }
         for value in ["12", "\"12", "12\"", "W/12", "w/\"12\"", "\"1\" 2", "*, \"1\""] {
-            assert!(of_read(&headers(&[("if-none-match", value)])).is_err(), "{value}");
+            assert!(for_read(&headers(&[("if-none-match", value)])).is_err(), "{value}");
         }
     }
 
     #[test]
     fn an_etag_is_read_as_it_is_written() {
         for n in [1, 7, 10, u64::MAX] {
-            assert_eq!(revision(&etag(n)), Some(n));
+            assert_eq!(revision(&(Etag(n), ()).into_response().headers()["etag"]), Some(n));
         }
     }
 }

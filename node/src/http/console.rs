@@ -1,11 +1,13 @@
-//! The console: a few files below `/ui/`. They hold no data; what they show, browsers ask the API for like any other client.
+//! The web console: static files below `/ui/`. They hold no data, because the browser uses the API like any other client.
 
-use super::answer::Answer;
-use super::call::Call;
-use super::problem::Failure;
-use hyper::StatusCode;
+use super::conditions;
+use super::error::HttpError;
+use super::extract::RequestHead;
+use crate::service::RequestContext;
+use axum::response::Redirect;
+use axum::response::{IntoResponse, Response};
 use hyper::header::{
-    ACCEPT, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, IF_NONE_MATCH, LOCATION, REFERRER_POLICY,
+    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, IF_NONE_MATCH, REFERRER_POLICY,
     X_CONTENT_TYPE_OPTIONS,
 };
 use std::borrow::Cow;
@@ -18,7 +20,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
 const INDEX: &str = "index.html";
 const ICON: &str = "icon.svg";
 
-/// A file, as it was when this program was built.
+/// A file that is embedded in the binary.
 struct File {
     name: &'static str,
     content_type: &'static str,
@@ -47,7 +49,7 @@ const FILES: &[File] = files! {
     "locks.js" "text/javascript; charset=utf-8",
 };
 
-/// Changes with any of the files.
+/// The `ETag` of all files. It changes when any of them does.
 static BUILD: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = DefaultHasher::new();
     FILES.iter().for_each(|file| file.bytes.hash(&mut hasher));
@@ -55,8 +57,8 @@ static BUILD: LazyLock<String> = LazyLock::new(|| {
 });
 
 impl File {
-    /// Whoever works on the console sees changes without a build.
-    fn now(&self) -> Cow<'static, [u8]> {
+    /// Returns the file's contents. Debug builds read them from the source tree, so that edits need no rebuild.
+    fn contents(&self) -> Cow<'static, [u8]> {
         if cfg!(debug_assertions) {
             let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/console/");
             if let Ok(bytes) = std::fs::read(format!("{path}{}", self.name)) {
@@ -68,46 +70,42 @@ impl File {
 }
 
 /// `GET /ui/{file}`.
-pub(super) async fn file(call: Call) -> Result<Answer, Failure> {
-    let path = call.parts.uri.path();
+pub(super) async fn file(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
+    let path = head.uri.path();
     let name = match path.strip_prefix("/ui") {
         Some("") => return Ok(to_index()),
         Some("/") => INDEX,
         Some(below) => below.trim_start_matches('/'),
         None => ICON, // at /favicon.ico, where browsers look by themselves
     };
-    if !call.state.console.is_on {
-        return Err(Failure::NoSuchRoute("the console is off; --console on serves it"));
+    if !context.service.console.is_on {
+        return Err(HttpError::NoSuchRoute("the console is off; --console on serves it"));
     }
     let file = FILES.iter().find(|file| file.name == name);
-    let file = file.ok_or(Failure::NoSuchRoute("the console has no such file; it begins at /ui/"))?;
-    let has_it =
-        call.parts.headers.get(IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == BUILD.as_bytes());
-    let mut answer = match has_it && !cfg!(debug_assertions) {
-        true => Answer::new(StatusCode::NOT_MODIFIED),
-        false => Answer::text(file.content_type, file.now().into_owned()),
-    };
-    answer.build = HeaderValue::from_str(&BUILD).ok();
-    answer.more = [
+    let file = file.ok_or(HttpError::NoSuchRoute("the console has no such file; it begins at /ui/"))?;
+    let is_cached = head.headers.get(IF_NONE_MATCH).is_some_and(|etag| etag.as_bytes() == BUILD.as_bytes());
+    let headers = [
+        (CACHE_CONTROL, "no-cache"),
+        (ETAG, BUILD.as_str()),
         (CONTENT_SECURITY_POLICY, POLICY),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (REFERRER_POLICY, "no-referrer"),
-    ]
-    .map(|(name, value): (HeaderName, &str)| (name, HeaderValue::from_static(value)))
-    .into();
-    Ok(answer)
+    ];
+    if is_cached && !cfg!(debug_assertions) {
+        return Ok((headers, conditions::not_modified()).into_response());
+    }
+    Ok((headers, [(CONTENT_TYPE, file.content_type)], file.contents()).into_response())
 }
 
-/// Sends browsers to the console; `None` for everybody else. The address is relative, so that it holds behind any path.
-pub(super) fn for_browser(call: &Call) -> Option<Answer> {
-    let accepts = call.parts.headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    (call.state.console.is_on && accepts.contains("text/html")).then(to_index)
+/// Redirects a browser to the console, and returns `None` for any other client.
+pub(super) fn redirect_browser(context: &RequestContext, head: &RequestHead) -> Option<Response> {
+    let accept = head.headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
+    (context.service.console.is_on && accept.contains("text/html")).then(to_index)
 }
 
-fn to_index() -> Answer {
-    let mut answer = Answer::new(StatusCode::TEMPORARY_REDIRECT);
-    answer.more.push((LOCATION, HeaderValue::from_static("ui/")));
-    answer
+/// Redirects to the console's index. The location is relative, so that it works behind any path prefix.
+fn to_index() -> Response {
+    Redirect::temporary("ui/").into_response()
 }
 
 #[cfg(test)]
@@ -115,7 +113,7 @@ mod tests {
     use super::*;
     use std::path::Path;
 
-    /// What a first visit may load.
+    /// The size budget of a first visit.
     const BYTES_MAX: usize = 160 << 10;
 
     #[test]

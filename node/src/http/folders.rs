@@ -1,34 +1,36 @@
 //! One level of a tree of keys: `GET /v1/kv?prefix=P&delimiter=/`.
 //!
-//! A folder is what lies below the next delimiter. Its keys are counted up to a limit, and then jumped over, so a level costs what it
-//! shows, however many keys lie below.
+//! A folder is a common prefix up to the next delimiter. Its keys are counted up to a limit and then skipped, so the
+//! cost of a listing depends on its size, not on the number of keys below it.
 
-use super::json::Writer;
-use super::page::{PAGE_BYTES_MAX, write_rest};
+use super::item::Item;
+use super::page::{PAGE_BYTES_MAX, PageEnd};
 use balsa_store::access::end_of_prefix;
 use balsa_store::command::Value;
 use balsa_store::{PastError, Scan, Values, View};
 use bytes::Bytes;
+use serde::Serialize;
+use std::borrow::Cow;
 use std::ops::Bound;
 
 /// The most keys of a folder that are counted.
 const FOLDER_COUNT_MAX: usize = 1_000;
-/// The most keys that are counted for one answer. In folders after that, only the first key is.
+/// The most keys that are counted for one response. In folders after that, only the first key is.
 const COUNTED_MAX: usize = 50_000;
 /// How many keys are read at a time, while there are no folders.
 const STEP_MAX: usize = 256;
-/// After the name of a folder, in a cursor: behind everything in it.
-const BEHIND: u8 = 0xFF;
+/// Appended to a folder's name in a cursor, to continue after all its keys.
+const AFTER_FOLDER: u8 = 0xFF;
 
-/// Which level of the tree.
+/// A level of the tree.
 pub(super) struct Level {
-    /// How many bytes of each key are above it.
+    /// The length of the prefix that all keys of the level share.
     pub(super) above: usize,
     pub(super) delimiter: String,
 }
 
 impl Level {
-    /// The folder on this level that a key is in, with its delimiter.
+    /// Returns the folder on this level that contains a key, including its delimiter.
     fn folder(&self, key: &Bytes) -> Option<Bytes> {
         let below = key.get(self.above..)?;
         let delimiter = self.delimiter.as_bytes();
@@ -37,14 +39,14 @@ impl Level {
     }
 }
 
-/// What is on a level.
+/// The keys and folders of a level.
 #[derive(Default)]
 pub(super) struct Listing {
     items: Vec<(Bytes, Value)>,
-    /// Each with the number of its keys, and whether there are more.
+    /// Each folder, the number of its keys, and whether it has more than were counted.
     folders: Vec<(Bytes, usize, bool)>,
     more: bool,
-    /// Where the next page goes on.
+    /// The position after which the next page continues.
     last: Option<Bytes>,
 }
 
@@ -62,7 +64,7 @@ pub(super) fn list(
     loop {
         // Keys that are not UTF-8 may be greater than that mark.
         if let Bound::Excluded(last) = &from
-            && let Some(folder) = level.folder(last).filter(|folder| last[folder.len()..] == [BEHIND])
+            && let Some(folder) = level.folder(last).filter(|folder| last[folder.len()..] == [AFTER_FOLDER])
             && let Some(end) = end_of_prefix(&folder)
         {
             from = Bound::Included(end);
@@ -83,7 +85,8 @@ pub(super) fn list(
                 continue;
             };
             let end = end_of_prefix(&folder);
-            // Of a folder that is only partly within the range, nobody may have asked for the rest, or may see it.
+            // Count only the part of the folder that is inside the range: the caller may not be allowed to read the
+            // rest.
             let begins = match scan.start {
                 Bound::Included(start) | Bound::Excluded(start) if *start > folder[..] => scan.start,
                 _ => Bound::Included(&folder[..]),
@@ -93,13 +96,13 @@ pub(super) fn list(
                 (Some(end), _) => Bound::Excluded(&end[..]),
                 (None, _) => scan.end,
             };
-            let of_folder = Scan { start: begins, end: ends, values: Values::LeftOut, ..scan };
+            let folder_scan = Scan { start: begins, end: ends, values: Values::LeftOut, ..scan };
             let most = if counted < COUNTED_MAX { FOLDER_COUNT_MAX } else { 1 };
-            let count = view.count_at(revision, of_folder, most)?;
+            let count = view.count_at(revision, folder_scan, most)?;
             counted += count.keys;
-            let behind: Bytes = [&folder[..], &[BEHIND]].concat().into();
-            listing.last = Some(behind.clone());
-            from = Bound::Excluded(behind);
+            let after_folder: Bytes = [&folder[..], &[AFTER_FOLDER]].concat().into();
+            listing.last = Some(after_folder.clone());
+            from = Bound::Excluded(after_folder);
             listing.folders.push((folder, count.keys, count.more));
             jumped = true;
             break; // the rest of the page may be in that folder
@@ -111,24 +114,38 @@ pub(super) fn list(
     }
 }
 
+#[derive(Serialize)]
+struct ListingResponse<'a> {
+    items: Vec<Item<'a>>,
+    folders: Vec<FolderResponse<'a>>,
+    #[serde(flatten)]
+    end: PageEnd,
+}
+
+#[derive(Serialize)]
+struct FolderResponse<'a> {
+    folder: Cow<'a, str>,
+    keys: usize,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    more: bool,
+}
+
 impl Listing {
-    pub(super) fn written(&self, keys_only: bool, revision: u64) -> Vec<u8> {
-        let mut json = Writer::with_capacity(256 + 128 * (self.items.len() + self.folders.len()));
-        json.raw("{\"items\":[");
-        for (at, (key, value)) in self.items.iter().enumerate() {
-            json.raw(if at == 0 { "" } else { "," });
-            match keys_only {
-                true => json.key_item(key, value),
-                false => json.item(key, value),
-            };
+    /// Returns the response body.
+    pub(super) fn to_json(&self, keys_only: bool, revision: u64) -> impl Serialize {
+        let items = self.items.iter().map(|(key, value)| {
+            if keys_only { Item::without_value(key, value) } else { Item::new(key, value) }
+        });
+        let folders = self.folders.iter().map(|(folder, keys, more)| FolderResponse {
+            folder: String::from_utf8_lossy(folder),
+            keys: *keys,
+            more: *more,
+        });
+        ListingResponse {
+            items: items.collect(),
+            folders: folders.collect(),
+            end: PageEnd::new(self.more, self.last.as_ref(), revision),
         }
-        json.raw("],\"folders\":[");
-        for (at, (folder, keys, more)) in self.folders.iter().enumerate() {
-            json.raw(if at == 0 { "{\"folder\":" } else { ",{\"folder\":" })
-                .string(&String::from_utf8_lossy(folder));
-            json.raw(",\"keys\":").number(*keys as u64).raw(if *more { ",\"more\":true}" } else { "}" });
-        }
-        write_rest(json.raw("]"), self.more, self.last.as_ref(), revision)
     }
 }
 
@@ -175,7 +192,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_level_has_each_key_once_itself_or_in_its_folder(
+        fn each_key_is_listed_once_directly_or_in_its_folder(
             keys in proptest::collection::btree_set("[ab/]{1,5}", 1..30),
             prefix in "[ab/]{0,2}",
             limit in 1usize..6,

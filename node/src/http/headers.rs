@@ -1,20 +1,75 @@
-//! Balsa's own response headers.
+//! Response headers. The types here implement [`IntoResponseParts`], so handlers return them in a tuple with the body.
 
+use axum::http::header::{ETAG, VARY};
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use axum::response::{IntoResponseParts, ResponseParts};
 use balsa_engine::status::{ClusterId, Status};
 use balsa_raft::Term;
 use balsa_wire::header;
-use hyper::header::{HeaderMap, HeaderName, HeaderValue};
+use std::convert::Infallible;
 
 const CLUSTER: HeaderName = HeaderName::from_static(header::CLUSTER);
 const REVISION: HeaderName = HeaderName::from_static(header::REVISION);
 const TERM: HeaderName = HeaderName::from_static(header::TERM);
 const LEADER: HeaderName = HeaderName::from_static(header::LEADER);
-/// The age of a stale read.
-pub(super) const APPLIED_AGE_MS: HeaderName = HeaderName::from_static(header::APPLIED_AGE_MS);
-/// Marks a recorded answer.
-pub(super) const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static(header::IDEMPOTENCY_REPLAYED);
+const APPLIED_AGE_MS: HeaderName = HeaderName::from_static(header::APPLIED_AGE_MS);
+const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static(header::IDEMPOTENCY_REPLAYED);
 
-/// The headers that tell the node's status. Made once, and used for all answers until the status changes.
+/// Tells caches that the representation depends on `Accept`.
+pub(super) const VARY_ACCEPT: [(HeaderName, HeaderValue); 1] = [(VARY, HeaderValue::from_static("Accept"))];
+
+/// `Balsa-Revision`: the revision of the response. [`StatusHeaders::add_to`] raises it to the node's revision.
+pub(super) struct Revision(pub(super) u64);
+
+/// `ETag`: the revision of a key.
+pub(super) struct Etag(pub(super) u64);
+
+/// `Idempotency-Replayed`: whether this is the recorded response to an earlier, identical request.
+pub(super) struct Replayed(pub(super) bool);
+
+/// `Balsa-Applied-Age-Ms`: the maximum age of the state that a stale read saw, in milliseconds.
+pub(super) struct AppliedAge(pub(super) Option<u64>);
+
+impl IntoResponseParts for Revision {
+    type Error = Infallible;
+
+    fn into_response_parts(self, parts: ResponseParts) -> Result<ResponseParts, Infallible> {
+        Ok(with_header(parts, REVISION, Some(self.0.into())))
+    }
+}
+
+impl IntoResponseParts for Etag {
+    type Error = Infallible;
+
+    fn into_response_parts(self, parts: ResponseParts) -> Result<ResponseParts, Infallible> {
+        Ok(with_header(parts, ETAG, HeaderValue::try_from(format!("\"{}\"", self.0)).ok()))
+    }
+}
+
+impl IntoResponseParts for Replayed {
+    type Error = Infallible;
+
+    fn into_response_parts(self, parts: ResponseParts) -> Result<ResponseParts, Infallible> {
+        Ok(with_header(parts, IDEMPOTENCY_REPLAYED, self.0.then_some(HeaderValue::from_static("true"))))
+    }
+}
+
+impl IntoResponseParts for AppliedAge {
+    type Error = Infallible;
+
+    fn into_response_parts(self, parts: ResponseParts) -> Result<ResponseParts, Infallible> {
+        Ok(with_header(parts, APPLIED_AGE_MS, self.0.map(HeaderValue::from)))
+    }
+}
+
+fn with_header(mut parts: ResponseParts, name: HeaderName, value: Option<HeaderValue>) -> ResponseParts {
+    if let Some(value) = value {
+        parts.headers_mut().insert(name, value);
+    }
+    parts
+}
+
+/// The headers that report the node's status, cached until it changes.
 #[derive(Debug, Default)]
 pub(super) struct StatusHeaders {
     cluster: Option<ClusterId>,
@@ -27,7 +82,7 @@ pub(super) struct StatusHeaders {
 
 impl StatusHeaders {
     /// Makes the headers for `status`.
-    pub(super) fn of(status: &Status) -> StatusHeaders {
+    pub(super) fn new(status: &Status) -> StatusHeaders {
         let leader = status.leader_client_address();
         StatusHeaders {
             cluster: status.cluster,
@@ -40,22 +95,25 @@ impl StatusHeaders {
         }
     }
 
-    /// Whether the headers are still right for `status`.
-    pub(super) fn fits(&self, status: &Status) -> bool {
+    /// Returns whether the headers still describe `status`.
+    pub(super) fn matches(&self, status: &Status) -> bool {
         self.term_value.is_some()
             && self.term == status.term
             && self.cluster == status.cluster
             && self.leader.as_deref() == status.leader_client_address()
     }
 
-    /// Adds the headers and the revision to an answer.
-    pub(super) fn put_on(&self, headers: &mut HeaderMap, revision: u64) {
+    /// Adds the headers to a response. `revision` is the node's; a newer one that the handler set is kept.
+    pub(super) fn add_to(&self, headers: &mut HeaderMap, revision: u64) {
         let values = [(CLUSTER, &self.cluster_value), (TERM, &self.term_value), (LEADER, &self.leader_value)];
         for (name, value) in values {
             if let Some(value) = value {
                 headers.insert(name, value.clone());
             }
         }
-        headers.insert(REVISION, HeaderValue::from(revision));
+        let own: Option<u64> = headers.get(REVISION).and_then(|value| value.to_str().ok()?.parse().ok());
+        if own.is_none_or(|own| own < revision) {
+            headers.insert(REVISION, HeaderValue::from(revision));
+        }
     }
 }

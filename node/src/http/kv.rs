@@ -1,78 +1,88 @@
-//! Keys: `/{key}` and `/v1/kv/{key}`, and `POST /clear`.
-//!
-//! A read asks the engine only for permission, then reads the store's published state. A write sends a command to the
-//! engine, and makes the answer from its reply. This module contains no rules of the engine or the store.
+//! Single keys: `/{key}` and `/v1/kv/{key}`, and `POST /clear`.
 
-use super::answer::Answer;
-use super::answer_body::AnswerBody;
 use super::body::{self, BodyError, Dialect};
-use super::call::{Call, WithBody, freshness};
-use super::conditions::{self, Verdict};
-use super::history;
-use super::json::Writer;
+use super::conditions::{self, Evaluation};
+use super::error::HttpError;
+use super::extract::RequestHead;
+use super::headers::{AppliedAge, Etag, Replayed, Revision, VARY_ACCEPT};
+use super::item::{self, Item, Previous};
 use super::leases;
-use super::problem::{Failure, refusal};
-use super::query::{self, Param, QueryError};
-use super::request_id;
+use super::query::{self, QueryError};
+use super::receive::{self, AdmittedWrite};
 use crate::routes::Route;
+use crate::service::{Error, RequestContext};
+use axum::Json;
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
 use balsa_store::access::Over;
-use balsa_store::command::{Answer as Applied, Can, Clear, Delete, Operation, Put, Value};
+use balsa_store::command::{Answer, Can, Clear, Delete, Operation, Put, Value};
+use balsa_wire::kv::ClearAnswer;
 use bytes::Bytes;
-use hyper::StatusCode;
-use hyper::header::{ACCEPT, HeaderMap, HeaderValue};
+use hyper::header::{
+    ACCEPT, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderMap, HeaderValue, X_CONTENT_TYPE_OPTIONS,
+};
+use serde::Serialize;
 
-/// The parameters of reads of a key.
-pub(super) const READ: &[Param] = &[Param::Raw, Param::Consistency, Param::Revision];
-/// The parameters of a PUT.
-pub(super) const WRITE: &[Param] = &[Param::Prev, Param::Ttl, Param::Lease];
-/// The parameters of a DELETE.
-pub(super) const DELETE: &[Param] = &[Param::Prev];
+#[derive(Serialize)]
+struct PutResponse<'a> {
+    key: &'a str,
+    revision: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prev: Previous<'a>,
+}
+
+#[derive(Serialize)]
+struct DeleteResponse<'a> {
+    key: &'a str,
+    deleted: bool,
+    revision: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prev: Previous<'a>,
+}
 
 /// GET and HEAD.
-pub(super) async fn get(call: Call) -> Result<Answer, Failure> {
-    let key = &*call.name()?;
-    call.check_key(key)?;
-    let query = query::parse(call.parts.uri.query(), READ)?;
-    let conditions = conditions::of_read(&call.parts.headers)?;
-    let age_ms = freshness(&call, query.consistency, Can::Read, Over::One(key.as_bytes())).await?;
+pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
+    let key = &*head.name()?;
+    context.check_key(key)?;
+    let query = head.query(query::KEY_GET)?;
+    let conditions = conditions::for_read(&head.headers)?;
+    let over = Over::One(key.as_bytes());
+    let age_ms = context.prepare_read(query.consistency, Can::Read, over).await?;
     let (view, found) = match query.revision {
         None => {
-            let view = call.view_for(Can::Read, Over::One(key.as_bytes()))?;
-            let found = call.state.reads.get(&view, key, call.deadline()).await?;
+            let view = context.view_for(Can::Read, over)?;
+            let found = context.read_key(&view, key).await?;
             (view, found)
         }
-        Some(revision) => history::value_at(&call, key, revision).await?,
+        Some(revision) => {
+            let view = context.view_at_least(revision, over).await?;
+            let (past, key) = (view.clone(), key.to_owned());
+            (view, context.read_history(move || past.get_at(key.as_bytes(), revision)).await?)
+        }
     };
     let Some(value) = found else {
         let revision = query.revision.unwrap_or_else(|| view.revision());
-        return Err(Failure::KeyNotFound { revision, age_ms, instead: instead_of(call.parts.uri.path()) });
+        return Err(HttpError::KeyNotFound { revision, age_ms, hint: not_found_hint(head.uri.path()) });
     };
-    let raw = query.raw || accepts_raw(&call.parts.headers);
-    let mut answer = match conditions.verdict(value.revision) {
-        Verdict::Failed => {
-            let current_revision = value.revision;
-            return Err(Failure::PreconditionFailed { current_revision, replayed: false });
+    let response = match conditions.evaluate(value.revision) {
+        Evaluation::Failed => {
+            return Err(
+                Error::PreconditionFailed { current_revision: value.revision, replayed: false }.into()
+            );
         }
-        Verdict::NotModified => Answer::new(StatusCode::NOT_MODIFIED),
-        Verdict::Send if raw => raw_answer(&value),
-        Verdict::Send => {
-            let mut json = Writer::with_capacity(key.len() + value.value.len() + 128);
-            json.item(key.as_bytes(), &value);
-            if let Some(left_ms) = leases::left_of(&call, &view, value.lease) {
-                json.reopen().raw(",\"ttl_ms\":").number(left_ms).raw("}");
-            }
-            Answer::json(json.finish())
+        Evaluation::NotModified => conditions::not_modified(),
+        Evaluation::Send if query.raw || accepts_raw(&head.headers) => raw_response(&value),
+        Evaluation::Send => {
+            let ttl_ms = leases::remaining_ms_of(&context, &view, value.lease);
+            Json(Item::new(key.as_bytes(), &value).with_ttl_ms(ttl_ms)).into_response()
         }
     };
-    answer.revision = view.revision();
-    answer.etag = Some(value.revision);
-    answer.vary_accept = true;
-    answer.age_ms = age_ms;
-    Ok(answer)
+    Ok((Revision(view.revision()), Etag(value.revision), AppliedAge(age_ms), VARY_ACCEPT, response)
+        .into_response())
 }
 
-/// What else the path of a missing key may have meant: other systems have their health checks at names that are keys here.
-fn instead_of(path: &str) -> &'static str {
+/// Returns a hint for a missing key whose name other systems use for their health checks.
+fn not_found_hint(path: &str) -> &'static str {
     match path {
         "/health" | "/healthcheck" | "/health_check" | "/_health" | "/live" | "/ready" | "/ping"
         | "/status" => "; health checks are at /livez and /readyz",
@@ -81,33 +91,38 @@ fn instead_of(path: &str) -> &'static str {
 }
 
 /// PUT.
-pub(super) async fn put(WithBody(call, mut body): WithBody) -> Result<Answer, Failure> {
-    let key = &*call.name()?;
-    let dialect = if call.route == Route::RootKey { Dialect::Root } else { Dialect::Full };
-    call.check_key(key)?;
-    let query = query::parse(call.parts.uri.query(), WRITE)?;
-    let condition = conditions::of_write(&call.parts.headers)?;
+pub(super) async fn put(
+    context: RequestContext,
+    head: RequestHead,
+    body: Body,
+) -> Result<Response, HttpError> {
+    let key = &*head.name()?;
+    let dialect = if head.route == Route::RootKey { Dialect::Root } else { Dialect::Full };
+    context.check_key(key)?;
+    let query = head.query(query::KEY_PUT)?;
+    let condition = conditions::for_write(&head.headers)?;
     if query.ttl.is_some() && (query.lease.is_some() || query.keep_lease) {
-        return Err(Failure::Parameters(
+        return Err(HttpError::Parameters(
             "`ttl` and `lease` cannot be combined, because `ttl` gives the key its own lease",
         ));
     }
     let ttl_ms = query.ttl.as_deref().map_or(Ok(0), |ttl| {
-        let wrong = || QueryError::Value { name: "ttl", value: ttl.to_owned(), right: leases::TTL_RIGHT };
-        leases::ttl_ms(ttl).ok_or_else(wrong)
+        let invalid =
+            || QueryError::Value { name: "ttl", value: ttl.to_owned(), expected: leases::TTL_EXPECTED };
+        leases::ttl_ms(ttl).ok_or_else(invalid)
     })?;
-    let claim = request_id::claim(&call.parts.headers)?;
-    let format = body::format(dialect, &call.parts.headers)?;
-    let value_bytes_max = call.state.limits.value_bytes;
-    let body_bytes_max = format.body_bytes_max(&call.state.limits);
+    let format = body::format(dialect, &head.headers)?;
+    let limits = context.limits();
 
-    let (_admitted, body) = call.admit(&mut body, body_bytes_max).await.map_err(|failure| match failure {
-        // The limit of values is more useful to the client than that of bodies.
-        Failure::Body(BodyError::TooLarge { .. }) => too_large(value_bytes_max),
-        failure => failure,
+    let admitted = receive::read_write(&context, &head, body, format.body_bytes_max(limits)).await;
+    let AdmittedWrite { body, request_id, permit: _permit } = admitted.map_err(|error| match error {
+        // The limit on values is more useful to the client than the limit on bodies.
+        HttpError::Body(BodyError::TooLarge { .. }) => {
+            BodyError::TooLarge { what: "value", limit_bytes: limits.value_bytes }.into()
+        }
+        error => error,
     })?;
-    let request = claim.map(|claim| claim.into_request_id(&call.parts, &body));
-    let new = body::value(format, &body, &call.state.limits)?;
+    let new = body::value(format, &body, context.limits())?;
     let put = Put {
         key: Bytes::copy_from_slice(key.as_bytes()),
         value: new.value,
@@ -118,89 +133,72 @@ pub(super) async fn put(WithBody(call, mut body): WithBody) -> Result<Answer, Fa
         ttl_ms,
         keep_lease: query.keep_lease,
     };
-    let (applied, replayed) = call.write(request, Operation::Put(put)).await?;
-    let Applied::Put(done) = applied else {
-        return Err(refusal(applied, replayed));
+    let (applied, replayed) = context.write(request_id, Operation::Put(put)).await?;
+    let Answer::Put(done) = applied else {
+        return Err(Error::from_reply(applied, replayed).into());
     };
-    let mut json = Writer::with_capacity(key.len() + 48);
-    json.raw("{\"key\":").string(key).raw(",\"revision\":").number(done.revision);
-    write_previous(&mut json, query.prev, key, done.previous.as_ref());
-    let mut answer = Answer::json(json.raw("}").finish());
-    answer.revision = done.revision;
-    answer.etag = Some(done.revision);
-    answer.replayed = replayed;
-    Ok(answer)
+    let prev = item::previous(query.prev, key.as_bytes(), done.previous.as_ref());
+    let response = PutResponse { key, revision: done.revision, prev };
+    Ok((Revision(done.revision), Etag(done.revision), Replayed(replayed), Json(response)).into_response())
 }
 
 /// DELETE.
-pub(super) async fn delete(WithBody(call, mut body): WithBody) -> Result<Answer, Failure> {
-    let key = &*call.name()?;
-    call.check_key(key)?;
-    let query = query::parse(call.parts.uri.query(), DELETE)?;
-    let condition = conditions::of_write(&call.parts.headers)?;
+pub(super) async fn delete(
+    context: RequestContext,
+    head: RequestHead,
+    body: Body,
+) -> Result<Response, HttpError> {
+    let key = &*head.name()?;
+    context.check_key(key)?;
+    let query = head.query(query::KEY_DELETE)?;
+    let condition = conditions::for_write(&head.headers)?;
     let delete = Delete { key: Bytes::copy_from_slice(key.as_bytes()), condition, want_previous: query.prev };
-    let (applied, replayed) = call.write_without_body(&mut body, Operation::Delete(delete)).await?;
-    let Applied::Delete(done) = applied else {
-        return Err(refusal(applied, replayed));
+    let (applied, replayed) =
+        receive::write_without_body(&context, &head, body, Operation::Delete(delete)).await?;
+    let Answer::Delete(done) = applied else {
+        return Err(Error::from_reply(applied, replayed).into());
     };
-    let mut json = Writer::with_capacity(key.len() + 64);
-    json.raw("{\"key\":").string(key);
-    json.raw(if done.deleted { ",\"deleted\":true" } else { ",\"deleted\":false" });
-    json.raw(",\"revision\":").number(done.revision);
-    write_previous(&mut json, query.prev, key, done.previous.as_ref());
-    let mut answer = Answer::json(json.raw("}").finish());
-    answer.revision = done.revision;
-    answer.replayed = replayed;
-    Ok(answer)
+    let prev = item::previous(query.prev, key.as_bytes(), done.previous.as_ref());
+    let response = DeleteResponse { key, deleted: done.deleted, revision: done.revision, prev };
+    Ok((Revision(done.revision), Replayed(replayed), Json(response)).into_response())
 }
 
 /// `POST /clear`.
-pub(super) async fn clear(WithBody(call, mut body): WithBody) -> Result<Answer, Failure> {
-    query::parse(call.parts.uri.query(), &[])?;
-    call.refuse_conditions()?;
-    let (applied, replayed) = call.write_without_body(&mut body, Operation::Clear(Clear {})).await?;
-    let Applied::Clear(done) = applied else {
-        return Err(refusal(applied, replayed));
+pub(super) async fn clear(
+    context: RequestContext,
+    head: RequestHead,
+    body: Body,
+) -> Result<Response, HttpError> {
+    head.query(&[])?;
+    head.reject_conditions()?;
+    let (applied, replayed) =
+        receive::write_without_body(&context, &head, body, Operation::Clear(Clear {})).await?;
+    let Answer::Clear(done) = applied else {
+        return Err(Error::from_reply(applied, replayed).into());
     };
-    let mut json = Writer::with_capacity(64);
-    json.raw("{\"deleted\":").number(done.deleted).raw(",\"revision\":").number(done.revision).raw("}");
-    let mut answer = Answer::json(json.finish());
-    answer.revision = done.revision;
-    answer.replayed = replayed;
-    Ok(answer)
+    let response = ClearAnswer { deleted: done.deleted, revision: done.revision };
+    Ok((Revision(done.revision), Replayed(replayed), Json(response)).into_response())
 }
 
-fn too_large(limit_bytes: usize) -> Failure {
-    BodyError::TooLarge { what: "value", limit_bytes }.into()
-}
-
-fn write_previous(json: &mut Writer, asked: bool, key: &str, previous: Option<&Value>) {
-    match previous {
-        _ if !asked => {}
-        None => {
-            json.raw(",\"prev\":null");
-        }
-        Some(previous) => {
-            json.raw(",\"prev\":").item(key.as_bytes(), previous);
-        }
-    }
-}
-
-fn raw_answer(value: &Value) -> Answer {
-    let mut answer = Answer::new(StatusCode::OK);
-    answer.content_type = match &value.content_type {
+/// Returns the bytes of a value with its content type. Both come from a user, so browsers must not run them as a page.
+fn raw_response(value: &Value) -> Response {
+    let content_type = match value.content_type.as_deref() {
         None => Some(HeaderValue::from_static("application/json")),
-        // By etcd's API, values have no type.
-        Some(none) if none.is_empty() => Some(HeaderValue::from_static("application/octet-stream")),
-        // It came from a header; if it is no valid header value any more, it is left out.
+        // Values that were written through the etcd API have no type.
+        Some("") => Some(HeaderValue::from_static("application/octet-stream")),
         Some(content_type) => HeaderValue::from_str(content_type).ok(),
     };
-    answer.body = AnswerBody::Whole(value.value.clone());
-    answer.user_content = true;
-    answer
+    let mut response = Response::new(Body::from(value.value.clone()));
+    let headers = response.headers_mut();
+    headers.extend(content_type.map(|content_type| (CONTENT_TYPE, content_type)));
+    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    // Over plain HTTP, browsers do not report which site loads a script or an image, so they have to enforce this themselves.
+    headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
+    response
 }
 
-/// Whether `Accept` asks for the value's bytes instead of the envelope: it names `application/octet-stream` with a greater
+/// Returns whether `Accept` requests the value's bytes instead of the envelope: it names `application/octet-stream` with a greater
 /// weight than `application/json` (RFC 9110 section 12.5.1).
 fn accepts_raw(headers: &HeaderMap) -> bool {
     let weight_of = |wanted: &str| {

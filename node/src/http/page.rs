@@ -1,12 +1,12 @@
-//! How a page of keys ends: its size, and the cursor for the next one.
+//! Pagination: the size of a page of keys, and the cursor for the next one.
 
-use super::json::Writer;
 use bytes::Bytes;
+use serde::Serialize;
 
 /// The approximate maximum size of a page in bytes, both of its keys and values and of its JSON.
 pub(super) const PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// Where a page begins, and at which revision.
+/// The position and revision at which a page begins.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Cursor {
     pub(super) revision: u64,
@@ -34,11 +34,19 @@ impl Cursor {
     }
 }
 
-/// Writes whether there is more, and the cursor for it.
-pub(super) fn write_rest(json: &mut Writer, more: bool, last: Option<&Bytes>, revision: u64) -> Vec<u8> {
-    json.raw(if more { ",\"more\":true" } else { ",\"more\":false" });
-    if let Some(key) = last.filter(|_| more) {
-        json.raw(",\"cursor\":").string(&Cursor { revision, key: key.clone() }.text());
+/// The last fields of every page.
+#[derive(Serialize)]
+pub(super) struct PageEnd {
+    more: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cursor: Option<String>,
+    revision: u64,
+}
+
+impl PageEnd {
+    /// Ends a page whose last key is `last`.
+    pub(super) fn new(more: bool, last: Option<&Bytes>, revision: u64) -> PageEnd {
+        let cursor = last.filter(|_| more).map(|key| Cursor { revision, key: key.clone() }.text());
+        PageEnd { more, cursor, revision }
     }
-    json.raw(",\"revision\":").number(revision).raw("}").finish()
 }

@@ -1,6 +1,7 @@
-//! Query parameters: percent-decoded (`+` is a space), each allowed at most once. Unknown ones are refused by name, except by
+//! Query parameters: percent-decoded (`+` is a space), each allowed at most once. Unknown ones are rejected by name, except by
 //! health checks.
 
+use crate::service::Consistency;
 use balsa_store::Order;
 use balsa_wire::percent::{self, DecodeError};
 use std::borrow::Cow;
@@ -52,7 +53,7 @@ pub enum Param {
     Token,
     /// `?after=TEXT`: where the previous page of a list ended.
     After,
-    /// `?name=NAME`: whose tokens.
+    /// `?name=NAME`: the owner of the tokens.
     Name,
     /// `?verbose`: the result of each check.
     Verbose,
@@ -90,17 +91,49 @@ impl Param {
     }
 }
 
-/// How fresh a read must be.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Consistency {
-    /// Confirmed by a quorum.
-    #[default]
-    Linearizable,
-    /// This node's state, however old.
-    Stale,
-}
+/// The parameters of `GET /v1/kv/{key}`.
+pub const KEY_GET: &[Param] = &[Param::Raw, Param::Consistency, Param::Revision];
+/// The parameters of `PUT /v1/kv/{key}`.
+pub const KEY_PUT: &[Param] = &[Param::Prev, Param::Ttl, Param::Lease];
+/// The parameters of `DELETE /v1/kv/{key}`.
+pub const KEY_DELETE: &[Param] = &[Param::Prev];
+/// The parameters of `GET /v1/kv`.
+pub const RANGE_GET: &[Param] = &[
+    Param::Prefix,
+    Param::Start,
+    Param::End,
+    Param::Limit,
+    Param::Cursor,
+    Param::Order,
+    Param::KeysOnly,
+    Param::CountOnly,
+    Param::Revision,
+    Param::Consistency,
+    Param::Delimiter,
+];
+/// The parameters of `DELETE /v1/kv`.
+pub const RANGE_DELETE: &[Param] = &[Param::Prefix, Param::Start, Param::End, Param::All];
+/// The parameters of `GET /v1/leases/{id}`.
+pub const LEASE_GET: &[Param] = &[Param::Consistency];
+/// The parameters of `GET /v1/leases`.
+pub const LEASE_LIST: &[Param] = &[Param::Consistency, Param::After];
+/// The parameters of `GET /v1/locks/{name}`.
+pub const LOCK_GET: &[Param] = &[Param::Consistency];
+/// The parameters of `GET /v1/locks`.
+pub const LOCK_LIST: &[Param] = &[Param::Consistency, Param::After];
+/// The parameters of `DELETE /v1/locks/{name}`.
+pub const LOCK_RELEASE: &[Param] = &[Param::Token];
+/// The parameters of `GET /v1/watch`.
+pub const WATCH: &[Param] =
+    &[Param::Key, Param::Prefix, Param::From, Param::Events, Param::Prev, Param::Until];
+/// The parameters of `GET /v1/samples`.
+pub const SAMPLES: &[Param] = &[Param::After];
+/// The parameters of `DELETE /v1/tokens`.
+pub const TOKENS_REVOKE: &[Param] = &[Param::Name];
+/// The parameters of `GET /readyz`.
+pub const READY: &[Param] = &[Param::Verbose];
 
-/// Which events a watch gets.
+/// The kind of events that a watch receives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Events {
     /// Only `put`.
@@ -152,7 +185,7 @@ pub struct Query {
     pub ttl: Option<String>,
     /// See [`Param::Lease`]; from 1.
     pub lease: Option<u64>,
-    /// `?lease=keep`: the key goes on to end with the lease that it has.
+    /// `?lease=keep`: the key keeps its current lease.
     pub keep_lease: bool,
     /// See [`Param::Token`]; from 1.
     pub token: Option<u64>,
@@ -164,7 +197,7 @@ pub struct Query {
     pub verbose: bool,
 }
 
-/// Why a query was refused.
+/// Why a query was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum QueryError {
     /// This call does not know the parameter.
@@ -182,14 +215,14 @@ pub enum QueryError {
         name: &'static str,
     },
     /// Invalid value.
-    #[error("invalid value `{value}` for the query parameter `{name}`; expected {right}")]
+    #[error("invalid value `{value}` for the query parameter `{name}`; expected {expected}")]
     Value {
         /// The parameter's name.
         name: &'static str,
         /// The decoded value.
         value: String,
-        /// What is allowed.
-        right: &'static str,
+        /// The allowed values.
+        expected: &'static str,
     },
     /// Invalid percent-encoding.
     #[error("the query cannot be decoded: {0}")]
@@ -244,20 +277,20 @@ pub fn parse(query: Option<&str>, allowed: &[Param]) -> Result<Query, QueryError
     Ok(parsed)
 }
 
-/// Whether a health check asks for details. Other systems' checks come with all kinds of parameters, and a healthy node must not
-/// fail because of one that it does not know.
+/// Returns whether a health check requests details. Other systems send all kinds of parameters with their checks, and a
+/// healthy node must not fail because of an unknown one.
 pub fn is_verbose(query: Option<&str>, allowed: &[Param]) -> bool {
     let mut parts = query.unwrap_or_default().split('&');
     parts.any(|part| parse(Some(part), allowed).is_ok_and(|query| query.verbose))
 }
 
 /// Whether `query` has a parameter with one of these names.
-pub fn names_any(query: Option<&str>, params: &[Param]) -> bool {
+pub fn contains_any(query: Option<&str>, params: &[Param]) -> bool {
     let mut names = query.unwrap_or_default().split('&').map(|part| part.split('=').next().unwrap_or(part));
     names.any(|name| params.iter().any(|param| param.name() == name))
 }
 
-/// Scripts ask for the first page with an empty variable.
+/// Treats an empty value as absent, because scripts request the first page with an empty variable.
 fn unless_empty(value: Cow<'_, str>) -> Option<String> {
     (!value.is_empty()).then(|| value.into_owned())
 }
@@ -269,8 +302,8 @@ fn flag(param: Param, value: &str) -> Result<bool, QueryError> {
     } else if is(&["false", "0", "no", "off"]) {
         Ok(false)
     } else {
-        let right = "no value, true or false";
-        Err(QueryError::Value { name: param.name(), value: value.to_owned(), right })
+        let expected = "no value, true or false";
+        Err(QueryError::Value { name: param.name(), value: value.to_owned(), expected })
     }
 }
 
@@ -279,8 +312,8 @@ fn consistency(value: &str) -> Result<Consistency, QueryError> {
         "linearizable" => Ok(Consistency::Linearizable),
         "stale" => Ok(Consistency::Stale),
         other => {
-            let right = "linearizable or stale";
-            Err(QueryError::Value { name: "consistency", value: other.to_owned(), right })
+            let expected = "linearizable or stale";
+            Err(QueryError::Value { name: "consistency", value: other.to_owned(), expected })
         }
     }
 }
@@ -290,12 +323,12 @@ fn number(param: Param, value: &str) -> Result<u64, QueryError> {
     match value.parse() {
         Ok(number) if number > 0 && value.bytes().all(|byte| byte.is_ascii_digit()) => Ok(number),
         _ => {
-            let right = match param {
+            let expected = match param {
                 Param::Revision | Param::From | Param::Until => "a revision (1 or greater)",
                 Param::Lease => "the number of a lease, or keep",
                 _ => "a number (1 or greater)",
             };
-            Err(QueryError::Value { name: param.name(), value: value.to_owned(), right })
+            Err(QueryError::Value { name: param.name(), value: value.to_owned(), expected })
         }
     }
 }
@@ -305,8 +338,8 @@ fn events(value: &str) -> Result<Events, QueryError> {
         "put" => Ok(Events::Puts),
         "delete" => Ok(Events::Deletes),
         other => {
-            let right = "put or delete; omit it to watch both";
-            Err(QueryError::Value { name: "events", value: other.to_owned(), right })
+            let expected = "put or delete; omit it to watch both";
+            Err(QueryError::Value { name: "events", value: other.to_owned(), expected })
         }
     }
 }
@@ -315,7 +348,7 @@ fn order(value: &str) -> Result<Order, QueryError> {
     match value {
         "asc" => Ok(Order::Ascending),
         "desc" => Ok(Order::Descending),
-        other => Err(QueryError::Value { name: "order", value: other.to_owned(), right: "asc or desc" }),
+        other => Err(QueryError::Value { name: "order", value: other.to_owned(), expected: "asc or desc" }),
     }
 }
 
@@ -386,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_place_is_the_first_page() {
+    fn an_empty_cursor_means_the_first_page() {
         let query = parse(Some("cursor=&after="), &[Param::Cursor, Param::After]).unwrap();
         assert_eq!((query.cursor, query.after), (None, None));
     }

@@ -1,15 +1,18 @@
-//! Endless answers: hyper sends their head, and this module sends the rest.
+//! The relay that sends the body of a watch. No other response uses it.
 //!
-//! Hyper keeps buffers of 16 KiB and more on each connection, for further requests. With ten thousand watchers, these would
-//! need most of the memory. So once the head has been sent, this module takes over the connection from hyper, and writes the
-//! pieces as chunks (RFC 9112 section 7.1). From then on, only the end of the connection is read.
+//! Hyper keeps buffers of 16 KiB and more on each connection. With ten thousand watchers, they would need most of the memory. So
+//! once hyper has sent the head of a response that is marked [`Relayed`], this module takes over the connection and writes the
+//! body as chunks (RFC 9112 section 7.1). From then on, input is only read to detect a disconnect.
 
-use super::answer_body::{AnswerBody, HeadOut, Pieces};
-use super::stream::ClientStream;
+use crate::service::ClientStream;
+use axum::body::{Body, BodyDataStream};
+use axum::response::Response;
 use bytes::{Buf, Bytes};
-use hyper::Response;
+use futures_util::{StreamExt, stream};
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -17,30 +20,65 @@ use tokio::time::timeout;
 
 /// The approximate number of bytes in a single write.
 const WRITE_BYTES: usize = 32 << 10;
-/// The most pieces in a single write.
-const WRITE_PIECES: usize = 64;
+/// The most frames in a single write.
+const WRITE_FRAMES: usize = 64;
 
-/// Takes the pieces of an endless response. `head` then tells when the head has been sent.
-pub(super) fn take(response: &mut Response<AnswerBody>, head: &Arc<HeadOut>) -> Option<Pieces> {
-    let AnswerBody::Endless(pieces) = response.body_mut() else { return None };
-    let pieces = std::mem::take(pieces);
-    *response.body_mut() = AnswerBody::Relayed(Arc::clone(head));
-    Some(pieces)
+/// A response extension that requests the relay for a long-lived streaming body.
+#[derive(Clone, Copy)]
+pub(super) struct Relayed;
+
+/// A response body that was taken from hyper.
+pub(super) struct Handover {
+    body: BodyDataStream,
+    /// Whether the head announced chunked encoding.
+    is_chunked: bool,
 }
 
-/// Sends pieces until they end, the client disconnects, or it reads nothing for `patience`. `is_chunked`: whether the head
-/// announced chunks.
-pub(super) async fn send(
-    stream: &mut ClientStream,
-    mut pieces: Pieces,
-    is_chunked: bool,
-    patience: Duration,
-) {
+/// Tracks whether the head of a relayed response has been written and flushed.
+#[derive(Default, Debug)]
+pub(super) struct HeadState(AtomicU8);
+
+const PENDING: u8 = 0;
+const WRITTEN: u8 = 1;
+const FLUSHED: u8 = 2;
+
+impl HeadState {
+    /// Records that the connection was flushed.
+    pub(super) fn flushed(&self) {
+        self.advance(WRITTEN, FLUSHED);
+    }
+
+    /// Returns whether the head has been sent.
+    pub(super) fn is_sent(&self) -> bool {
+        self.0.load(Ordering::Relaxed) == FLUSHED
+    }
+
+    fn advance(&self, from: u8, to: u8) {
+        let _ = self.0.compare_exchange(from, to, Ordering::Relaxed, Ordering::Relaxed);
+    }
+}
+
+/// Takes the body of a [`Relayed`] response, and leaves hyper a placeholder that never yields. Hyper polls a body only after
+/// it has written the head, which the placeholder records in `head`.
+pub(super) fn take(response: &mut Response, head: &Arc<HeadState>, is_chunked: bool) -> Option<Handover> {
+    response.extensions().get::<Relayed>()?;
+    let head = Arc::clone(head);
+    let placeholder = stream::poll_fn(move |_| {
+        head.advance(PENDING, WRITTEN);
+        Poll::<Option<Result<Bytes, Infallible>>>::Pending
+    });
+    let body = std::mem::replace(response.body_mut(), Body::from_stream(placeholder));
+    Some(Handover { body: body.into_data_stream(), is_chunked })
+}
+
+/// Sends the body until it ends, the client disconnects, or the client reads nothing for `write_timeout`.
+pub(super) async fn send(stream: &mut ClientStream, handover: Handover, write_timeout: Duration) {
+    let Handover { mut body, is_chunked } = handover;
     let mut scratch = [0; 64];
     loop {
         let (written, has_ended) = tokio::select! {
             biased;
-            gathered = gather(&mut pieces) => gathered,
+            gathered = gather(&mut body) => gathered,
             read = stream.read(&mut scratch) => match read {
                 Ok(0) | Err(_) => return,
                 Ok(_) => continue, // ignore further input
@@ -60,36 +98,36 @@ pub(super) async fn send(
                 }
                 stream.shutdown().await?;
             }
-            stream.flush().await?; // TLS may keep the end of it
+            stream.flush().await?; // TLS may buffer the last record
             std::io::Result::Ok(())
         };
         // A client that does not read is disconnected, and can continue from the last event that it has.
-        if !matches!(timeout(patience, writing).await, Ok(Ok(()))) || has_ended {
+        if !matches!(timeout(write_timeout, writing).await, Ok(Ok(()))) || has_ended {
             return;
         }
     }
 }
 
-/// The next piece, together with all that are ready after it; and whether that was the end.
-async fn gather(pieces: &mut Pieces) -> (Bytes, bool) {
+/// Waits for the next frame and joins it with all that are ready. Also returns whether the body has ended.
+async fn gather(body: &mut BodyDataStream) -> (Bytes, bool) {
     let mut ready: Vec<Bytes> = Vec::new();
     let has_ended = poll_fn(|cx| {
         let mut bytes = 0;
-        while ready.len() < WRITE_PIECES && bytes < WRITE_BYTES {
-            match pieces.poll_next(cx) {
-                Poll::Ready(None) => return Poll::Ready(true),
+        while ready.len() < WRITE_FRAMES && bytes < WRITE_BYTES {
+            match body.poll_next_unpin(cx) {
+                Poll::Ready(None | Some(Err(_))) => return Poll::Ready(true),
                 Poll::Pending if ready.is_empty() => return Poll::Pending,
                 Poll::Pending => break,
-                Poll::Ready(Some(piece)) => {
-                    bytes += piece.len();
-                    ready.push(piece);
+                Poll::Ready(Some(Ok(frame))) => {
+                    bytes += frame.len();
+                    ready.push(frame);
                 }
             }
         }
         Poll::Ready(false)
     })
     .await;
-    // A single piece is not copied, because other watchers may share it.
+    // A single frame is not copied, because other watchers may share it.
     let written = if ready.len() == 1 { ready.swap_remove(0) } else { ready.concat().into() };
     (written, has_ended)
 }

@@ -1,13 +1,13 @@
-//! How a retry of a write is recognised: by `Idempotency-Key` or `Balsa-Session`, with a fingerprint of the request.
+//! Request IDs, by which the retry of a write is recognised: `Idempotency-Key` or `Balsa-Session`, with a fingerprint of the request.
 //!
 //! The fingerprint is stored in the reply tables, in snapshots and on disk, so its definition never changes within a command
-//! version. It covers everything that the answer depends on, each part with its length, so that different requests never
+//! version. It covers everything that the response depends on, each part with its length, so that different requests never
 //! produce the same bytes.
 
 use balsa_store::command::{IdempotencyKey, RequestId, SessionRequest};
 use bytes::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
-use hyper::http::request::Parts;
+use hyper::{Method, Uri};
 use xxhash_rust::xxh3::Xxh3;
 
 const KEY: HeaderName = HeaderName::from_static(balsa_wire::header::IDEMPOTENCY_KEY);
@@ -16,9 +16,9 @@ const SESSION: HeaderName = HeaderName::from_static(balsa_wire::header::SESSION)
 /// The longest `Idempotency-Key`, in bytes.
 const KEY_BYTES_MAX: usize = 255;
 
-/// Why `Idempotency-Key` or `Balsa-Session` was refused.
+/// Why `Idempotency-Key` or `Balsa-Session` was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum RequestIdError {
+pub(super) enum RequestIdError {
     /// Invalid idempotency key.
     #[error("Idempotency-Key must have 1 to {KEY_BYTES_MAX} visible ASCII characters")]
     Key,
@@ -33,7 +33,7 @@ pub enum RequestIdError {
     MoreThanOne,
     /// This call does not support the header.
     #[error("this call does not support {header}, because its answer is not recorded")]
-    NotHere {
+    Unsupported {
         /// The header.
         header: HeaderName,
     },
@@ -41,7 +41,7 @@ pub enum RequestIdError {
 
 /// The content of the header. The fingerprint is added once the body has been read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Claim {
+pub(super) enum RequestIdHeader {
     /// `Idempotency-Key`.
     Key(String),
     /// `Balsa-Session`.
@@ -50,13 +50,13 @@ pub enum Claim {
         session: u64,
         /// The request's number in it.
         sequence: u64,
-        /// All lower numbers have been answered.
+        /// The client has received responses for all lower numbers.
         lowest_unfinished: u64,
     },
 }
 
 /// Parses the headers.
-pub fn claim(headers: &HeaderMap) -> Result<Option<Claim>, RequestIdError> {
+pub(super) fn parse(headers: &HeaderMap) -> Result<Option<RequestIdHeader>, RequestIdError> {
     let mut keys = headers.get_all(KEY).iter();
     let mut sessions = headers.get_all(SESSION).iter();
     let (key, session) = (keys.next(), sessions.next());
@@ -67,7 +67,7 @@ pub fn claim(headers: &HeaderMap) -> Result<Option<Claim>, RequestIdError> {
         let bytes = key.as_bytes();
         let valid = (1..=KEY_BYTES_MAX).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic);
         let text = key.to_str().ok().filter(|_| valid).ok_or(RequestIdError::Key)?;
-        return Ok(Some(Claim::Key(text.to_owned())));
+        return Ok(Some(RequestIdHeader::Key(text.to_owned())));
     }
     let Some(session) = session else {
         return Ok(None);
@@ -82,26 +82,32 @@ pub fn claim(headers: &HeaderMap) -> Result<Option<Claim>, RequestIdError> {
     if !(1..=sequence).contains(&lowest_unfinished) {
         return Err(RequestIdError::Session);
     }
-    Ok(Some(Claim::Session { session, sequence, lowest_unfinished }))
+    Ok(Some(RequestIdHeader::Session { session, sequence, lowest_unfinished }))
 }
 
-/// Refuses the headers on a call whose answer is not recorded: it could not keep their promise.
-pub fn refuse(headers: &HeaderMap) -> Result<(), RequestIdError> {
+/// Rejects the headers on a request whose response is not recorded, because a retry could not be recognised.
+pub(super) fn reject(headers: &HeaderMap) -> Result<(), RequestIdError> {
     for header in [KEY, SESSION] {
         if headers.contains_key(&header) {
-            return Err(RequestIdError::NotHere { header });
+            return Err(RequestIdError::Unsupported { header });
         }
     }
     Ok(())
 }
 
-impl Claim {
+impl RequestIdHeader {
     /// Adds the request's fingerprint, for the log.
-    pub fn into_request_id(self, request: &Parts, body: &[u8]) -> RequestId {
-        let fingerprint = fingerprint(request, body);
+    pub(super) fn into_request_id(
+        self,
+        method: &Method,
+        uri: &Uri,
+        headers: &HeaderMap,
+        body: &[u8],
+    ) -> RequestId {
+        let fingerprint = fingerprint(method, uri, headers, body);
         match self {
-            Claim::Key(key) => RequestId::Key(IdempotencyKey { key, fingerprint }),
-            Claim::Session { session, sequence, lowest_unfinished } => {
+            RequestIdHeader::Key(key) => RequestId::Key(IdempotencyKey { key, fingerprint }),
+            RequestIdHeader::Session { session, sequence, lowest_unfinished } => {
                 RequestId::Session(SessionRequest { session, sequence, lowest_unfinished, fingerprint })
             }
         }
@@ -109,12 +115,12 @@ impl Claim {
 }
 
 /// XXH3-128 over method, target, content type, conditions and body.
-fn fingerprint(request: &Parts, body: &[u8]) -> Bytes {
-    let header = |name| request.headers.get(name).map_or(&b""[..], |value| value.as_bytes());
-    let target = request.uri.path_and_query().map_or("", |target| target.as_str());
+fn fingerprint(method: &Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Bytes {
+    let header = |name| headers.get(name).map_or(&b""[..], |value| value.as_bytes());
+    let target = uri.path_and_query().map_or("", |target| target.as_str());
     let mut hash = Xxh3::new();
     for part in [
-        request.method.as_str().as_bytes(),
+        method.as_str().as_bytes(),
         target.as_bytes(),
         header(CONTENT_TYPE),
         header(IF_MATCH),
@@ -137,6 +143,7 @@ mod tests {
     use super::*;
     use hyper::Request;
     use hyper::header::HeaderValue;
+    use hyper::http::request::Parts;
 
     fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
         let mut headers = HeaderMap::new();
@@ -149,13 +156,13 @@ mod tests {
     #[test]
     fn claims() {
         let longest = "k".repeat(255);
-        assert_eq!(claim(&headers(&[])), Ok(None));
+        assert_eq!(parse(&headers(&[])), Ok(None));
         for key in ["a", "~!\"#", &longest] {
-            let claimed = claim(&headers(&[("idempotency-key", key)]));
-            assert_eq!(claimed, Ok(Some(Claim::Key(key.to_owned()))));
+            let claimed = parse(&headers(&[("idempotency-key", key)]));
+            assert_eq!(claimed, Ok(Some(RequestIdHeader::Key(key.to_owned()))));
         }
-        let session = Claim::Session { session: 12, sequence: 3, lowest_unfinished: 2 };
-        assert_eq!(claim(&headers(&[("balsa-session", "12:3:2")])), Ok(Some(session)));
+        let session = RequestIdHeader::Session { session: 12, sequence: 3, lowest_unfinished: 2 };
+        assert_eq!(parse(&headers(&[("balsa-session", "12:3:2")])), Ok(Some(session)));
     }
 
     #[test]
@@ -179,7 +186,7 @@ mod tests {
             &[("balsa-session", "1: 1:1")],
             &[("balsa-session", "18446744073709551616:1:1")],
         ] {
-            assert!(claim(&headers(pairs)).is_err(), "{pairs:?}");
+            assert!(parse(&headers(pairs)).is_err(), "{pairs:?}");
         }
     }
 
@@ -196,6 +203,8 @@ mod tests {
             }
             request.body(()).unwrap().into_parts().0
         };
+        let fingerprint =
+            |parts: &Parts, body: &[u8]| fingerprint(&parts.method, &parts.uri, &parts.headers, body);
         let json = &[("content-type", "application/json")][..];
         let all = [
             fingerprint(&parts("PUT", "/a", json), b"1"),

@@ -1,23 +1,28 @@
 //! `POST /v1/sessions`: opens a session. Its number comes from the log.
 
-use super::answer::Answer;
-use super::call::WithBody;
-use super::json::Writer;
-use super::problem::{Failure, refusal};
-use super::query;
-use balsa_store::command::{Answer as Applied, OpenSession, Operation};
+use super::error::HttpError;
+use super::extract::RequestHead;
+use super::headers::Replayed;
+use super::receive;
+use crate::service::{Error, RequestContext};
+use axum::Json;
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use balsa_store::command::{Answer, OpenSession, Operation};
+use balsa_wire::kv::SessionAnswer;
 
 /// POST.
-pub(super) async fn open(WithBody(call, mut body): WithBody) -> Result<Answer, Failure> {
-    query::parse(call.parts.uri.query(), &[])?;
-    call.refuse_conditions()?;
+pub(super) async fn open(
+    context: RequestContext,
+    head: RequestHead,
+    body: Body,
+) -> Result<Response, HttpError> {
+    head.query(&[])?;
+    head.reject_conditions()?;
     let (applied, replayed) =
-        call.write_without_body(&mut body, Operation::OpenSession(OpenSession {})).await?;
-    let Applied::SessionOpened(opened) = applied else {
-        return Err(refusal(applied, replayed));
+        receive::write_without_body(&context, &head, body, Operation::OpenSession(OpenSession {})).await?;
+    let Answer::SessionOpened(opened) = applied else {
+        return Err(Error::from_reply(applied, replayed).into());
     };
-    let mut json = Writer::with_capacity(40);
-    let mut answer = Answer::json(json.raw("{\"session\":").number(opened.session).raw("}").finish());
-    answer.replayed = replayed;
-    Ok(answer)
+    Ok((Replayed(replayed), Json(SessionAnswer { session: opened.session })).into_response())
 }

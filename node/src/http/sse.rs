@@ -3,9 +3,11 @@
 //! Data may contain line breaks, because JSON values are kept byte for byte. Each line becomes its own `data:` field.
 //! Clients join them with line feeds, which means the same in JSON.
 
-use super::json::Writer;
+use super::item::{self, Item, Key, Previous};
 use crate::watch::{Event, Revision, What};
+use balsa_wire::history::{CompactedEvent, ProgressEvent};
 use bytes::Bytes;
+use serde::Serialize;
 
 /// The content type.
 pub(super) const CONTENT_TYPE: &str = "text/event-stream";
@@ -28,8 +30,8 @@ pub(super) fn revision(revision: &Revision, with_prev: bool) -> Bytes {
     }
 }
 
-/// Does the work of [`revision`] in advance.
-pub(super) fn write_ahead(revision: &Revision, with_prev: bool) {
+/// Encodes the events of a revision in advance, so that [`revision`] finds them cached.
+pub(super) fn pre_encode(revision: &Revision, with_prev: bool) {
     for event in &revision.events {
         written(event, with_prev);
     }
@@ -41,12 +43,12 @@ fn written(event: &Event, with_prev: bool) -> Bytes {
 
 /// A `progress` event: the watcher has received everything up to this revision.
 pub(super) fn progress(revision: u64) -> Bytes {
-    format!("id: {revision}\nevent: progress\ndata: {{\"revision\":{revision}}}\n\n").into()
+    encode(Some(revision), "progress", &ProgressEvent { revision })
 }
 
 /// A `compacted` event: the next events no longer exist.
 pub(super) fn compacted(oldest: u64) -> Bytes {
-    format!("event: compacted\ndata: {{\"oldest_revision\":{oldest}}}\n\n").into()
+    encode(None, "compacted", &CompactedEvent { oldest_revision: oldest })
 }
 
 /// A comment, for people and proxies; clients ignore it.
@@ -54,36 +56,48 @@ pub(super) fn comment(text: &str) -> Bytes {
     format!(": {text}\n\n").into()
 }
 
-/// A stream without events, after which the client waits for a second before it comes again.
-pub(super) fn come_again(why: &str) -> Bytes {
+/// Returns a stream without events that tells the client to reconnect after a second.
+pub(super) fn retry_later(why: &str) -> Bytes {
     format!("retry: 1000\n: {why}\n\n").into()
 }
 
-/// Writes an event with its `id` in the first line, so that this line can be left out.
+/// The data of a `put` event.
+#[derive(Serialize)]
+struct PutEvent<'a> {
+    #[serde(flatten)]
+    item: Item<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prev: Previous<'a>,
+}
+
+/// The data of a `delete` event.
+#[derive(Serialize)]
+struct DeleteEvent<'a> {
+    #[serde(flatten)]
+    key: Key<'a>,
+    revision: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prev: Previous<'a>,
+}
+
 fn write(event: &Event, with_prev: bool) -> Bytes {
-    let key = &event.key;
-    let mut json = Writer::with_capacity(event.bytes() / 3);
-    let name = match &event.what {
-        What::Put(value) => {
-            json.item(key, value);
-            "put"
-        }
-        What::Delete => {
-            json.key(key).raw(",\"revision\":").number(event.revision).raw("}");
-            "delete"
-        }
-    };
-    if with_prev {
-        json.reopen().raw(",\"prev\":");
-        match event.prev.as_ref().and_then(Option::as_ref) {
-            Some(prev) => json.item(key, prev),
-            None => json.raw("null"),
-        };
-        json.raw("}");
+    let (key, revision) = (&event.key, event.revision);
+    let prev = item::previous(with_prev, key, event.prev.as_ref().and_then(Option::as_ref));
+    match &event.what {
+        What::Put(value) => encode(Some(revision), "put", &PutEvent { item: Item::new(key, value), prev }),
+        What::Delete => encode(Some(revision), "delete", &DeleteEvent { key: Key::new(key), revision, prev }),
     }
-    let json = json.finish();
+}
+
+/// Encodes an event. Its `id` is the first line, so that [`revision`] can cut it off.
+fn encode(id: Option<u64>, name: &str, data: &impl Serialize) -> Bytes {
+    let json =
+        serde_json::to_vec(data).expect("structs of strings, numbers and parsed JSON always serialize");
     let mut out = Vec::with_capacity(json.len() + 64);
-    out.extend_from_slice(format!("id: {}\nevent: {name}\n", event.revision).as_bytes());
+    if let Some(id) = id {
+        out.extend_from_slice(format!("id: {id}\n").as_bytes());
+    }
+    out.extend_from_slice(format!("event: {name}\n").as_bytes());
     for line in json.split(|byte| matches!(byte, b'\n' | b'\r')) {
         out.extend_from_slice(b"data: ");
         out.extend_from_slice(line);
@@ -93,7 +107,7 @@ fn write(event: &Event, with_prev: bool) -> Bytes {
     out.into()
 }
 
-/// The length of the first line.
+/// Returns the length of the first line.
 fn id_bytes(written: &[u8]) -> usize {
     written.iter().position(|byte| *byte == b'\n').map_or(0, |at| at + 1)
 }

@@ -2,27 +2,31 @@
 //!
 //! Each part is parsed separately, so that an error can name the invalid part by its path into the request.
 
-use super::answer::Answer;
 use super::body::{self, BodyError};
-use super::call::{Asked, Call, WithBody};
-use super::json::Writer;
-use super::limits::Limits;
-use super::problem::{Failure, refusal};
-use super::query;
+use super::error::HttpError;
+use super::extract::RequestHead;
+use super::headers::{Replayed, Revision};
+use super::item::Item;
+use super::middleware::ReadOnly;
 use super::range::Span;
-use super::value_size::unescaped_len;
+use super::receive::{self, AdmittedWrite};
+use crate::service::{Error, Limits, RequestContext, unescaped_len};
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use balsa_log::RECORD_BYTES_MAX;
 use balsa_store::command::{
-    Answer as Applied, Operation, TXN_RANGE_ITEMS_MAX, Txn, TxnCondition, TxnDone, TxnItem, TxnOp, TxnOpKind,
-    TxnPut, TxnRange, TxnRefused, TxnResult, TxnResultKind, TxnTest, TxnValue,
+    Answer, Operation, TXN_RANGE_ITEMS_MAX, Txn, TxnCondition, TxnItem, TxnOp, TxnOpKind, TxnPut, TxnRange,
+    TxnRefused, TxnResult, TxnResultKind, TxnTest, TxnValue,
 };
 use balsa_wire::base64;
 use balsa_wire::txn::{Condition, KeyOp, Op, PutOp, RangeOp};
 use bytes::Bytes;
 use prost::Message;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// How many bytes the envelopes around the values may add.
@@ -35,7 +39,7 @@ const RANGE_ITEMS_MAX: u64 = 16_000;
 /// The request, with its parts not parsed yet.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Parts {
+struct RawTxn {
     #[serde(default, rename = "if")]
     conditions: Vec<Box<RawValue>>,
     #[serde(default)]
@@ -45,16 +49,21 @@ struct Parts {
 }
 
 /// POST.
-pub(super) async fn post(WithBody(call, mut body): WithBody) -> Result<Answer, Failure> {
-    query::parse(call.parts.uri.query(), &[])?;
-    call.refuse_conditions()?;
-    let limits = &call.state.limits;
+pub(super) async fn post(
+    context: RequestContext,
+    head: RequestHead,
+    body: Body,
+) -> Result<Response, HttpError> {
+    head.query(&[])?;
+    head.reject_conditions()?;
+    let limits = context.limits();
     let values_max = base64::encoded_len(limits.untyped_value_bytes()).max(limits.escaped_value_bytes());
     let bytes_max = values_max + ENVELOPE_BYTES;
-    let Asked { body, request, admitted: _place } = call.read_write(&mut body, bytes_max).await?;
-    let parts: Parts =
-        body::members(&body, "{\"if\"?: [CONDITION], \"then\"?: [OPERATION], \"else\"?: [OPERATION]}")?;
-    let txn = read(&call, &parts)?;
+    let AdmittedWrite { body, request_id, permit: _permit } =
+        receive::read_write(&context, &head, body, bytes_max).await?;
+    let parts: RawTxn =
+        body::parse(&body, "{\"if\"?: [CONDITION], \"then\"?: [OPERATION], \"else\"?: [OPERATION]}")?;
+    let txn = parse_txn(&context, &parts)?;
     check_values(&txn, limits)?;
     if txn.encoded_len() > ENCODED_BYTES_MAX {
         return Err(BodyError::TooLarge {
@@ -63,21 +72,21 @@ pub(super) async fn post(WithBody(call, mut body): WithBody) -> Result<Answer, F
         }
         .into());
     }
-    txn.check().map_err(refused)?;
-    check_ranges(&txn).map_err(refused)?;
+    txn.check().map_err(rejected)?;
+    check_ranges(&txn).map_err(rejected)?;
     let ops = (txn.then.clone(), txn.otherwise.clone());
-    // A transaction that only reads can simply be repeated, so its answer is not recorded.
+    // A transaction that only reads can simply be repeated, so its response is not recorded.
     let only_reads = !txn.changes();
-    let request = request.filter(|_| !only_reads);
-    let (applied, replayed) = call.write(request, Operation::Txn(txn)).await?;
-    let Applied::Txn(done) = applied else {
-        return Err(refusal(applied, replayed));
+    let request_id = request_id.filter(|_| !only_reads);
+    let (applied, replayed) = context.write(request_id, Operation::Txn(txn)).await?;
+    let Answer::Txn(done) = applied else {
+        return Err(Error::from_reply(applied, replayed).into());
     };
-    let mut answer = Answer::json(written(&done, if done.succeeded { &ops.0 } else { &ops.1 }));
-    answer.revision = done.revision;
-    answer.only_read = only_reads;
-    answer.replayed = replayed;
-    Ok(answer)
+    let branch = if done.succeeded { &ops.0 } else { &ops.1 };
+    let results = done.results.iter().zip(branch).map(|(result, op)| op_result(result, op)).collect();
+    let response = TxnResponse { succeeded: done.succeeded, revision: done.revision, results };
+    let read_only = only_reads.then_some(Extension(ReadOnly));
+    Ok((Revision(done.revision), Replayed(replayed), read_only, Json(response)).into_response())
 }
 
 /// Limits the total size of the values that are written or compared to the limit of a single value.
@@ -121,84 +130,86 @@ fn check_ranges(txn: &Txn) -> Result<(), TxnRefused> {
     Ok(())
 }
 
-fn refused(TxnRefused { path, why }: TxnRefused) -> Failure {
-    Failure::Txn { path, why }
+fn rejected(TxnRefused { path, why }: TxnRefused) -> HttpError {
+    Error::Txn { path, why }.into()
 }
 
-fn read(call: &Call, parts: &Parts) -> Result<Txn, Failure> {
+fn parse_txn(context: &RequestContext, parts: &RawTxn) -> Result<Txn, HttpError> {
     let mut txn = Txn::default();
     for (at, part) in parts.conditions.iter().enumerate() {
         let path = format!("/if/{at}");
-        txn.conditions.push(condition(call, part_of(&path, part)?).map_err(|why| at_path(&path, why))?);
+        txn.conditions
+            .push(parse_condition(context, parse_part(&path, part)?).map_err(|why| at_path(&path, why))?);
     }
     for (branch, from, to) in
         [("then", &parts.then, &mut txn.then), ("else", &parts.otherwise, &mut txn.otherwise)]
     {
         for (at, part) in from.iter().enumerate() {
             let path = format!("/{branch}/{at}");
-            let kind = operation(call, op_of(&path, part)?).map_err(|why| at_path(&path, why))?;
+            let kind = parse_operation(context, parse_op(&path, part)?).map_err(|why| at_path(&path, why))?;
             to.push(TxnOp { kind: Some(kind) });
         }
     }
     Ok(txn)
 }
 
-fn part_of<T: DeserializeOwned>(path: &str, part: &RawValue) -> Result<T, Failure> {
+fn parse_part<T: DeserializeOwned>(path: &str, part: &RawValue) -> Result<T, HttpError> {
     serde_json::from_str(part.get()).map_err(|error| {
-        let why = body::in_words(&error);
+        let why = body::describe_json_error(&error);
         // The position in this part means nothing to the sender of the whole request.
-        at_path(path, wrong("", why.rsplit_once(" at line ").map_or(&why[..], |(why, _)| why)))
+        at_path(path, invalid("", why.rsplit_once(" at line ").map_or(&why[..], |(why, _)| why)))
     })
 }
 
-fn op_of(path: &str, part: &RawValue) -> Result<Op, Failure> {
+fn parse_op(path: &str, part: &RawValue) -> Result<Op, HttpError> {
     serde_json::from_str(part.get()).or_else(|_| {
         let named: BTreeMap<String, Box<RawValue>> = serde_json::from_str(part.get()).unwrap_or_default();
         let mut named = named.iter();
         if let (Some((name, part)), None) = (named.next(), named.next()) {
             let below = format!("{path}/{name}");
             match &name[..] {
-                "get" | "delete" => drop(part_of::<KeyOp>(&below, part)?),
-                "put" => drop(part_of::<PutOp>(&below, part)?),
-                "range" => drop(part_of::<RangeOp>(&below, part)?),
+                "get" | "delete" => drop(parse_part::<KeyOp>(&below, part)?),
+                "put" => drop(parse_part::<PutOp>(&below, part)?),
+                "range" => drop(parse_part::<RangeOp>(&below, part)?),
                 _ => {}
             }
         }
         let why = "an operation must be an object with one of `get`, `put`, `delete` and `range`, such as {\"get\":{\"key\":KEY}}";
-        Err(at_path(path, wrong("", why)))
+        Err(at_path(path, invalid("", why)))
     })
 }
 
-/// What is wrong, and where below the part's path.
-type Wrong = (String, String);
+/// An invalid part: its path relative to the enclosing part, and the reason.
+type Invalid = (String, String);
 
-fn at_path(path: &str, (below, why): Wrong) -> Failure {
-    Failure::Txn { path: format!("{path}{below}"), why }
+fn at_path(path: &str, (below, why): Invalid) -> HttpError {
+    Error::Txn { path: format!("{path}{below}"), why }.into()
 }
 
-fn wrong(below: &str, why: impl Into<String>) -> Wrong {
+fn invalid(below: &str, why: impl Into<String>) -> Invalid {
     (below.to_owned(), why.into())
 }
 
-fn key(call: &Call, below: &str, key: &str) -> Result<Bytes, Wrong> {
-    call.check_key(key).map_err(|failure| wrong(below, failure.to_string()))?;
+fn parse_key(context: &RequestContext, below: &str, key: &str) -> Result<Bytes, Invalid> {
+    context.check_key(key).map_err(|error| invalid(below, error.to_string()))?;
     Ok(Bytes::copy_from_slice(key.as_bytes()))
 }
 
-fn condition(call: &Call, asked: Condition) -> Result<TxnCondition, Wrong> {
-    let Condition { key: of_key, revision, version, value, value_base64, exists, lock, token } = asked;
+fn parse_condition(context: &RequestContext, condition: Condition) -> Result<TxnCondition, Invalid> {
+    let Condition { key, revision, version, value, value_base64, exists, lock, token } = condition;
     if let Some(name) = lock {
         let others = revision.is_some() || version.is_some() || value.is_some() || value_base64.is_some();
         return match token {
-            Some(token) if of_key.is_none() && exists.is_none() && !others => {
-                Ok(TxnCondition { subject: key(call, "/lock", &name)?, test: Some(TxnTest::Lock(token)) })
-            }
-            _ => Err(wrong("", "a condition on a lock must have `lock` and `token`, and nothing else")),
+            Some(token) if key.is_none() && exists.is_none() && !others => Ok(TxnCondition {
+                subject: parse_key(context, "/lock", &name)?,
+                test: Some(TxnTest::Lock(token)),
+            }),
+            _ => Err(invalid("", "a condition on a lock must have `lock` and `token`, and nothing else")),
         };
     }
-    let Some(name) = of_key else { return Err(wrong("", "`key` or `lock` is missing")) };
+    let Some(name) = key else { return Err(invalid("", "`key` or `lock` is missing")) };
     let raw = match value_base64 {
-        Some(text) => Some(base64::decode(&text).ok_or_else(|| wrong("/value_base64", "invalid base64"))?),
+        Some(text) => Some(base64::decode(&text).ok_or_else(|| invalid("/value_base64", "invalid base64"))?),
         None => None,
     };
     let json =
@@ -214,113 +225,98 @@ fn condition(call: &Call, asked: Condition) -> Result<TxnCondition, Wrong> {
     let mut tests = tests.into_iter().flatten();
     match (tests.next(), tests.next()) {
         (Some(test), None) if !matches!(test, TxnTest::Lock(_)) => {
-            Ok(TxnCondition { subject: key(call, "/key", &name)?, test: Some(test) })
+            Ok(TxnCondition { subject: parse_key(context, "/key", &name)?, test: Some(test) })
         }
-        _ => Err(wrong(
+        _ => Err(invalid(
             "",
             "a condition on a key must have exactly one of `revision`, `version`, `value`, `value_base64` and `exists`",
         )),
     }
 }
 
-fn operation(call: &Call, op: Op) -> Result<TxnOpKind, Wrong> {
+fn parse_operation(context: &RequestContext, op: Op) -> Result<TxnOpKind, Invalid> {
     Ok(match op {
-        Op::Get(get) => TxnOpKind::Get(key(call, "/get/key", &get.key)?),
-        Op::Delete(delete) => TxnOpKind::Delete(key(call, "/delete/key", &delete.key)?),
-        Op::Put(put) => TxnOpKind::Put(to_put(call, put)?),
+        Op::Get(get) => TxnOpKind::Get(parse_key(context, "/get/key", &get.key)?),
+        Op::Delete(delete) => TxnOpKind::Delete(parse_key(context, "/delete/key", &delete.key)?),
+        Op::Put(put) => TxnOpKind::Put(parse_put(context, put)?),
         Op::Range(range) => {
-            let span = Span::of(range.prefix.as_deref(), range.start.as_deref(), range.end.as_deref());
+            let span = Span::new(range.prefix.as_deref(), range.start.as_deref(), range.end.as_deref());
             let Some(Span { start, end }) = span else {
-                return Err(wrong("/range", "use either `prefix`, or `start` and `end`"));
+                return Err(invalid("/range", "use either `prefix`, or `start` and `end`"));
             };
             let limit = range.limit.unwrap_or(TXN_RANGE_ITEMS_MAX);
             if !(1..=TXN_RANGE_ITEMS_MAX).contains(&limit) {
-                return Err(wrong("/range/limit", format!("it must be 1 to {TXN_RANGE_ITEMS_MAX}")));
+                return Err(invalid("/range/limit", format!("it must be 1 to {TXN_RANGE_ITEMS_MAX}")));
             }
             TxnOpKind::Range(TxnRange { start, end, limit })
         }
     })
 }
 
-fn to_put(call: &Call, put: PutOp) -> Result<TxnPut, Wrong> {
-    let name = key(call, "/put/key", &put.key)?;
+fn parse_put(context: &RequestContext, put: PutOp) -> Result<TxnPut, Invalid> {
+    let name = parse_key(context, "/put/key", &put.key)?;
     let (value, content_type) = match (put.value, put.value_base64, put.content_type) {
         (Some(value), None, None) => (Bytes::copy_from_slice(value.get().as_bytes()), None),
         (None, Some(text), content_type) => {
-            let raw = base64::decode(&text).ok_or_else(|| wrong("/put/value_base64", "invalid base64"))?;
+            let raw = base64::decode(&text).ok_or_else(|| invalid("/put/value_base64", "invalid base64"))?;
             let content_type = content_type.unwrap_or_else(|| "application/octet-stream".to_owned());
             if body::is_storable_type(&content_type) {
                 (raw.into(), Some(content_type))
             } else {
-                return Err(wrong(
+                return Err(invalid(
                     "/put/content_type",
                     "it must have at most 255 visible ASCII characters and not be JSON; for JSON, use `value`",
                 ));
             }
         }
         _ => {
-            return Err(wrong(
+            return Err(invalid(
                 "/put",
                 "use either `value`, or `value_base64` with an optional `content_type`",
             ));
         }
     };
-    let size = call.state.limits.check_value(&value, content_type.as_deref());
-    size.map_err(|error| wrong("/put/value", error.to_string()))?;
+    let size = context.limits().check_value(&value, content_type.as_deref());
+    size.map_err(|error| invalid("/put/value", error.to_string()))?;
     if put.lease == Some(0) {
-        return Err(wrong("/put/lease", "lease numbers begin at 1"));
+        return Err(invalid("/put/lease", "lease numbers begin at 1"));
     }
     Ok(TxnPut { key: name, value, content_type, lease: put.lease.unwrap_or_default() })
 }
 
-fn written(done: &TxnDone, ops: &[TxnOp]) -> Vec<u8> {
-    let mut json = Writer::with_capacity(256);
-    json.raw(if done.succeeded { "{\"succeeded\":true" } else { "{\"succeeded\":false" });
-    json.raw(",\"revision\":").number(done.revision).raw(",\"results\":[");
-    for (at, (result, op)) in done.results.iter().zip(ops).enumerate() {
-        if at > 0 {
-            json.raw(",");
-        }
-        write_result(&mut json, result, op);
-    }
-    json.raw("]}").finish()
+#[derive(Serialize)]
+struct TxnResponse<'a> {
+    succeeded: bool,
+    revision: u64,
+    results: Vec<Option<OpResult<'a>>>,
 }
 
-fn write_result(json: &mut Writer, result: &TxnResult, op: &TxnOp) {
-    let key = match &op.kind {
-        Some(TxnOpKind::Get(key) | TxnOpKind::Delete(key)) => String::from_utf8_lossy(key),
-        Some(TxnOpKind::Put(put)) => String::from_utf8_lossy(&put.key),
-        _ => "".into(),
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+enum OpResult<'a> {
+    Get(Option<Item<'a>>),
+    Put { key: Cow<'a, str> },
+    Delete { key: Cow<'a, str>, deleted: bool },
+    Range { items: Vec<Item<'a>>, more: bool },
+}
+
+/// Combines a result with the key of its operation, which the store does not repeat.
+fn op_result<'a>(result: &'a TxnResult, op: &'a TxnOp) -> Option<OpResult<'a>> {
+    let key: &[u8] = match &op.kind {
+        Some(TxnOpKind::Get(key) | TxnOpKind::Delete(key)) => key,
+        Some(TxnOpKind::Put(put)) => &put.key,
+        _ => &[],
     };
-    match &result.kind {
-        Some(TxnResultKind::Get(got)) => {
-            json.raw("{\"get\":");
-            match &got.value {
-                Some(value) => json.item(key.as_bytes(), value),
-                None => json.raw("null"),
-            };
-            json.raw("}");
+    Some(match result.kind.as_ref()? {
+        TxnResultKind::Get(got) => OpResult::Get(got.value.as_ref().map(|value| Item::new(key, value))),
+        TxnResultKind::Put(_) => OpResult::Put { key: String::from_utf8_lossy(key) },
+        TxnResultKind::Delete(deleted) => {
+            OpResult::Delete { key: String::from_utf8_lossy(key), deleted: *deleted }
         }
-        Some(TxnResultKind::Put(_)) => {
-            json.raw("{\"put\":{\"key\":").string(&key).raw("}}");
+        TxnResultKind::Range(found) => {
+            let items =
+                found.items.iter().filter_map(|TxnItem { key, value }| Some(Item::new(key, value.as_ref()?)));
+            OpResult::Range { items: items.collect(), more: found.more }
         }
-        Some(TxnResultKind::Delete(deleted)) => {
-            json.raw("{\"delete\":{\"key\":").string(&key);
-            json.raw(if *deleted { ",\"deleted\":true}}" } else { ",\"deleted\":false}}" });
-        }
-        Some(TxnResultKind::Range(found)) => {
-            json.raw("{\"range\":{\"items\":[");
-            let items = found.items.iter().filter_map(|TxnItem { key, value }| Some((key, value.as_ref()?)));
-            for (at, (key, value)) in items.enumerate() {
-                if at > 0 {
-                    json.raw(",");
-                }
-                json.item(key, value);
-            }
-            json.raw(if found.more { "],\"more\":true}}" } else { "],\"more\":false}}" });
-        }
-        None => {
-            json.raw("null");
-        }
-    }
+    })
 }

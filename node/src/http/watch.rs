@@ -1,62 +1,60 @@
 //! `GET /v1/watch`: changes as server-sent events.
 //!
-//! A watch is a position in the store's revisions, and an endless answer that fetches the next events whenever the
-//! connection can send more (`relay`). A client that does not read is disconnected after a while, and can continue from
-//! history with `Last-Event-ID`.
+//! A watch is a cursor in the store's revisions, and a streaming body that fetches the next events whenever the
+//! connection can send more. A client that does not read is disconnected after a while, and can resume from history
+//! with `Last-Event-ID`.
 
-use super::answer::Answer;
-use super::answer_body::{AnswerBody, Pieces};
-use super::call::Call;
-use super::caller::Caller;
 use super::conditions;
-use super::problem::Failure;
-use super::query::{self, Param, Query};
+use super::error::HttpError;
+use super::extract::RequestHead;
+use super::headers::Revision;
+use super::query::{self, Query};
+use super::relay::Relayed;
 use super::sse;
-use super::state::Shared;
+use crate::service::{Caller, Error, RequestContext, Service};
 use crate::watch::{Cursor, Filter, Keys, Next, Registration};
+use axum::Extension;
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
 use balsa_store::PastError;
 use balsa_store::access::{Over, end_of_prefix};
 use balsa_store::command::Can;
 use bytes::Bytes;
+use futures_util::StreamExt;
 use futures_util::stream::unfold;
-use hyper::StatusCode;
-use hyper::header::{ACCEPT, CONNECTION, HeaderMap, HeaderName, HeaderValue};
+use hyper::header::{ACCEPT, CONNECTION, CONTENT_TYPE, HeaderMap, HeaderName};
+use std::convert::Infallible;
 use std::sync::Arc;
 
-/// The last event that the client has received.
-pub(super) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-
-/// The parameters of a watch.
-pub(super) const PARAMS: &[Param] =
-    &[Param::Key, Param::Prefix, Param::From, Param::Events, Param::Prev, Param::Until];
+/// The request header with the last event that the client has received.
+pub const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+/// Tells proxies not to buffer the response.
+const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
 /// GET.
-pub(super) async fn get(call: Call) -> Result<Answer, Failure> {
-    let watch = open(&call).await;
-    match watch {
-        Err(failure) if failure.may_pass() && is_of_event_source(&call.parts.headers) => {
-            call.state.count_refusal(&failure);
-            let mut answer = come_again(&failure.to_string());
-            // The next connection may lead to another node.
-            answer.more.push((CONNECTION, HeaderValue::from_static("close")));
-            Ok(answer)
+pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
+    match open(&context, &head).await {
+        Err(error) if error.is_transient() && is_event_source(&head.headers) => {
+            context.service.count_rejection(&error.report());
+            // The next connection may reach another node.
+            Ok(([(CONNECTION, "close")], retry_later(&error.to_string())).into_response())
         }
-        watch => watch,
+        result => result,
     }
 }
 
-async fn open(call: &Call) -> Result<Answer, Failure> {
-    let query = query::parse(call.parts.uri.query(), PARAMS)?;
-    conditions::of_read_without_etag(&call.parts.headers)?;
-    let filter = filter(call, &query)?;
+async fn open(context: &RequestContext, head: &RequestHead) -> Result<Response, HttpError> {
+    let query = head.query(query::WATCH)?;
+    conditions::check_without_etag(&head.headers)?;
+    let filter = filter(context, &query)?;
     let span = span(&filter.keys);
-    call.authorize(Can::Read, over(&span)).await?;
-    let last_id = last_event_id(&call.parts.headers)?;
-    let hub = call.state.hub.clone();
-    let registration = hub.register(filter)?;
+    context.authorize(Can::Read, over(&span)).await?;
+    let last_id = last_event_id(&head.headers)?;
+    let hub = context.service.hub.clone();
+    let registration = hub.register(filter).map_err(Error::from)?;
     // The first progress event must be true, so a quorum has to confirm it.
-    call.confirm_read().await?;
-    let view = call.view_for(Can::Read, over(&span))?;
+    context.confirm_read().await?;
+    let view = context.view_for(Can::Read, over(&span))?;
     let newest = view.revision();
     let after = match (query.from.map(|from| from - 1), last_id) {
         (None, None) => newest,
@@ -64,54 +62,54 @@ async fn open(call: &Call) -> Result<Answer, Failure> {
     };
     let oldest = view.compacted_revision();
     if after < oldest {
-        return Err(Failure::EventsCompacted { oldest });
+        return Err(HttpError::EventsCompacted { oldest });
     }
-    let told = after.min(newest);
-    let stream = Stream {
-        state: Arc::clone(&call.state),
+    let last_id_sent = after.min(newest);
+    let stream = EventStream {
+        service: Arc::clone(&context.service),
         cursor: registration.cursor(after),
         registration,
-        caller: call.caller.judged_anew(&view),
+        caller: context.caller.reauthorized(&view),
         span,
-        first: Some(sse::progress(told)),
+        first: Some(sse::progress(last_id_sent)),
         until: query.until,
         proofs_seen: None,
-        told,
+        last_id_sent,
         has_ended: false,
     };
-    let mut answer = Answer::new(StatusCode::OK);
-    answer.content_type = Some(HeaderValue::from_static(sse::CONTENT_TYPE));
-    answer.body = AnswerBody::Endless(Pieces::new(unfold(Box::new(stream), Stream::next)));
-    answer.revision = newest;
-    Ok(answer)
+    let body = Body::from_stream(unfold(Box::new(stream), EventStream::next).map(Ok::<_, Infallible>));
+    let headers = [(CONTENT_TYPE, sse::CONTENT_TYPE), (ACCEL_BUFFERING, "no")];
+    Ok((Revision(newest), headers, Extension(Relayed), body).into_response())
 }
 
 /// Whether the request comes from an `EventSource`, in a browser or a library.
-fn is_of_event_source(headers: &HeaderMap) -> bool {
+fn is_event_source(headers: &HeaderMap) -> bool {
     let accepts = |accept: &str| accept.to_ascii_lowercase().contains(sse::CONTENT_TYPE);
     headers.get_all(ACCEPT).iter().any(|accept| accept.to_str().is_ok_and(accepts))
 }
 
-/// Tells an `EventSource` to come again, in place of a 503: it gives up for good at any status but 200 (WHATWG HTML standard,
+/// Tells an `EventSource` to reconnect. This replaces a 503, because any status but 200 stops it for good (WHATWG HTML standard,
 /// section 9.2.3).
-pub(super) fn come_again(why: &str) -> Answer {
-    Answer::text(sse::CONTENT_TYPE, sse::come_again(why))
+pub(super) fn retry_later(why: &str) -> Response {
+    ([(CONTENT_TYPE, sse::CONTENT_TYPE)], sse::retry_later(why)).into_response()
 }
 
-fn filter(call: &Call, query: &Query) -> Result<Filter, Failure> {
+fn filter(context: &RequestContext, query: &Query) -> Result<Filter, HttpError> {
     let keys = match (&query.key, &query.prefix) {
         (Some(key), None) => {
-            call.check_key(key)?;
+            context.check_key(key)?;
             Keys::One(Bytes::copy_from_slice(key.as_bytes()))
         }
         (None, Some(prefix)) => {
             if !prefix.is_empty() {
-                call.check_key(prefix)?;
+                context.check_key(prefix)?;
             }
             Keys::Prefix(Bytes::copy_from_slice(prefix.as_bytes()))
         }
         _ => {
-            return Err(Failure::Parameters("set either `key` or `prefix` (an empty prefix means all keys)"));
+            return Err(HttpError::Parameters(
+                "set either `key` or `prefix` (an empty prefix means all keys)",
+            ));
         }
     };
     let (puts, deletes) = match query.events {
@@ -123,7 +121,7 @@ fn filter(call: &Call, query: &Query) -> Result<Filter, Failure> {
 }
 
 /// The last revision that the client has received.
-fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Failure> {
+fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, HttpError> {
     let Some(id) = headers.get(LAST_EVENT_ID) else { return Ok(None) };
     let id = id.to_str().unwrap_or_default();
     if id.is_empty() {
@@ -131,17 +129,17 @@ fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Failure> {
     }
     match id.parse() {
         Ok(revision) if id.bytes().all(|byte| byte.is_ascii_digit()) => Ok(Some(revision)),
-        _ => Err(Failure::LastEventId),
+        _ => Err(HttpError::LastEventId),
     }
 }
 
 /// A watcher's stream of events.
-struct Stream {
-    state: Arc<Shared>,
+struct EventStream {
+    service: Arc<Service>,
     registration: Registration,
-    /// Who watches.
+    /// The caller, which is authorized again whenever roles or tokens change.
     caller: Caller,
-    /// Its keys.
+    /// The range of watched keys.
     span: Span,
     cursor: Cursor,
     /// The first event to send.
@@ -151,11 +149,11 @@ struct Stream {
     /// The hub's count of proofs at the last progress event.
     proofs_seen: Option<u64>,
     /// The newest revision that was sent as an `id`.
-    told: u64,
+    last_id_sent: u64,
     has_ended: bool,
 }
 
-/// The first key, and the first one after all of them.
+/// A range of keys: its inclusive start and its exclusive end.
 type Span = (Bytes, Option<Bytes>);
 
 fn span(keys: &Keys) -> Span {
@@ -170,17 +168,18 @@ fn over((start, end): &Span) -> Over<'_> {
     Over::Range(start, end.as_deref())
 }
 
-impl Stream {
-    /// Whether the caller may still read these keys. The state that is asked is no older than the events that it is to get.
-    fn may_go_on(&mut self) -> bool {
-        if !self.caller.is_judged_at(self.state.access_changed_at()) {
-            self.caller = self.caller.judged_anew(&self.state.view());
+impl EventStream {
+    /// Returns whether the caller may still read these keys, by a state that is no older than the events about to be
+    /// sent.
+    fn is_still_authorized(&mut self) -> bool {
+        if !self.caller.is_authorized_at(self.service.access_changed_at()) {
+            self.caller = self.caller.reauthorized(&self.service.view());
         }
-        !self.caller.has_ended() && self.caller.check(Can::Read, over(&self.span)).is_ok()
+        !self.caller.has_expired() && self.caller.check(Can::Read, over(&self.span)).is_ok()
     }
 
     /// The next bytes to send; `None` at the end.
-    async fn next(mut self: Box<Stream>) -> Option<(Bytes, Box<Stream>)> {
+    async fn next(mut self: Box<EventStream>) -> Option<(Bytes, Box<EventStream>)> {
         if let Some(first) = self.first.take() {
             self.proofs_seen = Some(self.registration.head().proofs);
             return Some((first, self));
@@ -199,7 +198,7 @@ impl Stream {
             let until = self.until.unwrap_or(u64::MAX);
             let is_over = match &next {
                 Next::Revision(revision) => revision.revision > until,
-                Next::Wait => head.newest.1 >= until && self.may_go_on(),
+                Next::Wait => head.newest.1 >= until && self.is_still_authorized(),
                 Next::Behind => false,
             };
             if is_over {
@@ -207,21 +206,21 @@ impl Stream {
                 return Some((sse::progress(until), self));
             }
             match next {
-                Next::Revision(_) | Next::Wait if !self.may_go_on() => {
+                Next::Revision(_) | Next::Wait if !self.is_still_authorized() => {
                     self.has_ended = true;
                     return Some((sse::comment("the right to watch these keys has ended"), self));
                 }
                 Next::Revision(revision) => {
                     if revision.is_last {
-                        self.told = revision.revision;
+                        self.last_id_sent = revision.revision;
                     }
                     let with_prev = self.cursor.filter().prev;
-                    self.state.metrics.watch_events.inc_by(revision.events.len() as u64);
+                    self.service.metrics.watch_events.inc_by(revision.events.len() as u64);
                     let written = sse::revision(&revision, with_prev);
                     return Some((written, self));
                 }
                 Next::Behind => {
-                    let (cursor, read) = read_history(&self.state, self.cursor).await;
+                    let (cursor, read) = read_history(&self.service, self.cursor).await.ok()?;
                     self.cursor = cursor;
                     match read {
                         Ok(()) => {}
@@ -241,9 +240,10 @@ impl Stream {
                     // A watch from a future revision has received nothing yet.
                     let after = self.cursor.after();
                     let reached = if after > head.newest.1 { head.proven } else { after };
-                    let said = if reached >= self.told { sse::progress(reached) } else { sse::comment("") };
-                    self.told = self.told.max(reached);
-                    return Some((said, self));
+                    let bytes =
+                        if reached >= self.last_id_sent { sse::progress(reached) } else { sse::comment("") };
+                    self.last_id_sent = self.last_id_sent.max(reached);
+                    return Some((bytes, self));
                 }
                 Next::Wait => {
                     if !self.registration.changed(news).await {
@@ -255,17 +255,16 @@ impl Stream {
     }
 }
 
-/// Reads history on a thread that may block, and also serialises the events there, so that large values do not hold up other
-/// connections.
-async fn read_history(state: &Shared, mut cursor: Cursor) -> (Cursor, Result<(), PastError>) {
-    let view = state.view();
-    let reading = state.watchers_past_reads.permit().await.read(move || {
-        let read = cursor.read_history(&view);
-        cursor.page().for_each(|revision| sse::write_ahead(revision, cursor.filter().prev));
-        (cursor, read)
-    });
-    match reading.await {
-        Ok(read) => read,
-        Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
-    }
+/// Reads history on the blocking pool, and also encodes the events there, so that large values do not hold up other connections.
+async fn read_history(
+    service: &Service,
+    mut cursor: Cursor,
+) -> Result<(Cursor, Result<(), PastError>), Error> {
+    let view = service.view();
+    let read = move || {
+        let result = cursor.read_history(&view);
+        cursor.page().for_each(|revision| sse::pre_encode(revision, cursor.filter().prev));
+        (cursor, result)
+    };
+    service.read_for_watcher(read).await
 }

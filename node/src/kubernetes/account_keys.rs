@@ -4,7 +4,7 @@
 use super::Api;
 use super::error::{ApiError, FileError};
 use crate::config::Config;
-use crate::http::ServiceAccounts;
+use crate::service::ServiceAccounts;
 use balsa_log::{Folder, durable_file};
 use balsa_tls::jwt::ServiceAccountKeys;
 use bytes::Bytes;

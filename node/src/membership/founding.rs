@@ -14,7 +14,7 @@
 //!   lost a disk and must join instead (hazard 20).
 
 use crate::data_dir::identity::{Founder, Identity};
-use crate::http::caller::FIRST_ENTRIES;
+use crate::service::FIRST_ENTRIES;
 use balsa_engine::directory::{Directory, Member};
 use balsa_engine::status::ClusterId;
 use balsa_raft::membership::Membership;

@@ -1,6 +1,6 @@
 //! What the health checks know about the engine: whether its event loop is running, and how old its state is.
 
-use crate::http;
+use crate::service::{AppliedAge, Probe};
 use balsa_background::since_boot;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -73,7 +73,7 @@ impl EngineHealth {
     }
 
     /// Whether the event loop is turning; `true` before the engine runs.
-    pub(super) fn alive(&self) -> http::Probe<bool> {
+    pub(super) fn alive(&self) -> Probe<bool> {
         let engine_health = self.clone();
         Box::new(move || {
             !engine_health.is_running.load(Ordering::Relaxed)
@@ -88,7 +88,7 @@ impl EngineHealth {
     }
 
     /// The maximum age of the node's state.
-    pub(super) fn applied_age(&self) -> http::Age {
+    pub(super) fn applied_age(&self) -> AppliedAge {
         let engine_health = self.clone();
         Arc::new(move || {
             let (now_ms, slept_ms) = engine_health.clocks_ms();

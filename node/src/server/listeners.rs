@@ -6,13 +6,13 @@ use super::cluster_key::ClusterKey;
 use super::engine_health::EngineHealth;
 use super::inbox::EngineInbox;
 use crate::config::Config;
-use crate::etcd;
-use crate::http::{self, ApiState, LocalAccess, ServiceAccounts};
 use crate::membership::ControlCall;
 use crate::metrics::Metrics;
 use crate::recent::Recent;
+use crate::service::{LocalAccess, Service, ServiceAccounts, ServiceParts, Spawn};
 use crate::shell::{Arrival, EventLoop, Fatal, Handle, Signal};
 use crate::watch::Hub;
+use crate::{etcd, http};
 use arc_swap::ArcSwap;
 use balsa_engine::boot::BootError;
 use balsa_engine::status::{Phase, Status};
@@ -36,7 +36,7 @@ const CONTROL_QUEUE: usize = 64;
 /// Both listeners, and the state that their requests see.
 pub(super) struct Listeners {
     /// The clients' listener. Ends after it was told to stop, when all requests in flight have been answered.
-    pub(super) clients: JoinHandle<std::io::Result<()>>,
+    pub(super) clients: JoinHandle<()>,
     pub(super) stop_clients: watch::Sender<bool>,
     /// The listener for etcd's API, if there is one. Ends as `clients` does.
     pub(super) etcd: Option<JoinHandle<()>>,
@@ -88,19 +88,18 @@ impl Listeners {
         config: &Config,
         key: Option<ClusterKey>,
     ) -> Result<(Listeners, Queues), ServeError> {
-        let connection_limits = http::within_open_files(config.connection_limits());
+        let connection_limits = config.connection_limits().within_open_files();
         let engine_health = EngineHealth::new();
         let fatal = Fatal::default();
         let event_loop = EventLoop::start(fatal.clone()).map_err(ServeError::refused)?;
         let peer_runtime = event_loop.handle();
         let with_engine = config.door_threads() == 0;
         let client_runtime = if with_engine { peer_runtime.clone() } else { runtime::Handle::current() };
-        let spawn = || -> http::Spawn {
-            let client_tasks = event_loop.client_tasks();
-            match with_engine {
-                true => Box::new(move |connection| client_tasks.spawn(connection)),
-                false => Box::new(|connection| drop(tokio::spawn(connection))),
-            }
+        let client_tasks = event_loop.client_tasks();
+        let spawn: Spawn = if with_engine {
+            Arc::new(move |connection| client_tasks.spawn(connection))
+        } else {
+            Arc::new(|connection| drop(tokio::spawn(connection)))
         };
         let client_listener = listen(&client_runtime, config.listen).await?;
         let etcd_listener = match config.etcd_listen {
@@ -129,12 +128,13 @@ impl Listeners {
             certificates.spawn(super::certificates::provide(config, key.clients.clone(), metrics.clone())?);
         }
         let own = [&client_listener, &peer_listener].into_iter().chain(&etcd_listener);
-        let api = ApiState::new(http::Parts {
+        let service = Service::new(ServiceParts {
             handle: handle.clone(),
             hub,
             reader: reader.clone(),
             metrics: metrics.clone(),
             limits: config.limits(),
+            connection_limits,
             alive: engine_health.alive(),
             applied_age: engine_health.applied_age(),
             tls: key.as_ref().map(|key| key.clients.clone()),
@@ -151,11 +151,11 @@ impl Listeners {
         let etcd = etcd_listener.map(|listener| {
             let port = |address: SocketAddr| i32::from(address.port());
             let port_offset = listener.local_addr().map_or(0, port) - port(config.listen);
-            let (limits, stopped) = (connection_limits.clone(), resolves(stopped.clone()));
-            let serving = etcd::serve(listener, api.clone(), port_offset, limits, spawn(), stopped);
+            let serving =
+                etcd::serve(listener, service.clone(), port_offset, spawn.clone(), resolves(stopped.clone()));
             client_runtime.spawn(serving)
         });
-        let serving = http::serve(client_listener, api, connection_limits, spawn(), resolves(stopped));
+        let serving = http::serve(client_listener, service, spawn, resolves(stopped));
         let clients = client_runtime.spawn(serving);
 
         let inbox = EngineInbox::new(inputs.clone(), control);

@@ -3,7 +3,7 @@
 //!
 //! It has started before there is a leader: with the first of three machines, that would never come.
 
-use crate::http::Probe;
+use crate::service::Probe;
 use arc_swap::ArcSwap;
 use balsa_engine::status::{Phase, Status};
 use sd_notify::NotifyState;

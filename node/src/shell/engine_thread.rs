@@ -239,9 +239,9 @@ impl Driver {
 
     fn take(&mut self, now: u64, arrival: Arrival) -> Result<(), String> {
         match arrival {
-            Arrival::Event(mut event) => {
-                if let Event::Write { ticket, .. } = &mut event {
-                    ticket.ends(WriteStage::Queue);
+            Arrival::Event(event) => {
+                if let Event::Write { ticket, .. } = &event {
+                    ticket.finish_stage(WriteStage::Queue);
                 }
                 self.engine.handle(now, event);
             }
@@ -386,7 +386,7 @@ impl Driver {
         }
         for committed in committed {
             if let Some(Origin::Local(ticket)) = &mut committed.origin {
-                ticket.ends(WriteStage::Commit);
+                ticket.finish_stage(WriteStage::Commit);
             }
         }
     }

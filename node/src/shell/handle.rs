@@ -1,7 +1,7 @@
-//! How the listeners reach the engine: a bounded queue in, one answer out.
+//! The client side of the engine: requests enter through a bounded queue, and each gets one reply.
 
 use super::arrival::Arrival;
-use super::write_stages::{Followed, WriteTicket};
+use super::write_stages::{WriteProgress, WriteTicket};
 use crate::metrics::Metrics;
 use arc_swap::ArcSwap;
 use balsa_engine::Event;
@@ -11,40 +11,51 @@ use balsa_store::SnapshotSource;
 use balsa_store::command::{self, Command, Reply};
 use bytes::Bytes;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Instant;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
-/// A listener's end of the engine. Cheap to clone.
+/// A handle for sending requests to the engine. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     requests: mpsc::Sender<Arrival>,
     status: Arc<ArcSwap<Status>>,
     epoch: Instant,
     metrics: Arc<Metrics>,
-    /// A write is being followed through its stages.
-    follows: Arc<AtomicBool>,
+    /// Has one permit, because the stage histograms sample one write at a time.
+    sampling: Arc<Semaphore>,
 }
 
 impl Handle {
-    /// Joins the two ends. `epoch` is the start of the engine's clock.
+    /// Creates a handle. `epoch` is the start of the engine's clock.
     pub fn new(
         requests: mpsc::Sender<Arrival>,
         status: Arc<ArcSwap<Status>>,
         epoch: Instant,
         metrics: Arc<Metrics>,
     ) -> Handle {
-        Handle { requests, status, epoch, metrics, follows: Arc::default() }
+        Handle { requests, status, epoch, metrics, sampling: Arc::new(Semaphore::new(1)) }
     }
 
     /// Proposes `command` and waits until it was applied.
     pub async fn write(&self, command: &Command, deadline: Instant) -> Result<Reply, WriteError> {
-        self.propose(command::encode(command), command.request.is_some(), deadline).await
+        self.write_traced(command, deadline, &WriteProgress::start()).await
+    }
+
+    /// Like [`Handle::write`], and records the write's stages in `progress`.
+    pub async fn write_traced(
+        &self,
+        command: &Command,
+        deadline: Instant,
+        progress: &Arc<WriteProgress>,
+    ) -> Result<Reply, WriteError> {
+        self.propose(command::encode(command), command.request.is_some(), deadline, progress).await
     }
 
     /// Raises the cluster's feature level. Fails unless all members support the level and are reachable.
     pub async fn raise_level(&self, level: u32, deadline: Instant) -> Result<(), WriteError> {
-        self.propose(command::encode_level_request(level), true, deadline).await.map(drop)
+        self.propose(command::encode_level_request(level), true, deadline, &WriteProgress::start())
+            .await
+            .map(drop)
     }
 
     async fn propose(
@@ -52,43 +63,45 @@ impl Handle {
         command: Bytes,
         repeatable: bool,
         deadline: Instant,
+        progress: &Arc<WriteProgress>,
     ) -> Result<Reply, WriteError> {
-        let (ticket, answer) = WriteTicket::new(Followed::begin(&self.follows));
+        let sample = self.sampling.try_acquire();
+        let (ticket, reply) = WriteTicket::new(Arc::clone(progress));
         let deadline_ms = self.engine_ms(deadline);
         self.send(Arrival::Event(Event::Write { ticket, command, repeatable, deadline_ms }))?;
-        let Ok((answer, followed)) = answer.await else {
+        let Ok(reply) = reply.await else {
             return Err(WriteError::Unknown { why: "the node stopped while the write was under way" });
         };
-        if let Some(followed) = followed {
-            followed.answered(&self.metrics);
+        if sample.is_ok() {
+            progress.observe(&self.metrics);
         }
-        answer
+        reply
     }
 
     /// Waits until a read that starts now may be served from this node's store.
     pub async fn confirm_read(&self, deadline: Instant) -> Result<(), ReadError> {
-        let (ticket, answer) = oneshot::channel();
+        let (ticket, reply) = oneshot::channel();
         self.send(Arrival::Event(Event::Read { ticket, deadline_ms: self.engine_ms(deadline) }))?;
-        answer.await.unwrap_or(Err(Unavailable::Stopping.into()))
+        reply.await.unwrap_or(Err(Unavailable::Stopping.into()))
     }
 
     /// Waits until everything that the store has applied by now is written out. Returns that state, which no longer changes.
     pub async fn begin_backup(&self) -> Result<SnapshotSource, ReadError> {
-        let (ticket, answer) = oneshot::channel();
+        let (ticket, reply) = oneshot::channel();
         self.send(Arrival::Backup(ticket))?;
-        answer.await.map_err(|_| Unavailable::Stopping.into())
+        reply.await.map_err(|_| Unavailable::Stopping.into())
     }
 
     /// Changes the membership or the leader.
     pub async fn admin(&self, request: AdminRequest, deadline: Instant) -> Result<AdminReply, AdminError> {
-        let (ticket, answer) = oneshot::channel();
+        let (ticket, reply) = oneshot::channel();
         self.send(Arrival::Event(Event::Admin { ticket, request, deadline_ms: self.engine_ms(deadline) }))?;
-        answer
+        reply
             .await
             .unwrap_or(Err(AdminError::Unknown { why: "the node stopped while the change was under way" }))
     }
 
-    /// The engine's newest state.
+    /// Returns the engine's latest status.
     pub fn status(&self) -> Arc<Status> {
         self.status.load_full()
     }
@@ -100,7 +113,7 @@ impl Handle {
         })
     }
 
-    /// A time on the engine's clock.
+    /// Converts an instant to the engine's clock.
     fn engine_ms(&self, at: Instant) -> u64 {
         super::ms(at.saturating_duration_since(self.epoch))
     }
@@ -112,7 +125,7 @@ mod tests {
     use balsa_store::command::{IdempotencyKey, RequestId};
 
     #[tokio::test]
-    async fn only_a_write_with_a_name_may_be_proposed_twice() {
+    async fn only_a_write_with_a_request_id_is_repeatable() {
         let (requests, mut asked) = mpsc::channel(1);
         let handle = Handle::new(requests, Arc::default(), Instant::now(), Arc::new(Metrics::new().unwrap()));
         for request in [None, Some(RequestId::Key(IdempotencyKey::default()))] {

@@ -41,8 +41,7 @@ pub use gauges::set_transport;
 pub use handle::Handle;
 pub use signal::{Listener, Signal};
 pub use snapshot_streams::StreamSettings;
-pub use write_stages::WriteAnswer;
-pub use write_stages::WriteTicket;
+pub use write_stages::{WriteProgress, WriteResult, WriteTicket};
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use super::client::Answered;
 use super::server::{self, Mood, Server};
 use balsa_engine::request::{ReadError, Unavailable};
-use balsa_node::http::Limits;
+use balsa_node::service::Limits;
 use balsa_store::{SUCCESSION_STEP, SnapshotSink};
 use balsa_wire::backup::{Header, Piece, Reader};
 use balsa_wire::problem::Code;

@@ -2,7 +2,7 @@
 
 use super::client::{read_to_end, send_bytes};
 use super::server::{Mood, Setup, eventually, start, start_with};
-use balsa_node::http::ConnectionLimits;
+use balsa_node::service::ConnectionLimits;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};

@@ -8,7 +8,7 @@ use crate::access::Closed;
 use crate::client::{self, Answered};
 use crate::server::{Mood, Server, Setup, start, start_with};
 use balsa_engine::request::{ReadError, Unavailable, WriteError};
-use balsa_node::http::{ConnectionLimits, Limits};
+use balsa_node::service::{ConnectionLimits, Limits};
 use balsa_wire::base64;
 use bytes::Bytes;
 use grpc::{KeyValue, call, connect, framed};
@@ -236,7 +236,7 @@ async fn pages_of_other_origins_change_nothing() {
 
 #[tokio::test]
 async fn large_answers_to_reads_are_refused_while_others_are_not_read() {
-    let limits = Limits { answer_bytes: 4 << 20, ..Limits::default() };
+    let limits = Limits { response_bytes: 4 << 20, ..Limits::default() };
     let server = start_with(Setup { limits, ..Setup::default() }).await;
     server.put("/a", &format!("\"{}\"", "x".repeat(900_000))).await;
     let mut sender = connect(&server).await;
@@ -263,7 +263,7 @@ struct Swap {
 
 #[tokio::test]
 async fn small_answers_to_writes_do_not_pile_up_on_a_connection_that_is_not_read() {
-    let limits = Limits { answer_bytes: 1 << 20, ..Limits::default() };
+    let limits = Limits { response_bytes: 1 << 20, ..Limits::default() };
     let server = start_with(Setup { limits, ..Setup::default() }).await;
     let swap = framed(&Swap { key: "a".into(), value: "x".repeat(50_000), prev_kv: true });
     let (mut sender, mut unread) = (connect(&server).await, Vec::new());
@@ -345,7 +345,7 @@ async fn a_transaction_of_any_depth_is_applied_or_refused() {
 
 #[tokio::test]
 async fn a_range_that_is_larger_than_any_answer_can_be_read_in_parts() {
-    let limits = Limits { answer_bytes: 8 << 20, ..Limits::default() };
+    let limits = Limits { response_bytes: 8 << 20, ..Limits::default() };
     let server = start_with(Setup { limits, ..Setup::default() }).await;
     for key in 1..=6 {
         server.put(&format!("/a{key}"), &format!("\"{}\"", "x".repeat(800_000))).await;

@@ -1,7 +1,7 @@
 //! History: reads at a revision, and compaction.
 
 use super::server::{Setup, start, start_with};
-use balsa_node::http::Limits;
+use balsa_node::service::Limits;
 use balsa_wire::history::CompactAnswer;
 use balsa_wire::kv::Item;
 use balsa_wire::problem::{Code, Outcome};

@@ -3,13 +3,16 @@
 use super::client::{self, Answered};
 use arc_swap::ArcSwap;
 use balsa_engine::Event;
-use balsa_engine::request::{AdminError, AdminReply, AdminRequest, MemberSeat, ReadError, WriteError};
+use balsa_engine::request::{
+    AdminError, AdminReply, AdminRequest, MemberSeat, ReadError, Unavailable, WriteError,
+};
 use balsa_engine::status::{ClusterId, MemberStatus, Phase, Role, Status};
-use balsa_node::http::{ApiState, ConnectionLimits, Limits, Parts, serve};
-use balsa_node::metrics::Metrics;
+use balsa_node::metrics::{Metrics, WriteStage};
+use balsa_node::service::{ConnectionLimits, Limits, Service, ServiceParts, Spawn};
 use balsa_node::shell::Signal;
 use balsa_node::shell::{Arrival, Handle};
 use balsa_node::watch::{Hub, HubConfig};
+use balsa_node::{etcd, http};
 use balsa_raft::{Index, NodeId, Term};
 use balsa_store::command::{Command, Expire, Operation, Reply, stamp};
 use balsa_store::{MemoryRows, Store, StoreConfig};
@@ -20,7 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, watch};
 
 /// How the engine treats the next requests.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +31,8 @@ pub(crate) enum Mood {
     /// Apply them.
     #[default]
     Works,
+    /// Reject reads and writes.
+    Unavailable(Unavailable),
     /// Give writes this answer.
     FailsWrites(WriteError),
     /// Apply the next write, and give further ones this answer.
@@ -67,7 +72,7 @@ pub(crate) struct Server {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) store: balsa_store::Reader,
     handle: Handle,
-    stop: Option<oneshot::Sender<()>>,
+    stop: watch::Sender<bool>,
     pub(crate) served: tokio::task::JoinHandle<()>,
 }
 
@@ -159,12 +164,13 @@ pub(crate) async fn start_with(setup: Setup) -> Server {
     hub.start(handle.clone()).unwrap();
     let (turning, published) = (Arc::clone(&engine), Arc::clone(hub.published()));
     std::thread::spawn(move || turn(&turning, store, received, &published));
-    let state = ApiState::new(Parts {
+    let service = Service::new(ServiceParts {
         handle: handle.clone(),
         hub,
         reader,
         metrics: Arc::clone(&metrics),
         limits: setup.limits,
+        connection_limits: setup.connections,
         alive: Box::new(move || asked.alive.load(Ordering::Relaxed)),
         applied_age: Arc::new(move || Duration::from_millis(told.age_ms.load(Ordering::Relaxed))),
         tls: setup.tls,
@@ -179,24 +185,17 @@ pub(crate) async fn start_with(setup: Setup) -> Server {
     });
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let (stop, stopped) = oneshot::channel();
     let etcd_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let etcd = etcd_listener.local_addr().unwrap();
-    let spawn = Box::new(|connection| drop(tokio::spawn(connection)));
-    let (api, limits) = (state.clone(), setup.connections.clone());
-    tokio::spawn(balsa_node::etcd::serve(
-        etcd_listener,
-        api,
-        7,
-        limits,
-        spawn.clone(),
-        std::future::pending(),
-    ));
-    let serving = serve(listener, state, setup.connections, spawn, async move {
-        let _ = stopped.await;
-    });
-    let served = tokio::spawn(async move { serving.await.unwrap() });
-    Server { address, etcd, engine, metrics, store: own_reader, handle, stop: Some(stop), served }
+    let spawn: Spawn = Arc::new(|connection| drop(tokio::spawn(connection)));
+    let stop = watch::Sender::new(false);
+    let stopped = || {
+        let mut stop = stop.subscribe();
+        async move { drop(stop.wait_for(|stop| *stop).await) }
+    };
+    tokio::spawn(etcd::serve(etcd_listener, Arc::clone(&service), 7, Arc::clone(&spawn), stopped()));
+    let served = tokio::spawn(http::serve(listener, service, spawn, stopped()));
+    Server { address, etcd, engine, metrics, store: own_reader, handle, stop, served }
 }
 
 /// The engine's thread, which applies proposals immediately.
@@ -207,10 +206,19 @@ fn turn(engine: &Engine, mut store: Store, mut requests: mpsc::Receiver<Arrival>
         while matches!(*engine.mood.lock().unwrap(), Mood::Busy) {
             std::thread::yield_now();
         }
+        if let Arrival::Event(Event::Write { ticket, .. }) = &request {
+            ticket.finish_stage(WriteStage::Queue);
+        }
         let mood = engine.mood.lock().unwrap().clone();
         match (mood, request) {
             (Mood::Holds, request) => held.push(request),
             (Mood::Drops, request) => drop(request),
+            (Mood::Unavailable(why), Arrival::Event(Event::Write { ticket, .. })) => {
+                ticket.send(Err(why.into()))
+            }
+            (Mood::Unavailable(why), Arrival::Event(Event::Read { ticket, .. })) => {
+                let _ = ticket.send(Err(why.into()));
+            }
             (Mood::FailsWrites(error), Arrival::Event(Event::Write { ticket, .. })) => {
                 ticket.send(Err(error))
             }
@@ -233,6 +241,7 @@ fn turn(engine: &Engine, mut store: Store, mut requests: mpsc::Receiver<Arrival>
                 if let Mood::FailsLaterWrites(error) = mood {
                     *engine.mood.lock().unwrap() = Mood::FailsWrites(error);
                 }
+                ticket.finish_stage(WriteStage::Commit);
                 let entry = stamp(command, engine.time_ms.load(Ordering::Relaxed));
                 let reply = store.apply(store.applied_index() + 1, &entry).unwrap();
                 store.publish();
@@ -334,7 +343,7 @@ impl Server {
 
     /// Asks the server to stop.
     pub(crate) fn stop(&mut self) {
-        let _ = self.stop.take().map(|stop| stop.send(()));
+        self.stop.send_replace(true);
     }
 
     pub(crate) fn taken(&self) -> u64 {

@@ -2,7 +2,7 @@
 
 use super::server::{Mood, Server, Setup, eventually, start, start_with};
 use balsa_engine::request::{Unavailable, WriteError};
-use balsa_node::http::Limits;
+use balsa_node::service::Limits;
 use balsa_store::command::{AcquireLock, Answer, GrantLease, LockPlace, Operation, Put, Reply};
 use balsa_wire::base64;
 use balsa_wire::kv::SessionAnswer;
@@ -250,7 +250,7 @@ async fn the_limit_of_a_transactions_values_counts_decoded_bytes() {
 
 #[tokio::test]
 async fn unread_answers_are_limited_unless_they_report_a_change() {
-    let limits = Limits { answer_bytes: 80_000, ..Limits::default() };
+    let limits = Limits { response_bytes: 80_000, ..Limits::default() };
     let server = start_with(Setup { limits, ..Setup::default() }).await;
     assert_eq!(server.put("/v1/kv/large", &format!("\"{}\"", "x".repeat(100_000))).await.status, 200);
     let reads = r#"{"get":{"key":"large"}}"#;

@@ -2,7 +2,7 @@
 
 use super::server::{Mood, Server, Setup, eventually, start, start_with};
 use balsa_engine::request::{ReadError, Unavailable};
-use balsa_node::http::ConnectionLimits;
+use balsa_node::service::ConnectionLimits;
 use balsa_node::watch::HubConfig;
 use balsa_wire::problem::Code;
 use balsa_wire::txn::RangeAnswer;

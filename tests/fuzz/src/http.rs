@@ -6,8 +6,9 @@ use crate::random::Random;
 use balsa_engine::Event;
 use balsa_engine::request::AdminError;
 use balsa_engine::status::{ClusterId, Phase, Role, Status};
-use balsa_node::http::{ApiState, Limits, Parts, answer};
+use balsa_node::http::HttpApi;
 use balsa_node::metrics::Metrics;
+use balsa_node::service::{ConnectionLimits, Limits, Service, ServiceParts};
 use balsa_node::shell::{Arrival, Handle};
 use balsa_node::watch::{Hub, HubConfig};
 use balsa_raft::{Index, NodeId, Term};
@@ -95,15 +96,14 @@ pub(crate) fn requests() -> Box<dyn FnMut(&mut Random)> {
                 let Some(request) = request(random) else { continue };
                 let is_head = request.method() == Method::HEAD;
                 let shown = format!("{request:?}");
-                let request = request.map(|body| body.map_err(|never| match never {}));
-                judge(answer(&node, request).await, is_head, &shown).await;
+                judge(node.respond(request).await, is_head, &shown).await;
             }
         });
     })
 }
 
 /// The API, with its own store.
-fn node() -> ApiState {
+fn node() -> HttpApi {
     let mut store =
         Store::open(Arc::new(MemoryRows::new()), StoreConfig::default()).expect("an empty engine");
     let reader = Arc::new(arc_swap::ArcSwap::from_pointee(store.reader()));
@@ -132,7 +132,7 @@ fn node() -> ApiState {
     // No watchers are allowed, because an endless answer cannot be checked.
     let (progress_interval, progress_timeout) = (Duration::from_secs(1), Duration::from_secs(1));
     let watches = HubConfig { watchers_max: 0, progress_interval, progress_timeout };
-    ApiState::new(Parts {
+    HttpApi::new(Service::new(ServiceParts {
         handle: Handle::new(
             requests,
             Arc::new(arc_swap::ArcSwap::from_pointee(status())),
@@ -143,6 +143,7 @@ fn node() -> ApiState {
         reader,
         metrics,
         limits: Limits { value_bytes: 16 << 10, ..Limits::default() },
+        connection_limits: ConnectionLimits::default(),
         alive: Box::new(|| true),
         applied_age: Arc::new(|| Duration::ZERO),
         tls: None,
@@ -154,7 +155,7 @@ fn node() -> ApiState {
         cluster_name: None,
         console: Default::default(),
         declared_roles: Vec::new(),
-    })
+    }))
 }
 
 fn status() -> Status {

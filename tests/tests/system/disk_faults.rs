@@ -63,6 +63,25 @@ async fn a_follower_whose_syncs_stall_causes_no_election_and_costs_no_write() ->
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_slow_request_log_attributes_a_slow_disk_to_commit() -> Outcome<()> {
+    let arguments = ["--election-timeout-ms", "10000", "--request-timeout-ms", "20000"];
+    let mut cluster = Cluster::start_on(Disks::Faulty, NODES, &arguments).await?;
+    let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
+    for node in 0..NODES {
+        cluster.disk(node).stall(Duration::from_millis(1_500))?;
+    }
+    for (node, stage) in [(leader, "commit"), ((leader + 1) % NODES, "forward")] {
+        let response = cluster.ask_well(node, Ask::put("/slow", r#"{"value":1}"#)).await?;
+        let timing = response.header("server-timing").unwrap_or_default();
+        let ms = timing.split(", ").find_map(|entry| entry.strip_prefix(stage)?.strip_prefix(";dur="));
+        assert!(ms.is_some_and(|ms| ms.parse().is_ok_and(|ms: f64| ms >= 1_000.0)), "{stage}: {timing}");
+        let log = cluster.process(node).said();
+        assert!(log.contains(&format!(r#"slowest="{stage}" timing="{timing}""#)), "{log}");
+    }
+    Ok(())
+}
+
 /// The leader waits for its disk outside its engine's turns.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_answers_reads_while_its_disk_holds_up_a_lone_write() -> Outcome<()> {

@@ -5,7 +5,7 @@ use super::grpc::{Answers, Id, framed, open};
 use crate::access::Closed;
 use crate::server::{Mood, Server, Setup, eventually, start, start_with};
 use balsa_engine::request::{Unavailable, WriteError};
-use balsa_node::http::Limits;
+use balsa_node::service::Limits;
 use bytes::Bytes;
 use prost::Message;
 use serde_json::json;

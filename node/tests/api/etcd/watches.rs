@@ -5,7 +5,7 @@ use super::{ask, text};
 use crate::access::Closed;
 use crate::server::{Mood, Server, Setup, eventually, start, start_with};
 use balsa_engine::request::Unavailable;
-use balsa_node::http::Limits;
+use balsa_node::service::Limits;
 use balsa_tls::{ClientTls, ClusterKeys, PeerTls, new_key};
 use bytes::Bytes;
 use prost::Message;
@@ -224,7 +224,9 @@ async fn progress_is_true_for_a_watch_that_began_after_the_request() {
 /// A watch that is canceled, or told "no leader", is not tried again.
 #[tokio::test]
 async fn a_node_in_trouble_sends_watchers_elsewhere() {
-    let mut server = start().await;
+    let mut setup = Setup::default();
+    setup.connections.leave_time = std::time::Duration::from_secs(60);
+    let mut server = start_with(setup).await;
     server.put("/a", "1").await;
     let end = async |server: &Server, headers: &[&str]| {
         let said = ask(server, headers, "watch", json!({"create_request": {"key": text("a")}})).await;
@@ -239,7 +241,6 @@ async fn a_node_in_trouble_sends_watchers_elsewhere() {
     assert_eq!(end(&server, &[]).await, "etcdserver: server stopped");
     server.set_mood(Mood::Works);
     server.stop();
-    (&mut server.served).await.unwrap();
     assert_eq!(end(&server, &["hasleader: true"]).await, "etcdserver: server stopped");
 }
 

@@ -1,0 +1,170 @@
+//! Connections: HTTP/2 for gRPC, HTTP/1.1 for the gateway, both with or without TLS on the same port.
+
+use super::delayed_acks::DelayedAcks;
+use super::router::{Client, Router, router};
+use crate::service::{
+    self, ClientStream, Connection, ConnectionHandler, ConnectionInfo, ListenerState, Service, Spawn,
+    may_warn,
+};
+use balsa_tls::Protocols;
+use futures_util::TryFutureExt;
+use hyper::Version;
+use hyper::header::{CONNECTION, HeaderValue};
+use hyper::rt::Executor;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+/// The most concurrent calls on a connection. Clients multiplex everything on a single one.
+const STREAMS_MAX: u32 = 16_384;
+/// How many calls a client may cancel before they are accepted. More close its connection.
+const RESETS_MAX: usize = 4_096;
+/// The flow control window of a call, in bytes.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// The flow control window of a connection, in bytes.
+///
+/// h2 charges almost 256 bytes for each small DATA frame that it buffers, and closes the connection (`too_many_data_frames`) when
+/// that exceeds half of this window. A burst of keep-alives or watch requests must be stopped by the stream's window first, so
+/// the budget has to cover a full stream window of the smallest request, which takes 7 bytes.
+const CONNECTION_WINDOW_BYTES: u32 = 2 * 256 * (STREAM_WINDOW_BYTES / 7);
+/// How often an idle client is pinged.
+const PING_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a client may take to acknowledge a ping.
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
+/// How often a client's certificate is verified again. It may have expired, or its CA may have been removed.
+const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Serves the etcd API on `listener` until `shutdown` resolves and the calls in flight have finished. `port_offset` is its port
+/// minus the port of the HTTP API.
+pub async fn serve(
+    listener: TcpListener,
+    service: Arc<Service>,
+    port_offset: i32,
+    spawn: Spawn,
+    shutdown: impl Future<Output = ()>,
+) {
+    let mut builder = auto::Builder::new(SpawnExecutor(Arc::clone(&spawn)));
+    // This timeout starts at the end of the previous response.
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(service.connection_limits.idle_timeout);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .auto_date_header(false)
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_pending_accept_reset_streams(RESETS_MAX)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT);
+    let api = EtcdApi {
+        service: Arc::clone(&service),
+        router: Arc::new(router(Arc::clone(&service), port_offset)),
+        builder,
+    };
+    service::listen(listener, service, api, spawn, shutdown).await;
+}
+
+/// Runs the tasks of HTTP/2 streams on the same threads as connections.
+#[derive(Clone)]
+struct SpawnExecutor(Spawn);
+
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for SpawnExecutor {
+    fn execute(&self, task: F) {
+        (self.0)(Box::pin(task));
+    }
+}
+
+/// The etcd API of a node.
+struct EtcdApi {
+    service: Arc<Service>,
+    router: Arc<Router>,
+    builder: auto::Builder<SpawnExecutor>,
+}
+
+impl ConnectionHandler for EtcdApi {
+    const PROTOCOLS: Protocols = Protocols::Http2Too;
+
+    async fn serve(&self, connection: Connection) {
+        let Connection { stream, mut state } = connection;
+        let limits = &self.service.connection_limits;
+        let certificates = stream.certificates().to_vec();
+        let certificate_name = || self.service.tls.as_ref()?.name_in(&certificates);
+        // Other nodes do not use this port, so the cluster key grants nothing here.
+        let connection = ConnectionInfo { node_key: None, ..stream.info() };
+        let client = Client { connection, certificate_name: certificate_name().map(Into::into) };
+        let is_certified = client.certificate_name.is_some();
+        if !is_certified && !certificates.is_empty() && may_warn() {
+            tracing::warn!(
+                from = connection.peer_address.map(tracing::field::display),
+                "a client's certificate does not authenticate it: it has no common name (CN), or is no longer valid"
+            );
+        }
+        let certificate_expired = async {
+            loop {
+                sleep(CERTIFICATE_INTERVAL).await;
+                if certificate_name().is_none() {
+                    break;
+                }
+            }
+        };
+
+        let (is_used, is_http2) = (&AtomicBool::new(false), &Notify::new());
+        let service = service_fn(move |request: hyper::Request<_>| {
+            let version = request.version();
+            if !is_used.swap(true, Ordering::Relaxed) && version == Version::HTTP_2 {
+                is_http2.notify_one();
+            }
+            let should_close = version != Version::HTTP_2 && self.service.is_stopping();
+            self.router.respond(request, client.clone()).map_ok(move |mut response| {
+                if should_close {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                response
+            })
+        });
+        let stays_unused = async {
+            sleep(limits.idle_timeout).await;
+            !is_used.load(Ordering::Relaxed)
+        };
+        // GOAWAY cannot lose a request, so HTTP/2 clients are sent elsewhere at once. HTTP/1.1 waits for the drain.
+        let mut leaving = state.clone();
+        let http2_leaves = async {
+            is_http2.notified().await;
+            let _ = leaving.wait_for(|state| *state >= ListenerState::Leaving).await;
+        };
+        let mut http = pin!(self.builder.serve_connection(TokioIo::new(DelayedAcks::new(stream)), service));
+        tokio::select! {
+            _ = http.as_mut() => return,
+            () = certificate_expired, if is_certified => return,
+            true = stays_unused => {}
+            () = http2_leaves => {}
+            _ = state.wait_for(|state| *state >= ListenerState::Draining) => {}
+        }
+        http.as_mut().graceful_shutdown();
+        let _ = timeout(limits.drain_timeout, http).await;
+    }
+
+    async fn reject(&self, stream: ClientStream, read_timeout: Duration) {
+        let has_request = &Notify::new();
+        let service = service_fn(move |request| {
+            has_request.notify_one();
+            let router = Arc::clone(&self.router);
+            async move { router.reject(request).await }
+        });
+        let mut http = pin!(self.builder.serve_connection(TokioIo::new(stream), service));
+        tokio::select! {
+            _ = http.as_mut() => return,
+            () = has_request.notified() => {}
+            () = sleep(read_timeout) => {}
+        }
+        http.as_mut().graceful_shutdown();
+        let _ = http.await;
+    }
+}

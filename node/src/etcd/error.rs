@@ -1,0 +1,209 @@
+//! Translates errors into the gRPC codes and messages that etcd's clients expect.
+
+use crate::metrics::Rejected;
+use crate::service::{AccessError, Error, ErrorReport};
+use balsa_engine::request::{AdminError, ReadError, Unavailable, WriteError};
+use balsa_store::StepsError;
+use balsa_store::command::{Answer, Unfit};
+use hyper::StatusCode;
+use serde::Serialize;
+use tonic::{Code, Status};
+
+/// A gRPC status, which the gateway writes as JSON.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct EtcdError {
+    pub(super) code: Code,
+    /// The message, which clients compare verbatim.
+    pub(super) message: String,
+    /// The report for the metrics and the logs. Boxed to keep results small.
+    pub(super) report: Box<ErrorReport>,
+}
+
+impl EtcdError {
+    /// Creates an error with one of etcd's messages.
+    pub(super) fn new(code: Code, message: &str) -> EtcdError {
+        EtcdError::plain(code, format!("etcdserver: {message}"))
+    }
+
+    /// Creates an error with any message.
+    pub(super) fn plain(code: Code, message: impl ToString) -> EtcdError {
+        EtcdError { code, message: message.to_string(), report: Box::default() }
+    }
+
+    /// Returns whether a retry may succeed, perhaps on another node.
+    pub(super) fn is_transient(&self) -> bool {
+        matches!(self.code, Code::Unavailable | Code::ResourceExhausted)
+    }
+
+    pub(super) fn no_leader() -> EtcdError {
+        EtcdError::new(Code::Unavailable, "no leader")
+    }
+
+    pub(super) fn stopped() -> EtcdError {
+        EtcdError::new(Code::Unavailable, "server stopped")
+    }
+
+    pub(super) fn invalid_token() -> EtcdError {
+        EtcdError::new(Code::Unauthenticated, "invalid auth token")
+    }
+
+    /// Adapts the error to a watch stream. After a transient error, the client should resume its watches on another
+    /// node. But any message other than "server stopped" ends them for good, so "no leader" is only sent to a client
+    /// that `needs_leader`.
+    pub(super) fn for_watches(self, needs_leader: bool) -> EtcdError {
+        let keep = !self.is_transient() || (needs_leader && self == EtcdError::no_leader());
+        if keep { self } else { EtcdError { report: self.report, ..EtcdError::stopped() } }
+    }
+
+    pub(super) fn too_large() -> EtcdError {
+        let report = Box::new(ErrorReport { rejected: Some(Rejected::TooLarge), ..ErrorReport::default() });
+        EtcdError { report, ..EtcdError::invalid("request is too large") }
+    }
+
+    pub(super) fn invalid(message: &str) -> EtcdError {
+        EtcdError::new(Code::InvalidArgument, message)
+    }
+
+    pub(super) fn no_lease() -> EtcdError {
+        EtcdError::new(Code::NotFound, "requested lease not found")
+    }
+
+    /// Creates the error for an etcd feature that Balsa offers through `command` instead.
+    pub(super) fn unimplemented(what: &str, command: &str) -> EtcdError {
+        EtcdError::plain(Code::Unimplemented, format!("Balsa has no {what} by this API: use `{command}`"))
+    }
+
+    /// Creates the error for a reply from the store that does not match the call.
+    pub(super) fn unexpected_reply() -> EtcdError {
+        Error::UnexpectedReply.into()
+    }
+
+    /// Converts the result of a command that the store rejected.
+    pub(super) fn from_reply(answer: Answer) -> EtcdError {
+        match answer {
+            Answer::NoLease(_) => EtcdError::no_lease(),
+            Answer::Refused(rejected) => rejected.why().into(),
+            Answer::LimitMet(ref met) => {
+                let message = format!("the cluster has reached its limit ({:?})", met.limit());
+                let report = Box::new(Error::from_reply(answer, false).report());
+                EtcdError { report, ..EtcdError::plain(Code::ResourceExhausted, message) }
+            }
+            _ => EtcdError::unexpected_reply(),
+        }
+    }
+}
+
+impl From<Unfit> for EtcdError {
+    fn from(why: Unfit) -> EtcdError {
+        match why {
+            Unfit::NoKey => EtcdError::invalid("key not found"),
+            Unfit::Compacted => {
+                EtcdError::new(Code::OutOfRange, "mvcc: required revision has been compacted")
+            }
+            Unfit::Future => EtcdError::new(Code::OutOfRange, "mvcc: required revision is a future revision"),
+            Unfit::TooLarge => EtcdError::plain(
+                Code::ResourceExhausted,
+                "too many or too large keys for one call: read page by page with a limit; delete smaller ranges, without previous values, or \
+                 with `balsa delete-prefix`",
+            ),
+            Unfit::LeaseExists => EtcdError::new(Code::FailedPrecondition, "lease already exists"),
+            Unfit::Twice => EtcdError::invalid("duplicate key given in txn request"),
+        }
+    }
+}
+
+impl From<StepsError> for EtcdError {
+    fn from(error: StepsError) -> EtcdError {
+        match error {
+            StepsError::Unfit(why) => why.into(),
+            StepsError::NoLease(_) => EtcdError::no_lease(),
+            StepsError::Store(error) => Error::Store(error.to_string()).into(),
+        }
+    }
+}
+
+/// Clients retry reads that fail with `Unavailable`. Where etcd has no message for an error, Balsa's own is used.
+impl From<Error> for EtcdError {
+    fn from(error: Error) -> EtcdError {
+        let unavailable = |why: &Unavailable| match why {
+            Unavailable::NoLeader => (Code::Unavailable, "no leader"),
+            Unavailable::Overloaded { .. } => (Code::ResourceExhausted, "too many requests"),
+            Unavailable::Stopping | Unavailable::Removed { .. } => (Code::Unavailable, "server stopped"),
+        };
+        let (code, message) = match &error {
+            Error::Read(ReadError::Unavailable(why))
+            | Error::Write(WriteError::Unavailable(why))
+            | Error::Admin(AdminError::Unavailable(why)) => unavailable(why),
+            Error::Read(ReadError::NotConfirmed)
+            | Error::Write(WriteError::Unknown { .. } | WriteError::Overwritten)
+            | Error::Admin(AdminError::Unknown { .. })
+            | Error::EngineTimeout => (Code::Unavailable, "request timed out"),
+            Error::Write(WriteError::StorageFull { .. }) => {
+                (Code::ResourceExhausted, "mvcc: database space exceeded")
+            }
+            Error::WritesOverloaded(_) | Error::ReadsOverloaded | Error::ResponsesOverloaded => {
+                (Code::ResourceExhausted, "too many requests")
+            }
+            Error::Access(AccessError::Unauthenticated { .. }) => {
+                (Code::Unauthenticated, "user name is empty")
+            }
+            Error::Access(AccessError::Forbidden { .. } | AccessError::Revoked { .. }) => {
+                (Code::PermissionDenied, "permission denied")
+            }
+            Error::TooManyConnections
+            | Error::NotAlive
+            | Error::NotReady(_)
+            | Error::Admin(AdminError::Busy)
+            | Error::Access(AccessError::Unverifiable(_))
+            | Error::Write(WriteError::FeatureLevel { .. }) => (Code::Unavailable, ""),
+            Error::Access(_) => (Code::Unauthenticated, "invalid auth token"),
+            Error::Admin(AdminError::Refused(_) | AdminError::NoSuchMember(_)) => {
+                (Code::FailedPrecondition, "")
+            }
+            Error::Origin(_) => (Code::PermissionDenied, ""),
+            Error::KeyTooLong { .. } => (Code::InvalidArgument, ""),
+            _ => (Code::Internal, ""),
+        };
+        let translated =
+            if message.is_empty() { EtcdError::plain(code, &error) } else { EtcdError::new(code, message) };
+        EtcdError { report: Box::new(error.report()), ..translated }
+    }
+}
+
+impl From<EtcdError> for Status {
+    fn from(error: EtcdError) -> Status {
+        Status::new(error.code, error.message)
+    }
+}
+
+impl EtcdError {
+    /// Returns the equivalent HTTP status.
+    pub(super) fn http_status(&self) -> StatusCode {
+        match self.code {
+            Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+            Code::NotFound => StatusCode::NOT_FOUND,
+            Code::PermissionDenied => StatusCode::FORBIDDEN,
+            Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+            Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+            Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+            Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        }
+    }
+
+    /// Returns the error as the gateway writes it.
+    pub(super) fn to_json(&self) -> ErrorBody {
+        let detail = self.report.denied.as_ref().map(ToString::to_string);
+        ErrorBody { code: self.code as i32, detail, message: self.message.clone() }
+    }
+}
+
+/// The gateway's representation of an error.
+#[derive(Serialize)]
+pub(super) struct ErrorBody {
+    code: i32,
+    /// Balsa's own explanation of an access error.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    detail: Option<String>,
+    message: String,
+}

@@ -1,0 +1,277 @@
+//! Translates errors into problem documents (RFC 9457).
+//!
+//! The status, the code and the outcome of every error are decided here. The outcome tells a client whether its failed write
+//! was applied, so only responses to writes contain it.
+
+use super::body::BodyError;
+use super::conditions::ConditionError;
+use super::headers::{AppliedAge, Replayed, Revision, VARY_ACCEPT};
+use super::query::QueryError;
+use super::request_id::RequestIdError;
+use crate::metrics::Rejected;
+use crate::service::{AccessError, Error, ErrorReport, required_permission};
+use crate::watch::RegisterError;
+use axum::Json;
+use axum::http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use balsa_engine::request::AdminError;
+use balsa_status::error::{classify_write, read_code, unavailable_code};
+use balsa_wire::access::AccessProblem;
+use balsa_wire::header::{TIMEOUT_MS_MAX, TIMEOUT_MS_MIN};
+use balsa_wire::percent::DecodeError;
+use balsa_wire::problem::{self, AccessCode, Code, Outcome, Problem};
+use serde::Serialize;
+use std::sync::Arc;
+
+/// An error of the service, or one that only exists in HTTP.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HttpError {
+    /// The service rejected the request or could not complete it.
+    #[error(transparent)]
+    Service(#[from] Error),
+    /// The path cannot be decoded.
+    #[error("the path cannot be decoded: {0}")]
+    Path(DecodeError),
+    /// The request's target contains a `#`.
+    #[error("the request's path or query contains a `#`; write it as %23")]
+    Fragment,
+    /// The name is not available as a key at the root.
+    #[error("`{name}` is a reserved name at the root; /v1/kv/{{key}} takes any key: use /v1/kv/{name}")]
+    ReservedName { name: &'static str },
+    /// The query is invalid.
+    #[error(transparent)]
+    Query(#[from] QueryError),
+    /// A condition is invalid.
+    #[error(transparent)]
+    Condition(#[from] ConditionError),
+    /// `Idempotency-Key` or `Balsa-Session` is invalid.
+    #[error(transparent)]
+    RequestId(#[from] RequestIdError),
+    /// The body is invalid.
+    #[error(transparent)]
+    Body(#[from] BodyError),
+    /// A field of the body has an invalid value.
+    #[error("{0}")]
+    Field(String),
+    /// Nothing is served at this path.
+    #[error("{0}")]
+    NoSuchRoute(&'static str),
+    /// The path does not support the method.
+    #[error("{method} is not allowed here; allowed: {allow}{hint}")]
+    Method { method: String, allow: &'static str, hint: &'static str },
+    /// The key does not exist.
+    #[error("the key does not exist at revision {revision}{hint}")]
+    KeyNotFound { revision: u64, age_ms: Option<u64>, hint: &'static str },
+    /// The events that a watch requests have been compacted.
+    #[error(
+        "the events up to revision {oldest} have been compacted; read the current state, then watch from the revision after it"
+    )]
+    EventsCompacted { oldest: u64 },
+    /// A parameter is invalid, missing, or conflicts with another.
+    #[error("{0}")]
+    Parameters(&'static str),
+    /// `Last-Event-ID` is invalid.
+    #[error("Last-Event-ID must be a revision: the `id` of the last event received")]
+    LastEventId,
+    /// `Balsa-Owner` is invalid.
+    #[error("Balsa-Owner must be percent-encoded text of at most 256 bytes")]
+    Owner,
+    /// `Balsa-Timeout-Ms` is invalid.
+    #[error("Balsa-Timeout-Ms must be a number of milliseconds from {TIMEOUT_MS_MIN} to {TIMEOUT_MS_MAX}")]
+    Timeout,
+    /// The head of a request was not complete in time.
+    #[error("the head of the request did not arrive in time")]
+    Head,
+    /// The metrics could not be written.
+    #[error("cannot write the metrics: {0}")]
+    Metrics(String),
+}
+
+/// Renders the error as for a read, and attaches it to the response so that the middleware can record it and add the outcome.
+impl IntoResponse for HttpError {
+    fn into_response(self) -> Response {
+        let mut response = self.to_response(None);
+        response.extensions_mut().insert(Arc::new(self));
+        response
+    }
+}
+
+impl HttpError {
+    /// Returns whether a retry may succeed, perhaps on another node.
+    pub(super) fn is_transient(&self) -> bool {
+        self.code().status() == StatusCode::SERVICE_UNAVAILABLE
+    }
+
+    /// Returns whether a write that failed with this error may have been applied.
+    pub(super) fn outcome(&self) -> Outcome {
+        match self {
+            HttpError::Service(
+                // An earlier attempt may have held the lock, or may have been applied.
+                Error::LockLost { replayed: true }
+                | Error::SessionExpired
+                | Error::Admin(AdminError::Unknown { .. })
+                | Error::EngineTimeout
+                | Error::UnexpectedReply,
+            ) => Outcome::Unknown,
+            HttpError::Service(Error::Write(error)) => classify_write(error).1,
+            _ => Outcome::NotApplied,
+        }
+    }
+
+    /// Returns the report of this error for the metrics and the logs.
+    pub(super) fn report(&self) -> ErrorReport {
+        let rejected = |reason| ErrorReport { rejected: Some(reason), ..ErrorReport::default() };
+        match self {
+            HttpError::Service(error) => error.report(),
+            HttpError::Body(BodyError::TooLarge { .. }) => rejected(Rejected::TooLarge),
+            HttpError::Body(BodyError::Late { .. }) => rejected(Rejected::Timeout),
+            HttpError::Metrics(_) => {
+                ErrorReport { internal: Some(self.to_string()), ..ErrorReport::default() }
+            }
+            _ => ErrorReport::default(),
+        }
+    }
+
+    /// Renders the problem document and its headers.
+    pub(super) fn to_response(&self, outcome: Option<Outcome>) -> Response {
+        if let HttpError::Service(Error::Access(denied)) = self {
+            let problem = AccessProblem { outcome, ..access_problem(denied) };
+            return problem_response(problem.status, &problem);
+        }
+        let problem = Problem { outcome, ..self.problem() };
+        let response = problem_response(problem.status, &problem);
+        match *self {
+            HttpError::Service(Error::PreconditionFailed { replayed, .. } | Error::LockLost { replayed }) => {
+                (Replayed(replayed), response).into_response()
+            }
+            HttpError::KeyNotFound { revision, age_ms, .. } => {
+                (Revision(revision), AppliedAge(age_ms), VARY_ACCEPT, response).into_response()
+            }
+            HttpError::Method { allow, .. } => ([(ALLOW, allow)], response).into_response(),
+            _ => response,
+        }
+    }
+
+    fn problem(&self) -> Problem {
+        let mut problem = Problem::new(self.code(), self.to_string());
+        match self {
+            HttpError::Service(Error::PreconditionFailed { current_revision, .. }) => {
+                problem.current_revision = Some(*current_revision);
+            }
+            HttpError::Service(Error::Compacted { oldest }) | HttpError::EventsCompacted { oldest } => {
+                problem.oldest_revision = Some(*oldest);
+            }
+            HttpError::Service(Error::Txn { path, .. } | Error::NoLease { path: Some(path), .. }) => {
+                problem.path = Some(path.clone());
+            }
+            HttpError::Service(
+                Error::KeyTooLong { limit_bytes, .. } | Error::KeyEmpty { limit_bytes, .. },
+            )
+            | HttpError::Body(BodyError::TooLarge { limit_bytes, .. }) => {
+                problem.limit_bytes = Some(*limit_bytes as u64);
+            }
+            HttpError::Service(Error::NotReady(checks)) => problem.checks.clone_from(checks),
+            _ => {}
+        }
+        problem
+    }
+
+    fn code(&self) -> Code {
+        match self {
+            HttpError::Service(error) => service_code(error),
+            HttpError::Path(_) | HttpError::Fragment => Code::InvalidKey,
+            HttpError::ReservedName { .. } => Code::ReservedName,
+            HttpError::Query(QueryError::Unknown { .. }) => Code::UnknownParameter,
+            HttpError::Query(_) | HttpError::Parameters(_) => Code::InvalidParameter,
+            HttpError::Condition(_) => Code::InvalidCondition,
+            HttpError::RequestId(_)
+            | HttpError::LastEventId
+            | HttpError::Owner
+            | HttpError::Timeout
+            | HttpError::Body(BodyError::ContentType) => Code::InvalidHeader,
+            HttpError::Body(BodyError::TooLarge { .. }) => Code::TooLarge,
+            HttpError::Body(BodyError::Incomplete) => Code::IncompleteBody,
+            HttpError::Body(BodyError::Late { .. }) | HttpError::Head => Code::RequestTimeout,
+            HttpError::Body(BodyError::Json { .. }) | HttpError::Field(_) => Code::InvalidJson,
+            HttpError::Body(BodyError::UnknownField { .. }) => Code::UnknownMember,
+            HttpError::Body(BodyError::Form | BodyError::Encoded) => Code::UnsupportedMediaType,
+            HttpError::NoSuchRoute(_) => Code::NoSuchRoute,
+            HttpError::Method { .. } => Code::MethodNotAllowed,
+            HttpError::KeyNotFound { .. } => Code::KeyNotFound,
+            HttpError::EventsCompacted { .. } => Code::Compacted,
+            HttpError::Metrics(_) => Code::Internal,
+        }
+    }
+}
+
+fn service_code(error: &Error) -> Code {
+    match error {
+        Error::KeyEmpty { .. } => Code::InvalidKey,
+        Error::KeyTooLong { .. } => Code::KeyTooLong,
+        Error::Origin(_) => Code::CrossOrigin,
+        Error::Access(_) => Code::Other, // these have their own codes: see `access_problem`
+        Error::ClusterKeyRequired | Error::DeclaredRole | Error::Admin(AdminError::Refused(_)) => {
+            Code::ChangeRefused
+        }
+        Error::Compacted { .. } => Code::Compacted,
+        Error::FutureRevision { .. } => Code::FutureRevision,
+        Error::Watch(RegisterError::Closed) => Code::Stopping,
+        Error::Watch(RegisterError::Full { .. })
+        | Error::ReadsOverloaded
+        | Error::WritesOverloaded(_)
+        | Error::ResponsesOverloaded
+        | Error::TooManyBackups
+        | Error::BackupTimeout
+        | Error::TooManyConnections => Code::Overloaded,
+        Error::PreconditionFailed { .. } => Code::PreconditionFailed,
+        Error::Txn { .. } => Code::InvalidTxn,
+        Error::NoLease { .. } => Code::LeaseNotFound,
+        Error::LockBusy { .. } => Code::LockBusy,
+        Error::LockLost { .. } => Code::LockLost,
+        Error::TableFull { .. } => Code::TableFull,
+        Error::SessionExpired => Code::SessionExpired,
+        Error::RequestMismatch => Code::RequestMismatch,
+        Error::ReplyTableFull => Code::ReplyTableFull,
+        Error::Write(error) => classify_write(error).0,
+        Error::Read(error) => read_code(error),
+        Error::Admin(AdminError::Unavailable(why)) => unavailable_code(why),
+        Error::Admin(AdminError::Unknown { .. }) | Error::EngineTimeout => Code::OutcomeUnknown,
+        Error::Admin(AdminError::NoSuchMember(_)) => Code::NoSuchMember,
+        Error::Admin(AdminError::Busy) => Code::MembershipBusy,
+        Error::NotAlive => Code::NotAlive,
+        Error::NotReady(_) => Code::NotReady,
+        Error::Store(_) | Error::UnexpectedReply => Code::Internal,
+    }
+}
+
+fn access_problem(denied: &AccessError) -> AccessProblem {
+    let (code, missing) = match denied {
+        AccessError::Unauthenticated { missing, .. } => (AccessCode::CredentialsRequired, Some(missing)),
+        AccessError::InvalidCredentials(_) | AccessError::UnknownToken(_) => {
+            (AccessCode::CredentialsInvalid, None)
+        }
+        AccessError::PlaintextToken { .. } => (AccessCode::CredentialsInClear, None),
+        AccessError::Unverifiable(_) => (AccessCode::CredentialsUnchecked, None),
+        AccessError::Forbidden { missing, .. } | AccessError::Revoked { missing, .. } => {
+            (AccessCode::Forbidden, Some(missing))
+        }
+    };
+    AccessProblem {
+        needs: missing.and_then(|missing| required_permission(missing)),
+        ..AccessProblem::new(code, denied.to_string())
+    }
+}
+
+fn problem_response(status: u16, problem: &impl Serialize) -> Response {
+    let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut response = (status, Json(problem)).into_response();
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(problem::CONTENT_TYPE));
+    if status == StatusCode::SERVICE_UNAVAILABLE {
+        headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+    } else if status == StatusCode::UNAUTHORIZED {
+        headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"Balsa\""));
+    }
+    response
+}

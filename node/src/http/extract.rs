@@ -1,0 +1,135 @@
+//! Extractors: the authenticated [`RequestContext`], and the [`RequestHead`].
+
+use super::activity::Activity;
+use super::conditions;
+use super::error::HttpError;
+use super::query::{self, Param, Query};
+use crate::routes::{Access, Route};
+use crate::service::{Credentials, Error, RequestContext, RequestTrace, Service};
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, Method, Uri};
+use balsa_store::access::Over;
+use balsa_store::command::Can;
+use balsa_wire::{header, percent};
+use std::borrow::Cow;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+const TIMEOUT_MS: HeaderName = HeaderName::from_static(header::TIMEOUT_MS);
+
+/// The axum state of a route's handlers and middleware.
+#[derive(Clone)]
+pub(super) struct RouteState {
+    pub(super) service: Arc<Service>,
+    pub(super) route: Route,
+}
+
+/// Makes the checks that apply to every request, and authenticates the caller as the route requires.
+impl FromRequestParts<RouteState> for RequestContext {
+    type Rejection = HttpError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &RouteState) -> Result<RequestContext, HttpError> {
+        let RouteState { service, route } = state;
+        if parts.extensions.get::<Arc<Activity>>().is_some_and(|activity| activity.take_fragment()) {
+            return Err(HttpError::Fragment);
+        }
+        let trace = parts.extensions.remove::<Arc<RequestTrace>>().ok_or(Error::UnexpectedReply)?;
+        let mut context = RequestContext::new(Arc::clone(service), trace);
+        if let Some(timeout) = requested_timeout(&parts.headers)? {
+            context.limit_timeout(timeout);
+        }
+        // The console's files hold no data, so other sites may link to them.
+        if *route != Route::Ui {
+            service.check_origin(&parts.headers)?;
+        }
+        if route.access() != Access::Public {
+            context.authenticate(&Credentials::from_headers(&parts.headers)).await?;
+            context.count_if_anonymous();
+        }
+        if route.access() == Access::AnyPermission {
+            context.authorize(Can::Anything, Over::Any).await?;
+        }
+        if is_audited(*route, &parts.method, parts.uri.query()) {
+            context.audit();
+        }
+        Ok(context)
+    }
+}
+
+/// The route, method, target and headers of a request.
+pub(super) struct RequestHead {
+    pub(super) route: Route,
+    pub(super) method: Method,
+    pub(super) uri: Uri,
+    pub(super) headers: HeaderMap,
+}
+
+impl FromRequestParts<RouteState> for RequestHead {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, state: &RouteState) -> Result<RequestHead, Infallible> {
+        Ok(RequestHead {
+            route: state.route,
+            method: parts.method.clone(),
+            uri: parts.uri.clone(),
+            headers: parts.headers.clone(),
+        })
+    }
+}
+
+impl RequestHead {
+    /// Returns the variable part of the path, not decoded.
+    pub(super) fn path_parameter(&self) -> &str {
+        let (before, after) = self.route.around_variable();
+        self.uri.path().strip_prefix(before).and_then(|rest| rest.strip_suffix(after)).unwrap_or_default()
+    }
+
+    /// Returns the decoded name of the key, lock or role in the path. Unlike axum's `Path`, this rejects malformed escapes.
+    pub(super) fn name(&self) -> Result<Cow<'_, str>, HttpError> {
+        percent::decode(self.path_parameter()).map_err(HttpError::Path)
+    }
+
+    /// Parses the query, which may contain only the `allowed` parameters.
+    pub(super) fn query(&self, allowed: &[Param]) -> Result<Query, HttpError> {
+        Ok(query::parse(self.uri.query(), allowed)?)
+    }
+
+    /// Rejects conditional headers, for a write that is not about a single key.
+    pub(super) fn reject_conditions(&self) -> Result<(), HttpError> {
+        Ok(conditions::reject(&self.headers)?)
+    }
+}
+
+/// Parses `Balsa-Timeout-Ms`.
+fn requested_timeout(headers: &HeaderMap) -> Result<Option<Duration>, HttpError> {
+    let Some(value) = headers.get(TIMEOUT_MS) else { return Ok(None) };
+    let digits =
+        value.to_str().ok().filter(|text| text.len() <= 7 && text.bytes().all(|byte| byte.is_ascii_digit()));
+    match digits.and_then(|text| text.parse().ok()) {
+        Some(ms) if ms >= header::TIMEOUT_MS_MIN => Ok(Some(Duration::from_millis(ms))),
+        _ => Err(HttpError::Timeout),
+    }
+}
+
+/// Returns whether a request belongs in the audit log even if it succeeds.
+fn is_audited(route: Route, method: &Method, query: Option<&str>) -> bool {
+    match route {
+        Route::Backup => true,
+        Route::Kv => {
+            *method == Method::DELETE
+                && percent::decode_query(query.unwrap_or_default()).is_ok_and(|query| query.contains("all"))
+        }
+        Route::Clear
+        | Route::Compact
+        | Route::Members
+        | Route::Member
+        | Route::Promote
+        | Route::TransferLeadership
+        | Route::Role
+        | Route::Tokens
+        | Route::Token => !matches!(*method, Method::GET | Method::HEAD),
+        _ => false,
+    }
+}

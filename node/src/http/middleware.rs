@@ -1,0 +1,89 @@
+//! The middleware around every handler: tracing, metrics, audit, the response budget, and cleanup after errors.
+
+use super::activity::Activity;
+use super::body::BodyError;
+use super::error::HttpError;
+use super::extract::RouteState;
+use super::receive;
+use crate::metrics;
+use crate::service::{Error, LARGE_BYTES, RequestSummary, RequestTrace, SERVER_TIMING, Service};
+use axum::body::{Body, HttpBody};
+use axum::extract::{Request, State};
+use axum::http::Method;
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use std::sync::Arc;
+use tracing::Instrument;
+
+/// A response extension that marks a POST that changed nothing, so that it may be rejected like a read.
+#[derive(Clone, Copy)]
+pub(super) struct ReadOnly;
+
+/// Runs a request inside its span, and reports it to the service when it has a response.
+pub(super) async fn observe(State(state): State<RouteState>, mut request: Request, next: Next) -> Response {
+    let RouteState { service, route } = state;
+    let connection = request.extensions().get::<Arc<Activity>>().map(|activity| activity.connection);
+    let trace = RequestTrace::start(connection.unwrap_or_default());
+    request.extensions_mut().insert(Arc::clone(&trace));
+    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let span = trace.span(method.as_str(), route.label());
+
+    let (mut response, error) = run(&service, request, next).instrument(span.clone()).await;
+
+    let _entered = span.enter();
+    let (status, report) = (response.status().as_u16(), error.map(|error| error.report()));
+    service.metrics.observe_http(route, method_label(&method), status, trace.started.elapsed());
+    let summary = RequestSummary {
+        method: method.as_str(),
+        route: route.label(),
+        path: uri.path(),
+        status,
+        error: report.as_ref(),
+    };
+    if let Some(timing) = service.finish_request(&trace, &summary) {
+        response.headers_mut().insert(SERVER_TIMING, timing);
+    }
+    response
+}
+
+/// Runs the handler and completes its response. Also returns the error, if the response is one.
+async fn run(service: &Service, mut request: Request, next: Next) -> (Response, Option<Arc<HttpError>>) {
+    let is_write = !matches!(*request.method(), Method::GET | Method::HEAD);
+    let unread = receive::recover_unread(&mut request);
+    let response = next.run(request).await;
+    let mut response = track_size(service, response, is_write).await.into_response();
+    let Some(error) = response.extensions_mut().remove::<Arc<HttpError>>() else { return (response, None) };
+    if is_write {
+        response = error.to_response(Some(error.outcome()));
+    }
+    // A body that was late or cut off is not waited for a second time.
+    if !matches!(*error, HttpError::Body(BodyError::Late { .. } | BodyError::Incomplete))
+        && let Some(rest) = unread.and_then(|mut unread| unread.try_recv().ok())
+    {
+        receive::drain(rest).await;
+    }
+    (response, Some(error))
+}
+
+/// Counts a large body against the response budget until the client has read it.
+async fn track_size(service: &Service, response: Response, is_write: bool) -> Result<Response, HttpError> {
+    if response.body().size_hint().exact().is_none_or(|bytes| bytes < LARGE_BYTES as u64) {
+        return Ok(response);
+    }
+    let has_written = is_write && response.extensions().get::<ReadOnly>().is_none();
+    let (parts, body) = response.into_parts();
+    // A body of known size is a single buffer, so this neither waits nor copies.
+    let bytes = axum::body::to_bytes(body, usize::MAX).await.map_err(|_| Error::UnexpectedReply)?;
+    Ok(Response::from_parts(parts, Body::from(service.track_response(bytes, LARGE_BYTES, has_written)?)))
+}
+
+fn method_label(method: &Method) -> metrics::Method {
+    match *method {
+        Method::GET => metrics::Method::Get,
+        Method::HEAD => metrics::Method::Head,
+        Method::PUT => metrics::Method::Put,
+        Method::POST => metrics::Method::Post,
+        Method::DELETE => metrics::Method::Delete,
+        _ => metrics::Method::Other,
+    }
+}

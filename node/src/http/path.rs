@@ -1,0 +1,69 @@
+//! Path normalization.
+
+use super::query;
+use axum::extract::Request;
+use balsa_wire::percent;
+use std::borrow::Cow;
+
+/// The names at the root that are not keys, because something is served there or may be in the future.
+pub const RESERVED: [&str; 9] =
+    ["v1", "clear", "metrics", "livez", "readyz", "healthz", "ui", "openapi.json", "favicon.ico"];
+
+/// Rewrites the path of a request to the form that the router knows.
+pub(super) fn normalize_request(mut request: Request) -> Request {
+    let uri = request.uri();
+    let path = normalize(uri.path(), uri.query());
+    if *path != *uri.path() {
+        let target = match uri.query() {
+            Some(query) => format!("{path}?{query}"),
+            None => path.into_owned(),
+        };
+        if let Ok(target) = target.parse() {
+            *request.uri_mut() = target;
+        }
+    }
+    request
+}
+
+/// Removes redundant slashes and decodes reserved names. Leading slashes are redundant, because clients often join a
+/// base URL that ends in one with a path that begins with one. So is a trailing slash, unless a name could follow it.
+/// Inside keys and lock names, every slash counts.
+pub(super) fn normalize<'a>(path: &'a str, query: Option<&str>) -> Cow<'a, str> {
+    if path == "*" {
+        return "/".into(); // load balancers send this with OPTIONS
+    }
+    let rest = path.trim_start_matches('/');
+    if rest.is_empty() || rest.len() == path.len() {
+        return path.into();
+    }
+    if rest.starts_with("ui/") {
+        return path[path.len() - rest.len() - 1..].into(); // there, the last slash counts
+    }
+    let Some(below) = rest.strip_prefix("v1/") else {
+        let name = rest.strip_suffix('/').unwrap_or(rest);
+        if name.len() < rest.len() || name.contains('%') {
+            let decoded = percent::decode(name).unwrap_or_default();
+            if let Some(name) = RESERVED.into_iter().find(|name| *name == decoded) {
+                return format!("/{name}").into();
+            }
+        }
+        return path[path.len() - rest.len() - 1..].into();
+    };
+    let mut below = below.trim_start_matches('/');
+    if below == "kv/" && means_range(query) {
+        below = "kv";
+    }
+    let may_be_named = below.starts_with("kv/") || below.starts_with("locks/");
+    if !may_be_named && !matches!(below, "leases/" | "cluster/members/") {
+        below = below.strip_suffix('/').unwrap_or(below);
+    }
+    if path.len() == "/v1/".len() + below.len() { path.into() } else { format!("/v1/{below}").into() }
+}
+
+/// Returns whether a query has a parameter that only ranges accept, as in `/v1/kv/?prefix=a`.
+fn means_range(query: Option<&str>) -> bool {
+    let key_params = [query::KEY_GET, query::KEY_DELETE].concat();
+    let mut range_params = [query::RANGE_GET, query::RANGE_DELETE].concat();
+    range_params.retain(|param| !key_params.contains(param));
+    query::contains_any(query, &range_params)
+}

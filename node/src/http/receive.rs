@@ -1,0 +1,184 @@
+//! Receives request bodies, within the limits on their size, their time and the writes in flight.
+//!
+//! Invariant: a body never uses more memory than its limit.
+
+use super::body::{BodyError, Empty, SMALL_BYTES, parse};
+use super::error::HttpError;
+use super::extract::RequestHead;
+use super::request_id;
+use crate::service::{Error, RequestContext, WritePermit};
+use axum::body::{Body, HttpBody};
+use axum::extract::Request;
+use balsa_store::command::{Answer, Operation, RequestId};
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::body::{Frame, SizeHint};
+use hyper::header::EXPECT;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::timeout_at;
+
+/// How much of a rejected request's body is still read, in bytes, and for how long.
+const DRAIN_BYTES: u64 = 16 << 20;
+const DRAIN_TIME: Duration = Duration::from_secs(1);
+
+/// A write that has been admitted, and whose body has been read.
+pub(super) struct AdmittedWrite<'a> {
+    pub(super) body: Bytes,
+    pub(super) request_id: Option<RequestId>,
+    /// Counts the write as in flight until it is dropped.
+    pub(super) permit: WritePermit<'a>,
+}
+
+/// Admits a write and reads its body of at most `limit_bytes`. Memory for a large body is reserved only when the client has
+/// begun to send it, so that slow clients do not hold up others.
+pub(super) async fn read_write<'a>(
+    context: &'a RequestContext,
+    head: &RequestHead,
+    body: Body,
+    limit_bytes: usize,
+) -> Result<AdmittedWrite<'a>, HttpError> {
+    let id_header = request_id::parse(&head.headers)?;
+    let announced = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
+    let mut permit = context.admit(announced.unwrap_or(usize::MAX).min(limit_bytes).min(SMALL_BYTES))?;
+    let body =
+        read(context, body, limit_bytes, |bytes| permit.grow(bytes).map_err(Error::WritesOverloaded)).await?;
+    let request_id =
+        id_header.map(|header| header.into_request_id(&head.method, &head.uri, &head.headers, &body));
+    Ok(AdmittedWrite { body, request_id, permit })
+}
+
+/// Executes a write whose body must be missing or an empty object. Returns the result and whether it was replayed.
+pub(super) async fn write_without_body(
+    context: &RequestContext,
+    head: &RequestHead,
+    body: Body,
+    operation: Operation,
+) -> Result<(Answer, bool), HttpError> {
+    let AdmittedWrite { body, request_id, permit: _permit } =
+        read_write(context, head, body, SMALL_BYTES).await?;
+    parse::<Empty>(&body, "empty")?;
+    Ok(context.write(request_id, operation).await?)
+}
+
+/// Reads a body of at most [`SMALL_BYTES`].
+pub(super) async fn read_small(context: &RequestContext, body: Body) -> Result<Bytes, HttpError> {
+    read(context, body, SMALL_BYTES, |_| Ok(())).await
+}
+
+/// Reads all of `body`, which must have at most `limit_bytes` and arrive within the request timeout. Calls `reserve` with the
+/// total capacity before it uses more memory than [`SMALL_BYTES`].
+async fn read(
+    context: &RequestContext,
+    mut body: Body,
+    limit_bytes: usize,
+    mut reserve: impl FnMut(usize) -> Result<(), Error>,
+) -> Result<Bytes, HttpError> {
+    let timeout = context.limits().request_timeout;
+    if body.size_hint().lower() > limit_bytes as u64 {
+        return Err(BodyError::TooLarge { what: "body", limit_bytes }.into());
+    }
+    if body.is_end_stream() {
+        return Ok(Bytes::new());
+    }
+    let announced = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
+    let reading = async {
+        let mut whole = Bytes::new();
+        let mut joined = Vec::new();
+        while let Some(frame) = body.frame().await {
+            let Ok(data) = frame.map_err(|_| BodyError::Incomplete)?.into_data() else {
+                continue; // trailers
+            };
+            let bytes = whole.len() + joined.len() + data.len();
+            if bytes > limit_bytes {
+                return Err(BodyError::TooLarge { what: "body", limit_bytes }.into());
+            }
+            // Without an announced length, memory is reserved in steps, because most bodies are far smaller than the limit.
+            let capacity = announced.filter(|_| bytes > SMALL_BYTES).unwrap_or(bytes.next_power_of_two());
+            let capacity = capacity.clamp(bytes, limit_bytes);
+            if bytes > SMALL_BYTES {
+                reserve(capacity)?;
+            }
+            if whole.is_empty() && joined.is_empty() {
+                whole = data; // a body in one piece is not copied
+            } else {
+                joined.reserve_exact(capacity - joined.len());
+                joined.extend_from_slice(&std::mem::take(&mut whole));
+                joined.extend_from_slice(&data);
+            }
+        }
+        Ok(if joined.is_empty() { whole } else { joined.into() })
+    };
+    match timeout_at((context.trace.started + timeout).into(), reading).await {
+        Err(_) => Err(BodyError::Late { ms: timeout.as_millis() }.into()),
+        Ok(read) => read,
+    }
+}
+
+/// Arranges for the unread part of a request's body to be sent to the returned receiver when the handler drops it.
+///
+/// Returns `None` if there is no body, or with `Expect: 100-continue`, where reading would tell the client to send it.
+pub(super) fn recover_unread(request: &mut Request) -> Option<oneshot::Receiver<Body>> {
+    if request.body().is_end_stream() || request.headers().contains_key(EXPECT) {
+        return None;
+    }
+    let (sender, receiver) = oneshot::channel();
+    let body = std::mem::take(request.body_mut());
+    *request.body_mut() = Body::new(RecoverableBody { body, unread: Some(sender) });
+    Some(receiver)
+}
+
+/// A body that hands back its unread part when it is dropped.
+struct RecoverableBody {
+    body: Body,
+    unread: Option<oneshot::Sender<Body>>,
+}
+
+impl HttpBody for RecoverableBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Drop for RecoverableBody {
+    fn drop(&mut self) {
+        if let Some(unread) = self.unread.take().filter(|_| !self.body.is_end_stream()) {
+            let _ = unread.send(std::mem::take(&mut self.body));
+        }
+    }
+}
+
+/// Reads and discards the rest of a rejected request's body, within limits. A client whose connection closes while it is still
+/// sending would see a reset instead of the response.
+pub(super) async fn drain(mut body: Body) {
+    if body.size_hint().lower() > DRAIN_BYTES {
+        return;
+    }
+    let draining = async {
+        let mut drained: u64 = 0;
+        while let Some(Ok(frame)) = body.frame().await {
+            drained += frame.data_ref().map_or(0, |data| data.len() as u64);
+            if drained > DRAIN_BYTES {
+                return;
+            }
+        }
+    };
+    // The response is the same whether or not this finishes.
+    let _ = tokio::time::timeout(DRAIN_TIME, draining).await;
+}

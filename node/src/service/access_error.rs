@@ -1,0 +1,183 @@
+//! Authentication and authorization errors.
+
+use super::service_accounts::ServiceAccounts;
+use balsa_store::access::{ANONYMOUS, end_of_prefix};
+use balsa_store::command::{Can, Forbidden};
+use balsa_wire::access::{Needs, Right};
+
+/// The reason why a caller is rejected.
+#[derive(Clone, PartialEq, Debug, thiserror::Error)]
+pub(crate) enum AccessError {
+    /// The request needs credentials and has none.
+    #[error(
+        "this cluster has to know who asks{what}. Send a token: `curl -u :TOKEN …`. An administrator makes one with `balsa token \
+         new NAME`{hint}"
+    )]
+    Unauthenticated {
+        /// The attempted action, if it matters.
+        what: String,
+        /// Further advice: why local access is suspended, or how a Pod gets a token.
+        hint: String,
+        /// The missing permission.
+        missing: Box<Forbidden>,
+    },
+    /// The credentials are invalid.
+    #[error("{0}")]
+    InvalidCredentials(String),
+    /// The token is not in this node's store.
+    #[error("token {0} is not known here: it was revoked, or belongs to another cluster")]
+    UnknownToken(String),
+    /// A token came over the network without TLS.
+    #[error(
+        "token {id} came over the network in the clear, so it was not looked up: use https://, and replace the token, because others may \
+         have read it"
+    )]
+    PlaintextToken {
+        /// Its ID, if it has one.
+        id: String,
+    },
+    /// A service account token cannot be verified yet, because the signing keys are unknown.
+    #[error("the keys of the Kubernetes cluster {0}, so this token cannot be checked")]
+    Unverifiable(String),
+    /// The caller is authenticated but lacks a permission.
+    #[error("`{name}` may not {what}; {may}")]
+    Forbidden {
+        /// Its name.
+        name: String,
+        /// The attempted action.
+        what: String,
+        /// The permissions that the caller does have.
+        may: String,
+        /// The missing permission.
+        missing: Box<Forbidden>,
+    },
+    /// The permission was revoked while the write was pending.
+    #[error("the right to {what} was taken from `{name}` while this write waited")]
+    Revoked {
+        /// Its name.
+        name: String,
+        /// The attempted action.
+        what: String,
+        /// The missing permission.
+        missing: Box<Forbidden>,
+    },
+}
+
+impl AccessError {
+    /// Creates the error for a write that the store rejected when it applied it.
+    pub(super) fn revoked(name: &str, missing: Forbidden) -> AccessError {
+        AccessError::Revoked { name: name.to_owned(), what: describe(&missing), missing: Box::new(missing) }
+    }
+
+    /// Adds instructions for Pods, in a cluster that accepts service account tokens.
+    pub(super) fn with_pod_hint(mut self, accounts: &ServiceAccounts) -> AccessError {
+        if let AccessError::Unauthenticated { hint, .. } = &mut self {
+            let audience = accounts.audience();
+            let name = audience.split('.').next().unwrap_or_default();
+            *hint += &format!(
+                ". A Pod mounts a projected volume at /var/run/secrets/balsa, with `serviceAccountToken: {{audience: {audience}, \
+                 path: token}}` and the `ca.crt` of the ConfigMap {name}-ca. It uses https://, trusts `ca.crt` and sends `token`"
+            );
+        }
+        self
+    }
+
+    /// Returns the name of the rejected caller.
+    pub(crate) fn caller_name(&self) -> &str {
+        match self {
+            AccessError::Forbidden { name, .. } | AccessError::Revoked { name, .. } => name,
+            _ => ANONYMOUS,
+        }
+    }
+}
+
+pub(super) fn verb(can: Can) -> &'static str {
+    match can {
+        Can::Read => "read",
+        Can::Write => "write",
+        Can::Lock => "lock",
+        Can::Admin => "administer",
+        Can::Anything => "use",
+    }
+}
+
+/// Describes the action that a missing permission would allow.
+pub(super) fn describe(missing: &Forbidden) -> String {
+    let start = String::from_utf8_lossy(&missing.start);
+    let (can, verb) = (missing.can(), verb(missing.can()));
+    match &missing.end {
+        _ if can == Can::Admin => "administer it".to_owned(),
+        _ if can == Can::Anything => "use this cluster".to_owned(),
+        _ if missing.is_undisclosed() && can == Can::Lock => {
+            "release all locks that end with this lease".to_owned()
+        }
+        _ if missing.is_undisclosed() => "delete all keys that end with this lease or lock".to_owned(),
+        None if start.is_empty() => format!("{verb} everything"),
+        None => format!("{verb} everything from `{start}` on"),
+        Some(end) if *end == [&missing.start, &b"\0"[..]].concat() => format!("{verb} `{start}`"),
+        Some(end) if end_of_prefix(&missing.start).as_ref() == Some(end) => {
+            format!("{verb} what begins with `{start}`")
+        }
+        Some(end) => format!("{verb} from `{start}` to `{}`", String::from_utf8_lossy(end)),
+    }
+}
+
+/// Returns the rule that would grant a missing permission.
+pub(crate) fn required_permission(missing: &Forbidden) -> Option<Needs> {
+    let can = match missing.can() {
+        _ if missing.is_undisclosed() => return None,
+        Can::Read => Right::Read,
+        Can::Write => Right::Write,
+        Can::Lock => Right::Lock,
+        Can::Admin => Right::Admin,
+        Can::Anything => return None,
+    };
+    let start = &missing.start;
+    let is_prefix = missing.end.as_ref().is_some_and(|end| {
+        *end == [start, &b"\0"[..]].concat() || end_of_prefix(start).as_ref() == Some(end)
+    });
+    let common = match &missing.end {
+        _ if is_prefix => start.len(),
+        Some(end) => start.iter().zip(end).take_while(|(one, other)| one == other).count(),
+        None => 0,
+    };
+    Some(Needs { can, prefix: String::from_utf8_lossy(&start[..common]).into_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+
+    #[test]
+    fn the_hint_for_pods_names_the_volume_audience_and_ca() {
+        let denied = AccessError::Unauthenticated {
+            what: String::new(),
+            hint: String::new(),
+            missing: Box::default(),
+        };
+        let said = denied.with_pod_hint(&ServiceAccounts::new("kv.db.svc".to_owned())).to_string();
+        for needed in
+            ["/var/run/secrets/balsa", "audience: kv.db.svc, path: token", "ca.crt", "kv-ca", "https://"]
+        {
+            assert!(said.contains(needed), "{said}");
+        }
+    }
+
+    #[test]
+    fn a_missing_permission_is_reported_as_a_rule() {
+        let text = |text: &str| Bytes::copy_from_slice(text.as_bytes());
+        for (can, start, end, words, prefix) in [
+            (Can::Read, "a/b", Some("a/b\0"), "read `a/b`", Some("a/b")),
+            (Can::Write, "a/", Some("a0"), "write what begins with `a/`", Some("a/")),
+            (Can::Read, "", None, "read everything", Some("")),
+            (Can::Read, "shop/a", Some("shop/c"), "read from `shop/a` to `shop/c`", Some("shop/")),
+            (Can::Admin, "", None, "administer it", Some("")),
+            (Can::Anything, "", None, "use this cluster", None),
+        ] {
+            let missing = Forbidden { can: can as i32, start: text(start), end: end.map(text) };
+            assert_eq!(describe(&missing), words);
+            assert_eq!(required_permission(&missing).map(|needs| needs.prefix).as_deref(), prefix, "{words}");
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The audit log: rejected callers, and requests that change or copy the whole cluster. It never contains a value or a secret.
+//!
+//! It is part of the node's log, with the target `audit`, so `log_filter` can turn it off. Clients control its volume, so it is
+//! rate-limited, and dropped lines are counted. Rejections have their own budget, so that unauthenticated clients cannot crowd out
+//! the record of a change.
+
+use super::connection::ConnectionInfo;
+use crate::metrics::Metrics;
+use balsa_wire::secrets::masked;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+/// The most lines per second, for rejections and for other requests each.
+const LINES_PER_SECOND: u64 = 100;
+/// The maximum length of each field whose content an unauthenticated client can choose.
+const FIELD_BYTES_MAX: usize = 400;
+/// The maximum length of the description of a change.
+const CHANGE_BYTES_MAX: usize = 2_000;
+
+/// One line of the audit log.
+pub(super) struct Entry<'a> {
+    pub(super) caller: &'a str,
+    pub(super) connection: ConnectionInfo,
+    pub(super) method: &'a str,
+    pub(super) path: &'a str,
+    pub(super) status: u16,
+    /// The reason for a rejection.
+    pub(super) why: Option<&'a str>,
+    /// How a role or token was changed.
+    pub(super) change: Option<&'a str>,
+}
+
+/// The rate limiter of the audit log.
+#[derive(Debug)]
+pub(super) struct AuditLog {
+    since: Instant,
+    /// The current second in the upper 32 bits and its number of lines in the lower ones. Index 1 is for rejections.
+    second_and_lines: [AtomicU64; 2],
+}
+
+impl AuditLog {
+    pub(super) fn new() -> AuditLog {
+        AuditLog { since: Instant::now(), second_and_lines: Default::default() }
+    }
+
+    /// Writes a line, unless there are too many.
+    pub(super) fn record(&self, metrics: &Metrics, entry: &Entry<'_>) {
+        if !self.within_budget(entry, self.since.elapsed().as_secs()) {
+            return metrics.audit_dropped.inc();
+        }
+        let Entry { caller, connection, method, path, status, why, change } = entry;
+        let from = connection.peer_address.map(tracing::field::display);
+        let short = |text: &str| field(text, FIELD_BYTES_MAX);
+        let (caller, method, path, why) = (short(caller), short(method), short(path), why.map(short));
+        let change = change.map(|change| field(change, CHANGE_BYTES_MAX));
+        tracing::info!(target: "audit", caller, from, %method, path, status, why, change, "audit");
+    }
+
+    fn within_budget(&self, entry: &Entry<'_>, second: u64) -> bool {
+        let is_rejection = entry.why.is_some() || (400..500).contains(&entry.status);
+        let lines = &self.second_and_lines[usize::from(is_rejection)];
+        let next = |seen: u64| if seen >> 32 == second { seen + 1 } else { second << 32 | 1 };
+        let seen = lines.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |seen| Some(next(seen)));
+        next(seen.unwrap_or_default()) & u64::from(u32::MAX) <= LINES_PER_SECOND
+    }
+}
+
+/// Masks secrets, then truncates. In the other order, the start of a token would no longer be recognised.
+fn field(text: &str, bytes_max: usize) -> String {
+    let text = masked(text);
+    match text.split_at(text.floor_char_boundary(bytes_max)) {
+        (whole, "") => whole.to_owned(),
+        (start, rest) => format!("{start}... ({} more bytes)", rest.len()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejections_and_changes_have_separate_rate_limits() {
+        let audit = AuditLog::new();
+        let written = |status, second| {
+            let entry = Entry {
+                caller: "",
+                connection: ConnectionInfo::default(),
+                method: "PUT",
+                path: "",
+                status,
+                why: None,
+                change: None,
+            };
+            (0..1_000).filter(|_| audit.within_budget(&entry, second)).count() as u64
+        };
+        assert_eq!(
+            [written(401, 0), written(400, 0), written(401, 7)],
+            [LINES_PER_SECOND, 0, LINES_PER_SECOND]
+        );
+        assert_eq!([written(200, 7), written(200, 7)], [LINES_PER_SECOND, 0]);
+    }
+}

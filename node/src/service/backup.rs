@@ -1,0 +1,218 @@
+//! Backups: the whole state of this node's store, as a stream with checksums and an end mark
+//! ([`balsa_wire::backup`]).
+//!
+//! The backup is no older than the request: a read index is confirmed, and the store applies it and flushes its state. The
+//! store's engine then keeps a snapshot of that state. A separate low-priority thread reads it, at a limited rate and no
+//! faster than the client reads. If the stream cannot continue, the connection breaks, so that an incomplete backup never
+//! looks complete.
+
+use super::context::RequestContext;
+use super::error::Error;
+use crate::metrics::Metrics;
+use crate::pace::Pace;
+use balsa_store::SnapshotSource;
+use balsa_store::access::ALL;
+use balsa_store::command::Can;
+use balsa_wire::backup::{Header, Writer};
+use bytes::Bytes;
+use futures_util::Stream;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+
+/// How long the store may take to flush its state.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
+/// The size of a chunk in bytes.
+const CHUNK_BYTES: usize = 256 << 10;
+/// The length of the queue between the thread and the connection. The thread waits while it is full.
+const QUEUE_PARTS: usize = 8;
+
+impl RequestContext {
+    /// Starts a backup that contains every write acknowledged so far. Returns its header and its bytes.
+    pub(crate) async fn start_backup(&self) -> Result<(Header, BackupStream), Error> {
+        let service = &self.service;
+        self.authorize(Can::Read, ALL).await?;
+        let permit =
+            Arc::clone(&service.backups.permits).try_acquire_owned().map_err(|_| Error::TooManyBackups)?;
+        self.confirm_read().await?;
+        self.view_for(Can::Read, ALL)?;
+        let flushed = tokio::time::timeout(FLUSH_TIMEOUT, service.handle.begin_backup()).await;
+        let source = flushed.map_err(|_| Error::BackupTimeout)??;
+        let header = describe(self, &source);
+        let reader = BackupReader {
+            source,
+            pace: Arc::clone(&service.backups.pace),
+            metrics: Arc::clone(&service.metrics),
+            _permit: permit,
+        };
+        let stream = reader.start(&header)?;
+        Ok((header, stream))
+    }
+}
+
+fn describe(context: &RequestContext, source: &SnapshotSource) -> Header {
+    let (status, position) = (context.status(), source.position());
+    Header {
+        cluster: status.cluster.map_or_else(String::new, |id| id.to_string()),
+        node: status.node.map_or_else(String::new, |id| id.to_string()),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        revision: position.revision,
+        index: position.applied_index,
+        time_ms: position.time_ms,
+        feature_level: position.level(),
+        digest: format!("{:032x}", position.digest),
+        keys: source.live_keys(),
+    }
+}
+
+/// A part of the stream.
+enum Part {
+    More(Bytes),
+    Last(Bytes),
+}
+
+/// While a client reads, the store must keep all data that was replaced since. So a client that reads less than this per
+/// second, over [`RATE_WINDOW`], is disconnected.
+const SLOWEST_BYTES_PER_SECOND: u64 = 256 << 10;
+const RATE_WINDOW: Duration = Duration::from_secs(60);
+
+/// Measures how fast a client reads.
+struct ReadRate {
+    since: Instant,
+    bytes: u64,
+    /// How much of the time since then was spent waiting for the client.
+    waited: Duration,
+}
+
+impl ReadRate {
+    fn begin(now: Instant) -> ReadRate {
+        ReadRate { since: now, bytes: 0, waited: Duration::ZERO }
+    }
+
+    /// Records that the client has read `bytes`, after a wait of `waited`. Returns whether it is too slow.
+    fn is_too_slow(&mut self, now: Instant, bytes: usize, waited: Duration) -> bool {
+        self.bytes += bytes as u64;
+        self.waited += waited;
+        let took = now - self.since;
+        if took < RATE_WINDOW {
+            return false;
+        }
+        let is_slow = self.waited >= took / 2 && self.bytes < SLOWEST_BYTES_PER_SECOND * took.as_secs();
+        *self = ReadRate::begin(now);
+        is_slow
+    }
+}
+
+/// The thread that reads the state and passes it to the connection.
+struct BackupReader {
+    source: SnapshotSource,
+    pace: Arc<Pace>,
+    metrics: Arc<Metrics>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl BackupReader {
+    /// Starts the thread. Returns a stream of the data that it reads.
+    fn start(self, header: &Header) -> Result<BackupStream, Error> {
+        let (parts, received) = mpsc::channel(QUEUE_PARTS);
+        let (writer, first) = Writer::begin(header);
+        let (revision, keys) = (header.revision, header.keys);
+        self.metrics.backups_in_progress.inc();
+        let metrics = Arc::clone(&self.metrics);
+        let run = move || {
+            let (started, metrics) = (Instant::now(), Arc::clone(&self.metrics));
+            let outcome = self.run(writer, first.into(), &parts);
+            let took_ms = started.elapsed().as_millis() as u64;
+            match outcome {
+                Ok(()) => {
+                    metrics.backups_sent.inc();
+                    tracing::info!(revision, keys, took_ms, "sent a backup");
+                }
+                Err(reason) => {
+                    metrics.backups_failed.inc();
+                    tracing::warn!(revision, took_ms, reason, "a backup was not sent completely");
+                }
+            }
+            metrics.backups_in_progress.dec();
+        };
+        match std::thread::Builder::new().name("balsa-backup".into()).spawn(run) {
+            Ok(_) => Ok(BackupStream { received, is_complete: false }),
+            Err(error) => {
+                metrics.backups_in_progress.dec();
+                Err(Error::Store(format!("cannot start a thread: {error}")))
+            }
+        }
+    }
+
+    fn run(mut self, mut writer: Writer, first: Bytes, parts: &mpsc::Sender<Part>) -> Result<(), String> {
+        balsa_background::give_way();
+        let send = |part| parts.blocking_send(part).map_err(|_| "the client disconnected".to_owned());
+        send(Part::More(first))?;
+        let mut rate = ReadRate::begin(Instant::now());
+        while let Some(chunk) = self.source.next_chunk(CHUNK_BYTES).map_err(|error| error.to_string())? {
+            std::thread::sleep(self.pace.reserve(chunk.len()).saturating_duration_since(Instant::now()));
+            let head = Bytes::copy_from_slice(&writer.chunk(&chunk));
+            self.metrics.backup_sent_bytes.inc_by((head.len() + chunk.len()) as u64);
+            let (bytes, ready) = (chunk.len(), Instant::now());
+            send(Part::More(head))?;
+            send(Part::More(chunk))?;
+            let sent = Instant::now();
+            if rate.is_too_slow(sent, bytes, sent - ready) {
+                return Err(format!("the client read less than {SLOWEST_BYTES_PER_SECOND} bytes per second"));
+            }
+        }
+        send(Part::Last(writer.end().into()))
+    }
+}
+
+/// A backup ended before its last part.
+#[derive(Debug, thiserror::Error)]
+#[error("the backup is incomplete")]
+pub(crate) struct IncompleteBackup;
+
+/// The bytes of a backup. The stream ends with an error if the last part is missing.
+#[derive(Debug)]
+pub(crate) struct BackupStream {
+    received: mpsc::Receiver<Part>,
+    is_complete: bool,
+}
+
+impl Stream for BackupStream {
+    type Item = Result<Bytes, IncompleteBackup>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.is_complete {
+            return Poll::Ready(None);
+        }
+        self.received.poll_recv(cx).map(|part| match part {
+            Some(Part::More(bytes)) => Some(Ok(bytes)),
+            Some(Part::Last(bytes)) => {
+                self.is_complete = true;
+                Some(Ok(bytes))
+            }
+            None => Some(Err(IncompleteBackup)),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_clients_are_disconnected_but_not_if_the_node_is_slow() {
+        let began = Instant::now();
+        let (half, whole) = (began + RATE_WINDOW / 2, began + RATE_WINDOW);
+        let enough = (SLOWEST_BYTES_PER_SECOND * RATE_WINDOW.as_secs()) as usize;
+        let is_too_slow = |bytes, waited| {
+            let mut rate = ReadRate::begin(began);
+            assert!(!rate.is_too_slow(half, 0, RATE_WINDOW / 4));
+            rate.is_too_slow(whole, bytes, waited)
+        };
+        assert!(is_too_slow(enough - 1, RATE_WINDOW / 4));
+        assert!(!is_too_slow(enough, RATE_WINDOW / 4));
+        assert!(!is_too_slow(0, Duration::ZERO), "the node is slow, not the client");
+    }
+}

@@ -1,0 +1,354 @@
+//! Authentication and permission checks.
+//!
+//! A caller is authenticated against this node's state when its request arrives. If roles or tokens change before a read takes
+//! its view of the store, the caller is authorized again. For writes, the store does that when it applies the command.
+
+use super::access_error::{AccessError, describe, verb};
+use super::connection::ConnectionInfo;
+use super::credentials::{Authorization, Credentials};
+use super::error::Error;
+use super::local_access::Suspension;
+use super::service_accounts::{ServiceAccounts, VerifyError};
+use super::state::Service;
+use balsa_engine::request::{ReadError, Unavailable};
+use balsa_store::access::{ADMINISTRATORS, ANONYMOUS, KUBERNETES, Over};
+use balsa_store::command::{self, Can, Forbidden, Operation, RequestId, Steps};
+use balsa_store::{Rights, View};
+use balsa_tls::jwt::{NotProven, Proven};
+use balsa_tls::{HeldKey, jwt, token};
+use balsa_wire::secrets;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
+
+/// The number of initial log entries that set up access control in a cluster bootstrapped with a key. Until they are
+/// applied, permissions are unknown. A cluster that got its key later has more entries by then, because each member was
+/// restarted.
+pub(crate) const FIRST_ENTRIES: u64 = 3;
+/// The most prefixes that an error lists.
+const LISTED_MAX: usize = 5;
+
+/// The sender of a request, with its permissions.
+pub(crate) struct Caller {
+    /// The authenticated identity, or `None` for an anonymous caller.
+    principal: Option<Box<Principal>>,
+    rights: Arc<Rights>,
+    /// See [`command::Caller::judged_at`].
+    authorized_at: u64,
+    /// Set if local access would have made this caller an administrator, but is suspended.
+    suspension: Option<Suspension>,
+    /// Set if service account tokens are accepted, so that errors can tell a Pod how to get one.
+    service_accounts: Option<Arc<ServiceAccounts>>,
+}
+
+/// An authenticated identity.
+#[derive(Clone)]
+struct Principal {
+    name: String,
+    /// The ID of the access token, or empty if no stored token was used.
+    token: String,
+    /// When the credentials expire.
+    expires: Option<Instant>,
+    /// The cluster key that makes this principal an administrator, and its label for the audit log.
+    cluster_key: Option<(HeldKey, String)>,
+}
+
+impl Principal {
+    /// Creates a principal that is not backed by a stored token.
+    fn without_token(name: &str, expires: Option<Instant>) -> Principal {
+        Principal { name: name.to_owned(), token: String::new(), expires, cluster_key: None }
+    }
+
+    /// Creates an administrator that is valid for as long as this node has `key`.
+    fn root(key: HeldKey, label: String, expires: Option<Instant>) -> Principal {
+        Principal { cluster_key: Some((key, label)), ..Principal::without_token("root", expires) }
+    }
+}
+
+impl Caller {
+    /// Returns a caller without an identity or permissions.
+    pub(super) fn unauthenticated() -> Caller {
+        static NOTHING: LazyLock<Arc<Rights>> = LazyLock::new(Arc::default);
+        Caller {
+            principal: None,
+            rights: Arc::clone(&NOTHING),
+            authorized_at: 0,
+            suspension: None,
+            service_accounts: None,
+        }
+    }
+
+    /// Authenticates a request. A client certificate counts only if there is no token.
+    pub(super) fn authenticate(
+        service: &Service,
+        credentials: &Credentials<'_>,
+        connection: ConnectionInfo,
+    ) -> Result<Caller, Error> {
+        let view = service.view();
+        let authorized_at = view.position().access;
+        let mut suspension = None;
+        let principal = match &credentials.authorization {
+            _ if connection.node_key.is_some() => Some(authenticate_node(service, connection)?),
+            Some(authorization) if authorized_at != 0 || service.tls.is_some() => {
+                authenticate_token(service, &view, authorization, connection)?
+            }
+            // A client certificate cannot claim a reserved name.
+            None if credentials.certificate_name.is_some() => credentials
+                .certificate_name
+                .filter(|name| !ADMINISTRATORS.contains(name) && !name.starts_with(KUBERNETES))
+                .map(|name| Principal::without_token(name, None)),
+            None if connection.is_local && !connection.is_encrypted => {
+                let admitted =
+                    service.local_access.as_ref().map_or(Ok(false), |it| it.admits(credentials.host));
+                suspension = admitted.err();
+                (admitted == Ok(true)).then(|| Principal::without_token("local", None))
+            }
+            _ => None,
+        };
+        let is_closed = || service.tls.as_ref().is_some_and(|tls| tls.peers().is_closed());
+        let is_builtin_admin = |principal: &Principal| ADMINISTRATORS.contains(&&principal.name[..]);
+        if authorized_at == 0
+            && view.applied_index() < FIRST_ENTRIES
+            && !principal.as_ref().is_some_and(is_builtin_admin)
+            && is_closed()
+        {
+            return Err(ReadError::Unavailable(Unavailable::NoLeader).into());
+        }
+        let rights = match &principal {
+            None => Arc::clone(view.access().anonymous()),
+            Some(principal) => view.access().rights_of(&principal.name),
+        };
+        Ok(Caller {
+            principal: principal.map(Box::new),
+            rights,
+            authorized_at,
+            suspension,
+            service_accounts: service.service_accounts.clone(),
+        })
+    }
+
+    /// Returns this caller with its permissions in `view`. It becomes anonymous if its token was revoked or has
+    /// expired.
+    pub(crate) fn reauthorized(&self, view: &View) -> Caller {
+        let access = view.access();
+        let is_valid = |principal: &&Principal| {
+            principal.token.is_empty() || access.tokens().contains_key(&principal.token)
+        };
+        let principal = self.principal.as_deref().filter(is_valid).filter(|_| !self.has_expired());
+        let rights = principal
+            .map_or_else(|| Arc::clone(access.anonymous()), |principal| access.rights_of(&principal.name));
+        Caller {
+            principal: principal.cloned().map(Box::new),
+            rights,
+            authorized_at: view.position().access,
+            suspension: self.suspension,
+            service_accounts: self.service_accounts.clone(),
+        }
+    }
+
+    /// Returns whether the token has expired, or the cluster key was deleted.
+    pub(crate) fn has_expired(&self) -> bool {
+        self.principal.as_ref().is_some_and(|principal| {
+            principal.expires.is_some_and(|expires| expires <= Instant::now())
+                || principal.cluster_key.as_ref().is_some_and(|(key, _)| key.is_deleted())
+        })
+    }
+
+    /// Returns whether the permissions reflect the roles and tokens as of the log entry `access`.
+    pub(crate) fn is_authorized_at(&self, access: u64) -> bool {
+        self.authorized_at == access
+    }
+
+    /// Returns whether the caller is an administrator regardless of roles.
+    pub(super) fn is_builtin_admin(&self) -> bool {
+        ADMINISTRATORS.contains(&self.name())
+    }
+
+    /// Returns the caller's name.
+    pub(crate) fn name(&self) -> &str {
+        self.principal.as_ref().map_or(ANONYMOUS, |principal| &principal.name)
+    }
+
+    /// Returns the name for the audit log, which distinguishes administrators.
+    pub(crate) fn audit_name(&self) -> String {
+        match self.principal.as_ref().and_then(|principal| principal.cluster_key.as_ref()) {
+            Some((_, label)) if label != self.name() => format!("{} as {label}", self.name()),
+            _ => self.name().to_owned(),
+        }
+    }
+
+    /// Returns the caller's permissions.
+    pub(crate) fn rights(&self) -> &Rights {
+        &self.rights
+    }
+
+    /// Returns the remaining lifetime of the token.
+    pub(crate) fn remaining_ms(&self) -> Option<u64> {
+        let left = self.principal.as_ref()?.expires?.saturating_duration_since(Instant::now());
+        u64::try_from(left.as_millis()).ok()
+    }
+
+    /// Checks one permission.
+    pub(crate) fn check(&self, can: Can, over: Over<'_>) -> Result<(), AccessError> {
+        self.rights.check(can, over).map_err(|missing| self.denied(missing))
+    }
+
+    /// Checks the permissions for all steps of a transaction.
+    pub(crate) fn check_steps(&self, steps: &Steps) -> Result<(), AccessError> {
+        self.rights.judge_steps(steps).map_err(|missing| self.denied(missing))
+    }
+
+    /// Checks the permissions for an operation.
+    pub(crate) fn check_operation(&self, operation: &Operation) -> Result<(), AccessError> {
+        self.rights.judge(operation).map_err(|missing| self.denied(missing))
+    }
+
+    /// Returns whether it already lacked this permission when its request arrived.
+    pub(super) fn lacks(&self, missing: &Forbidden) -> bool {
+        missing.is_undisclosed() || self.rights.check(missing.can(), Over::One(&missing.start)).is_err()
+    }
+
+    /// Describes a missing permission.
+    pub(super) fn denied(&self, missing: Forbidden) -> AccessError {
+        let (what, missing) = (describe(&missing), Box::new(missing));
+        let error = match &self.principal {
+            None => AccessError::Unauthenticated {
+                what: if missing.can() == Can::Anything { String::new() } else { format!(" to {what}") },
+                hint: self.suspension.map(|why| format!(". {why}")).unwrap_or_default(),
+                missing,
+            },
+            Some(principal) => AccessError::Forbidden {
+                name: principal.name.clone(),
+                what,
+                may: self.describe_permissions(missing.can()),
+                missing,
+            },
+        };
+        match &self.service_accounts {
+            Some(accounts) => error.with_pod_hint(accounts),
+            None => error,
+        }
+    }
+
+    /// Lists the prefixes on which the caller has a permission.
+    fn describe_permissions(&self, can: Can) -> String {
+        let allows = |rule: &&command::Rule| rule.can.contains(&(can as i32));
+        let prefixes: Vec<String> =
+            self.rights.rules().iter().filter(allows).map(|rule| format!("`{}`", rule.prefix)).collect();
+        let verb = verb(can);
+        match prefixes.len() {
+            0 if self.rights.roles().is_empty() => "no role lists it".to_owned(),
+            0 => {
+                format!("none of its roles ({}) allows it to {verb} anything", self.rights.roles().join(", "))
+            }
+            1..=LISTED_MAX => format!("it may {verb} what begins with {}", prefixes.join(", ")),
+            more => format!("it may {verb} what begins with {} and {} others", prefixes[0], more - 1),
+        }
+    }
+
+    /// Returns the caller for a log entry, or `None` if it is anonymous or no role or token has ever existed.
+    pub(super) fn for_log(&self) -> Option<command::Caller> {
+        let principal = self.principal.as_ref().filter(|_| self.authorized_at != 0)?;
+        Some(command::Caller {
+            name: principal.name.clone(),
+            token: principal.token.clone(),
+            judged_at: self.authorized_at,
+        })
+    }
+
+    /// Prefixes an idempotency key with the caller's name, so that callers cannot collide. No client can send the byte
+    /// 0.
+    pub(super) fn scope_request_id(&self, request: Option<RequestId>) -> Option<RequestId> {
+        match (request, &self.principal) {
+            (Some(RequestId::Key(mut id)), Some(principal)) => {
+                id.key = format!("\0{}\0{}", principal.name, id.key);
+                Some(RequestId::Key(id))
+            }
+            (request, _) => request,
+        }
+    }
+}
+
+/// Authenticates another node that connects as a client.
+fn authenticate_node(service: &Service, connection: ConnectionInfo) -> Result<Principal, AccessError> {
+    match service.tls.as_ref().zip(connection.node_key).map(|(tls, id)| tls.held(id)) {
+        Some(key) if !key.is_deleted() => Ok(Principal::root(key, "a node".to_owned(), None)),
+        _ => Err(AccessError::InvalidCredentials(
+            "the cluster key that opened this connection was deleted".to_owned(),
+        )),
+    }
+}
+
+/// Authenticates a token. Returns `None` if it is not meant for this cluster and authentication is disabled.
+fn authenticate_token(
+    service: &Service,
+    view: &View,
+    authorization: &Authorization<'_>,
+    connection: ConnectionInfo,
+) -> Result<Option<Principal>, AccessError> {
+    let Authorization::Secret(secret) = authorization else { return foreign_credentials(view) };
+    let id = secrets::id_of(secret);
+    if id.is_none() && secret.starts_with(secrets::TOKEN_PREFIX) {
+        return Err(AccessError::InvalidCredentials("the token is incomplete".to_owned()));
+    }
+    if id.is_none() && !jwt::is_signed_token(secret) {
+        return foreign_credentials(view);
+    }
+    if !connection.is_encrypted && !connection.is_local && !service.plain_tokens {
+        return Err(AccessError::PlaintextToken { id: id.unwrap_or("(signed)").to_owned() });
+    }
+    let Some(id) = id else { return authenticate_jwt(service, secret).map(Some) };
+    let digest = token::digest_of(secret);
+    let Some(token) = view.access().tokens().get(id) else {
+        return Err(AccessError::UnknownToken(id.to_owned()));
+    };
+    if token.digest != digest.as_ref() {
+        return Err(AccessError::InvalidCredentials(format!("token {id} is incomplete or mistyped")));
+    }
+    let now_ms = service.handle.status().cluster_time_ms;
+    if token.has_ended(now_ms) {
+        let ago = (now_ms - token.ends_ms) / 1_000;
+        return Err(AccessError::InvalidCredentials(format!(
+            "token {id} of `{}` has ended {ago} s ago, by the cluster's clock",
+            token.name
+        )));
+    }
+    let expires =
+        (token.ends_ms != 0).then(|| Instant::now() + Duration::from_millis(token.ends_ms - now_ms));
+    Ok(Some(Principal { name: token.name.clone(), token: id.to_owned(), expires, cluster_key: None }))
+}
+
+/// Handles credentials that are not Balsa's, such as those for a proxy in front of this node.
+fn foreign_credentials(view: &View) -> Result<Option<Principal>, AccessError> {
+    if view.access().anonymous().is_admin() {
+        Ok(None)
+    } else {
+        Err(AccessError::InvalidCredentials(
+            "the Authorization header has no token of this cluster: use `Bearer TOKEN`, or Basic with the token as password".to_owned(),
+        ))
+    }
+}
+
+fn authenticate_jwt(service: &Service, secret: &str) -> Result<Principal, AccessError> {
+    let invalid = |why: NotProven| AccessError::InvalidCredentials(format!("this is no valid token: {why}"));
+    let expires = |proven: &Proven| Some(Instant::now() + proven.left());
+    let account =
+        |proven: Proven| Principal::without_token(&format!("{KUBERNETES}{}", proven.name), expires(&proven));
+    // Try the cache first, because it avoids parsing the token.
+    if let Some(proven) = service.service_accounts.as_ref().and_then(|accounts| accounts.remembered(secret)) {
+        return Ok(account(proven));
+    }
+    if let Some(tls) = &service.tls
+        && let Some(proven) = tls.administrator(secret).map_err(invalid)?
+        && let Some(id) = proven.key
+    {
+        let expires = expires(&proven);
+        return Ok(Principal::root(tls.held(id), proven.name, expires));
+    }
+    let Some(accounts) = &service.service_accounts else {
+        return Err(AccessError::InvalidCredentials("nobody here checks tokens of this issuer".to_owned()));
+    };
+    accounts.check(secret).map(account).map_err(|unproven| match unproven {
+        VerifyError::Invalid(why) => invalid(why),
+        VerifyError::Unverifiable(why) => AccessError::Unverifiable(why),
+    })
+}

@@ -1,0 +1,177 @@
+//! A client's connection, plain or with TLS.
+
+use balsa_tls::{ClientTls, FallbackRejected, KeyId, Protocols, Socket};
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::{Duration, UNIX_EPOCH};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::server::TlsStream;
+
+/// The properties of a connection that matter for authentication and audit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct ConnectionInfo {
+    /// Whether the connection uses TLS.
+    pub(crate) is_encrypted: bool,
+    /// The cluster key that the client authenticated with, if the client is another node.
+    pub(crate) node_key: Option<KeyId>,
+    /// Whether both ends are loopback addresses.
+    pub(crate) is_local: bool,
+    /// The client's address.
+    pub(crate) peer_address: Option<SocketAddr>,
+}
+
+/// A client's byte stream.
+#[derive(Debug)]
+pub(crate) enum ClientStream {
+    Plain(Socket),
+    /// A TLS stream and its [`ConnectionInfo::node_key`].
+    Tls(Box<TlsStream<Socket>>, Option<KeyId>),
+}
+
+impl ClientStream {
+    /// Returns the underlying TCP stream.
+    fn tcp(&self) -> &TcpStream {
+        match self {
+            ClientStream::Plain(stream) => &stream.0,
+            ClientStream::Tls(stream, _) => &stream.get_ref().0.0,
+        }
+    }
+
+    /// Performs the TLS handshake if the client's `first` byte starts one and this node has a key. Returns `None` if the
+    /// handshake fails or takes longer than `limit`.
+    pub(super) async fn open(
+        stream: TcpStream,
+        first: u8,
+        tls: Option<&ClientTls>,
+        protocols: Protocols,
+        limit: Duration,
+    ) -> Option<ClientStream> {
+        let Some(tls) = tls.filter(|_| ClientTls::begins_with(first)) else {
+            return Some(ClientStream::Plain(Socket(stream)));
+        };
+        let from = stream.peer_addr().ok().map(tracing::field::display);
+        let opened = timeout(limit, tls.accept(stream, protocols)).await.ok()?;
+        let opened = opened.inspect_err(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied if may_warn() => {
+                tracing::warn!(from, %error, "a node that wants to join was refused")
+            }
+            _ if is_about_certificate(error) && may_warn() => tracing::warn!(
+                from, %error,
+                "a client's certificate was refused: it must be X.509 version 3, valid now, issued by an authority in \
+                 `etcd_client_ca` and not be one itself (CA:TRUE), allow clientAuth, and use neither SHA-1, P-521 nor RSA below 2048 bits"
+            ),
+            _ if fallback_reason(error).is_some() && may_warn() => tracing::warn!(
+                from, %error, why = fallback_reason(error),
+                "a client rejected the cluster key's certificate, which it was sent instead of the one in `tls`"
+            ),
+            _ => tracing::debug!(from, %error, "a client's TLS failed"),
+        });
+        opened.ok().map(|opened| ClientStream::Tls(Box::new(opened.stream), opened.node_key))
+    }
+
+    /// Returns the certificate chain that the client presented.
+    pub(crate) fn certificates(&self) -> &[CertificateDer<'static>] {
+        match self {
+            ClientStream::Plain(_) => &[],
+            ClientStream::Tls(stream, _) => stream.get_ref().1.peer_certificates().unwrap_or_default(),
+        }
+    }
+
+    /// Describes the connection.
+    pub(crate) fn info(&self) -> ConnectionInfo {
+        let tcp = self.tcp();
+        let ends = [tcp.peer_addr(), tcp.local_addr()];
+        ConnectionInfo {
+            is_encrypted: matches!(self, ClientStream::Tls(..)),
+            node_key: if let ClientStream::Tls(_, key) = self { *key } else { None },
+            peer_address: ends[0].as_ref().ok().copied(),
+            is_local: ends
+                .iter()
+                .all(|end| end.as_ref().is_ok_and(|end| end.ip().to_canonical().is_loopback())),
+        }
+    }
+
+    /// Polls whether a client that waits for a response has closed its side. Pending until something arrives.
+    ///
+    /// With TLS, any data counts as a disconnect: `close_notify` cannot be recognised without reading it, and a waiting
+    /// client sends nothing else.
+    pub(crate) fn poll_disconnect(&self, cx: &mut Context<'_>) -> Poll<bool> {
+        let peeked = self.tcp().poll_peek(cx, &mut ReadBuf::new(&mut [0]));
+        peeked.map(|peeked| matches!(self, ClientStream::Tls(..)) || matches!(peeked, Ok(0) | Err(_)))
+    }
+}
+
+/// Returns whether a handshake failed because of the client's certificate. The client only sees its connection close.
+fn is_about_certificate(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(tokio_rustls::rustls::Error::InvalidCertificate(_)))
+}
+
+/// Returns why the operator's certificate was not sent, if the client has rejected the substitute.
+fn fallback_reason(error: &io::Error) -> Option<&str> {
+    Some(&error.get_ref()?.downcast_ref::<FallbackRejected>()?.why)
+}
+
+/// Rate-limits warnings that any client can trigger to one per second.
+pub(crate) fn may_warn() -> bool {
+    static WARNED_AT: AtomicU64 = AtomicU64::new(u64::MAX);
+    let second = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    WARNED_AT.swap(second, Ordering::Relaxed) != second
+}
+
+impl AsyncRead for ClientStream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            ClientStream::Plain(stream) => Pin::new(stream).poll_read(cx, buffer),
+            ClientStream::Tls(stream, _) => Pin::new(stream).poll_read(cx, buffer),
+        }
+    }
+}
+
+impl AsyncWrite for ClientStream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            ClientStream::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
+            ClientStream::Tls(stream, _) => Pin::new(stream).poll_write(cx, bytes),
+        }
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            ClientStream::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            ClientStream::Tls(stream, _) => Pin::new(stream).poll_write_vectored(cx, slices),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            ClientStream::Plain(stream) => Pin::new(stream).poll_flush(cx),
+            ClientStream::Tls(stream, _) => Pin::new(stream).poll_flush(cx),
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            ClientStream::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
+            ClientStream::Tls(stream, _) => Pin::new(stream).poll_shutdown(cx),
+        }
+    }
+}

@@ -1,0 +1,429 @@
+//! The request context: the authenticated caller and the deadline, with the operations that both APIs are built from.
+
+use super::access_error::AccessError;
+use super::admission::WritePermit;
+use super::caller::Caller;
+use super::credentials::Credentials;
+use super::error::Error;
+use super::limits::Limits;
+use super::state::Service;
+use super::trace::{RequestTrace, Stage};
+use crate::shell::WriteProgress;
+use balsa_engine::request::{AdminReply, AdminRequest, ReadError, Unavailable, WriteError};
+use balsa_engine::status::{Phase, Status};
+use balsa_store::access::{ALL, ANONYMOUS, Over};
+use balsa_store::command::{self, Can, Command, Operation, Reply, RequestId, Value};
+use balsa_store::{EFFECTS_LEVEL, PastError, View};
+use std::pin::pin;
+use std::sync::{Arc, Once};
+use std::time::{Duration, Instant};
+use tokio::sync::futures::Notified;
+
+/// How long after the deadline to keep waiting for the engine, which replies by the deadline unless it hangs.
+const GRACE: Duration = Duration::from_secs(1);
+/// For this long after its start, a node delays stale reads until it has heard from a leader, so that they are not too old.
+const STARTING_TIME: Duration = Duration::from_secs(3);
+/// How long a node tries to catch up before it rejects an anonymous request by the roles that it knows.
+const ANONYMOUS_CATCH_UP: Duration = Duration::from_secs(1);
+
+/// The consistency level of a read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Consistency {
+    /// Confirmed by a quorum, using ReadIndex (Raft thesis 6.4).
+    #[default]
+    Linearizable,
+    /// This node's state, however old.
+    Stale,
+}
+
+/// The caller and the deadline of a request.
+pub(crate) struct RequestContext {
+    pub(crate) service: Arc<Service>,
+    pub(crate) caller: Caller,
+    pub(crate) trace: Arc<RequestTrace>,
+    timeout: Duration,
+}
+
+impl RequestContext {
+    /// Creates a context without any permissions. [`RequestContext::authenticate`] identifies the caller.
+    pub(crate) fn new(service: Arc<Service>, trace: Arc<RequestTrace>) -> RequestContext {
+        RequestContext {
+            timeout: service.limits.request_timeout,
+            service,
+            caller: Caller::unauthenticated(),
+            trace,
+        }
+    }
+
+    /// Shortens the request's timeout. A client cannot extend it.
+    pub(crate) fn limit_timeout(&mut self, timeout: Duration) {
+        self.timeout = self.timeout.min(timeout);
+    }
+
+    /// Identifies the caller. Invalid credentials are an error, and missing ones make the caller anonymous.
+    pub(crate) async fn authenticate(&mut self, credentials: &Credentials<'_>) -> Result<(), Error> {
+        let authenticate = || Caller::authenticate(&self.service, credentials, self.trace.connection);
+        self.caller = match authenticate() {
+            // The token may be newer than this node's state.
+            Err(Error::Access(AccessError::UnknownToken(_))) => {
+                // Boxed so that this rare path does not enlarge every request's future.
+                Box::pin(self.confirm_read()).await?;
+                authenticate()?
+            }
+            caller => caller?,
+        };
+        Ok(())
+    }
+
+    /// Counts the request if it is anonymous, so that operators can see whether it is safe to enable authentication.
+    pub(crate) fn count_if_anonymous(&self) {
+        if self.service.tls.is_some() && self.caller.name() == ANONYMOUS {
+            self.service.metrics.anonymous_requests.inc();
+        }
+    }
+
+    /// Marks the request for the audit log, which is kept if the node has a cluster key.
+    pub(crate) fn audit(&self) {
+        if self.service.tls.is_some() {
+            self.trace.notes().audited_caller = Some(self.caller.audit_name());
+        }
+    }
+
+    /// Adds a description of the request's change to its line in the audit log.
+    pub(crate) fn audit_change(&self, change: String) {
+        self.trace.notes().change = Some(change);
+    }
+
+    /// Checks a permission. Before it rejects the request, this node catches up: the permission may just have been granted.
+    pub(crate) async fn authorize(&self, can: Can, over: Over<'_>) -> Result<(), Error> {
+        self.authorize_if(|caller| caller.check(can, over)).await
+    }
+
+    /// Like [`RequestContext::authorize`], with any permission check.
+    pub(crate) async fn authorize_if(
+        &self,
+        may: impl Fn(&Caller) -> Result<(), AccessError>,
+    ) -> Result<(), Error> {
+        if may(&self.caller).is_err() {
+            may(&Box::pin(self.caught_up_caller()).await?)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the caller with the permissions that the cluster has committed by now. An anonymous caller is told to
+    /// authenticate even if there is no quorum.
+    async fn caught_up_caller(&self) -> Result<Caller, Error> {
+        if self.caller.name() == ANONYMOUS {
+            let _ = self.confirm_read_by(self.deadline().min(Instant::now() + ANONYMOUS_CATCH_UP)).await;
+        } else {
+            self.confirm_read().await?;
+        }
+        Ok(self.caller.reauthorized(&self.view()))
+    }
+
+    /// Starts another request by the same caller, for the next message of a stream.
+    pub(crate) fn next_request(&self) -> RequestContext {
+        RequestContext {
+            service: Arc::clone(&self.service),
+            caller: self.caller.reauthorized(&self.view()),
+            trace: RequestTrace::start(self.trace.connection),
+            timeout: self.timeout,
+        }
+    }
+
+    /// Returns the time by which the request must have its response.
+    pub(crate) fn deadline(&self) -> Instant {
+        self.trace.started + self.timeout
+    }
+
+    /// Returns the engine's latest status.
+    pub(crate) fn status(&self) -> Arc<Status> {
+        self.service.handle.status()
+    }
+
+    /// Returns the limits on requests.
+    pub(crate) fn limits(&self) -> &Limits {
+        &self.service.limits
+    }
+
+    /// Rejects a key or lock name that is empty or too long.
+    pub(crate) fn check_key(&self, key: &str) -> Result<(), Error> {
+        self.limits().check_key_len(key.len())
+    }
+
+    /// Returns this node's published state, without checking permissions or consistency.
+    pub(crate) fn view(&self) -> View {
+        self.service.view()
+    }
+
+    /// Authorizes a read and waits until this node's state satisfies `consistency`. For a stale read, returns the maximum age of
+    /// that state in milliseconds.
+    pub(crate) async fn prepare_read(
+        &self,
+        consistency: Consistency,
+        can: Can,
+        over: Over<'_>,
+    ) -> Result<Option<u64>, Error> {
+        self.prepare_read_if(consistency, |caller| caller.check(can, over)).await
+    }
+
+    /// Like [`RequestContext::prepare_read`], with any permission check.
+    pub(crate) async fn prepare_read_if(
+        &self,
+        consistency: Consistency,
+        may: impl Fn(&Caller) -> Result<(), AccessError>,
+    ) -> Result<Option<u64>, Error> {
+        self.authorize_if(may).await?;
+        match consistency {
+            Consistency::Linearizable => self.confirm_read().await.map(|()| None),
+            Consistency::Stale => {
+                self.allow_stale_read().await?;
+                Ok(Some(u64::try_from((self.service.applied_age)().as_millis()).unwrap_or(u64::MAX)))
+            }
+        }
+    }
+
+    /// Waits until the store has reached `revision`, and returns its state if the caller may read `over`.
+    pub(crate) async fn view_at_least(&self, revision: u64, over: Over<'_>) -> Result<View, Error> {
+        let published = self.service.hub.published().listen();
+        let reached = |view: View| (view.revision() >= revision).then_some(());
+        if self.wait_for(self.deadline(), || published.next(), reached).await.is_none() {
+            return Err(Error::FutureRevision { wanted: revision, newest: self.view().revision() });
+        }
+        self.view_for(Can::Read, over)
+    }
+
+    /// Waits until all keys of a lease that ended at `revision` are gone, so that later reads do not find them. If the deadline
+    /// passes first, the remaining keys are still deleted afterwards.
+    pub(crate) async fn wait_for_lease_cleanup(&self, lease: u64, revision: u64) {
+        let published = self.service.hub.published().listen();
+        let is_done = |view: View| {
+            (view.revision() >= revision && view.keys_of_lease(lease, 1).is_empty()).then_some(())
+        };
+        let _ = self.wait_for(self.deadline(), || published.next(), is_done).await;
+    }
+
+    /// Calls `check` with this node's published state until it returns a value: at once, and again whenever `next`
+    /// resolves. Each `next` is created before the check, so that no change is missed. Returns `None` if the deadline
+    /// passes first.
+    pub(super) async fn wait_for<'n, T>(
+        &self,
+        deadline: Instant,
+        next: impl Fn() -> Notified<'n>,
+        mut check: impl FnMut(View) -> Option<T>,
+    ) -> Option<T> {
+        let _timer = self.trace.time(Stage::Wait);
+        let waiting = async {
+            loop {
+                let mut next = pin!(next());
+                next.as_mut().enable();
+                if let Some(found) = check(self.service.view()) {
+                    return found;
+                }
+                next.await;
+            }
+        };
+        tokio::time::timeout_at(tokio::time::Instant::from_std(deadline), waiting).await.ok()
+    }
+
+    /// Returns this node's published state if its roles give the caller this permission. They may have changed since
+    /// the request arrived.
+    pub(crate) fn view_for(&self, can: Can, over: Over<'_>) -> Result<View, Error> {
+        self.view_if(|caller| caller.check(can, over))
+    }
+
+    /// Like [`RequestContext::view_for`], with any permission check.
+    pub(crate) fn view_if(&self, may: impl Fn(&Caller) -> Result<(), AccessError>) -> Result<View, Error> {
+        let view = self.service.view();
+        if self.caller.is_authorized_at(view.position().access) {
+            may(&self.caller)?;
+        } else {
+            may(&self.caller.reauthorized(&view))?;
+        }
+        Ok(view)
+    }
+
+    /// Waits until the store is recent enough for a linearizable read that starts now.
+    pub(crate) async fn confirm_read(&self) -> Result<(), Error> {
+        self.confirm_read_by(self.deadline()).await
+    }
+
+    /// Checks that this node may serve a stale read: its store must belong to a cluster of which it is still a member.
+    async fn allow_stale_read(&self) -> Result<(), Error> {
+        let status = self.status();
+        if status.cluster.is_none() {
+            return Err(ReadError::Unavailable(Unavailable::NoLeader).into()); // the empty store of a blank node is no cluster's state
+        }
+        if status.phase == Phase::Removed {
+            self.confirm_read().await?; // fails, with an error that names other members
+        }
+        let soon = self.service.started + STARTING_TIME;
+        if !status.caught_up && Instant::now() < soon {
+            let _ = self.confirm_read_by(soon.min(self.deadline())).await; // otherwise, use the state from the disk
+        }
+        Ok(())
+    }
+
+    /// Like [`RequestContext::confirm_read`], with another deadline.
+    pub(super) async fn confirm_read_by(&self, deadline: Instant) -> Result<(), Error> {
+        let _timer = self.trace.time(Stage::ReadIndex);
+        match within_grace(deadline, self.service.handle.confirm_read(deadline)).await {
+            Ok(confirmed) => Ok(confirmed?),
+            Err(Error::EngineTimeout) => Err(ReadError::NotConfirmed.into()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads one key, on this thread unless the disk is slow.
+    pub(crate) async fn read_key(&self, view: &View, key: &str) -> Result<Option<Value>, Error> {
+        let _timer = self.trace.time(Stage::Read);
+        self.service.reads.get(view, key, self.deadline()).await
+    }
+
+    /// Reads a few keys, on this thread unless the disk is slow.
+    pub(crate) async fn read_small<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let _timer = self.trace.time(Stage::Read);
+        self.service.reads.small(self.deadline(), read).await
+    }
+
+    /// Reads many keys on the blocking pool. The number of such reads is limited.
+    pub(crate) async fn read_large<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let _timer = self.trace.time(Stage::Read);
+        self.service.history_reads.read_by(self.deadline(), read).await
+    }
+
+    /// Like [`RequestContext::read_large`], for a read at a revision that may have been compacted.
+    pub(crate) async fn read_history<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> Result<T, PastError> + Send + 'static,
+    ) -> Result<T, Error> {
+        Ok(self.read_large(read).await??)
+    }
+
+    /// Admits a write of `bytes` bytes, or rejects it if too many are in flight.
+    pub(crate) fn admit(&self, bytes: usize) -> Result<WritePermit<'_>, Error> {
+        self.service.admission.admit(bytes).map_err(Error::WritesOverloaded)
+    }
+
+    /// Proposes a command. Returns the result of applying it, and whether that was recorded earlier.
+    pub(crate) async fn write(
+        &self,
+        request: Option<RequestId>,
+        operation: Operation,
+    ) -> Result<(command::Answer, bool), Error> {
+        let mut caller = self.caller.for_log();
+        if self.must_authorize_effects(&operation) {
+            caller = Box::pin(self.authorize_effects(&operation)).await?;
+        } else if self.caller.check_operation(&operation).is_err() {
+            let caught_up = Box::pin(self.caught_up_caller()).await?;
+            caught_up.check_operation(&operation)?;
+            caller = caught_up.for_log();
+        }
+        let is_grant = matches!(operation, Operation::GrantLease(_));
+        let has_effects = matches!(operation, Operation::RevokeLease(_) | Operation::ReleaseLock(_));
+        let mut command =
+            Command { request: self.caller.scope_request_id(request), operation: Some(operation), caller };
+        loop {
+            let reply = self.propose(&command).await?;
+            let missing = match reply.answer.ok_or(Error::UnexpectedReply)? {
+                command::Answer::Forbidden(missing) => missing,
+                answer => return Ok((answer, reply.replayed)),
+            };
+            match &command.operation {
+                // This node did not know yet that there are roles, so the command did not name its caller.
+                _ if self.caller.is_authorized_at(0) => {
+                    return Err(ReadError::Unavailable(Unavailable::NoLeader).into());
+                }
+                // Below `EFFECTS_LEVEL`, the store requires `write` if any role or token has changed since the check.
+                Some(grant) if is_grant && Instant::now() < self.deadline() => {
+                    command.caller = Box::pin(self.authorize_effects(grant)).await?;
+                }
+                _ if has_effects && self.caller.lacks(&missing) => {
+                    return Err(self.caller.denied(missing).into());
+                }
+                _ => return Err(AccessError::revoked(self.caller.name(), missing).into()),
+            }
+        }
+    }
+
+    /// Submits a command to the engine, and records how long its stages took.
+    async fn propose(&self, command: &Command) -> Result<Reply, Error> {
+        let was_leader = {
+            let status = self.status();
+            status.leader.is_some() && status.leader == status.node
+        };
+        let progress = WriteProgress::start();
+        let write = self.service.handle.write_traced(command, self.deadline(), &progress);
+        let reply = within_grace(self.deadline(), write).await;
+        self.service.admission.record_latency(progress.submitted().elapsed());
+        self.trace.notes().timings.add_write(&progress, was_leader, matches!(reply, Ok(Ok(_))));
+        Ok(reply??)
+    }
+
+    /// Returns whether this node has to authorize an operation's indirect effects, because the store does not do so yet.
+    fn must_authorize_effects(&self, operation: &Operation) -> bool {
+        let is_relevant = match operation {
+            Operation::RevokeLease(_) | Operation::ReleaseLock(_) => !self.caller.is_builtin_admin(),
+            Operation::AcquireLock(asked) => asked.wait_ms > 0,
+            Operation::GrantLease(_) => self.caller.rights().check(Can::Write, Over::Any).is_err(),
+            Operation::OpenSession(_) | Operation::AddToken(_) => true,
+            _ => false,
+        };
+        is_relevant
+            && self.service.is_authentication_enabled()
+            && self.view().position().level() < EFFECTS_LEVEL
+    }
+
+    /// Authorizes an operation and its indirect effects by the committed state, and raises the feature level if only the store
+    /// can do that reliably. Returns the caller for the log entry.
+    async fn authorize_effects(&self, operation: &Operation) -> Result<Option<command::Caller>, Error> {
+        self.confirm_read().await?;
+        let view = self.view();
+        let caller = self.caller.reauthorized(&view);
+        caller.check_operation(operation)?;
+        let logged = caller.for_log();
+        view.check_effects(logged.as_ref(), operation).map_err(|missing| caller.denied(missing))?;
+        if view.needs_effects_level(logged.as_ref(), operation) {
+            let deadline = self.trace.started + self.timeout / 2;
+            match within_grace(deadline, self.service.handle.raise_level(EFFECTS_LEVEL, deadline)).await? {
+                Ok(()) => {}
+                Err(error @ WriteError::FeatureLevel { .. })
+                    if matches!(operation, Operation::GrantLease(_)) =>
+                {
+                    return Err(error.into());
+                }
+                // Older builds accept these operations, so they must keep working during an upgrade or while a member is down.
+                Err(error) => {
+                    static WARNED: Once = Once::new();
+                    WARNED.call_once(|| {
+                        tracing::warn!(%error, "cannot raise the feature level; lock waiters and sessions are authorized as at level 3");
+                    });
+                }
+            }
+        }
+        Ok(logged)
+    }
+
+    /// Changes the membership or the leader.
+    pub(crate) async fn admin(&self, request: AdminRequest) -> Result<AdminReply, Error> {
+        // The store does not authorize these changes again, so the roles must be up to date.
+        if self.service.tls.is_some() && !self.caller.is_builtin_admin() {
+            self.authorize(Can::Admin, ALL).await?;
+            self.confirm_read().await?;
+        }
+        self.view_for(Can::Admin, ALL)?;
+        Ok(within_grace(self.deadline(), self.service.handle.admin(request, self.deadline())).await??)
+    }
+}
+
+/// Waits for a request to the engine, and fails if the engine has not replied shortly after the deadline.
+async fn within_grace<T>(deadline: Instant, request: impl Future<Output = T>) -> Result<T, Error> {
+    let latest = tokio::time::Instant::from_std(deadline + GRACE);
+    tokio::time::timeout_at(latest, request).await.map_err(|_| Error::EngineTimeout)
+}

@@ -1,0 +1,281 @@
+//! The service's error type. Each API translates it into its own wire format.
+
+use super::access_error::AccessError;
+use super::origin::OriginError;
+use crate::metrics::Rejected;
+use crate::watch::RegisterError;
+use balsa_engine::request::{AdminError, ReadError, Unavailable, WriteError};
+use balsa_store::PastError;
+use balsa_store::command::{self, Answer as Applied};
+use balsa_wire::cluster::Check;
+
+/// The reasons why a well-formed request can fail.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    /// The key is empty.
+    #[error("the key is empty; a key has 1 to {limit_bytes} bytes{hint}")]
+    KeyEmpty {
+        /// The limit.
+        limit_bytes: usize,
+        /// A suggestion that is appended to the message.
+        hint: &'static str,
+    },
+    /// The key is too long.
+    #[error("the key has {bytes} bytes; the limit is {limit_bytes}")]
+    KeyTooLong {
+        /// Its length.
+        bytes: usize,
+        /// The limit.
+        limit_bytes: usize,
+    },
+    /// The request comes from another web page.
+    #[error(transparent)]
+    Origin(#[from] OriginError),
+    /// Authentication or authorization failed.
+    #[error(transparent)]
+    Access(#[from] AccessError),
+    /// Roles and tokens need a cluster key.
+    #[error(
+        "roles and tokens need a cluster key, and not all nodes have one; docs/security.md has the way there"
+    )]
+    ClusterKeyRequired,
+    /// The settings declare this role.
+    #[error(
+        "this role is declared in the nodes' settings (`roles`), and the leader keeps it as it is there: change it there"
+    )]
+    DeclaredRole,
+    /// The requested revision has been compacted.
+    #[error("this revision has been compacted; the oldest that can be read is {oldest}")]
+    Compacted {
+        /// The oldest readable revision.
+        oldest: u64,
+    },
+    /// The requested revision was not reached before the deadline.
+    #[error("revision {wanted} does not exist yet; the newest is {newest}")]
+    FutureRevision {
+        /// The requested revision.
+        wanted: u64,
+        /// The store's revision.
+        newest: u64,
+    },
+    /// The node accepts no more watchers.
+    #[error(transparent)]
+    Watch(#[from] RegisterError),
+    /// Too many reads wait for the disk.
+    #[error("this node is busy with other reads, which wait for its disk; try again")]
+    ReadsOverloaded,
+    /// Too many backups.
+    #[error("this node is already sending as many backups as it can; try again later, or another node")]
+    TooManyBackups,
+    /// The store did not flush its state in time for a backup.
+    #[error("the store did not write its state to disk in time for the backup; try again")]
+    BackupTimeout,
+    /// The condition did not hold.
+    #[error("{}", describe_current(*current_revision))]
+    PreconditionFailed {
+        /// The key's revision; 0: it does not exist.
+        current_revision: u64,
+        /// Set if this is the recorded result of an earlier, identical request.
+        replayed: bool,
+    },
+    /// A part of a transaction is invalid.
+    #[error("{path}: {why}")]
+    Txn {
+        /// The part, as a path into the request.
+        path: String,
+        /// The reason why the part is invalid.
+        why: String,
+    },
+    /// There is no such lease.
+    #[error(
+        "lease {lease} cannot be used: it has ended, or never existed, or belongs to a single key (`?ttl=`)"
+    )]
+    NoLease {
+        /// Its number.
+        lease: u64,
+        /// In a transaction: the part that names the lease.
+        path: Option<String>,
+    },
+    /// Another client holds the lock.
+    #[error("the lock is held{advice}")]
+    LockBusy {
+        /// Advice on waiting, which is appended to the message.
+        advice: &'static str,
+    },
+    /// The request's entry in the lock's queue is gone.
+    #[error("{}", describe_lost(*replayed))]
+    LockLost {
+        /// An earlier attempt of the same request created the entry.
+        replayed: bool,
+    },
+    /// A table of the cluster is full.
+    #[error("the cluster has reached its limit of {what}")]
+    TableFull {
+        /// The kind of entries in the table.
+        what: &'static str,
+    },
+    /// The session has expired, or no longer remembers this request.
+    #[error(
+        "the session has expired, or no longer remembers this request, which an earlier attempt may have applied; \
+         open a new session with POST /v1/sessions"
+    )]
+    SessionExpired,
+    /// The idempotency key or session number belongs to another request.
+    #[error("this Idempotency-Key or session number was already used for a different request")]
+    RequestMismatch,
+    /// There is no space for another recorded reply.
+    #[error("the table of recorded replies is full; try again when replies have expired")]
+    ReplyTableFull,
+    /// The node has reached its limit of writes in flight.
+    #[error("too many writes are in flight on this node")]
+    WritesOverloaded(Rejected),
+    /// Too many large responses have not been read by their clients yet.
+    #[error(
+        "too many large responses on this node are still waiting for their clients to read them; try again, or request less at once"
+    )]
+    ResponsesOverloaded,
+    /// The engine did not accept or finish a write.
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    /// The engine did not confirm a read.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// The engine did not change the membership or the leader.
+    #[error(transparent)]
+    Admin(#[from] AdminError),
+    /// The engine did not reply, even after the deadline.
+    #[error("the node did not answer in time")]
+    EngineTimeout,
+    /// The node has reached its limit of client connections.
+    #[error("this node has reached its limit of client connections; try another node")]
+    TooManyConnections,
+    /// The liveness check failed.
+    #[error("the node's event loop hangs")]
+    NotAlive,
+    /// The readiness check failed.
+    #[error("{}", describe_checks(.0))]
+    NotReady(Vec<Check>),
+    /// The store could not be read.
+    #[error("cannot read the store: {0}")]
+    Store(String),
+    /// The engine's reply does not match the request.
+    #[error("internal error: the engine's answer does not match the request")]
+    UnexpectedReply,
+}
+
+/// The parts of an error that the metrics and the logs record.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(crate) struct ErrorReport {
+    /// The reason under which `balsa_rejected_total` counts the error.
+    pub(crate) rejected: Option<Rejected>,
+    /// Set if authentication or authorization failed. The audit log records these errors.
+    pub(crate) denied: Option<Box<AccessError>>,
+    /// The message of an internal error, which is logged.
+    pub(crate) internal: Option<String>,
+}
+
+impl Error {
+    /// Converts the result of a command that the store rejected. `replayed` is set if it is a recorded result.
+    pub(crate) fn from_reply(applied: Applied, replayed: bool) -> Error {
+        match applied {
+            Applied::PreconditionFailed(command::PreconditionFailed { current_revision }) => {
+                Error::PreconditionFailed { current_revision, replayed }
+            }
+            Applied::SessionExpired(_) => Error::SessionExpired,
+            Applied::RequestMismatch(_) => Error::RequestMismatch,
+            Applied::ReplyTableFull(_) => Error::ReplyTableFull,
+            Applied::TxnRefused(command::TxnRefused { path, why }) => Error::Txn { path, why },
+            Applied::Forbidden(missing) => AccessError::revoked("", missing).into(), // see `RequestContext::write`
+            Applied::NoLease(command::NoLease { lease, path }) => {
+                Error::NoLease { lease, path: (!path.is_empty()).then_some(path) }
+            }
+            Applied::LockBusy(_) => Error::LockBusy { advice: "; set `wait` to wait for it" },
+            Applied::LimitMet(met) => Error::TableFull {
+                what: match met.limit() {
+                    command::Limit::Leases => "leases",
+                    command::Limit::LeasedKeys => "keys with leases",
+                    command::Limit::Locks => "places in lock queues",
+                    command::Limit::Roles => "roles",
+                    command::Limit::Tokens => "tokens",
+                },
+            },
+            Applied::Txn(_)
+            | Applied::RangeDeleted(_)
+            | Applied::LeaseLasts(_)
+            | Applied::LeaseEnded(_)
+            | Applied::Expired(_)
+            | Applied::LockPlace(_)
+            | Applied::LockReleased(_)
+            | Applied::Put(_)
+            | Applied::Delete(_)
+            | Applied::Clear(_)
+            | Applied::SessionOpened(_)
+            | Applied::AccessChanged(_)
+            | Applied::Steps(_)
+            | Applied::Refused(_)
+            | Applied::Compacted(_)
+            | Applied::FeatureLevel(_) => Error::UnexpectedReply,
+        }
+    }
+
+    /// Returns the report of this error for the metrics and the logs.
+    pub(crate) fn report(&self) -> ErrorReport {
+        ErrorReport {
+            rejected: self.rejected(),
+            denied: if let Error::Access(denied) = self { Some(Box::new(denied.clone())) } else { None },
+            internal: matches!(self, Error::Store(_) | Error::UnexpectedReply).then(|| self.to_string()),
+        }
+    }
+
+    /// Returns the reason under which `balsa_rejected_total` counts this error, if it does.
+    fn rejected(&self) -> Option<Rejected> {
+        match self {
+            Error::WritesOverloaded(reason) => Some(*reason),
+            Error::Origin(_) => Some(Rejected::CrossOrigin),
+            Error::Access(_) => Some(Rejected::Access),
+            Error::ReplyTableFull | Error::TableFull { .. } => Some(Rejected::ReplyTable),
+            Error::Watch(RegisterError::Full { .. }) => Some(Rejected::Watchers),
+            Error::ReadsOverloaded => Some(Rejected::PastReads),
+            Error::ResponsesOverloaded => Some(Rejected::AnswerBytes),
+            Error::TooManyBackups => Some(Rejected::Backups),
+            Error::Write(WriteError::StorageFull { .. }) => Some(Rejected::Storage),
+            Error::Write(WriteError::Unavailable(Unavailable::Overloaded { .. }))
+            | Error::Read(ReadError::Unavailable(Unavailable::Overloaded { .. }))
+            | Error::Admin(AdminError::Unavailable(Unavailable::Overloaded { .. })) => {
+                Some(Rejected::EngineQueue)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl From<PastError> for Error {
+    fn from(error: PastError) -> Error {
+        match error {
+            PastError::Compacted { oldest } => Error::Compacted { oldest },
+            PastError::Future { newest } => Error::FutureRevision { wanted: newest + 1, newest },
+            PastError::Store(error) => Error::Store(error.to_string()),
+        }
+    }
+}
+
+fn describe_current(current_revision: u64) -> String {
+    match current_revision {
+        0 => "the condition does not hold: the key does not exist".to_owned(),
+        revision => format!("the condition does not hold: the key's revision is {revision}"),
+    }
+}
+
+fn describe_lost(replayed: bool) -> &'static str {
+    if replayed {
+        "an earlier attempt of this request took a place in the lock's queue, which is gone: it was released, or its lease or \
+         its waiting time ended; it may have held the lock"
+    } else {
+        "the request's place in the lock's queue is gone: it was released, or its lease or its waiting time ended"
+    }
+}
+
+fn describe_checks(checks: &[Check]) -> String {
+    let failed: Vec<&str> = checks.iter().filter(|c| !c.ok).map(|c| c.detail.as_str()).collect();
+    format!("not ready: {}", failed.join("; "))
+}

@@ -1,0 +1,69 @@
+//! Liveness and readiness checks.
+//!
+//! Alive means only that the engine's event loop is running: a node that waits for its peers is alive. Ready means that this
+//! node can serve requests, and that a rolling restart may stop the next one: it has caught up, knows a leader, votes if it
+//! is meant to, and can write to its disk.
+
+use super::error::Error;
+use super::state::Service;
+use balsa_engine::health::Impairment;
+use balsa_engine::status::{Phase, Status};
+use balsa_wire::cluster::Check;
+
+impl Service {
+    /// Fails if the engine's event loop hangs.
+    pub(crate) fn check_alive(&self) -> Result<(), Error> {
+        if (self.alive)() { Ok(()) } else { Err(Error::NotAlive) }
+    }
+
+    /// Runs the readiness checks, and returns their results if all pass.
+    pub(crate) fn check_ready(&self) -> Result<Vec<Check>, Error> {
+        let checks = checks(&self.handle.status(), self.metrics.flush_waits.get() != 0);
+        if checks.iter().all(|check| check.ok) { Ok(checks) } else { Err(Error::NotReady(checks)) }
+    }
+}
+
+fn checks(status: &Status, flush_waits: bool) -> Vec<Check> {
+    let check = |name: &str, ok: bool, detail: String| Check { name: name.to_owned(), ok, detail };
+    let waiting = status.waiting_for.clone();
+    let phase = match status.phase {
+        Phase::Founding => waiting.unwrap_or_else(|| "waits for its peers to found a cluster".to_owned()),
+        Phase::Joining => waiting.unwrap_or_else(|| "waits to join a cluster".to_owned()),
+        Phase::Removed => {
+            format!("waits for {}", waiting.unwrap_or_else(|| "its end, because it was removed".to_owned()))
+        }
+        Phase::Stopping => "is stopping".to_owned(),
+        Phase::Running => "is a member".to_owned(),
+    };
+    let leader = match (status.leader, status.leader_client_address()) {
+        (Some(id), Some(address)) => format!("the leader is {id} at {address}"),
+        (Some(id), None) => format!("the leader is {id}"),
+        (None, _) => format!("no leader is known in term {}", status.term),
+    };
+    let behind = status.commit_index.0.saturating_sub(status.applied_index.0);
+    let caught_up = if status.caught_up {
+        format!("has caught up; {behind} committed entries are not applied yet")
+    } else {
+        format!("has not caught up since it started; {behind} committed entries are not applied yet")
+    };
+    let awaits_vote = status.awaits_vote();
+    let vote = if awaits_vote { "is not a voter yet" } else { "is not waiting to become a voter" };
+    let own = status.members.iter().find(|member| Some(member.id) == status.node);
+    let disk_fault = match own.and_then(|member| member.impairment) {
+        _ if flush_waits => Some("the store waits for disk space"),
+        Some(Impairment::DiskFull) => Some("the disk is full"),
+        Some(Impairment::DiskStalled) => Some("writes to the disk stall or fail"),
+        _ => None,
+    };
+    vec![
+        check("member", status.phase == Phase::Running, phase),
+        check("leader", status.leader.is_some(), leader),
+        check("caught_up", status.caught_up, caught_up),
+        check("vote", !awaits_vote, vote.to_owned()),
+        check(
+            "disk",
+            disk_fault.is_none(),
+            disk_fault.unwrap_or("the store has enough disk space").to_owned(),
+        ),
+    ]
+}

@@ -1,0 +1,183 @@
+//! The accept loop of the client ports: connection limit, TLS detection and graceful shutdown.
+//!
+//! Invariants:
+//! - At most [`ConnectionLimits::connections`](super::ConnectionLimits::connections) connections are open on all ports together.
+//!   An excess connection gets an error in its protocol and is closed, instead of waiting in the backlog.
+//! - On shutdown, a listener passes through the [`ListenerState`]s in order.
+
+use super::connection::ClientStream;
+use super::state::Service;
+use crate::metrics::Rejected;
+use balsa_tls::{Protocols, Socket};
+use std::convert::Infallible;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{sleep, timeout};
+
+/// How long the last response on a connection may take.
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for the first bytes of an excess connection, which may be a liveness probe.
+const REJECT_READ_TIMEOUT: Duration = Duration::from_millis(250);
+/// The most excess connections on a port that get an error at the same time. Others are closed without a response.
+const REJECTIONS_MAX: usize = 512;
+/// How long to wait before accepting again when the system is out of file descriptors or memory.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+
+/// Spawns the task of a connection.
+pub type Spawn = Arc<dyn Fn(Pin<Box<dyn Future<Output = ()> + Send>>) + Send + Sync>;
+
+/// The protocol on a client port.
+pub(crate) trait ConnectionHandler: Send + Sync + 'static {
+    /// The application protocols that TLS offers (ALPN).
+    const PROTOCOLS: Protocols;
+
+    /// Serves requests until the connection ends.
+    fn serve(&self, connection: Connection) -> impl Future<Output = ()> + Send;
+
+    /// Tells the client of an excess connection to try another node. Liveness probes must still succeed: otherwise a busy node
+    /// would be restarted, and its clients would overload the next one. `read_timeout` is how long to wait for the request.
+    fn reject(&self, stream: ClientStream, read_timeout: Duration) -> impl Future<Output = ()> + Send;
+}
+
+/// An accepted connection, after the TLS handshake if there was one.
+pub(crate) struct Connection {
+    pub(crate) stream: ClientStream,
+    /// The state of the listener. The listener's shutdown waits until this receiver is dropped.
+    pub(crate) state: watch::Receiver<ListenerState>,
+}
+
+/// The phases of a graceful shutdown.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum ListenerState {
+    Serving,
+    /// Requests are still accepted, but clients are told to reconnect elsewhere.
+    Leaving,
+    /// Requests in flight may finish, and no new ones start.
+    Draining,
+    /// The drain timeout has passed, and connections must close at once.
+    Closing,
+}
+
+/// Serves connections on `socket` until `shutdown` resolves and the requests in flight have finished.
+pub(crate) async fn listen(
+    socket: TcpListener,
+    service: Arc<Service>,
+    handler: impl ConnectionHandler,
+    spawn: Spawn,
+    shutdown: impl Future<Output = ()>,
+) {
+    let limits = &service.connection_limits;
+    let state = watch::Sender::new(ListenerState::Serving);
+    let rejections = Arc::new(Semaphore::new((limits.connections / 4).clamp(16, REJECTIONS_MAX)));
+    let listener = Arc::new(Listener { service: Arc::clone(&service), handler, rejections });
+    tokio::select! {
+        () = shutdown => {}
+        never = listener.accept(&socket, &spawn, &state) => match never {},
+    }
+    state.send_replace(ListenerState::Leaving);
+    service.begin_shutdown();
+    let _ = timeout(limits.leave_time, listener.accept(&socket, &spawn, &state)).await;
+
+    drop(socket);
+    state.send_replace(ListenerState::Draining);
+    if timeout(limits.drain_timeout, state.closed()).await.is_err() {
+        let connections = state.receiver_count();
+        tracing::warn!(connections, "some requests did not finish in time; closing their connections");
+        state.send_replace(ListenerState::Closing);
+        let _ = timeout(CLOSE_TIMEOUT, state.closed()).await;
+    }
+}
+
+/// The state that the connections of one port share.
+struct Listener<H> {
+    service: Arc<Service>,
+    handler: H,
+    /// Has one permit for each excess connection that may get a response.
+    rejections: Arc<Semaphore>,
+}
+
+impl<H: ConnectionHandler> Listener<H> {
+    /// Spawns a task for each connection. Cancel-safe.
+    async fn accept(
+        self: &Arc<Self>,
+        socket: &TcpListener,
+        spawn: &Spawn,
+        state: &watch::Sender<ListenerState>,
+    ) -> Infallible {
+        let metrics = &self.service.metrics;
+        loop {
+            let stream = match socket.accept().await {
+                Ok((stream, _)) => stream,
+                Err(error) if is_connection_error(&error) => continue,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a client's connection");
+                    metrics.reject(Rejected::Connections);
+                    sleep(ACCEPT_BACKOFF).await;
+                    continue;
+                }
+            };
+            if let Ok(permit) = Arc::clone(&self.service.connections).try_acquire_owned() {
+                spawn(Box::pin(Arc::clone(self).serve(stream, state.subscribe(), permit)));
+                continue;
+            }
+            metrics.reject(Rejected::Connections);
+            if let Ok(permit) = Arc::clone(&self.rejections).try_acquire_owned() {
+                spawn(Box::pin(Arc::clone(self).reject(stream, permit)));
+            }
+        }
+    }
+
+    async fn serve(
+        self: Arc<Self>,
+        stream: TcpStream,
+        mut state: watch::Receiver<ListenerState>,
+        _permit: OwnedSemaphorePermit,
+    ) {
+        let limits = &self.service.connection_limits;
+        self.service.metrics.connections.inc();
+        let first = tokio::select! {
+            biased;
+            first = peek_first_byte(&stream, limits.idle_timeout) => first,
+            _ = state.wait_for(|state| *state >= ListenerState::Draining) => None,
+        };
+        // The futures are boxed so that a connection that never sends anything needs little memory.
+        if let Some(first) = first
+            && let Some(stream) = Box::pin(self.open(stream, first, limits.head_timeout)).await
+        {
+            Box::pin(self.handler.serve(Connection { stream, state })).await;
+        }
+        self.service.metrics.connections.dec();
+    }
+
+    async fn reject(self: Arc<Self>, stream: TcpStream, _permit: OwnedSemaphorePermit) {
+        let (stream, read_timeout) = match peek_first_byte(&stream, REJECT_READ_TIMEOUT).await {
+            Some(first) => (self.open(stream, first, CLOSE_TIMEOUT).await, REJECT_READ_TIMEOUT),
+            None => (Some(ClientStream::Plain(Socket(stream))), Duration::ZERO),
+        };
+        if let Some(stream) = stream {
+            let _ = timeout(read_timeout + CLOSE_TIMEOUT, self.handler.reject(stream, read_timeout)).await;
+        }
+    }
+
+    async fn open(&self, stream: TcpStream, first: u8, limit: Duration) -> Option<ClientStream> {
+        // Responses are written whole, so Nagle's algorithm would only delay them. A failure is harmless.
+        let _ = stream.set_nodelay(true);
+        ClientStream::open(stream, first, self.service.tls.as_ref(), H::PROTOCOLS, limit).await
+    }
+}
+
+/// Returns the client's first byte without consuming it, or `None` if there is none within `limit`.
+async fn peek_first_byte(stream: &TcpStream, limit: Duration) -> Option<u8> {
+    let mut first = [0];
+    matches!(timeout(limit, stream.peek(&mut first)).await, Ok(Ok(1))).then_some(first[0])
+}
+
+/// Returns whether `accept` failed for this connection only. Other errors mean that the system has run out of a resource.
+fn is_connection_error(error: &io::Error) -> bool {
+    use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
+    matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
+}

@@ -1,0 +1,186 @@
+//! Waiting for a lock.
+//!
+//! A log entry gives each request an entry in the lock's queue. The request then watches this node's state until its entry is
+//! first. The cluster removes the entry when its waiting time ends, whatever happens to this node. A request with a request ID
+//! can be retried and keeps its entry, even on another node. Any other request cannot, so this node releases its entry when the
+//! client disconnects. Otherwise the lock would pass to a client that is gone.
+
+use super::context::RequestContext;
+use super::error::Error;
+use super::state::Service;
+use balsa_engine::request::{Unavailable, WriteError};
+use balsa_store::access::Over;
+use balsa_store::command::{Caller, Can, Command, LockPlace, Operation, ReleaseLock};
+use balsa_store::{LockStanding, View};
+use bytes::Bytes;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The tolerated difference between this node's clock and cluster time. An entry that disappears this close to the end
+/// of its waiting time counts as timed out.
+const CLOCK_SKEW: Duration = Duration::from_secs(1);
+/// How often a waiting request checks that its node still has contact with the cluster. If not, it fails one request timeout
+/// later.
+const CONTACT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The waiting time is over, but this node has not seen the entry end.
+const WAIT_EXPIRED: &str = "the time to wait for the lock is over, but this node cannot see what became of the request's place in the \
+                          queue: it will end by itself, but may hold the lock for a while first";
+/// The state of the entry could not be confirmed.
+const UNCONFIRMED: &str =
+    "the request has taken a place in the lock's queue, but this node could not confirm what became of it";
+/// The client has disconnected. It can read this message if it has only half-closed the connection.
+const DISCONNECTED: &str = "the client closed its side of the connection while it waited for the lock, and so gives up its place in the queue";
+/// The node is stopping, and the request cannot be resumed.
+const STOPPING_RELEASED: &str = "this node is stopping, and gives up the request's place in the lock's queue; send the request again to another \
+                              node";
+/// The node is stopping, and the request can be resumed on another node.
+const STOPPING_KEPT: &str = "this node is stopping; the request's place in the lock's queue remains: send the request again to another node \
+                          to keep waiting";
+/// How long this node tries to release an entry, since the cluster may have no leader for a while. After that, the
+/// entry expires with its waiting time or its lease.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause after an attempt that failed.
+const RELEASE_BACKOFF: Duration = Duration::from_millis(500);
+/// How long a failing request waits for the release, so that a stopping node can finish it.
+const RELEASE_WAIT: Duration = Duration::from_secs(1);
+/// Detects that the client of a waiting request has disconnected.
+pub(crate) trait Disconnect: Sync {
+    /// Resolves when the client disconnects.
+    fn disconnected(&self) -> impl Future<Output = ()> + Send;
+
+    /// Returns whether the client has disconnected by now.
+    fn is_disconnected(&self) -> impl Future<Output = bool> + Send;
+}
+
+/// A request that has an entry in a lock's queue.
+pub(crate) struct LockWaiter<'a> {
+    pub(crate) context: &'a RequestContext,
+    pub(crate) name: Bytes,
+    /// The store's reply to the acquire command.
+    pub(crate) entry: &'a LockPlace,
+    /// How long the client is willing to wait.
+    pub(crate) wait: Duration,
+    /// Whether the request has a request ID, so that a retry finds the same entry.
+    pub(crate) is_resumable: bool,
+    /// Whether an earlier attempt created the entry.
+    pub(crate) replayed: bool,
+}
+
+impl LockWaiter<'_> {
+    /// Waits until the request holds the lock.
+    pub(crate) async fn acquire(&self, client: &impl Disconnect) -> Result<(), Error> {
+        let context = self.context;
+        let is_queued = self.entry.ahead > 0;
+        if self.replayed {
+            // After this, the node's state shows whether the entry still exists.
+            context.confirm_read().await.map_err(|_| WriteError::Unknown { why: UNCONFIRMED })?;
+        }
+        // A client that half-closes right after sending still wants its response, so a disconnect counts only after a delay.
+        let was_delayed = context.trace.started.elapsed() >= context.limits().request_timeout / 5;
+        if self.is_resumable {
+            if is_queued || self.replayed {
+                self.wait_until_first(STOPPING_KEPT).await?;
+            }
+        } else if is_queued || was_delayed {
+            self.wait_while_connected(client).await?;
+        }
+        if is_queued && self.release_if_revoked() {
+            return Err(Error::LockLost { replayed: self.replayed });
+        }
+        Ok(())
+    }
+
+    /// Waits until the entry is first. Releases it if this node cannot wait any longer or the client disconnects, even if it has
+    /// just become first. Once the response is sent, only the lease ends the lock, because a broken connection does not show
+    /// whether the client has read the response.
+    async fn wait_while_connected(&self, client: &impl Disconnect) -> Result<(), Error> {
+        let disconnected = || Err(WriteError::Unknown { why: DISCONNECTED }.into());
+        let result = tokio::select! {
+            biased;
+            () = client.disconnected() => disconnected(),
+            result = self.wait_until_first(STOPPING_RELEASED) => result,
+        };
+        let result = match result {
+            Ok(()) if client.is_disconnected().await => disconnected(),
+            result => result,
+        };
+        if !matches!(result, Ok(()) | Err(Error::LockLost { .. } | Error::LockBusy { .. })) {
+            // The release runs in its own task, because this request may be dropped with its connection.
+            let releasing = tokio::spawn(self.release_as(self.context.caller.for_log()));
+            let _ = tokio::time::timeout(RELEASE_WAIT, releasing).await;
+        }
+        result
+    }
+
+    /// Waits until the entry is first, without changing anything. `if_stopping` is the error message if this node stops first.
+    async fn wait_until_first(&self, if_stopping: &'static str) -> Result<(), Error> {
+        let (context, token) = (self.context, self.entry.token);
+        let started = context.trace.started;
+        let published = context.service.hub.published();
+        let gone = || {
+            if !self.replayed && started.elapsed() + CLOCK_SKEW >= self.wait {
+                Error::LockBusy { advice: ", and was not released while this request waited" }
+            } else {
+                Error::LockLost { replayed: self.replayed }
+            }
+        };
+        let check = |view: View| match view.lock_standing(&self.name, token) {
+            LockStanding::Held => Some(Ok(())),
+            // Without this condition, the entry might not have been applied here yet.
+            LockStanding::Gone if view.applied_index() >= token => Some(Err(gone())),
+            LockStanding::Waits | LockStanding::Gone => {
+                context.service.is_stopping().then_some(Err(WriteError::Unknown { why: if_stopping }.into()))
+            }
+        };
+        let request_timeout = context.limits().request_timeout;
+        let deadline = started + self.wait + request_timeout;
+        loop {
+            let next_check = Instant::now() + CONTACT_CHECK_INTERVAL;
+            if let Some(result) =
+                context.wait_for(next_check.min(deadline), || published.next_move(token), check).await
+            {
+                return result;
+            }
+            if next_check >= deadline {
+                return Err(WriteError::Unknown { why: WAIT_EXPIRED }.into());
+            }
+            // On a partitioned node, the request might hold the lock and still wait.
+            let contact = context.confirm_read_by(Instant::now() + request_timeout);
+            contact.await.map_err(|_| WriteError::Unknown { why: UNCONFIRMED })?;
+        }
+    }
+
+    /// Releases a lock that was granted to a waiter whose access token is no longer valid, and returns whether it did. The store
+    /// skips such a waiter, unless it was queued while the feature level could not be raised.
+    fn release_if_revoked(&self) -> bool {
+        let caller = &self.context.caller;
+        let has_token = caller.for_log().is_some_and(|caller| !caller.token.is_empty());
+        if !has_token
+            || caller.reauthorized(&self.context.view()).check(Can::Lock, Over::One(&self.name)).is_ok()
+        {
+            return false;
+        }
+        tokio::spawn(self.release_as(Some(Caller { name: "root".to_owned(), ..Caller::default() })));
+        true
+    }
+
+    fn release_as(&self, caller: Option<Caller>) -> impl Future<Output = ()> + use<> {
+        let operation =
+            Operation::ReleaseLock(ReleaseLock { name: self.name.clone(), token: self.entry.token });
+        release(Arc::clone(&self.context.service), Command { caller, ..Command::of(operation) })
+    }
+}
+
+/// Removes a queue entry, or releases the lock if the entry holds it by now. The command is idempotent, so it is retried.
+async fn release(service: Arc<Service>, command: Command) {
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
+    loop {
+        match service.handle.write(&command, Instant::now() + service.limits.request_timeout).await {
+            Ok(_) | Err(WriteError::Unavailable(Unavailable::Stopping | Unavailable::Removed { .. })) => {
+                return;
+            }
+            Err(_) if Instant::now() >= deadline => return,
+            Err(_) => tokio::time::sleep(RELEASE_BACKOFF).await,
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! The protocol-independent service layer. The HTTP API and the etcd API translate requests into calls to this module, and
+//! its results and errors back into their wire formats.
+//!
+//! A request passes through these modules:
+//! 1. `listener` accepts the connection, enforces the connection limit, detects TLS (`connection`) and drains on shutdown.
+//! 2. `trace` starts the request's span and its clock.
+//! 3. `caller` authenticates the `credentials`, with `local_access` and `service_accounts`. `origin` rejects foreign web pages.
+//! 4. `context` authorizes and performs reads and writes. `locks` and `backup` build on it.
+//! 5. `admission`, `reads`, `response_budget`, `limits` and `value_size` bound the resources that requests use.
+//! 6. `state` holds the shared state, and records each finished request in the metrics, the `audit` log and the
+//!    slow-request log. `health` has the liveness and readiness checks.
+//!
+//! Every failure is an `Error`. Limits reject requests instead of queueing them without bound.
+
+mod access_error;
+mod admission;
+mod audit;
+mod backup;
+mod caller;
+mod connection;
+mod context;
+mod credentials;
+mod error;
+mod health;
+mod limits;
+mod listener;
+mod local_access;
+mod locks;
+mod origin;
+mod reads;
+mod response_budget;
+mod service_accounts;
+mod state;
+mod trace;
+mod value_size;
+
+pub use limits::{ConnectionLimits, Limits};
+pub use listener::Spawn;
+pub use local_access::LocalAccess;
+pub use service_accounts::ServiceAccounts;
+#[cfg(test)]
+pub(crate) use state::tests::service_without_engine;
+pub use state::{AppliedAge, Console, Probe, Service, ServiceParts};
+
+pub(crate) use access_error::{AccessError, required_permission};
+pub(crate) use admission::WritePermit;
+pub(crate) use caller::{Caller, FIRST_ENTRIES};
+pub(crate) use connection::{ClientStream, ConnectionInfo, may_warn};
+pub use context::Consistency;
+pub(crate) use context::RequestContext;
+pub(crate) use credentials::{Authorization, Credentials};
+pub(crate) use error::{Error, ErrorReport};
+pub(crate) use listener::{CLOSE_TIMEOUT, Connection, ConnectionHandler, ListenerState, listen};
+pub(crate) use locks::{Disconnect, LockWaiter};
+pub(crate) use response_budget::{LARGE_BYTES, LARGE_MULTIPLEXED_BYTES};
+pub(crate) use trace::{RequestSummary, RequestTrace, SERVER_TIMING};
+pub(crate) use value_size::{TooLarge, unescaped_len};

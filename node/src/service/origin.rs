@@ -1,0 +1,174 @@
+//! Protects nodes on a user's machine or network from web pages: requests that a browser marks as coming from another origin
+//! are rejected. Programs do not send these headers, and are accepted.
+//!
+//! A page can also make its own host name point to the node (DNS rebinding), and then has the same origin. So requests known
+//! to come from a page are accepted only if `Host` is an IP address or `localhost`, which no page can take over. This covers
+//! all writes, because browsers always send the origin with them. A read from a page of the same origin that was loaded over
+//! plain HTTP looks like one from a program: keep this in mind if browsers can reach the node's port.
+
+use hyper::header::{HOST, HeaderMap, HeaderName, ORIGIN};
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+const SEC_FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
+
+/// Why a request was rejected.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum OriginError {
+    /// `Origin` is not this server.
+    #[error(
+        "the request comes from the web page origin `{origin}`; pages of other websites may not use this API"
+    )]
+    Foreign {
+        /// The header's value.
+        origin: String,
+    },
+    /// `Sec-Fetch-Site` is `cross-site`.
+    #[error(
+        "the request comes from a web page of another site; pages of other websites may not use this API"
+    )]
+    CrossSite,
+    /// A page on another port or subdomain loads the response as a script, image or frame.
+    #[error(
+        "the request comes from a web page on another port or subdomain; such pages may not use this API"
+    )]
+    SameSite,
+    /// The host name may belong to the page.
+    #[error(
+        "web pages may use this API only through an IP address or localhost, not as `{host}`, since any page can make its own host \
+         name point here; --console-hosts allows a name"
+    )]
+    UntrustedHost {
+        /// The header's value.
+        host: String,
+    },
+}
+
+/// Rejects requests from pages of other origins, and from pages that reach this server by a host name that is not in `hosts`.
+pub(super) fn check(headers: &HeaderMap, hosts: &[String]) -> Result<(), OriginError> {
+    // Programs send few headers, so a scan is faster than two lookups.
+    if !headers.keys().any(|name| name == ORIGIN || name == SEC_FETCH_SITE) {
+        return Ok(());
+    }
+    let site_is = |wanted: &[u8]| {
+        headers.get_all(SEC_FETCH_SITE).iter().any(|site| site.as_bytes().eq_ignore_ascii_case(wanted))
+    };
+    if site_is(b"cross-site") {
+        return Err(OriginError::CrossSite);
+    }
+    let own = headers.get(HOST).map_or(&b""[..], |host| host.as_bytes());
+    for origin in headers.get_all(ORIGIN) {
+        if !is_own(origin.as_bytes(), own) {
+            let origin = String::from_utf8_lossy(origin.as_bytes()).into_owned();
+            return Err(OriginError::Foreign { origin });
+        }
+    }
+    // Scripts and images are loaded without `Origin`. Following a link reveals nothing to the page that has the link.
+    if site_is(b"same-site") && headers.get(SEC_FETCH_DEST).is_none_or(|dest| dest != "document") {
+        return Err(OriginError::SameSite);
+    }
+    let is_from_page = headers.contains_key(ORIGIN) || site_is(b"same-origin") || site_is(b"same-site");
+    let is_known = |host: &String| host.eq_ignore_ascii_case(name_in(own));
+    if is_from_page && !is_ip_or_localhost(own) && !hosts.iter().any(is_known) {
+        return Err(OriginError::UntrustedHost { host: String::from_utf8_lossy(own).into_owned() });
+    }
+    Ok(())
+}
+
+/// The name in `host`, without its port.
+fn name_in(host: &[u8]) -> &str {
+    let host = std::str::from_utf8(host).unwrap_or_default();
+    host.rsplit_once(':').map_or(host, |(name, _)| name)
+}
+
+/// Whether `host` is an IP address or `localhost`, with or without a port.
+pub(super) fn is_ip_or_localhost(host: &[u8]) -> bool {
+    let Ok(host) = std::str::from_utf8(host) else { return false };
+    if let Some((address, _)) = host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+        return address.parse::<Ipv6Addr>().is_ok();
+    }
+    let name = host.split_once(':').map_or(host, |(name, _)| name);
+    name.parse::<Ipv4Addr>().is_ok() || name.eq_ignore_ascii_case("localhost")
+}
+
+/// Whether `origin` is the server in `host`. The scheme may differ, because a proxy may terminate TLS.
+fn is_own(origin: &[u8], host: &[u8]) -> bool {
+    let lower = origin.to_ascii_lowercase();
+    let (authority, default_port) = if let Some(authority) = lower.strip_prefix(b"http://") {
+        (authority, &b":80"[..])
+    } else if let Some(authority) = lower.strip_prefix(b"https://") {
+        (authority, &b":443"[..])
+    } else {
+        return false; // `null`, files, extensions
+    };
+    let host = host.to_ascii_lowercase();
+    let bare = |authority: &[u8]| authority.strip_suffix(default_port).unwrap_or(authority).to_vec();
+    !authority.is_empty() && bare(authority) == bare(&host)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hyper::header::HeaderValue;
+
+    fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        for (name, value) in pairs {
+            headers.append(HeaderName::from_static(name), HeaderValue::from_static(value));
+        }
+        headers
+    }
+
+    #[test]
+    fn same_origin_pages_and_programs_are_accepted() {
+        for pairs in [
+            &[("host", "localhost:3000")][..],
+            &[("host", "localhost:3000"), ("origin", "http://localhost:3000")],
+            &[("host", "LocalHost"), ("origin", "https://localHOST")],
+            &[("host", "10.0.0.7:443"), ("origin", "https://10.0.0.7")],
+            &[("host", "10.0.0.7"), ("origin", "http://10.0.0.7:80")],
+            &[("host", "[::1]:3000"), ("origin", "http://[::1]:3000")],
+            &[("host", "localhost"), ("sec-fetch-site", "same-origin")],
+            &[("host", "localhost"), ("sec-fetch-site", "same-site"), ("sec-fetch-dest", "document")],
+            &[("host", "balsa.example"), ("sec-fetch-site", "none")],
+            &[("host", "balsa.example")],
+            &[],
+        ] {
+            assert_eq!(check(&headers(pairs), &[]), Ok(()), "{pairs:?}");
+        }
+    }
+
+    #[test]
+    fn cross_origin_pages_are_rejected() {
+        for pairs in [
+            &[("host", "localhost:3000"), ("origin", "http://evil.example")][..],
+            &[("host", "localhost:3000"), ("origin", "http://localhost:8080")],
+            &[("host", "localhost:3000"), ("origin", "http://localhost")],
+            &[("host", "localhost:3000"), ("origin", "null")],
+            &[("host", "localhost:3000"), ("origin", "")],
+            &[("host", ""), ("origin", "http://")],
+            &[("host", "h:443"), ("origin", "http://h")],
+            &[("origin", "http://localhost:3000")],
+            &[("host", "localhost"), ("origin", "http://localhost"), ("origin", "http://evil")],
+            &[("host", "h"), ("sec-fetch-site", "Cross-Site")],
+            &[("host", "localhost"), ("origin", "http://localhost"), ("sec-fetch-site", "cross-site")],
+            &[("host", "localhost:3000"), ("sec-fetch-site", "same-site"), ("sec-fetch-dest", "script")],
+            &[("host", "localhost:3000"), ("sec-fetch-site", "same-site"), ("sec-fetch-dest", "image")],
+            // The page's own host name points here.
+            &[("host", "evil.example:3000"), ("origin", "http://evil.example:3000")],
+            &[("host", "evil.example:3000"), ("sec-fetch-site", "same-origin")],
+            &[("host", "localhost.evil.example"), ("origin", "http://localhost.evil.example")],
+            &[("host", "127.0.0.1.evil.example"), ("origin", "http://127.0.0.1.evil.example")],
+            &[("host", "[evil]:3000"), ("origin", "http://[evil]:3000")],
+        ] {
+            assert!(check(&headers(pairs), &[]).is_err(), "{pairs:?}");
+        }
+    }
+
+    #[test]
+    fn pages_on_an_allowed_host_are_accepted() {
+        let pairs = &[("host", "Balsa.example:3000"), ("origin", "http://balsa.example:3000")];
+        assert_eq!(check(&headers(pairs), &["balsa.example".to_owned()]), Ok(()));
+        assert!(check(&headers(pairs), &["other.example".to_owned()]).is_err());
+    }
+}

@@ -1,0 +1,262 @@
+//! Chooses the thread for reading values: the one that serves the connection while the disk is fast, and another one when it
+//! is slow.
+//!
+//! Offloading a read costs more than the read itself, which usually finds its rows in memory. But a stalled disk must
+//! not block other tasks on the same thread, which may include the engine (hazard 45). So once reads have waited for
+//! more than a fifth of a window, all reads move to the blocking pool for a while. History reads always run there.
+//!
+//! A read is also slow when the CPU is contended. Offloading would make that worse, so only waits for the disk count.
+
+use super::error::Error;
+use crate::shell::BLOCKING_THREADS_MAX;
+use balsa_store::View;
+use balsa_store::command::Value;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinError;
+
+/// The time over which waits are added up.
+const WINDOW: Duration = Duration::from_millis(100);
+/// How long reads may wait in a window.
+const WAITED_MAX: Duration = Duration::from_millis(20);
+/// A read that takes no longer than this has not waited for the disk.
+const QUICK: Duration = Duration::from_micros(500);
+/// How long reads are offloaded.
+const OFFLOAD_TIME: Duration = Duration::from_secs(10);
+/// How long after a slow read each read is probed for disk waits, which takes a microsecond. This is longer than
+/// [`OFFLOAD_TIME`], so that a disk that stalls repeatedly is recognised at its next stall.
+const PROBE_TIME: Duration = Duration::from_secs(60);
+/// The most concurrent offloaded reads.
+const OFFLOADED_READS_MAX: usize = 16;
+/// The most concurrent reads of history: each may block a thread that waits for the disk.
+pub(super) const HISTORY_READS_MAX: usize = 8;
+/// The most concurrent history reads of watchers that are catching up.
+pub(super) const WATCHER_READS_MAX: usize = 4;
+/// The threads that the disk probe and two snapshot streams need.
+const OTHER_BLOCKING_THREADS: usize = 3;
+const _: () = assert!(
+    OFFLOADED_READS_MAX + HISTORY_READS_MAX + WATCHER_READS_MAX + OTHER_BLOCKING_THREADS
+        < BLOCKING_THREADS_MAX
+);
+
+/// How long recent reads have waited. Threads update this without synchronisation; a lost update is harmless.
+pub(super) struct Reads {
+    epoch: Instant,
+    /// The number of the current window.
+    window: AtomicU64,
+    /// How long reads have waited in it, in µs.
+    waited_us: AtomicU64,
+    /// Until when reads are probed for disk waits, in µs since `epoch`.
+    probe_until_us: AtomicU64,
+    /// Until when reads are offloaded, in µs since `epoch`.
+    offload_until_us: AtomicU64,
+    offloaded: Permits,
+}
+
+impl Default for Reads {
+    fn default() -> Reads {
+        let (window, waited_us, probe_until_us, offload_until_us) = Default::default();
+        let offloaded = Permits::new(OFFLOADED_READS_MAX);
+        Reads { epoch: Instant::now(), window, waited_us, probe_until_us, offload_until_us, offloaded }
+    }
+}
+
+impl Reads {
+    /// Returns the value of a key in `view`. Waits for a thread until the deadline.
+    pub(super) async fn get(
+        &self,
+        view: &View,
+        key: &str,
+        deadline: Instant,
+    ) -> Result<Option<Value>, Error> {
+        let begun = self.epoch.elapsed();
+        let found = if self.is_offloading(begun) {
+            let (view, key) = (view.clone(), key.to_owned());
+            self.offloaded.read_by(deadline, move || view.get(key.as_bytes())).await?
+        } else {
+            self.timed(begun, || view.get(key.as_bytes()))
+        };
+        found.map_err(|error| Error::Store(error.to_string()))
+    }
+
+    /// Reads a few keys. Waits for a thread until the deadline.
+    pub(super) async fn small<T: Send + 'static>(
+        &self,
+        deadline: Instant,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let begun = self.epoch.elapsed();
+        if self.is_offloading(begun) {
+            self.offloaded.read_by(deadline, read).await
+        } else {
+            Ok(self.timed(begun, read))
+        }
+    }
+
+    fn is_offloading(&self, now: Duration) -> bool {
+        micros(now) < self.offload_until_us.load(Ordering::Relaxed)
+    }
+
+    /// Reads on the calling thread from now, `begun`, and notes how long that took.
+    fn timed<T>(&self, begun: Duration, read: impl FnOnce() -> T) -> T {
+        if micros(begun) >= self.probe_until_us.load(Ordering::Relaxed) {
+            let found = read();
+            self.note(begun, self.epoch.elapsed(), || false);
+            return found;
+        }
+        let (found, has_waited) = balsa_background::noting_waits(read);
+        self.note(begun, self.epoch.elapsed(), has_waited);
+        found
+    }
+
+    /// Records that a read took from `begun` to `ended`. `has_waited` reports whether it waited for the disk.
+    fn note(&self, begun: Duration, ended: Duration, has_waited: impl FnOnce() -> bool) {
+        let took = ended.saturating_sub(begun);
+        if took <= QUICK {
+            return;
+        }
+        self.probe_until_us.store(micros(ended + PROBE_TIME), Ordering::Relaxed);
+        if !has_waited() {
+            return;
+        }
+        let window = micros(ended) / micros(WINDOW);
+        if self.window.swap(window, Ordering::Relaxed) != window {
+            self.waited_us.store(0, Ordering::Relaxed);
+        }
+        let waited = self.waited_us.fetch_add(micros(took), Ordering::Relaxed) + micros(took);
+        if waited > micros(WAITED_MAX) {
+            self.offload_until_us.store(micros(ended + OFFLOAD_TIME), Ordering::Relaxed);
+        }
+    }
+}
+
+/// Limits concurrent reads on threads that may block.
+pub(super) struct Permits(Arc<Semaphore>);
+
+/// A permit for one blocking read. It is held until the read ends, even if the request is cancelled.
+pub(super) struct Permit {
+    _permit: Result<OwnedSemaphorePermit, AcquireError>, // never closed
+}
+
+impl Permits {
+    /// Allows `at_once` concurrent reads.
+    pub(super) fn new(at_once: usize) -> Permits {
+        Permits(Arc::new(Semaphore::new(at_once)))
+    }
+
+    /// Waits for a permit.
+    pub(super) async fn permit(&self) -> Permit {
+        Permit { _permit: Arc::clone(&self.0).acquire_owned().await }
+    }
+
+    /// Reads for a request, whose permit must come by its deadline.
+    pub(super) async fn read_by<T: Send + 'static>(
+        &self,
+        deadline: Instant,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let permit = tokio::time::timeout_at(deadline.into(), self.permit()).await;
+        let reading = permit.map_err(|_| Error::ReadsOverloaded)?.read(read);
+        reading.await.map_err(|panicked| Error::Store(panicked.to_string()))
+    }
+}
+
+impl Permit {
+    /// Reads on a thread that may block.
+    pub(super) async fn read<T: Send + 'static>(
+        self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, JoinError> {
+        let reading = move || {
+            let _permit = self;
+            read()
+        };
+        tokio::task::spawn_blocking(reading).await
+    }
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::timeout;
+
+    /// Simulates consecutive reads that wait for `each`. Returns the first one after which reads are offloaded.
+    fn first_offloaded(reads: &Reads, each: Duration, pause: Duration) -> Option<usize> {
+        let mut now = Duration::from_secs(1);
+        (1..1_000).find(|_| {
+            let begun = now;
+            now += each;
+            reads.note(begun, now, || true);
+            now += pause;
+            reads.is_offloading(now)
+        })
+    }
+
+    #[test]
+    fn one_stall_or_many_short_waits_trigger_offloading() {
+        let ms = Duration::from_millis;
+        assert_eq!(first_offloaded(&Reads::default(), ms(150), ms(0)), Some(1));
+        let many = first_offloaded(&Reads::default(), ms(4), ms(1)).expect("away");
+        assert!((6..=25).contains(&many), "{many}");
+    }
+
+    #[test]
+    fn quick_reads_and_rare_waits_stay_inline() {
+        let (us, ms) = (Duration::from_micros, Duration::from_millis);
+        assert_eq!(first_offloaded(&Reads::default(), us(400), us(1)), None);
+        assert_eq!(first_offloaded(&Reads::default(), ms(10), ms(200)), None);
+    }
+
+    /// Reads with `read` until reads are offloaded, at most ten times. Returns whether they do.
+    #[cfg(target_os = "linux")]
+    fn triggers_offloading(read: fn(Duration)) -> bool {
+        let reads = Reads::default();
+        (0..10).any(|_| {
+            reads.timed(reads.epoch.elapsed(), || {
+                balsa_background::may_wait();
+                read(WAITED_MAX);
+            });
+            reads.is_offloading(reads.epoch.elapsed())
+        })
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn disk_waits_trigger_offloading_but_cpu_waits_do_not() {
+        assert!(triggers_offloading(std::thread::sleep));
+        assert!(!triggers_offloading(|time| {
+            let begun = Instant::now();
+            while begun.elapsed() <= time {}
+        }));
+    }
+
+    #[tokio::test]
+    async fn a_history_read_keeps_its_permit_until_it_ends() {
+        let (past, disk) = (Permits::new(HISTORY_READS_MAX), Arc::new(tokio::sync::Mutex::new(())));
+        let stalled = disk.lock().await;
+        let at_once = Duration::ZERO;
+        for _ in 0..HISTORY_READS_MAX {
+            let (permit, disk) = (past.permit().await, Arc::clone(&disk));
+            let asked = timeout(at_once, permit.read(move || drop(disk.blocking_lock()))).await;
+            assert!(asked.is_err(), "the read still waits for the disk after its caller has given up");
+        }
+        assert!(timeout(at_once, past.permit()).await.is_err(), "all permits are taken");
+        drop(stalled);
+        timeout(Duration::from_secs(20), past.permit()).await.expect("a permit, once a read has ended");
+    }
+
+    #[test]
+    fn offloading_expires() {
+        let reads = Reads::default();
+        let (begun, ended) = (Duration::from_secs(1), Duration::from_secs(2));
+        reads.note(begun, ended, || true);
+        assert!(reads.is_offloading(ended + OFFLOAD_TIME - Duration::from_millis(1)));
+        assert!(!reads.is_offloading(ended + OFFLOAD_TIME));
+    }
+}

@@ -1,0 +1,100 @@
+//! Verification of Kubernetes service account tokens.
+//!
+//! Tokens are verified locally against the cluster's signing keys, so authentication works while the API server is down.
+//! [`crate::kubernetes`] fetches the keys, and fetches them again when a token is signed with an unknown key.
+
+use arc_swap::ArcSwapOption;
+use balsa_tls::jwt::{NotProven, Proven, ServiceAccountKeys};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// How long a fetched key set is considered complete.
+const COMPLETE_FOR: Duration = Duration::from_secs(10);
+
+/// The keys that sign service account tokens.
+pub struct ServiceAccounts {
+    audience: String,
+    known: ArcSwapOption<Known>,
+    /// Why the last attempt to fetch the keys failed.
+    failure: ArcSwapOption<String>,
+    wanted: Notify,
+}
+
+struct Known {
+    keys: ServiceAccountKeys,
+    /// When they were fetched; `None`: by an earlier process.
+    fetched: Option<Instant>,
+}
+
+/// The reason why a token was not accepted.
+pub(super) enum VerifyError {
+    /// It is not valid.
+    Invalid(NotProven),
+    /// The token cannot be verified until the signing keys are fetched again. Contains the reason why they are unknown.
+    Unverifiable(String),
+}
+
+impl ServiceAccounts {
+    /// Accepts tokens for this audience.
+    pub fn new(audience: String) -> ServiceAccounts {
+        ServiceAccounts {
+            audience,
+            known: ArcSwapOption::empty(),
+            failure: ArcSwapOption::empty(),
+            wanted: Notify::new(),
+        }
+    }
+
+    /// Returns the audience that tokens must have.
+    pub fn audience(&self) -> &str {
+        &self.audience
+    }
+
+    /// Uses these keys from now on. `are_fresh`: they were fetched just now.
+    pub fn learn(&self, keys: ServiceAccountKeys, are_fresh: bool) {
+        let fetched = are_fresh.then(Instant::now);
+        self.known.store(Some(Arc::new(Known { keys, fetched })));
+        self.failure.store(None);
+    }
+
+    /// Records why the keys cannot be fetched, for callers whose tokens cannot be checked.
+    pub fn fail(&self, why: String) {
+        self.failure.store(Some(Arc::new(why)));
+    }
+
+    /// Resolves once a token needs keys that may not have been fetched yet.
+    pub async fn wanted(&self) {
+        self.wanted.notified().await;
+    }
+
+    /// Returns the cached result for a token that was verified recently.
+    pub(super) fn remembered(&self, token: &str) -> Option<Proven> {
+        self.known.load().as_ref()?.keys.remembered(token)
+    }
+
+    /// Checks a token.
+    pub(super) fn check(&self, token: &str) -> Result<Proven, VerifyError> {
+        let known = self.known.load();
+        let checked = known.as_ref().map(|known| known.keys.check(token));
+        let is_complete = known.as_ref().and_then(|known| known.fetched);
+        match checked {
+            Some(Ok(proven)) => Ok(proven),
+            Some(Err(NotProven::UnknownKey)) | None
+                if is_complete.is_none_or(|fetched| fetched.elapsed() > COMPLETE_FOR) =>
+            {
+                self.wanted.notify_one();
+                Err(self.unchecked())
+            }
+            Some(Err(why)) => Err(VerifyError::Invalid(why)),
+            None => Err(self.unchecked()),
+        }
+    }
+
+    fn unchecked(&self) -> VerifyError {
+        VerifyError::Unverifiable(match &*self.failure.load() {
+            Some(why) => format!("cannot be read ({why})"),
+            None => "are not known yet".to_owned(),
+        })
+    }
+}

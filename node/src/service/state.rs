@@ -1,0 +1,342 @@
+//! The state that all requests share.
+//!
+//! The service owns no part of the node. It has a handle to the engine, a reader of the store, and values that others update.
+
+use super::admission::WriteAdmission;
+use super::audit::{AuditLog, Entry};
+use super::error::{Error, ErrorReport};
+use super::limits::{ConnectionLimits, Limits};
+use super::local_access::LocalAccess;
+use super::origin;
+use super::reads::{HISTORY_READS_MAX, Permits, Reads, WATCHER_READS_MAX};
+use super::response_budget::ResponseBudget;
+use super::service_accounts::ServiceAccounts;
+use super::trace::{RequestSummary, RequestTrace, SlowLog};
+use crate::metrics::Metrics;
+use crate::pace::Pace;
+use crate::recent::Recent;
+use crate::shell::Handle;
+use crate::watch::Hub;
+use arc_swap::ArcSwap;
+use balsa_store::{Reader, View};
+use balsa_tls::ClientTls;
+use balsa_wire::verdict::Place;
+use bytes::Bytes;
+use hyper::header::{HeaderMap, HeaderValue};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
+
+/// The settings of the web console.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Console {
+    /// Whether the console is served.
+    pub is_on: bool,
+    /// The host names, besides IP addresses and localhost, from which pages may use the API.
+    pub hosts: Vec<String>,
+}
+
+impl Default for Console {
+    fn default() -> Console {
+        Console { is_on: true, hosts: Vec::new() }
+    }
+}
+
+/// The most concurrent backups: each needs a thread, and keeps old files of the store.
+const BACKUPS_MAX: usize = 2;
+
+/// The limits that all backups of a node share.
+#[derive(Debug)]
+pub(super) struct Backups {
+    pub(super) permits: Arc<Semaphore>,
+    pub(super) pace: Arc<Pace>,
+}
+
+impl Backups {
+    fn new(bytes_per_second: u64) -> Backups {
+        Backups {
+            permits: Arc::new(Semaphore::new(BACKUPS_MAX)),
+            pace: Arc::new(Pace::new(bytes_per_second)),
+        }
+    }
+}
+
+/// A function that reads a value from another part of the node. It is called for each request, so it must be cheap and must
+/// not wait.
+pub type Probe<T> = Box<dyn Fn() -> T + Send + Sync>;
+
+/// A shared [`Probe`] for the maximum age of this node's state.
+pub type AppliedAge = Arc<dyn Fn() -> Duration + Send + Sync>;
+
+/// The dependencies and settings of a [`Service`].
+pub struct ServiceParts {
+    /// The engine.
+    pub handle: Handle,
+    /// Reads the store's published state. Replaced once, when a blank node has become a member.
+    pub reader: Arc<ArcSwap<Reader>>,
+    /// The watchers of this node.
+    pub hub: Hub,
+    /// The node's metrics.
+    pub metrics: Arc<Metrics>,
+    /// The limits on requests.
+    pub limits: Limits,
+    /// The limits on connections.
+    pub connection_limits: ConnectionLimits,
+    /// Reports whether the engine's event loop has run recently.
+    pub alive: Probe<bool>,
+    /// Reports the maximum age of this node's state, for stale reads: the time since it had last applied everything
+    /// that a leader had sent (0 on the leader). If that has not happened since the start, it is the age of the state
+    /// on disk.
+    pub applied_age: AppliedAge,
+    /// The TLS configuration for clients, if this node has a cluster key.
+    pub tls: Option<ClientTls>,
+    /// Set if callers on this machine may be administrators.
+    pub local_access: Option<LocalAccess>,
+    /// Whether tokens are accepted over plaintext connections from other machines.
+    pub plain_tokens: bool,
+    /// Set if Kubernetes service account tokens are accepted.
+    pub service_accounts: Option<Arc<ServiceAccounts>>,
+    /// The roles that the settings declare, which the API cannot change.
+    pub declared_roles: Vec<String>,
+    /// The samples of the last few minutes, for the console.
+    pub recent: Recent,
+    /// Where the nodes run.
+    pub place: Place,
+    /// The cluster's display name.
+    pub cluster_name: Option<String>,
+    /// The console.
+    pub console: Console,
+}
+
+/// The state that all requests share, whichever API they use.
+pub struct Service {
+    pub(crate) handle: Handle,
+    pub(crate) hub: Hub,
+    reader: Arc<ArcSwap<Reader>>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) limits: Limits,
+    pub(crate) connection_limits: ConnectionLimits,
+    pub(super) alive: Probe<bool>,
+    pub(super) applied_age: AppliedAge,
+    pub(crate) tls: Option<ClientTls>,
+    pub(super) local_access: Option<LocalAccess>,
+    pub(super) plain_tokens: bool,
+    pub(super) service_accounts: Option<Arc<ServiceAccounts>>,
+    pub(super) declared_roles: Vec<String>,
+    pub(crate) recent: Recent,
+    pub(crate) place: Place,
+    pub(crate) cluster_name: Option<String>,
+    pub(crate) console: Console,
+    pub(super) started: Instant,
+    /// Has one permit for each client connection, on any port.
+    pub(super) connections: Arc<Semaphore>,
+    pub(super) admission: WriteAdmission,
+    pub(super) reads: Reads,
+    pub(super) history_reads: Permits,
+    /// Separate from `history_reads`, because thousands of watchers may be catching up, and requests must not queue behind them.
+    watcher_reads: Permits,
+    pub(super) backups: Backups,
+    responses: ResponseBudget,
+    audit: AuditLog,
+    slow_log: SlowLog,
+    is_stopping: AtomicBool,
+}
+
+impl Service {
+    /// Creates the service.
+    pub fn new(parts: ServiceParts) -> Arc<Service> {
+        let limits = &parts.limits;
+        Arc::new(Service {
+            started: Instant::now(),
+            connections: Arc::new(Semaphore::new(
+                parts.connection_limits.connections.min(Semaphore::MAX_PERMITS),
+            )),
+            admission: WriteAdmission::new(
+                limits.writes_in_flight,
+                limits.write_bytes_in_flight,
+                limits.request_timeout,
+                Arc::clone(&parts.metrics),
+            ),
+            reads: Reads::default(),
+            history_reads: Permits::new(HISTORY_READS_MAX),
+            watcher_reads: Permits::new(WATCHER_READS_MAX),
+            backups: Backups::new(limits.backup_bytes_per_second),
+            responses: ResponseBudget::new(limits.response_bytes),
+            audit: AuditLog::new(),
+            slow_log: SlowLog::default(),
+            is_stopping: AtomicBool::new(false),
+            handle: parts.handle,
+            hub: parts.hub,
+            reader: parts.reader,
+            metrics: parts.metrics,
+            limits: parts.limits,
+            connection_limits: parts.connection_limits,
+            alive: parts.alive,
+            applied_age: parts.applied_age,
+            tls: parts.tls,
+            local_access: parts.local_access,
+            plain_tokens: parts.plain_tokens,
+            service_accounts: parts.service_accounts,
+            declared_roles: parts.declared_roles,
+            recent: parts.recent,
+            place: parts.place,
+            cluster_name: parts.cluster_name,
+            console: parts.console,
+        })
+    }
+
+    /// Returns the store's latest published state.
+    pub(crate) fn view(&self) -> View {
+        self.reader.load().view()
+    }
+
+    /// Returns the index of the last log entry that changed roles or tokens.
+    pub(crate) fn access_changed_at(&self) -> u64 {
+        self.reader.load().access_changed_at()
+    }
+
+    /// Returns whether anonymous callers lack any permission.
+    pub(crate) fn is_authentication_enabled(&self) -> bool {
+        !self.view().access().anonymous().is_admin()
+    }
+
+    /// Rejects a request that a browser sends for a page of another origin.
+    pub(crate) fn check_origin(&self, headers: &HeaderMap) -> Result<(), Error> {
+        Ok(origin::check(headers, &self.console.hosts)?)
+    }
+
+    /// Checks that roles and tokens may be managed. That needs a cluster key: without one, tokens would cross the network in
+    /// plaintext, and a cluster that lost its last administrator could not be recovered.
+    pub(crate) fn require_cluster_key(&self) -> Result<(), Error> {
+        match &self.tls {
+            Some(tls) if tls.peers().is_closed() => Ok(()),
+            _ => Err(Error::ClusterKeyRequired),
+        }
+    }
+
+    /// Checks that a role may be changed. The leader would revert a change to a role that the settings declare.
+    pub(crate) fn check_role_is_editable(&self, name: &str) -> Result<(), Error> {
+        if self.declared_roles.iter().any(|declared| declared == name) {
+            return Err(Error::DeclaredRole);
+        }
+        self.require_cluster_key()
+    }
+
+    /// Reads history for a watcher on the blocking pool. The wait for a permit has no deadline.
+    pub(crate) async fn read_for_watcher<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let reading = self.watcher_reads.permit().await.read(read);
+        reading.await.map_err(|panicked| Error::Store(panicked.to_string()))
+    }
+
+    /// Counts a response body of at least `large` bytes against the response budget until the client has read it. Fails if the
+    /// budget is exhausted, unless the request `has_written`.
+    pub(crate) fn track_response(
+        &self,
+        body: Bytes,
+        large: usize,
+        has_written: bool,
+    ) -> Result<Bytes, Error> {
+        self.responses.count(body, large, has_written).ok_or(Error::ResponsesOverloaded)
+    }
+
+    /// Fails while responses to writes exceed the budget. They cannot be rejected, but writes that would add to them can.
+    pub(crate) fn check_response_budget(&self) -> Result<(), Error> {
+        if self.responses.is_overfull() { Err(Error::ResponsesOverloaded) } else { Ok(()) }
+    }
+
+    /// Counts an error in `balsa_rejected_total`, if it is of a kind that is counted.
+    pub(crate) fn count_rejection(&self, error: &ErrorReport) {
+        if let Some(reason) = error.rejected {
+            self.metrics.reject(reason);
+        }
+    }
+
+    /// Records a finished request in the metrics and the logs. Returns its `Server-Timing` header if it was slow.
+    pub(crate) fn finish_request(
+        &self,
+        trace: &RequestTrace,
+        request: &RequestSummary<'_>,
+    ) -> Option<HeaderValue> {
+        let RequestSummary { method, route, path, status, error } = *request;
+        let notes = std::mem::take(&mut *trace.notes());
+        if let Some(error) = error {
+            self.count_rejection(error);
+            if let Some(why) = &error.internal {
+                tracing::error!(method, route, why, "a request failed with an internal error");
+            }
+        }
+        let denied = error.and_then(|error| error.denied.as_deref());
+        if let Some(caller) = denied.map(|denied| denied.caller_name()).or(notes.audited_caller.as_deref()) {
+            let why = denied.map(ToString::to_string);
+            let entry = Entry {
+                caller,
+                connection: trace.connection,
+                method,
+                path,
+                status,
+                why: why.as_deref(),
+                change: notes.change.as_deref(),
+            };
+            self.audit.record(&self.metrics, &entry);
+        }
+        let total = trace.started.elapsed();
+        tracing::trace!(status, ?total, "request finished");
+        if notes.timings.busy(total) < self.limits.slow_request {
+            return None;
+        }
+        self.slow_log.record(request, notes.timings, total)
+    }
+
+    /// Returns whether the node is shutting down.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    /// Ends all watches and wakes the requests that wait for a lock. Idempotent.
+    pub(super) fn begin_shutdown(&self) {
+        if !self.is_stopping.swap(true, Ordering::Relaxed) {
+            self.hub.close();
+            self.hub.published().replaced();
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::watch::HubConfig;
+    use balsa_store::{MemoryRows, Store, StoreConfig};
+
+    /// Creates a service that rejects everything that needs an engine.
+    pub(crate) fn service_without_engine() -> Arc<Service> {
+        let store = Store::open(Arc::new(MemoryRows::new()), StoreConfig::default()).unwrap();
+        let reader = Arc::new(ArcSwap::from_pointee(store.reader()));
+        let metrics = Arc::new(Metrics::new().unwrap());
+        let second = Duration::from_secs(1);
+        let watches = HubConfig { watchers_max: 0, progress_interval: second, progress_timeout: second };
+        let (requests, _) = tokio::sync::mpsc::channel(1);
+        Service::new(ServiceParts {
+            handle: Handle::new(requests, Arc::default(), Instant::now(), Arc::clone(&metrics)),
+            hub: Hub::new(watches, Arc::clone(&reader), Arc::clone(&metrics)),
+            reader,
+            metrics,
+            limits: Limits::default(),
+            connection_limits: ConnectionLimits::default(),
+            alive: Box::new(|| true),
+            applied_age: Arc::new(|| Duration::ZERO),
+            tls: None,
+            local_access: None,
+            plain_tokens: false,
+            service_accounts: None,
+            declared_roles: Vec::new(),
+            recent: Recent::default(),
+            place: Place::default(),
+            cluster_name: None,
+            console: Console::default(),
+        })
+    }
+}

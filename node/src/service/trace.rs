@@ -1,0 +1,243 @@
+//! Request tracing: a span for each request, the time that it spends in each stage, and the slow-request log.
+//!
+//! A node reports only the stages that it can observe. It sees `commit` and `apply` only for writes that it proposes as the leader;
+//! for any other write, everything after `queue` is `forward`.
+
+use super::connection::ConnectionInfo;
+use super::error::ErrorReport;
+use crate::metrics::WriteStage;
+use crate::shell::WriteProgress;
+use hyper::header::{HeaderName, HeaderValue};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tracing::Span;
+
+/// The response header that breaks down the time of a slow request (W3C Server Timing).
+pub(crate) const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
+/// The shortest time between two lines of the slow-request log.
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A part of a request's time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Stage {
+    /// A write waits for the engine to take it from its queue.
+    Queue,
+    /// The leader appends and replicates a write, until a quorum has synced it to disk.
+    Commit,
+    /// A committed write waits for the store and is applied.
+    Apply,
+    /// A write waits for a leader to be known, and for that leader to commit and apply it.
+    Forward,
+    /// A linearizable read waits for the engine, for a quorum, and for the store to apply the read index.
+    ReadIndex,
+    /// The store is read, including the wait for a thread.
+    Read,
+    /// The request waits by design: for a lock, a future revision, or the keys of a lease to be deleted.
+    Wait,
+    /// Everything else, such as receiving the body and waiting for CPU time.
+    Other,
+}
+
+impl Stage {
+    /// All stages with their names, in the order of their discriminants.
+    const ALL: [(Stage, &str); 8] = [
+        (Stage::Queue, "queue"),
+        (Stage::Commit, "commit"),
+        (Stage::Apply, "apply"),
+        (Stage::Forward, "forward"),
+        (Stage::ReadIndex, "read_index"),
+        (Stage::Read, "read"),
+        (Stage::Wait, "wait"),
+        (Stage::Other, "other"),
+    ];
+
+    fn name(self) -> &'static str {
+        Stage::ALL[self as usize].1
+    }
+}
+
+/// The record of one request, shared by its handler and the middleware that finishes it.
+pub(crate) struct RequestTrace {
+    pub(crate) connection: ConnectionInfo,
+    /// When the request's head had arrived.
+    pub(crate) started: Instant,
+    notes: Mutex<Notes>,
+}
+
+/// The facts that are collected while a request is handled.
+#[derive(Default)]
+pub(super) struct Notes {
+    pub(super) timings: Timings,
+    /// The caller's name, if the request belongs in the audit log.
+    pub(super) audited_caller: Option<String>,
+    /// A description of how the request changed a role or token.
+    pub(super) change: Option<String>,
+}
+
+/// A finished request, as its API describes it.
+pub(crate) struct RequestSummary<'a> {
+    pub(crate) method: &'a str,
+    /// The route's pattern, which contains no keys.
+    pub(crate) route: &'static str,
+    pub(crate) path: &'a str,
+    /// The HTTP status, or its equivalent for gRPC.
+    pub(crate) status: u16,
+    pub(crate) error: Option<&'a ErrorReport>,
+}
+
+impl RequestTrace {
+    /// Starts the clock of a request.
+    pub(crate) fn start(connection: ConnectionInfo) -> Arc<RequestTrace> {
+        Arc::new(RequestTrace { connection, started: Instant::now(), notes: Mutex::default() })
+    }
+
+    /// Creates the request's span. Its level is DEBUG, so that it costs nothing unless the log filter enables it.
+    pub(crate) fn span(&self, method: &str, route: &'static str) -> Span {
+        let from = self.connection.peer_address.map(tracing::field::display);
+        tracing::debug_span!("request", method, route, from)
+    }
+
+    /// Attributes the time until the returned timer is dropped to `stage`.
+    pub(super) fn time(&self, stage: Stage) -> StageTimer<'_> {
+        StageTimer { trace: self, stage, started: Instant::now() }
+    }
+
+    pub(super) fn notes(&self) -> MutexGuard<'_, Notes> {
+        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Adds the time until it is dropped to a stage.
+pub(super) struct StageTimer<'a> {
+    trace: &'a RequestTrace,
+    stage: Stage,
+    started: Instant,
+}
+
+impl Drop for StageTimer<'_> {
+    fn drop(&mut self) {
+        self.trace.notes().timings.spent[self.stage as usize] += self.started.elapsed();
+    }
+}
+
+/// The time that a request has spent in each [`Stage`].
+#[derive(Default)]
+pub(super) struct Timings {
+    spent: [Duration; Stage::ALL.len()],
+    /// The stage in which the request's last write failed or timed out.
+    failed_in: Option<Stage>,
+}
+
+impl Timings {
+    /// Adds a write that has ended. `was_leader` is whether this node was the leader when the write was submitted.
+    pub(super) fn add_write(&mut self, progress: &WriteProgress, was_leader: bool, succeeded: bool) {
+        let [dequeued, committed, applied] =
+            [WriteStage::Queue, WriteStage::Commit, WriteStage::Apply].map(|stage| progress.end_of(stage));
+        // A write that succeeds without being committed by this node was forwarded, even if this node was the leader at first.
+        let is_local = committed.is_some() || (was_leader && !succeeded);
+        let replication = if is_local { Stage::Commit } else { Stage::Forward };
+        let mut start = progress.submitted();
+        self.failed_in = None;
+        for (stage, end) in [(Stage::Queue, dequeued), (replication, committed), (Stage::Apply, applied)] {
+            self.spent[stage as usize] += end.unwrap_or_else(Instant::now).saturating_duration_since(start);
+            let Some(end) = end else {
+                self.failed_in = (!succeeded).then_some(stage);
+                return;
+            };
+            start = end;
+        }
+    }
+
+    /// Returns the part of `total` that the request did not spend waiting by design.
+    pub(super) fn busy(&self, total: Duration) -> Duration {
+        total.saturating_sub(self.spent[Stage::Wait as usize])
+    }
+
+    /// Returns the stages that took any time.
+    fn stages(&self) -> impl Iterator<Item = (Stage, Duration)> {
+        Stage::ALL.into_iter().map(|(stage, _)| stage).zip(self.spent).filter(|(_, spent)| !spent.is_zero())
+    }
+}
+
+/// The rate limiter of the slow-request log.
+#[derive(Default)]
+pub(super) struct SlowLog(Mutex<SlowLogState>);
+
+#[derive(Default)]
+struct SlowLogState {
+    last_line: Option<Instant>,
+    /// The number of slow requests since the last line.
+    suppressed: u64,
+}
+
+impl SlowLog {
+    /// Logs a slow request unless another one was logged recently. Returns its `Server-Timing` header.
+    pub(super) fn record(
+        &self,
+        request: &RequestSummary<'_>,
+        mut timings: Timings,
+        total: Duration,
+    ) -> Option<HeaderValue> {
+        timings.spent[Stage::Other as usize] = total.saturating_sub(timings.spent.iter().sum());
+        let durations =
+            timings.stages().map(|(stage, spent)| (stage.name(), spent)).chain([("total", total)]);
+        let durations: Vec<String> =
+            durations.map(|(name, spent)| format!("{name};dur={:.1}", spent.as_secs_f64() * 1e3)).collect();
+        let timing = durations.join(", ");
+        if let Some(suppressed) = self.take_turn(Instant::now()) {
+            let slowest =
+                timings.stages().filter(|(stage, _)| *stage != Stage::Wait).max_by_key(|(_, spent)| *spent);
+            tracing::warn!(
+                method = request.method,
+                route = request.route,
+                status = request.status,
+                slowest = slowest.map(|(stage, _)| stage.name()),
+                failed_in = timings.failed_in.map(Stage::name),
+                timing,
+                suppressed,
+                "slow request"
+            );
+        }
+        HeaderValue::try_from(timing).ok()
+    }
+
+    /// Returns how many lines were suppressed since the last one, or `None` if this one must be suppressed too.
+    fn take_turn(&self, now: Instant) -> Option<u64> {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.last_line.is_some_and(|last| now < last + LOG_INTERVAL) {
+            state.suppressed += 1;
+            return None;
+        }
+        state.last_line = Some(now);
+        Some(std::mem::take(&mut state.suppressed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_is_rate_limited_and_counts_suppressed_lines() {
+        let (log, start) = (SlowLog::default(), Instant::now());
+        let turns = [0, 1, 999, 1_000, 5_000].map(|ms| log.take_turn(start + Duration::from_millis(ms)));
+        assert_eq!(turns, [Some(0), None, None, Some(2), Some(0)]);
+    }
+
+    #[test]
+    fn a_failed_write_names_the_stage_that_it_did_not_finish() {
+        use WriteStage::{Commit, Queue};
+        for (finished, was_leader, expected) in [
+            (&[][..], true, Stage::Queue),
+            (&[Queue], true, Stage::Commit),
+            (&[Queue], false, Stage::Forward),
+            (&[Queue, Commit], true, Stage::Apply),
+            (&[Queue, Commit], false, Stage::Apply),
+        ] {
+            let (progress, mut timings) = (WriteProgress::start(), Timings::default());
+            finished.iter().for_each(|stage| progress.finish(*stage));
+            timings.add_write(&progress, was_leader, false);
+            assert_eq!(timings.failed_in, Some(expected), "{finished:?}, leader: {was_leader}");
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Operations for the cluster and the node.
+
+use super::operation::Operation;
+use balsa_node::http::query::{self, Param};
+use balsa_node::routes::Route;
+use balsa_wire::problem::Code;
+use serde_json::{Value, json};
+
+/// All operations, in an order in which their examples work.
+pub(super) fn operations() -> Vec<Operation> {
+    let mut all = vec![state(), samples(), transfer(), add(), promote(), remove(), backup()];
+    all.extend([
+        live("/livez", "live"),
+        live("/healthz", "healthy"),
+        ready(),
+        front(),
+        metrics(),
+        document(),
+        console(),
+    ]);
+    all
+}
+
+fn state() -> Operation {
+    let member = json!({
+        "id": "6fd1a3c09e1b7a55", "slot": 0, "membership": "voter", "leader": true,
+        "peer_address": "127.0.0.1:3300", "client_address": "127.0.0.1:3000",
+        "match_index": 57, "lag": 0, "health": "healthy", "version": "0.1.0", "feature_level": 2, "disk_low": false,
+    });
+    let example = json!({
+        "cluster": "c0ffee00c0ffee00", "node": "6fd1a3c09e1b7a55", "slot": 0, "version": "0.1.0", "phase": "running",
+        "waiting_for": null, "role": "leader", "term": 3, "leader": "6fd1a3c09e1b7a55",
+        "leader_address": "127.0.0.1:3000", "leader_changes": 1, "first_index": 1, "last_index": 57,
+        "commit_index": 57, "caught_up": true, "feature_level": 2,
+        "store": { "applied_index": 57, "revision": 20, "digest": "00000000000000000000000000000000" },
+        "members": [member],
+    });
+    Operation::new("GET", Route::Cluster, "Cluster", "getCluster", "Get members, leader, indexes and health")
+        .says("Returns what this node knows. Also works without a leader.")
+        .answers("The cluster as this node sees it", "ClusterAnswer", example)
+}
+
+fn samples() -> Operation {
+    let example = json!({
+        "now_ms": 1_767_000_001_000_u64, "at_ms": [1_767_000_000_000_u64], "revision": [20], "puts": [3], "gets": [8],
+        "put_ms": [0.6], "slow_put_ms": [2.1], "slow_sync_ms": [1.2],
+        "events": [{ "at_ms": 1_767_000_000_000_u64, "text": "Slot 0 leads, in term 3." }],
+    });
+    Operation::new(
+        "GET",
+        Route::Samples,
+        "Cluster",
+        "getSamples",
+        "Get load, latency and what happened in the last 15 minutes",
+    )
+    .says("One value a second, of the node that answers. With `after`, only later samples.")
+    .query(query::SAMPLES)
+    .where_it_takes(Param::After, json!({ "type": "integer", "minimum": 0, "maximum": u64::MAX }))
+    .answers("What this node saw", "SamplesAnswer", example)
+}
+
+fn membership() -> Value {
+    json!({ "cluster": "c0ffee00c0ffee00", "members": [{
+        "id": "6fd1a3c09e1b7a55", "slot": 0, "membership": "voter",
+        "peer_address": "127.0.0.1:3300", "client_address": "127.0.0.1:3000",
+    }] })
+}
+
+fn change(operation: Operation) -> Operation {
+    operation.changes().fails(&[Code::ChangeRefused, Code::MembershipBusy]).answers(
+        "The new membership",
+        "MembershipAnswer",
+        membership(),
+    )
+}
+
+fn transfer() -> Operation {
+    let operation = Operation::new(
+        "POST",
+        Route::TransferLeadership,
+        "Cluster",
+        "transferLeadership",
+        "Transfer leadership",
+    );
+    change(operation.says("To the voter with the most complete log, or to the given one."))
+        .fails(&[Code::NoSuchMember])
+        .body("TransferLeadership", false, &[("whoever is furthest", json!({}))])
+}
+
+fn add() -> Operation {
+    let newcomer = json!({
+        "id": "1f", "slot": 9, "peer_address": "127.0.0.1:9", "client_address": "127.0.0.1:9",
+    });
+    let operation =
+        Operation::new("POST", Route::Members, "Cluster", "addMember", "Add a member as a learner");
+    change(operation.says("Nodes started with `--join` do this themselves."))
+        .body("AddMember", true, &[("newcomer", newcomer)])
+        .with_links(json!({
+            "promote": { "operationId": "promoteMember", "parameters": { "id": "$request.body#/id" } },
+            "remove": { "operationId": "removeMember", "parameters": { "id": "$request.body#/id" } },
+        }))
+}
+
+fn promote() -> Operation {
+    change(Operation::new("POST", Route::Promote, "Cluster", "promoteMember", "Make a learner a voter"))
+        .fails(&[Code::NoSuchMember])
+        .body("Empty", false, &[])
+}
+
+fn remove() -> Operation {
+    change(Operation::new("DELETE", Route::Member, "Cluster", "removeMember", "Remove a member"))
+        .fails(&[Code::NoSuchMember])
+}
+
+fn backup() -> Operation {
+    Operation::new(
+        "GET",
+        Route::Backup,
+        "Backup",
+        "backup",
+        "Download a backup of the whole cluster",
+    )
+    .says(
+        "A consistent state, no older than the request, with checksums. `balsa backup --verify` checks a saved file.",
+    )
+    .reads()
+    .fails(&[Code::InvalidCondition, Code::InvalidHeader])
+    .answers_with(
+        200,
+        "The backup; if it cannot be completed, the connection breaks",
+        json!({ balsa_wire::backup::CONTENT_TYPE: { "schema": {} } }),
+    )
+    .with_headers(&["Balsa-Backup-Revision", "Content-Disposition"])
+}
+
+fn text(example: &str) -> Value {
+    json!({ "text/plain; charset=utf-8": { "schema": { "type": "string" }, "example": example } })
+}
+
+fn live(path: &'static str, id: &'static str) -> Operation {
+    Operation::new("GET", Route::Livez, "Health", id, "Check that the node is alive")
+        .at(path)
+        .fails(&[Code::NotAlive])
+        .answers_with(200, "The node is alive", text("alive\n"))
+}
+
+fn ready() -> Operation {
+    let content = json!({
+        "text/plain; charset=utf-8": { "schema": { "type": "string" }, "example": "ready\n" },
+        "application/json": { "schema": super::schemas::reference("schemas", "ReadyAnswer") },
+    });
+    Operation::new("GET", Route::Readyz, "Health", "ready", "Check that the node can serve requests")
+        .says(
+            "A ready node has caught up and knows a leader. If it is not ready, the problem's `checks` say why. Like all health \
+             checks, this ignores unknown parameters.",
+        )
+        .query(query::READY)
+        .fails(&[Code::NotReady])
+        .answers_with(200, "The node is ready", content)
+}
+
+fn front() -> Operation {
+    Operation::new(
+        "GET",
+        Route::Root,
+        "Health",
+        "front",
+        "Check that the node can serve requests, as balancers do by default",
+    )
+    .says("Like `/readyz`. OPTIONS works, too.")
+    .fails(&[Code::NotReady])
+    .answers_with(200, "The node is ready", text("This is a node of Balsa, and it is ready.\n"))
+}
+
+fn metrics() -> Operation {
+    let content = json!({ balsa_node::metrics::CONTENT_TYPE: { "schema": { "type": "string" } } });
+    Operation::new("GET", Route::Metrics, "Health", "metrics", "Get metrics for Prometheus").answers_with(
+        200,
+        "Metrics in Prometheus' text format",
+        content,
+    )
+}
+
+fn console() -> Operation {
+    Operation::new("GET", Route::Ui, "Health", "console", "Get a file of the console")
+        .says("The console begins at `/ui/`. Its files hold no data.")
+        .fails(&[Code::NoSuchRoute])
+        .answers_with(200, "The file", json!({ "*/*": { "schema": {} } }))
+        .answers_with(304, "The client has this file already", Value::Null)
+}
+
+fn document() -> Operation {
+    let content = json!({ "application/json": { "schema": { "type": "object" } } });
+    Operation::new("GET", Route::OpenApi, "Health", "openApi", "Get this document").answers_with(
+        200,
+        "OpenAPI 3.1",
+        content,
+    )
+}

@@ -1,0 +1,226 @@
+//! Operations for keys, ranges, transactions, watches and history.
+
+use super::operation::Operation;
+use super::schemas::reference;
+use balsa_node::http::query;
+use balsa_node::routes::Route;
+use balsa_wire::problem::Code;
+use serde_json::{Value, json};
+
+/// All operations, in an order in which their examples work.
+pub(super) fn operations() -> Vec<Operation> {
+    let mut all = vec![put(Route::RootKey), get(Route::RootKey), delete(Route::RootKey)];
+    all.extend([put(Route::KvKey), get(Route::KvKey), get_range(), watch(), txn(), delete(Route::KvKey)]);
+    all.extend([delete_range(), clear(), compact()]);
+    all
+}
+
+const KEY: &[Code] = &[Code::InvalidKey, Code::KeyTooLong];
+const PAST: &[Code] = &[Code::FutureRevision, Code::Compacted];
+
+/// Selects the operation ID for the root or for `/v1/kv`.
+fn id(route: Route, root: &'static str, full: &'static str) -> &'static str {
+    if route == Route::RootKey { root } else { full }
+}
+
+fn item() -> Value {
+    json!({ "key": "app/config", "value": { "color": "blue" }, "revision": 17, "create_revision": 3, "version": 2 })
+}
+
+fn put(route: Route) -> Operation {
+    let operation = Operation::new("PUT", route, "Keys", id(route, "putRootKey", "putKey"), "Write a key")
+        .query(query::KEY_PUT)
+        .header("IfMatch")
+        .header("IfAbsent")
+        .writes()
+        .needs_room()
+        .fails(KEY)
+        .fails(&[
+            Code::PreconditionFailed,
+            Code::UnsupportedMediaType,
+            Code::LeaseNotFound,
+            Code::TableFull,
+            Code::FeatureLevel,
+        ]);
+    let operation = match route {
+        Route::RootKey => operation
+            .says("The body is parsed as JSON, whatever its `Content-Type`. `PUT` of a reserved name gets a 400.")
+            .fails(&[Code::ReservedName])
+            .body("NewValue", true, &[("text", json!({ "value": "exampleValue" }))]),
+        _ => operation
+            .says(
+                "Send JSON as `{\"value\": JSON}`; it is kept byte for byte. A body of any other type, or without a type, is stored \
+                 as it is, with its type; a form gets a 415, unless it is this JSON. These cannot be combined: `If-Match` and `If-None-Match`, `ttl` and \
+                 `lease`, `Idempotency-Key` and `Balsa-Session`.",
+            )
+            .body_of(
+                true,
+                json!({
+                    "application/json": {
+                        "schema": reference("schemas", "NewValue"),
+                        "examples": { "json": { "value": { "value": { "color": "blue" } } } },
+                    },
+                    "application/octet-stream": { "schema": {} },
+                    "text/plain": { "schema": { "type": "string" } },
+                }),
+            ),
+    };
+    operation
+        .answers("The key was written", "PutAnswer", json!({ "key": "app/config", "revision": 17 }))
+        .with_headers(&["ETag", "Idempotency-Replayed"])
+}
+
+fn get(route: Route) -> Operation {
+    let operation = Operation::new("GET", route, "Keys", id(route, "getRootKey", "getKey"), "Read a key")
+        .query(query::KEY_GET)
+        .header("IfChanged")
+        .reads()
+        .fails(KEY)
+        .fails(PAST)
+        .fails(&[Code::KeyNotFound, Code::InvalidCondition, Code::PreconditionFailed])
+        .answers_with(
+            200,
+            "The key; with `raw`, the value's bytes with their original content type",
+            json!({
+                "application/json": { "schema": {}, "example": item() },
+                "*/*": { "schema": {} },
+            }),
+        )
+        .with_headers(&["ETag", "Vary", "Balsa-Applied-Age-Ms"])
+        .answers_with(304, "The key still has the given revision", Value::Null)
+        .with_headers(&["ETag", "Vary", "Balsa-Applied-Age-Ms"]);
+    match route {
+        Route::RootKey => operation
+            .says(
+                "`Accept: application/octet-stream` has the same effect as `raw`. A reserved name is not a key but its own route: \
+                 this returns a 405 if the route does not support GET, and a 404 if nothing is there yet.",
+            )
+            .fails(&[Code::MethodNotAllowed, Code::NoSuchRoute]),
+        _ => operation.says("`Accept: application/octet-stream` has the same effect as `raw`."),
+    }
+}
+
+fn delete(route: Route) -> Operation {
+    let operation =
+        Operation::new("DELETE", route, "Keys", id(route, "deleteRootKey", "deleteKey"), "Delete a key")
+            .says("Deleting a key that does not exist is not an error.")
+            .query(query::KEY_DELETE)
+            .header("IfMatch")
+            .header("IfAbsent")
+            .writes()
+            .fails(KEY)
+            .fails(&[Code::PreconditionFailed])
+            .answers(
+                "The key does not, or no longer, exist",
+                "DeleteAnswer",
+                json!({ "key": "app/config", "deleted": true, "revision": 18 }),
+            )
+            .with_headers(&["Idempotency-Replayed"]);
+    match route {
+        Route::RootKey => operation.fails(&[Code::ReservedName]),
+        _ => operation,
+    }
+}
+
+fn get_range() -> Operation {
+    Operation::new("GET", Route::Kv, "Ranges", "getRange", "Read a range of keys, page by page")
+        .says("All pages show the same revision. Use either `prefix`, or `start` and `end`; without them, all keys are read.")
+        .query(query::RANGE_GET)
+        .reads()
+        .fails(PAST)
+        .fails(&[Code::InvalidCondition])
+        .answers(
+            "A page of at most 1,000 items or 4 MiB",
+            "RangeAnswer",
+            json!({ "items": [item()], "more": false, "revision": 18 }),
+        )
+        .with_headers(&["Balsa-Applied-Age-Ms"])
+}
+
+fn delete_range() -> Operation {
+    Operation::new("DELETE", Route::Kv, "Ranges", "deleteRange", "Delete a range of keys")
+        .says(
+            "Keys are deleted in batches of 1,000, each at its own revision. Use either `prefix`, or `start` and `end`; to delete \
+             every key, use only `all`.",
+        )
+        .query(query::RANGE_DELETE)
+        .writes()
+        .fails(&[Code::FeatureLevel])
+        .answers("The keys were deleted", "RangeDeleteAnswer", json!({ "deleted": 2, "revision": 19 }))
+        .with_headers(&["Idempotency-Replayed"])
+}
+
+fn clear() -> Operation {
+    Operation::new("POST", Route::Clear, "Keys", "clear", "Delete every key")
+        .says("Deletes only keys, not leases, locks or recorded answers.")
+        .body("Empty", false, &[])
+        .writes()
+        .answers("All keys were deleted", "ClearAnswer", json!({ "deleted": 3, "revision": 20 }))
+        .with_headers(&["Idempotency-Replayed"])
+}
+
+fn txn() -> Operation {
+    let moves = json!({
+        "if": [{ "key": "app/config", "exists": true }],
+        "then": [
+            { "put": { "key": "app/config", "value": 4 } },
+            { "put": { "key": "app/raw", "value_base64": "aGk=", "content_type": "text/plain" } },
+            { "delete": { "key": "app/old" } },
+            { "range": { "prefix": "app/", "limit": 10 } },
+        ],
+        "else": [{ "get": { "key": "app/config" } }],
+    });
+    Operation::new("POST", Route::Txn, "Transactions", "txn", "Run several operations at one revision")
+        .says(
+            "If all conditions in `if` hold, `then` is run, otherwise `else`: all of it at one revision, or nothing. Conditions \
+             and reads see the state before the transaction. Each key may be written once. At most 128 conditions, and \
+             128 operations in each branch.",
+        )
+        .body("TxnRequest", false, &[("move", moves)])
+        .writes()
+        .needs_room()
+        .fails(&[Code::InvalidTxn, Code::LeaseNotFound, Code::TableFull, Code::FeatureLevel])
+        .answers(
+            "One result for each operation of the branch that was run",
+            "TxnAnswer",
+            json!({ "succeeded": true, "revision": 19, "results": [{ "put": { "key": "app/config" } }] }),
+        )
+        .with_headers(&["Idempotency-Replayed"])
+}
+
+fn watch() -> Operation {
+    Operation::new("GET", Route::Watch, "Watch", "watch", "Watch changes as server-sent events")
+        .says(
+            "Events: `put` (an `Item`, with `prev`), `delete` (a `DeleteEvent`), `progress` (a `ProgressEvent`: all events up to \
+             this revision have been sent) and `compacted` (a `CompactedEvent`: the next events no longer exist; this is the \
+             last event). The events of a revision come together, and only the last has `id: REVISION`; to continue, send it as \
+             `Last-Event-ID`. Exactly one of `key` and `prefix` is required. With `Accept: text/event-stream`, a 200 that asks to \
+             come again takes the place of a 503.",
+        )
+        .query(query::WATCH)
+        .header("LastEventId")
+        .reads()
+        .fails(KEY)
+        .fails(&[Code::Compacted, Code::InvalidCondition, Code::InvalidHeader])
+        .answers_with(
+            200,
+            "An endless stream of events",
+            json!({ "text/event-stream": {
+                "schema": {},
+                "example": "event: progress\ndata: {\"revision\":17}\n\n",
+            } }),
+        )
+}
+
+fn compact() -> Operation {
+    Operation::new("POST", Route::Compact, "History", "compact", "Discard history below a revision")
+        .body("CompactRequest", true, &[("all but one", json!({ "revision": 1 }))])
+        .writes()
+        .answers(
+            "Revisions below this one can no longer be read",
+            "CompactAnswer",
+            json!({ "oldest_revision": 1 }),
+        )
+        .with_headers(&["Idempotency-Replayed"])
+        .fails(&[Code::FutureRevision])
+}

@@ -1,0 +1,243 @@
+//! Parameters of paths and queries, and headers of requests and answers.
+
+use super::schemas::{duration_pattern, key};
+use balsa_node::http::LAST_EVENT_ID;
+use balsa_node::http::TTL_MS;
+use balsa_node::http::query::Param;
+use balsa_wire::header;
+use serde_json::{Value, json};
+
+/// The greatest number that is accepted: 2^64 - 1.
+const NUMBER_MAX: u64 = u64::MAX;
+
+/// The parameter that the path names in braces, if any.
+pub(super) fn of_path(path: &str) -> Vec<Value> {
+    let is_member = path.contains("/members/");
+    let (name, description, schema, example) = if path.contains("{key}") {
+        let description = "The key, percent-encoded; nothing is normalised. At the root, it must be a single path segment and not a \
+                           reserved name; under `/v1/kv/`, it is the rest of the path, including slashes. At most 4,096 bytes of \
+                           UTF-8.";
+        let schema = if path == "/{key}" { root_key() } else { key() };
+        let example = if path == "/{key}" { "exampleKey" } else { "app/config" };
+        ("key", description, schema, Some(example))
+    } else if path.starts_with("/ui/") {
+        ("file", "The file's name.", json!({ "type": "string", "minLength": 1 }), Some("app.js"))
+    } else if path.starts_with("/v1/roles/") {
+        let schema = json!({ "type": "string", "pattern": "^[A-Za-z0-9._@-]{1,128}$" });
+        ("name", "The role's name.", schema, Some("shop"))
+    } else if path.starts_with("/v1/tokens/") {
+        (
+            "id",
+            "The token's ID, or a leaked token itself.",
+            json!({ "type": "string", "minLength": 1 }),
+            Some("k3f7m2xq9a"),
+        )
+    } else if path.contains("{name}") {
+        let description =
+            "The lock's name, percent-encoded; it may contain slashes. At most 4,096 bytes of UTF-8.";
+        ("name", description, key(), Some("jobs/nightly"))
+    } else if is_member {
+        let schema = json!({ "type": "string", "pattern": "^(?!0+$)[0-9a-fA-F]{1,16}$" });
+        ("id", "The member's ID, in hexadecimal digits.", schema, None)
+    } else if path.contains("{id}") {
+        ("id", "The lease's number.", number(), None)
+    } else {
+        return Vec::new();
+    };
+    let mut parameter = json!({
+        "name": name, "in": "path", "required": true, "description": description, "schema": schema,
+    });
+    if let Some(example) = example {
+        parameter["example"] = example.into();
+    }
+    vec![parameter]
+}
+
+/// The schema of a key at the root.
+fn root_key() -> Value {
+    let mut schema = key();
+    let reserved: Vec<&str> = balsa_node::http::RESERVED.to_vec();
+    schema["not"] = json!({ "enum": reserved });
+    schema
+}
+
+/// The schema of a number from 1.
+pub(super) fn number() -> Value {
+    json!({ "type": "integer", "minimum": 1, "maximum": NUMBER_MAX })
+}
+
+/// A query parameter.
+pub(super) fn of_query(param: Param) -> Value {
+    let flag = || json!({ "type": "boolean" });
+    let text = || json!({ "type": "string" });
+    let (schema, description) = match param {
+        Param::Prev => (flag(), "Also return the previous value."),
+        Param::Raw => (flag(), "Return the value's bytes with their content type instead of JSON."),
+        Param::Consistency => (
+            json!({ "enum": ["linearizable", "stale"], "default": "linearizable" }),
+            "`linearizable`: the newest state, confirmed by a quorum. `stale`: this node's state, with its age in \
+             `Balsa-Applied-Age-Ms`.",
+        ),
+        Param::Revision => (
+            number(),
+            "Read the state at this revision. If it is in the future, wait for it until the request's deadline.",
+        ),
+        Param::Key => (key(), "The key to watch. Exactly one of `key` and `prefix` is required."),
+        Param::Prefix => (
+            text(),
+            "All keys with this prefix; if empty, all keys. Cannot be combined with `start`, `end` or `key`.",
+        ),
+        Param::From => {
+            (number(), "The first revision to watch; it may be in the future. Default: from now on.")
+        }
+        Param::Events => (json!({ "enum": ["put", "delete"] }), "Only events of this kind."),
+        Param::Delimiter => (
+            text(),
+            "List one level of a tree: what lies below the next delimiter after the prefix comes as `folders`, with the number of its \
+             keys. Cannot be combined with `count_only` or `order=desc`.",
+        ),
+        Param::Until => (number(), "End the stream after this revision, with a last `progress`."),
+        Param::Start => (text(), "The first key."),
+        Param::End => (text(), "The first key after the range."),
+        Param::Limit => (
+            json!({ "type": "integer", "minimum": 1, "maximum": 100_000 }),
+            "The most items to return: 1 to 1,000, or 1 to 100,000 with `count_only`.",
+        ),
+        Param::Cursor => (
+            json!({ "type": "string", "pattern": "^([0-9]{1,19}\\.([0-9a-f]{2})*)?$" }),
+            "The `cursor` from the previous page; if empty, the first page. Repeat that page's other parameters.",
+        ),
+        Param::Order => (json!({ "enum": ["asc", "desc"], "default": "asc" }), "The order of the keys."),
+        Param::KeysOnly => (flag(), "Omit the values. Cannot be combined with `count_only`."),
+        Param::CountOnly => (flag(), "Return only the number of keys."),
+        Param::All => (
+            flag(),
+            "Confirms that every key is to be deleted. Required for that, and cannot be combined with a narrower range.",
+        ),
+        Param::Ttl => (
+            json!({ "type": "string", "pattern": duration_pattern(*TTL_MS.start(), *TTL_MS.end()) }),
+            "Delete the key after this time: a number with the unit ms, s, m or h, from 100ms to 8760h. Cannot be combined with \
+             `lease`.",
+        ),
+        Param::Lease => (
+            json!({ "anyOf": [number(), { "const": "keep" }] }),
+            "Delete the key when this lease ends. `keep`: when the lease ends that the key has already, if any.",
+        ),
+        Param::Token => (number(), "The token under which the lock is held, or waited for."),
+        Param::After => (text(), "The last name or number on the previous page."),
+        Param::Name => (text(), "Whose tokens."),
+        // Not a `flag()`, because a health check must not fail because of its parameters.
+        Param::Verbose => (
+            json!({ "type": ["boolean", "string"] }),
+            "Return the result of each check, as JSON: `verbose` or `verbose=true`. Other values are ignored.",
+        ),
+    };
+    let mut parameter =
+        json!({ "name": param.name(), "in": "query", "description": description, "schema": schema });
+    if parameter["schema"]["type"] == "boolean" || param == Param::Verbose {
+        // `?prev` is the same as `?prev=true`.
+        parameter["allowEmptyValue"] = true.into();
+    }
+    if param == Param::After {
+        parameter["allowEmptyValue"] = true.into(); // the first page
+    }
+    if param == Param::Prefix {
+        parameter["example"] = "app/".into();
+    }
+    if param == Param::Name {
+        parameter["example"] = "web".into();
+    }
+    if matches!(param, Param::Token | Param::Name) {
+        parameter["required"] = true.into();
+    }
+    parameter
+}
+
+/// Request headers, by the names with which operations refer to them.
+pub(super) fn of_requests() -> Value {
+    let one = |name: &str, description: &str, pattern: &str| {
+        let schema = json!({ "type": "string", "pattern": pattern });
+        json!({ "name": name, "in": "header", "description": description, "schema": schema })
+    };
+    json!({
+        "IdempotencyKey": one(
+            "Idempotency-Key",
+            "Makes the write safe to retry: it is applied once, and a retry gets the first answer with `Idempotency-Replayed`. The \
+             answer is kept for 10 minutes. 1 to 255 visible ASCII characters.",
+            "^[!-~]{1,255}$",
+        ),
+        "BalsaSession": one(
+            "Balsa-Session",
+            "`NUMBER:SEQ:LOWEST_UNFINISHED`: makes the write safe to retry within a session, instead of `Idempotency-Key`. `SEQ` \
+             counts the session's requests from 1; `LOWEST_UNFINISHED`, from 1 to `SEQ`, is the lowest without an answer so far.",
+            "^[0-9]{1,19}:[1-9][0-9]{0,18}:[1-9][0-9]{0,18}$",
+        ),
+        "BalsaTimeoutMs": one(
+            "Balsa-Timeout-Ms",
+            "How long you will wait for the answer, in milliseconds, from 1,000. The node answers within this time, and always \
+             within its `--request-timeout-ms`, so that you learn whether the write was applied.",
+            "^[1-9][0-9]{3,6}$",
+        ),
+        "IfMatch": one(
+            "If-Match",
+            "Write only if the key has this revision, in quotes; `*`: only if the key exists.",
+            "^(\"[1-9][0-9]{0,18}\"|\\*)$",
+        ),
+        "IfAbsent": one("If-None-Match", "`*`: write only if the key does not exist. Cannot be combined with `If-Match`.", "^\\*$"),
+        "IfChanged": one(
+            "If-None-Match",
+            "The revision that you already have, in quotes, or several; `*`: any. If the key still has it, the answer is a 304.",
+            "^(\\*|([ ,]*(W/)?\"[ !#-~]*\")*[ ,]*)$",
+        ),
+        "BalsaOwner": one(
+            "Balsa-Owner",
+            "Who asks, for people who see the lock: percent-encoded text of at most 256 bytes.",
+            "^[ -~]{0,256}$",
+        ),
+        "LastEventId": one(
+            LAST_EVENT_ID.as_str(),
+            "The last revision that the client received; the watch continues after it. If `from` is given too, the later of the \
+             two counts.",
+            "^[0-9]{0,19}$",
+        ),
+    })
+}
+
+/// Response headers.
+pub(super) fn of_answers() -> Value {
+    let one = |description: &str, schema: Value| json!({ "description": description, "schema": schema });
+    let number = || json!({ "type": "integer", "minimum": 0 });
+    let text = || json!({ "type": "string" });
+    let mut headers = json!({
+        "ETag": one("The key's revision, in quotes.", json!({ "type": "string", "pattern": "^\"[1-9][0-9]*\"$" })),
+        "Vary": one("The representation depends on `Accept`.", json!({ "const": "Accept" })),
+        "Retry-After": one("Seconds to wait before trying again.", number()),
+        "Server-Timing": one("On a request that took 500 ms or more: the milliseconds that it spent in each stage.", text()),
+        "Content-Disposition": one("A name for the downloaded file.", text()),
+    });
+    for (name, description, schema) in [
+        (header::CLUSTER, "The cluster's ID; missing on a node that has no cluster yet.", text()),
+        (header::LEADER, "The leader's client address, `host:port`, as far as the node knows.", text()),
+        (header::REVISION, "The newest revision on the node; at least that of the answer.", number()),
+        (header::TERM, "The node's term.", number()),
+        (header::APPLIED_AGE_MS, "For stale reads: how old the state may be, in milliseconds.", number()),
+        (header::BACKUP_REVISION, "The revision of the backup.", number()),
+        (
+            header::IDEMPOTENCY_REPLAYED,
+            "This is the recorded answer to an earlier, identical request.",
+            json!({ "const": "true" }),
+        ),
+    ] {
+        headers[title_case(name)] = one(description, schema);
+    }
+    for name in ["Balsa-Revision", "Balsa-Term"] {
+        headers[name]["required"] = true.into();
+    }
+    headers
+}
+
+/// The header's name in the usual capitalisation.
+fn title_case(name: &str) -> String {
+    let parts = name.split('-').map(|part| format!("{}{}", part[..1].to_uppercase(), &part[1..]));
+    parts.collect::<Vec<_>>().join("-")
+}
