@@ -4,7 +4,7 @@ set positional-arguments
 
 [private]
 default:
-    @just --list --unsorted
+    @{{ just_executable() }} --list --unsorted
     @echo "Acceptance tests:"
     @find tests/acceptance -maxdepth 1 -type f -exec basename {} \; | sort | xargs | fold -s -w 100 | sed 's/^/    /'
 
