@@ -184,7 +184,7 @@ settings! {
         key_bytes_max: usize = 4096, "BALSA_KEY_BYTES_MAX", "BYTES";
         /// The largest value, in bytes [default: 1048576]
         value_bytes_max: usize = 1 << 20, "BALSA_VALUE_BYTES_MAX", "BYTES";
-        /// The most open client connections; further ones get a 503 [default: 16384]
+        /// Maximum number of client connections, on the HTTP and etcd ports together; further ones are rejected [default: 16384]
         connections_max: usize = 16_384, "BALSA_CONNECTIONS_MAX", "N";
         /// The most open watches; further ones get a 503 [default: 12000]
         watchers_max: usize = 12_000, "BALSA_WATCHERS_MAX", "N";
