@@ -70,6 +70,11 @@ impl RequestContext {
                 Box::pin(self.confirm_read()).await?;
                 authenticate()?
             }
+            // A member of a new cluster can know its leader before it has applied the initial roles.
+            Err(Error::Read(_)) if self.status().leader.is_some() => {
+                Box::pin(self.confirm_read()).await?;
+                authenticate()?
+            }
             caller => caller?,
         };
         Ok(())
