@@ -332,6 +332,6 @@ mod tests {
     fn every_file_that_is_to_be_changed_exists() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         assert_eq!(require_files(&root), Ok(()));
-        assert!(require_files(Path::new("/nowhere")).is_err_and(|error| error.contains("small_tables.rs")));
+        assert!(require_files(Path::new("/nowhere")).is_err_and(|error| error.contains("system_rows.rs")));
     }
 }
