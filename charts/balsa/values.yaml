@@ -40,7 +40,7 @@ listenHost: 0.0.0.0
 extraEnv: []
 
 persistence:
-  # -- Size of each member's volume. An upgrade cannot change it: see "Larger volumes" in docs/kubernetes.md
+  # -- Size of each member's volume. An upgrade cannot change it: see "Larger volumes" in docs/operating/kubernetes.md
   size: 8Gi
   # -- Storage class. Empty: the cluster's default. An upgrade cannot change it
   storageClass: ""
@@ -70,7 +70,7 @@ serviceAccount:
 
 security:
   # -- Serve only callers with a name, from the first moment: a Pod's service account, or a token. Also closes a running cluster.
-  # To open one again, set the role `anonymous` (docs/security.md)
+  # To open one again, set the role `anonymous` (docs/operating/security.md)
   closed: false
   # -- Your own Secret with the cluster key, as `cluster.key`. Empty: the nodes make a key when they found a cluster
   keySecret: ""

@@ -60,7 +60,7 @@ fn settings_file_of_the_packages() {
     let mut page = "\
 # Settings of this machine's node. After a change: systemctl restart balsa
 #
-# As installed, this node is a cluster of its own, which only programs on this machine can reach. docs/install.md has what to
+# As installed, this node is a cluster of its own, which only programs on this machine can reach. docs/getting-started/install.md has what to
 # write here for a cluster of three machines.
 "
     .to_owned();

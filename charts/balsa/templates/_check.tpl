@@ -110,7 +110,7 @@ schema knows only which values there are, and of which kind. */}}
 {{- if $live.size -}}
 {{- $size := include "balsa.text" .Values.persistence.size -}}
 {{- if ne (include "balsa.bytes" $size) (include "balsa.bytes" $live.size) -}}
-{{- fail (printf "persistence.size is %s, but the volumes were made with %s, and a StatefulSet cannot change that: keep %s, and see \"Larger volumes\" in docs/kubernetes.md" $size $live.size $live.size) -}}
+{{- fail (printf "persistence.size is %s, but the volumes were made with %s, and a StatefulSet cannot change that: keep %s, and see \"Larger volumes\" in docs/operating/kubernetes.md" $size $live.size $live.size) -}}
 {{- end -}}
 {{- $class := .Values.persistence.storageClass | default "" | trimAll "-" -}}
 {{- if ne $class $live.storageClass -}}

@@ -1,4 +1,4 @@
-//! Balsa's own format: one JSON object per line for each operation. `docs/history.md` describes it.
+//! Balsa's own format: one JSON object per line for each operation. `docs/internals/linearizability-checker.md` describes it.
 
 use crate::history::{Condition, History, Kind, Operation, Outcome, Step, Text, Txn, is_ordered};
 use serde::{Deserialize, Deserializer, Serialize};

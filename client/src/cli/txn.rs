@@ -12,7 +12,10 @@ pub(super) async fn run(client: &Client, output: &Output, file: &Path) -> Result
     let given = file.to_str().filter(|name| name.trim_start().starts_with('{') && !file.exists());
     let text = given.map_or_else(|| input::text(file), |given| Ok(given.to_owned()))?;
     let request: TxnRequest = serde_json::from_str(&text).map_err(|error| {
-        CliError::Usage(format!("{} is not a valid transaction: {error}; see docs/api.md", file.display()))
+        CliError::Usage(format!(
+            "{} is not a valid transaction: {error}; see docs/using/http-api.md",
+            file.display()
+        ))
     })?;
     let done = client.txn().request(request).await.map_err(unanswered)?;
     output.txn(&done);

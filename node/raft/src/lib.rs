@@ -3,7 +3,7 @@
 //! It deals in bytes, terms and indexes. It deliberately does not know keys, files, sockets, clocks or threads. Time
 //! comes in ticks and randomness from a seed, so equal inputs give equal outputs. `README.md` is a guided tour of the
 //! modules. *Thesis* means Ongaro's dissertation, "Consensus: Bridging Theory and Practice" (2014); *hazard* a row of the
-//! table in `docs/correctness.md`, which lists the known ways to get such a system wrong.
+//! table in `docs/internals/correctness.md`, which lists the known ways to get such a system wrong.
 //!
 //! # The algorithm
 //! Time is divided into terms, each with at most one leader. The leader appends proposals to its log and *replicates*

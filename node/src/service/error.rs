@@ -36,7 +36,7 @@ pub(crate) enum Error {
     Access(#[from] AccessError),
     /// Roles and tokens need a cluster key.
     #[error(
-        "roles and tokens need a cluster key, and not all nodes have one; docs/security.md has the way there"
+        "roles and tokens need a cluster key, and not all nodes have one; docs/operating/security.md has the way there"
     )]
     ClusterKeyRequired,
     /// The settings declare this role.

@@ -14,7 +14,7 @@
 //!
 //! HTTP and the framing of peer messages are not simulated, and have their own tests. A simulated operator stands in for
 //! bootstrap, joining and removal (`node/src/membership`). The row store is replaced by one in memory that loses everything
-//! that was not made durable. Nodes with different feature levels run the same build. `docs/simulation.md` explains the
+//! that was not made durable. Nodes with different feature levels run the same build. `docs/internals/simulation.md` explains the
 //! output.
 //!
 //! Modules in reading order: [`trace`], [`node`], [`network`], [`clients`], [`faults`], [`oracle`], [`world`].

@@ -3,7 +3,7 @@
 //! [`plan`] is pure: it derives from a seed which faults occur, on which nodes, and for how long. The rest acts: [`network`]
 //! and [`link`] are between the nodes, [`small_disk`] and [`power`] below them; [`clients`] send operations and keep a
 //! history; [`injector`] causes and heals faults; [`verify`] checks the history and compares the nodes. The acceptance test
-//! `nemesis` (`acceptance/nemesis.rs`) combines them. `docs/nemesis.md` explains how to run it.
+//! `nemesis` (`acceptance/nemesis.rs`) combines them. `docs/internals/fault-injection.md` explains how to run it.
 
 pub mod plan;
 

@@ -228,7 +228,7 @@ In a pipe, `balsa get` prints JSON, and `balsa get --exact` prints a string exac
     },
     /// Run a transaction from a JSON file
     #[command(after_help = "\
-The file has the same format as the body of POST /v1/txn (see docs/api.md):
+The file has the same format as the body of POST /v1/txn (see docs/using/http-api.md):
 
   {\"if\": [{\"key\": \"a\", \"value\": 1}], \"then\": [{\"put\": {\"key\": \"a\", \"value\": 2}}], \"else\": [{\"get\": {\"key\": \"a\"}}]}
 
@@ -370,7 +370,7 @@ A removed node no longer serves. If it is started again, it sets its data aside 
     },
     /// Check whether a recorded history of operations is linearizable; no node is asked
     #[command(after_help = "\
-The file has one JSON object per line, one line per operation; docs/history.md describes the format.
+The file has one JSON object per line, one line per operation; docs/internals/linearizability-checker.md describes the format.
 
 Exit codes: 0 linearizable, 1 violation, 2 the file cannot be read or the question cannot be decided.")]
     Check {

@@ -13,15 +13,15 @@ use std::time::Duration;
 /// The pages with commands to run.
 const PAGES: [&str; 10] = [
     "README.md",
-    "docs/tour.md",
-    "docs/api.md",
-    "docs/cli.md",
-    "docs/clients.md",
-    "docs/operate.md",
-    "docs/backup.md",
-    "docs/security.md",
-    "docs/from-etcd.md",
-    "docs/from-consul.md",
+    "docs/getting-started/tour.md",
+    "docs/using/http-api.md",
+    "docs/using/cli.md",
+    "docs/using/client-examples.md",
+    "docs/operating/machines.md",
+    "docs/operating/backup.md",
+    "docs/operating/security.md",
+    "docs/getting-started/migrate-from-etcd.md",
+    "docs/getting-started/migrate-from-consul.md",
 ];
 /// How long the steps of a page may take.
 const PAGE_TIME: Duration = Duration::from_secs(120);

@@ -5,7 +5,7 @@
 //! atomically. A change that fails, for example on a full disk, deletes its tables and can be retried.
 //!
 //! The directory is also a valid fjall database, so released builds can open it after a rollback.
-//! `docs/decisions/0001-state-engine.md` explains the design.
+//! `docs/internals/decisions/0001-state-engine.md` explains the design.
 
 mod tree;
 mod version;
