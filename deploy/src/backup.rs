@@ -1,11 +1,11 @@
-//! `backup`: writes everything that the cluster holds at one moment to a file on this machine.
+//! The `backup` command, which saves a consistent snapshot of the cluster to a local file.
 //!
-//! The stream comes from a Pod through the API server, and is checked as it arrives. The file appears only when it is
-//! complete; `-` is standard output.
+//! The backup is streamed from a Pod through the API server and verified as it arrives. The file is created atomically,
+//! so it never holds a partial backup. The file name `-` means standard output.
 
 use crate::context::Context;
 use crate::node_call::Stream;
-use crate::observed::{Observed, is_well};
+use crate::observed::{Observed, is_healthy_voter};
 use crate::progress::Progress;
 use crate::{Failure, Outcome};
 use balsa_client::{AtomicFile, is_stdout};
@@ -14,20 +14,23 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::Path;
 
-/// Bytes between two progress messages.
+/// The number of bytes to receive between two progress messages.
 const PROGRESS_BYTES: u64 = 256 << 20;
 
-/// Which slot to ask: a healthy follower, which spares the leader's disk, or else the leader.
+/// Chooses the slot to take the backup from. Prefers a healthy follower, to keep the load off the leader's disk, and
+/// falls back to the leader.
 pub fn plan(observed: &Observed) -> Outcome<u32> {
     if observed.set.is_none() {
         return Err(Failure("there is no such StatefulSet".into()));
     }
     let Some(leader) = observed.leader() else {
-        return Err(Failure("there is no leader, so no node can make a backup: see `status`".into()));
+        return Err(Failure(
+            "there is no leader, so no node can take a backup: run `status` for details".into(),
+        ));
     };
     let ready = |ordinal: u32| observed.pod(ordinal).is_some_and(|pod| pod.ready && !pod.being_deleted);
     let follower =
-        leader.members.iter().find(|member| !member.leader && is_well(member) && ready(member.slot));
+        leader.members.iter().find(|member| !member.leader && is_healthy_voter(member) && ready(member.slot));
     Ok(follower.map_or(leader.slot, |member| member.slot))
 }
 
@@ -39,7 +42,7 @@ pub async fn execute(
     progress: &mut Progress,
 ) -> Outcome<BackupAnswer> {
     let failed = |error: io::Error| Failure(format!("{}: {error}", file.display()));
-    progress.say(&format!("asking slot {ordinal}"));
+    progress.say(&format!("requesting a backup from slot {ordinal}"));
     let stream = context.open(ordinal, "v1/backup").await?;
     if is_stdout(file) {
         return receive(stream, file, &mut io::stdout().lock(), progress).await;
@@ -78,12 +81,12 @@ mod tests {
     use crate::sample::installation;
 
     #[test]
-    fn a_follower_is_asked_where_one_is_well() {
+    fn prefers_a_healthy_follower() {
         let whole = installation(3, "0 1 2", Some(0));
         assert_eq!(plan(&whole), Ok(1));
-        let mut limps = whole.clone();
-        limps.pods[1].ready = false;
-        assert_eq!(plan(&limps), Ok(2));
+        let mut degraded = whole.clone();
+        degraded.pods[1].ready = false;
+        assert_eq!(plan(&degraded), Ok(2));
         assert_eq!(plan(&installation(1, "0", Some(0))), Ok(0), "a single node");
         assert!(plan(&installation(3, "0 1 2", None)).is_err(), "no leader");
         assert!(plan(&Observed::default()).is_err(), "no StatefulSet");

@@ -1,4 +1,4 @@
-//! The command line: `balsa-deploy status`, or `kubectl balsa status`.
+//! Argument parsing and command dispatch for `balsa-deploy` (also installed as `kubectl balsa`).
 
 use crate::context::{Context, DEFAULT_NAME};
 use crate::progress::Progress;
@@ -10,107 +10,108 @@ use clap::{Parser, Subcommand};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Looks after a Balsa cluster on Kubernetes
+/// Manage a Balsa cluster on Kubernetes
 #[derive(Parser, Debug)]
-#[command(version, about, name = "balsa-deploy")]
+#[command(version, describe_backup, name = "balsa-deploy")]
 pub struct Args {
-    /// The kubeconfig context; default: the current one, or this Pod's service account
+    /// Kubeconfig context to use. Defaults to the current context, or to the service account inside a Pod
     #[arg(long, global = true)]
     pub context: Option<String>,
-    /// The namespace; default: the context's
+    /// Namespace of the installation. Defaults to the namespace of the kubeconfig context
     #[arg(long, short, global = true)]
     pub namespace: Option<String>,
-    /// The name of the StatefulSet [default: balsa]. If the default does not exist, the namespace's only installation is used
-    #[arg(long, global = true, value_parser = name)]
+    /// Name of the StatefulSet [default: balsa]. If no StatefulSet has the default name, the only Balsa installation in
+    /// the namespace is used
+    #[arg(long, global = true, value_parser = parse_name)]
     pub name: Option<String>,
-    /// The port on which the nodes serve clients
+    /// Client port of the nodes
     #[arg(long, global = true, default_value_t = 3000)]
     pub port: u16,
-    /// How long to wait for each step, in seconds, or as in 5m
-    #[arg(long, global = true, default_value = "300", value_name = "SECONDS", value_parser = patience)]
+    /// Timeout for each step, in seconds or with a unit, such as 5m
+    #[arg(long, global = true, default_value = "300", value_name = "SECONDS", value_parser = parse_timeout)]
     pub timeout: Duration,
-    /// What to do
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What to do.
+/// The subcommands of `balsa-deploy`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Print the chart's objects, for `kubectl apply -f -`
+    /// Print the Helm chart's manifests for `kubectl apply -f -`, without using Helm
     Render(render::Args),
-    /// Show members, roles, lag, versions and volumes; list problems and what to do. Exit code 1: something is critical
+    /// Show members, replication lag, versions, volumes and problems. Exits with code 1 if a problem is critical
     Status {
-        /// Print JSON
+        /// Print the report as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Change the number of replicas, and wait until the members have followed
+    /// Change the number of replicas and wait until the cluster membership matches it
     Scale {
-        /// How many replicas
+        /// New number of replicas
         replicas: u32,
     },
-    /// Change the nodes' image: one Pod at a time, the leader last
+    /// Roll out a new node image one Pod at a time, moving leadership away from each Pod first
     Upgrade {
-        /// The new image, as REPOSITORY:TAG
+        /// New image, as REPOSITORY:TAG
         image: String,
-        /// Update even if a member is down. Writes may stop until it is back
+        /// Upgrade even if a member is down. The cluster may reject writes until that member is back
         #[arg(long)]
         allow_degraded: bool,
     },
-    /// Delete the leader's Pod under load, and check that no write is lost and clients see no errors
+    /// Delete the leader's Pod under load, and check that no write is lost and no request fails
     FailoverTest {
-        /// Where the nodes serve clients, separated by commas; default: the addresses that the members report
+        /// Comma-separated client URLs of the nodes. Defaults to the addresses that the members advertise
         #[arg(long, value_delimiter = ',', value_name = "URLS")]
         endpoints: Vec<String>,
-        /// How many times to delete the leader's Pod
+        /// Number of times to delete the leader's Pod
         #[arg(long, default_value_t = 1)]
         kills: u32,
-        /// Delete every Pod without a grace period; default: only the last one
+        /// Skip the grace period for every Pod deletion. By default, only the last deletion skips it
         #[arg(long)]
         force: bool,
-        /// Delete every Pod with its grace period
+        /// Use the normal grace period for every Pod deletion
         #[arg(long, conflicts_with = "force")]
         graceful: bool,
-        /// Writes per second, and as many reads
+        /// Number of writes per second during the test. Reads are sent at the same rate
         #[arg(long, default_value_t = 200)]
         per_second: u32,
     },
-    /// Stream a backup of the whole cluster to a file, which appears only when it is complete
+    /// Save a backup of the whole cluster to a file. The file is only created if the backup completes
     Backup {
-        /// Where to write it; `-`: to standard output
+        /// File to write the backup to, or `-` for standard output
         file: PathBuf,
     },
-    /// Create a new cluster from a backup, in an installation that is scaled to zero and whose volumes are empty
+    /// Create a new cluster from a backup. The installation must be scaled to zero and its volumes must be empty
     Restore {
-        /// A file written by `backup` or `balsa backup`
+        /// Backup file written by `backup` or `balsa backup`
         file: PathBuf,
-        /// Do it; without this, only check the backup and show the plan
+        /// Perform the restore. Without this flag, the command only verifies the backup and prints the plan
         #[arg(long)]
         yes: bool,
-        /// How many replicas to start; default: the chart's initial size
+        /// Number of replicas to start. Defaults to the chart's initialSize
         #[arg(long)]
         replicas: Option<u32>,
-        /// Leave out the tokens in the backup: some may have been revoked since
+        /// Do not restore the access tokens in the backup, which may have been revoked after it was taken
         #[arg(long)]
         without_tokens: bool,
     },
-    /// If the quorum is lost for good: show what can be saved, and save it with --yes
+    /// Rebuild a cluster that has permanently lost its quorum. Only prints the plan unless you pass --yes
     Recover {
-        /// Do it: stop all Pods, and give up what only the lost members had
+        /// Perform the recovery. This stops all Pods and discards any writes that only the lost members had
         #[arg(long)]
         yes: bool,
-        /// How many replicas to start; default: as many as now
+        /// Number of replicas to start after the recovery. Defaults to the current number
         #[arg(long)]
         replicas: Option<u32>,
-        /// Slots whose volumes are lost or damaged, separated by commas: continue without their data
+        /// Comma-separated slots whose volumes are lost or damaged. The recovery continues without their data
         #[arg(long, value_delimiter = ',', value_name = "SLOTS")]
         give_up: Vec<u32>,
     },
 }
 
-/// A name as people have it: kubectl prints `statefulset.apps/balsa`.
-fn name(text: &str) -> Result<String, String> {
+/// Parses a StatefulSet name. Also accepts the form that kubectl prints, such as `statefulset.apps/balsa`.
+fn parse_name(text: &str) -> Result<String, String> {
     match text.rsplit_once('/') {
         None => Ok(text.to_owned()),
         Some((kind, name)) if kind.starts_with("statefulset") || kind == "sts" => Ok(name.to_owned()),
@@ -118,33 +119,33 @@ fn name(text: &str) -> Result<String, String> {
     }
 }
 
-fn patience(text: &str) -> Result<Duration, String> {
+fn parse_timeout(text: &str) -> Result<Duration, String> {
     let seconds = text.parse().ok().map(Duration::from_secs);
     let time = seconds.or_else(|| parse_ms(text).map(Duration::from_millis));
     time.ok_or_else(|| "use seconds, or a number with s, m or h, as in 5m".to_owned())
 }
 
-/// Runs the command.
+/// Runs the subcommand that `args` selects.
 pub async fn run(args: Args) -> Outcome<()> {
     let name = args.name.as_deref().unwrap_or(DEFAULT_NAME);
     if let Command::Render(render) = &args.command {
         print!("{}", render::render(render, name, args.namespace.as_deref())?);
         return Ok(());
     }
-    let patience = args.timeout;
+    let timeout = args.timeout;
     let mut context = Context::connect(args.context, args.namespace, name.to_owned(), args.port).await?;
     if args.name.is_none() {
         context = context.discover().await?;
     }
     match args.command {
-        Command::Render(_) => Ok(()), // done above, because it needs no cluster
+        Command::Render(_) => Ok(()), // Handled before connecting, because rendering needs no cluster.
         Command::Status { json } => status(&context, json).await,
         Command::Scale { replicas } => {
             let plan = scale::plan(&context.observe().await?, replicas)?;
-            scale::execute(&context, &plan, patience).await
+            scale::execute(&context, &plan, timeout).await
         }
         Command::Upgrade { image, allow_degraded } => {
-            upgrade::execute(&context, &image, allow_degraded, patience).await
+            upgrade::execute(&context, &image, allow_degraded, timeout).await
         }
         Command::FailoverTest { endpoints, kills, force, graceful, per_second } => {
             let forced = match (force, graceful) {
@@ -152,47 +153,46 @@ pub async fn run(args: Args) -> Outcome<()> {
                 (_, true) => failover::Forced::None,
                 _ => failover::Forced::Last,
             };
-            let options = failover::Options { endpoints, kills, forced, per_second, timeout: patience };
+            let options = failover::Options { endpoints, kills, forced, per_second, timeout };
             failover::run(&context, &options).await
         }
         Command::Backup { file } => {
             let ordinal = backup::plan(&context.observe().await?)?;
-            let whole = backup::execute(&context, ordinal, &file, &mut Progress::start()).await?;
-            match balsa_client::is_stdout(&file) {
-                true => eprintln!("{}", about(&file, &whole)),
-                false => println!("{}", about(&file, &whole)),
+            let summary = backup::execute(&context, ordinal, &file, &mut Progress::start()).await?;
+            if balsa_client::is_stdout(&file) {
+                eprintln!("{}", describe_backup(&file, &summary));
+            } else {
+                println!("{}", describe_backup(&file, &summary));
             }
             Ok(())
         }
         Command::Restore { file, yes, replicas, without_tokens } => {
-            let whole = restore::check(&file)?;
-            println!("{}", about(&file, &whole));
+            let summary = restore::check(&file)?;
+            println!("{}", describe_backup(&file, &summary));
             let plan = restore::plan(
                 &context.observe().await?,
-                whole.backup.feature_level,
+                summary.backup.feature_level,
                 replicas,
                 without_tokens,
             )?;
-            match yes {
-                true => restore::execute(&context, &plan, &file, patience, &mut Progress::start()).await,
-                false => {
-                    println!("{plan}");
-                    Ok(())
-                }
+            if !yes {
+                println!("{plan}");
+                return Ok(());
             }
+            restore::execute(&context, &plan, &file, timeout, &mut Progress::start()).await
         }
         Command::Recover { yes, replicas, give_up } => {
             let plan = recover::plan(&context.observe().await?, replicas, &give_up)?;
             println!("{plan}");
-            match yes {
-                true => recover::execute(&context, &plan, patience, &mut Progress::start()).await,
-                false => Ok(()),
+            if !yes {
+                return Ok(());
             }
+            recover::execute(&context, &plan, timeout, &mut Progress::start()).await
         }
     }
 }
 
-fn about(file: &Path, BackupAnswer { backup, bytes }: &BackupAnswer) -> String {
+fn describe_backup(file: &Path, BackupAnswer { backup, bytes }: &BackupAnswer) -> String {
     format!(
         "{}: revision {}, {} keys, {bytes} bytes, cluster {}",
         file.display(),
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_are_taken_as_people_write_them() {
+    fn parses_names_and_timeouts_in_common_forms() {
         let read = |arguments: &str| Args::try_parse_from(arguments.split(' '));
         let minutes = |minutes: u64| Duration::from_secs(60 * minutes);
         for (arguments, name, timeout) in [

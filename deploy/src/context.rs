@@ -1,7 +1,7 @@
-//! Talks to Kubernetes: reads an installation into [`Observed`], and makes the few changes that exist. Requests to the nodes
-//! themselves are in `node_call.rs`.
+//! Kubernetes API access: reads an installation into an [`Observed`] snapshot, and applies changes to its objects.
+//! Requests to the Balsa nodes are in `node_call.rs`.
 
-use crate::observed::{Claim, Mark, Observed, Pod, Set};
+use crate::observed::{BootstrapMark, Claim, Observed, Pod, Set};
 use crate::{Failure, Outcome};
 use balsa_wire::verdict::Diagnostics;
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -14,38 +14,38 @@ use std::cell::Cell;
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
-/// How long the API server may take to answer, including repeated requests. It may carry out a request even if the answer is
-/// late, so callers that retry must tolerate that.
+/// The timeout for an API server request, including retries. A request that times out may still take effect, so callers
+/// that retry must tolerate duplicates.
 const API_TIMEOUT: Duration = Duration::from_secs(20);
-/// The pause before a request is repeated; it doubles each time.
-const REPEAT_PAUSE: Duration = Duration::from_millis(250);
-/// The name of the node's container.
+/// The delay before the first retry of an API server request. The delay doubles with each retry.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
+/// The name of the container that runs the Balsa node in each Pod.
 pub const CONTAINER: &str = "balsa";
 /// The name of the StatefulSet that the chart and `render` create by default.
 pub const DEFAULT_NAME: &str = "balsa";
 /// The annotation that records the number of initial members. Every Balsa StatefulSet has it.
 const INITIAL_SIZE: &str = "balsa.kv/initial-size";
 
-/// Which installation, and how to reach it.
+/// A Kubernetes client together with the namespace and name of the installation to manage.
 #[derive(Clone)]
 pub struct Context {
-    /// The API server's client.
+    /// The Kubernetes API client.
     pub client: Client,
     /// The installation's namespace.
     pub namespace: String,
-    /// The name of its StatefulSet.
+    /// The name of the installation's StatefulSet.
     pub name: String,
     /// The port on which nodes serve clients.
     pub port: u16,
     api_timeout: Duration,
 }
 
-pub(crate) fn failed(doing: &str, error: &dyn Display) -> Failure {
-    Failure(format!("cannot {doing}: {error}"))
+pub(crate) fn failed(action: &str, error: &dyn Display) -> Failure {
+    Failure(format!("cannot {action}: {error}"))
 }
 
 impl Context {
-    /// Connects with the kubeconfig (and its `context`), or inside a Pod with its service account.
+    /// Creates a client from the kubeconfig, optionally for a named `context`. Inside a Pod, uses the service account.
     pub async fn connect(
         context: Option<String>,
         namespace: Option<String>,
@@ -53,31 +53,37 @@ impl Context {
         port: u16,
     ) -> Outcome<Context> {
         let config = match context {
-            None => Config::infer().await.map_err(|error| failed("find a cluster", &error))?,
+            None => {
+                Config::infer().await.map_err(|error| failed("load the Kubernetes configuration", &error))?
+            }
             Some(context) => {
                 let options = KubeConfigOptions { context: Some(context), ..KubeConfigOptions::default() };
-                Config::from_kubeconfig(&options).await.map_err(|error| failed("find a cluster", &error))?
+                Config::from_kubeconfig(&options)
+                    .await
+                    .map_err(|error| failed("load the Kubernetes configuration", &error))?
             }
         };
         let namespace = namespace.unwrap_or_else(|| config.default_namespace.clone());
         Context::new(config, namespace, name, port)
     }
 
-    /// Uses this configuration.
+    /// Creates a client from an explicit Kubernetes configuration.
     pub fn new(mut config: Config, namespace: String, name: String, port: u16) -> Outcome<Context> {
-        config.default_retry = false; // it would repeat any request, and hide why it fails
-        let client = Client::try_from(config).map_err(|error| failed("make a client", &error))?;
+        config.default_retry = false; // kube would retry non-idempotent requests too, and hide their errors.
+        let client =
+            Client::try_from(config).map_err(|error| failed("create a Kubernetes client", &error))?;
         Ok(Context { client, namespace, name, port, api_timeout: API_TIMEOUT })
     }
 
-    /// Selects the only installation in the namespace, unless a StatefulSet has the current name.
+    /// Resolves the default name: if no StatefulSet has the configured name, switches to the only Balsa installation in
+    /// the namespace. Fails if there are several.
     pub async fn discover(self) -> Outcome<Context> {
         let (sets, all) = (self.sets(), ListParams::default());
-        // Checked first, so that the default name works without permission to list StatefulSets.
-        if self.answer("read the StatefulSet", || sets.get_opt(&self.name)).await?.is_some() {
+        // Try the configured name first, so that the default works without permission to list StatefulSets.
+        if self.send_idempotent("read the StatefulSet", || sets.get_opt(&self.name)).await?.is_some() {
             return Ok(self);
         }
-        let found = self.answer("list StatefulSets", || sets.list(&all)).await?;
+        let found = self.send_idempotent("list StatefulSets", || sets.list(&all)).await?;
         let installations = found.iter().filter(|set| number_in(set, INITIAL_SIZE).is_some());
         let names: Vec<String> = installations.filter_map(|set| set.metadata.name.clone()).collect();
         match &names[..] {
@@ -91,89 +97,90 @@ impl Context {
         }
     }
 
-    /// The StatefulSets.
+    /// Returns the StatefulSet API for the installation's namespace.
     pub fn sets(&self) -> Api<StatefulSet> {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
 
-    /// The Pods.
+    /// Returns the Pod API for the installation's namespace.
     pub fn pods(&self) -> Api<core::Pod> {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
 
-    /// Asks the API server until it has an answer, within the time limit. The request must be one that may be carried out
-    /// twice.
-    pub(crate) async fn answer<T, F: Future<Output = kube::Result<T>>>(
+    /// Sends an idempotent request to the API server, and retries it on status 429, 503 or 504 until the timeout.
+    pub(crate) async fn send_idempotent<T, F: Future<Output = kube::Result<T>>>(
         &self,
-        doing: &str,
-        ask: impl Fn() -> F,
+        action: &str,
+        request: impl Fn() -> F,
     ) -> Outcome<T> {
-        self.repeat(doing, |code| [429, 503, 504].contains(&code), ask).await
+        self.retry(action, |code| [429, 503, 504].contains(&code), request).await
     }
 
-    /// The same for a request that must not be carried out twice: it is repeated only if it was refused.
-    pub(crate) async fn answer_once<T, F: Future<Output = kube::Result<T>>>(
+    /// Sends a non-idempotent request to the API server. Retries only on status 429 or 503, which mean that the request
+    /// was not executed.
+    pub(crate) async fn send_at_most_once<T, F: Future<Output = kube::Result<T>>>(
         &self,
-        doing: &str,
-        ask: impl Fn() -> F,
+        action: &str,
+        request: impl Fn() -> F,
     ) -> Outcome<T> {
-        self.repeat(doing, |code| [429, 503].contains(&code), ask).await
+        self.retry(action, |code| [429, 503].contains(&code), request).await
     }
 
-    async fn repeat<T, F: Future<Output = kube::Result<T>>>(
+    async fn retry<T, F: Future<Output = kube::Result<T>>>(
         &self,
-        doing: &str,
-        is_passing: impl Fn(u16) -> bool,
-        ask: impl Fn() -> F,
+        action: &str,
+        is_transient: impl Fn(u16) -> bool,
+        request: impl Fn() -> F,
     ) -> Outcome<T> {
         let until = Instant::now() + self.api_timeout;
-        let mut pause = REPEAT_PAUSE;
+        let mut pause = INITIAL_BACKOFF;
         loop {
-            match tokio::time::timeout_at(until.into(), ask()).await {
+            match tokio::time::timeout_at(until.into(), request()).await {
                 Ok(Err(kube::Error::Api(status)))
-                    if is_passing(status.code) && Instant::now() + pause < until =>
+                    if is_transient(status.code) && Instant::now() + pause < until =>
                 {
                     tokio::time::sleep(pause).await;
                     pause *= 2;
                 }
-                Ok(answered) => return answered.map_err(|error| failed(doing, &error)),
+                Ok(answered) => return answered.map_err(|error| failed(action, &error)),
                 Err(_) => {
-                    let silent = format!("the API server did not answer within {:?}", self.api_timeout);
-                    return Err(failed(doing, &silent));
+                    let unreachable = format!("the API server did not respond within {:?}", self.api_timeout);
+                    return Err(failed(action, &unreachable));
                 }
             }
         }
     }
 
-    /// Creates an object. When the request is repeated because an answer was lost, the object may exist already.
-    pub(crate) async fn create<K>(&self, doing: &str, objects: &Api<K>, object: &K) -> Outcome<()>
+    /// Creates a Kubernetes object. A conflict on a retry counts as success, because the first attempt may have created
+    /// the object although its response was lost.
+    pub(crate) async fn create<K>(&self, action: &str, objects: &Api<K>, object: &K) -> Outcome<()>
     where
         K: Clone + std::fmt::Debug + serde::Serialize + serde::de::DeserializeOwned,
     {
-        let is_repeated = Cell::new(false);
+        let is_retry = Cell::new(false);
         let create = || async {
-            let is_repeated = is_repeated.replace(true);
+            let is_retry = is_retry.replace(true);
             match objects.create(&PostParams::default(), object).await {
-                Err(kube::Error::Api(status)) if status.code == 409 && is_repeated => Ok(()),
+                Err(kube::Error::Api(status)) if status.code == 409 && is_retry => Ok(()),
                 made => made.map(|_| ()),
             }
         };
-        self.answer(doing, create).await
+        self.send_idempotent(action, create).await
     }
 
-    /// The installation's StatefulSet.
+    /// Fetches the installation's StatefulSet.
     pub async fn set(&self) -> Outcome<StatefulSet> {
         let sets = self.sets();
-        self.answer("read the StatefulSet", || sets.get(&self.name)).await
+        self.send_idempotent("read the StatefulSet", || sets.get(&self.name)).await
     }
 
-    /// Reads the installation's current state from Kubernetes, and asks each node about the cluster.
+    /// Takes a snapshot of the installation: its Kubernetes objects, and each node's view of the cluster.
     pub async fn observe(&self) -> Outcome<Observed> {
         let (sets, pods, claims, all) = (self.sets(), self.pods(), self.claims(), ListParams::default());
         let (set, pods, claims, mark) = tokio::try_join!(
-            self.answer("read the StatefulSet", || sets.get_opt(&self.name)),
-            self.answer("list Pods", || pods.list(&all)),
-            self.answer("list claims", || claims.list(&all)),
+            self.send_idempotent("read the StatefulSet", || sets.get_opt(&self.name)),
+            self.send_idempotent("list Pods", || pods.list(&all)),
+            self.send_idempotent("list volume claims", || claims.list(&all)),
             self.mark(),
         )?;
         let mut observed = Observed {
@@ -186,28 +193,28 @@ impl Context {
         };
         observed.pods.sort_by_key(|pod| pod.ordinal);
         observed.claims.sort_by_key(|claim| claim.ordinal);
-        let mut asking = tokio::task::JoinSet::new();
+        let mut requests = tokio::task::JoinSet::new();
         for pod in &observed.pods {
             let (context, ordinal) = (self.clone(), pod.ordinal);
-            asking.spawn(async move { (ordinal, context.ask(ordinal).await) });
+            requests.spawn(async move { (ordinal, context.cluster_view(ordinal).await) });
         }
-        while let Some(Ok((ordinal, told))) = asking.join_next().await {
+        while let Some(Ok((ordinal, view))) = requests.join_next().await {
             if let Some(pod) = observed.pods.iter_mut().find(|pod| pod.ordinal == ordinal) {
-                match told {
-                    Ok((told, diagnostics)) => (pod.told, pod.diagnostics) = (Some(told), diagnostics),
-                    Err(Failure(why)) => pod.silence = Some(why),
+                match view {
+                    Ok((view, diagnostics)) => (pod.view, pod.diagnostics) = (Some(view), diagnostics),
+                    Err(Failure(why)) => pod.request_error = Some(why),
                 }
             }
         }
         Ok(observed)
     }
 
-    /// The name of the ConfigMap that holds the founding mark.
+    /// Returns the name of the ConfigMap that holds the bootstrap mark.
     pub fn mark_name(&self) -> String {
         format!("{}-founding", self.name)
     }
 
-    /// The name of a Pod.
+    /// Returns the name of the StatefulSet's Pod with this ordinal.
     pub fn pod_name(&self, ordinal: u32) -> String {
         format!("{}-{ordinal}", self.name)
     }
@@ -233,16 +240,17 @@ impl Context {
             image: image.and_then(|container| container.image.clone()).unwrap_or_default(),
             ready: status.conditions.iter().flatten().any(ready),
             being_deleted: pod.metadata.deletion_timestamp.is_some(),
-            trouble: trouble(&status, container),
+            problem: problem(&status, container),
             restarts: container.map_or(0, |container| u32::try_from(container.restart_count).unwrap_or(0)),
             node: spec.and_then(|spec| spec.node_name.clone()),
-            told: None,
+            view: None,
             diagnostics: Diagnostics::default(),
-            silence: None,
+            request_error: None,
         })
     }
 
-    /// Reads only the StatefulSet's own volumes: somebody may keep a copy of one under a similar name.
+    /// Converts a PersistentVolumeClaim if its name matches one of the StatefulSet's claim templates. Other claims are
+    /// ignored, because a user may keep a copy of a volume under a similar name.
     fn read_claim(&self, set: &StatefulSet, claim: &PersistentVolumeClaim) -> Option<Claim> {
         let name = claim.metadata.name.as_deref()?;
         let mut templates = set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten());
@@ -260,18 +268,19 @@ impl Context {
         })
     }
 
-    /// Sets the number of replicas.
+    /// Sets the StatefulSet's replica count.
     pub async fn set_replicas(&self, replicas: u32) -> Outcome<()> {
         self.patch_set("scale the StatefulSet", json!({"spec": {"replicas": replicas}})).await
     }
 
-    /// Sets the partition: the ordinal from which Pods are updated.
+    /// Sets the StatefulSet's rolling update partition. Only Pods with at least this ordinal are updated.
     pub async fn set_partition(&self, partition: u32) -> Outcome<()> {
         let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"partition": partition}});
-        self.patch_set("set the partition of the update", json!({"spec": {"updateStrategy": strategy}})).await
+        self.patch_set("set the rolling update partition", json!({"spec": {"updateStrategy": strategy}}))
+            .await
     }
 
-    /// Sets the nodes' image and the partition in one change.
+    /// Sets the node image and the rolling update partition atomically, in one patch.
     pub async fn set_image(&self, image: &str, partition: u32) -> Outcome<()> {
         let container = json!({"name": CONTAINER, "image": image});
         let patch = json!({"spec": {
@@ -279,37 +288,39 @@ impl Context {
             "template": {"spec": {"containers": [container]}},
         }});
         let (sets, how, patch) = (self.sets(), patch_params(), Patch::Strategic(patch));
-        self.answer("set the image", || sets.patch(&self.name, &how, &patch)).await.map(|_| ())
+        self.send_idempotent("set the image", || sets.patch(&self.name, &how, &patch)).await.map(|_| ())
     }
 
-    async fn patch_set(&self, doing: &str, patch: Value) -> Outcome<()> {
+    async fn patch_set(&self, action: &str, patch: Value) -> Outcome<()> {
         let (sets, how, patch) = (self.sets(), patch_params(), Patch::Merge(patch));
-        self.answer(doing, || sets.patch(&self.name, &how, &patch)).await.map(|_| ())
+        self.send_idempotent(action, || sets.patch(&self.name, &how, &patch)).await.map(|_| ())
     }
 
-    /// Reads the founding mark.
-    pub async fn mark(&self) -> Outcome<Mark> {
+    /// Reads the bootstrap mark from its ConfigMap. Returns an empty mark if the ConfigMap does not exist.
+    pub async fn mark(&self) -> Outcome<BootstrapMark> {
         let (marks, name) = (self.marks(), self.mark_name());
-        let mark = self.answer("read the mark", || marks.get_opt(&name)).await?;
+        let mark = self.send_idempotent("read the bootstrap mark", || marks.get_opt(&name)).await?;
         let mut data = mark.and_then(|mark| mark.data).unwrap_or_default();
         let given_up = data.remove("given_up").unwrap_or_default();
         let given_up = given_up.split(',').map(str::trim).filter(|id| !id.is_empty()).map(str::to_owned);
-        let (cluster, heir) = (data.remove("cluster"), data.remove("heir"));
-        Ok(Mark { cluster, given_up: given_up.collect(), heir })
+        let (cluster, successor) = (data.remove("cluster"), data.remove("heir"));
+        Ok(BootstrapMark { cluster, given_up: given_up.collect(), successor })
     }
 
-    /// Records which cluster lives here. The `heir`, a cluster that was about to be created, is cleared.
+    /// Records `cluster` as the installation's current cluster in the bootstrap mark, and clears the pending successor.
     pub async fn set_mark(&self, cluster: &str) -> Outcome<()> {
         self.write_mark(json!({"cluster": cluster, "heir": null})).await
     }
 
-    /// Records the clusters that were given up, so that none of their disks starts again, and the one about to be created.
-    /// Both are written at once, because one without the other would mislead.
-    pub async fn give_up(&self, given_up: &[String], heir: Option<&str>) -> Outcome<()> {
-        self.write_mark(json!({"given_up": given_up.join(","), "heir": heir})).await
+    /// Records the abandoned clusters in the bootstrap mark, so that nodes refuse to start on their volumes, together
+    /// with the `successor` cluster that is about to be created. Both go into one patch, because either alone would
+    /// mislead a later recovery.
+    pub async fn give_up(&self, given_up: &[String], successor: Option<&str>) -> Outcome<()> {
+        self.write_mark(json!({"given_up": given_up.join(","), "heir": successor})).await
     }
 
-    /// Records whether the data needs a cluster key, whatever the settings say. Its member then makes one, if there is none.
+    /// Records in the bootstrap mark whether the restored data requires a cluster key, regardless of the settings. If
+    /// so, the restored member generates a key when none exists.
     pub async fn set_needs_key(&self, needs_key: bool) -> Outcome<()> {
         self.write_mark(json!({"needs_key": needs_key.then_some("true")})).await
     }
@@ -317,7 +328,9 @@ impl Context {
     async fn write_mark(&self, data: Value) -> Outcome<()> {
         let (marks, name) = (self.marks(), self.mark_name());
         let (how, patch) = (patch_params(), Patch::Merge(json!({"data": data})));
-        self.answer("write the mark", || marks.patch(&name, &how, &patch)).await.map(|_| ())
+        self.send_idempotent("write the bootstrap mark", || marks.patch(&name, &how, &patch))
+            .await
+            .map(|_| ())
     }
 
     fn claims(&self) -> Api<PersistentVolumeClaim> {
@@ -328,7 +341,8 @@ impl Context {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
 
-    /// Makes sure that there is a volume claim for this ordinal, as the StatefulSet would create it, and returns its name.
+    /// Creates the PersistentVolumeClaim for `ordinal` from the StatefulSet's template unless it exists, and returns
+    /// its name.
     pub async fn ensure_claim(&self, ordinal: u32) -> Outcome<String> {
         let set = self.set().await?;
         let templates = set.spec.and_then(|spec| spec.volume_claim_templates).unwrap_or_default();
@@ -337,25 +351,26 @@ impl Context {
         };
         let template = claim.metadata.name.take().unwrap_or_default();
         let name = format!("{template}-{}", self.pod_name(ordinal));
-        let doing = format!("claim a volume as {name}");
+        let action = format!("create the volume claim {name}");
         let claims = self.claims();
-        if self.answer(&doing, || claims.get_opt(&name)).await?.is_none() {
+        if self.send_idempotent(&action, || claims.get_opt(&name)).await?.is_none() {
             (claim.metadata.name, claim.status) = (Some(name.clone()), None);
-            self.create(&doing, &claims, &claim).await?;
+            self.create(&action, &claims, &claim).await?;
         }
         Ok(name)
     }
 
-    /// Deletes a Pod, either gracefully like a drain, or by force with no grace period.
+    /// Deletes a Pod, with its normal grace period or, if `by_force` is set, with none.
     pub async fn delete_pod(&self, ordinal: u32, by_force: bool) -> Outcome<()> {
         let grace = DeleteParams { grace_period_seconds: by_force.then_some(0), ..DeleteParams::default() };
         let (pods, pod) = (self.pods(), self.pod_name(ordinal));
-        // A second request might delete the Pod that Kubernetes has created since.
-        self.answer_once(&format!("delete {pod}"), || pods.delete(&pod, &grace)).await.map(|_| ())
+        // Deletion is not idempotent: a retry could delete the replacement Pod, which has the same name.
+        self.send_at_most_once(&format!("delete {pod}"), || pods.delete(&pod, &grace)).await.map(|_| ())
     }
 }
 
-/// Kubernetes records who set a field, and tells other tools that set it whom they overrule.
+/// Returns patch parameters that name this tool as the field manager, so that Kubernetes can name it in conflicts with
+/// other tools.
 fn patch_params() -> PatchParams {
     PatchParams { field_manager: Some("balsa-deploy".to_owned()), ..PatchParams::default() }
 }
@@ -390,8 +405,9 @@ fn number_in(set: &StatefulSet, annotation: &str) -> Option<u32> {
     set.metadata.annotations.as_ref()?.get(annotation)?.parse().ok()
 }
 
-/// Returns why a Pod does not run. For a container that has exited, this includes its error.
-fn trouble(status: &core::PodStatus, container: Option<&core::ContainerStatus>) -> Option<String> {
+/// Returns the reason why a Pod is not running, if any. If the container has exited, the reason includes its error
+/// message.
+fn problem(status: &core::PodStatus, container: Option<&core::ContainerStatus>) -> Option<String> {
     let state = container.and_then(|container| container.state.as_ref());
     if let Some(exit) = state.and_then(|state| state.terminated.as_ref()) {
         return Some(describe_exit(exit));
@@ -415,7 +431,8 @@ fn trouble(status: &core::PodStatus, container: Option<&core::ContainerStatus>) 
     })
 }
 
-/// Describes a container's exit. The chart makes the end of the log its termination message.
+/// Formats a container's exit reason, exit code and error. The error comes from the termination message, which the
+/// chart configures to be the tail of the log.
 fn describe_exit(exit: &core::ContainerStateTerminated) -> String {
     let reason = exit.reason.as_deref().unwrap_or("Error");
     let summary = format!("({reason}, exit code {})", exit.exit_code);
@@ -425,7 +442,8 @@ fn describe_exit(exit: &core::ContainerStateTerminated) -> String {
     }
 }
 
-/// Extracts the error that ended a node from the end of its log: a panic, an argument error, or the final message of `main`.
+/// Extracts the fatal error from the tail of a node's log: a panic, an argument error, or the error that `main`
+/// printed.
 fn fatal_error(log: &str) -> Option<String> {
     let lines: Vec<&str> = log.lines().collect();
     if let Some(at) = lines.iter().position(|line| line.starts_with("thread ") && line.contains("panicked")) {
@@ -442,10 +460,10 @@ mod tests {
 
     #[test]
     fn a_crashed_container_is_reported_with_its_error() {
-        let trouble_of = |state: Value, last: Value| {
+        let problem_of = |state: Value, last: Value| {
             let container = json!({"name": CONTAINER, "image": "", "imageID": "", "ready": false, "restartCount": 1,
                 "state": state, "lastState": last});
-            trouble(&core::PodStatus::default(), Some(&serde_json::from_value(container).unwrap()))
+            problem(&core::PodStatus::default(), Some(&serde_json::from_value(container).unwrap()))
         };
         let exit = |log: &str| json!({"terminated": {"exitCode": 1, "reason": "Error", "message": log}});
         for (log, error) in [
@@ -459,22 +477,22 @@ mod tests {
         ] {
             let expected = format!("(Error, exit code 1): {error}");
             let back_off = json!({"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 10s"}});
-            assert_eq!(trouble_of(back_off, exit(log)), Some(format!("CrashLoopBackOff {expected}")));
-            assert_eq!(trouble_of(exit(log), json!({})), Some(expected));
-            assert_eq!(trouble_of(json!({"running": {}}), exit(log)), None);
+            assert_eq!(problem_of(back_off, exit(log)), Some(format!("CrashLoopBackOff {expected}")));
+            assert_eq!(problem_of(exit(log), json!({})), Some(expected));
+            assert_eq!(problem_of(json!({"running": {}}), exit(log)), None);
         }
         let killed = json!({"terminated": {"exitCode": 137, "reason": "OOMKilled"}});
-        assert_eq!(trouble_of(killed, json!({})).as_deref(), Some("(OOMKilled, exit code 137)"));
+        assert_eq!(problem_of(killed, json!({})).as_deref(), Some("(OOMKilled, exit code 137)"));
     }
 
     #[tokio::test]
-    async fn an_api_server_that_says_nothing_is_not_waited_for_without_end() {
-        let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = format!("http://{}", silent.local_addr().unwrap());
+    async fn unresponsive_api_server_times_out() {
+        let unreachable = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = format!("http://{}", unreachable.local_addr().unwrap());
         let config = Config::new(address.parse().unwrap());
         let mut context = Context::new(config, "n".into(), "kv".into(), 3000).unwrap();
         context.api_timeout = Duration::from_millis(20);
-        let said = context.observe().await.unwrap_err().to_string();
-        assert!(said.contains("the API server did not answer within 20ms"), "{said}");
+        let output = context.observe().await.unwrap_err().to_string();
+        assert!(output.contains("the API server did not respond within 20ms"), "{output}");
     }
 }

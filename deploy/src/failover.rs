@@ -1,13 +1,15 @@
-//! `failover-test`: the client crate's failover test, with deletion of the leader's Pod as the fault.
+//! The `failover-test` command, which runs the client crate's failover test and injects faults by deleting the leader's
+//! Pod.
 //!
-//! At most one Pod is down at a time: the test starts with a whole cluster, and waits for a whole cluster after each deletion.
-//! It must run where the nodes' addresses are reachable, which means in a Pod. It deletes the keys that it wrote.
+//! At most one Pod is down at a time, because the test waits until all members are healthy before it starts and after
+//! each deletion. It connects directly to the nodes, so it must run inside the Kubernetes cluster. It deletes its keys
+//! afterwards.
 //!
-//! The test also works with an account that may only delete Pods, as in older charts. Such an account must pass `--endpoints`,
-//! and the test then relies on the nodes' own reports to tell that a Pod was replaced.
+//! The test also works with a service account that is only allowed to delete Pods, as older charts create. In that case
+//! `--endpoints` is required, and the test detects a replaced Pod by querying the node instead of Kubernetes.
 
 use crate::context::Context;
-use crate::progress::{LOOK_INTERVAL, Progress};
+use crate::progress::{POLL_INTERVAL, Progress};
 use crate::{Failure, Outcome};
 use balsa_client::Client;
 use balsa_client::failover::{self, LeaderProbe, Plan, Striker};
@@ -17,30 +19,31 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use std::time::{Duration, Instant};
 
-/// Options of the test.
+/// Options of the failover test.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where the nodes serve clients; empty: the addresses that the members report.
+    /// The client URLs of the nodes. If empty, the addresses that the members advertise are used.
     pub endpoints: Vec<String>,
     /// How many times the leader's Pod is deleted.
     pub kills: u32,
-    /// The deletions that have no grace period.
+    /// Selects the Pod deletions that skip the grace period.
     pub forced: Forced,
-    /// Writes per second, and as many reads.
+    /// The number of writes per second. Reads are sent at the same rate.
     pub per_second: u32,
-    /// The limit for each wait: for the cluster to start, and for a Pod to be replaced.
+    /// The timeout for the cluster to become ready, and for each deleted Pod to be replaced.
     pub timeout: Duration,
 }
 
-/// The deletions that have no grace period. Kubernetes forgets such a Pod at once, but the kubelet still gives its process a
-/// moment to stop, which may be enough for a handover.
+/// Selects the Pod deletions that skip the grace period. Kubernetes removes a force-deleted Pod from the API
+/// immediately, but the kubelet still gives the process a moment to stop, which may be enough for a leadership
+/// transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Forced {
-    /// No deletion.
+    /// Every deletion is graceful.
     None,
-    /// The last deletion.
+    /// Only the last deletion is forced.
     Last,
-    /// Every deletion.
+    /// Every deletion is forced.
     All,
 }
 
@@ -155,12 +158,12 @@ async fn wait<F: Future<Output = Outcome<()>>>(
     while let Err(Failure(why)) = check().await {
         if started.elapsed() >= timeout {
             return Err(Failure(format!(
-                "timed out after {} s waiting for {what}: {why}. `kubectl balsa status` shows more",
+                "timed out after {} s waiting for {what}: {why}. Run `kubectl balsa status` for details",
                 timeout.as_secs()
             )));
         }
         progress.say(&format!("waiting for {what}: {why}"));
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -178,7 +181,8 @@ async fn check_replaced(context: &Context, slot: u32, deletion: &Deletion) -> Ou
 
 async fn check_stateful_set(context: &Context) -> Outcome<()> {
     let sets = context.sets();
-    let set = context.answer("read the StatefulSet", || unless_forbidden(sets.get(&context.name))).await?;
+    let set =
+        context.send_idempotent("read the StatefulSet", || unless_forbidden(sets.get(&context.name))).await?;
     set.as_ref().map_or(Ok(()), check_rollout)
 }
 
@@ -197,7 +201,7 @@ fn check_rollout(set: &StatefulSet) -> Outcome<()> {
 
 async fn check_members(client: &Client) -> Outcome<()> {
     let status = client.status().await.map_err(|error| Failure(error.to_string()))?;
-    require(status.role == Role::Leader, "the leader does not answer")?;
+    require(status.role == Role::Leader, "the leader does not respond")?;
     require(status.members.iter().all(|member| member.health == Health::Healthy), "a member is unreachable")
 }
 
@@ -208,7 +212,7 @@ fn require(condition: bool, otherwise: &str) -> Outcome<()> {
 /// Reads a member's Pod. Returns `None` if the account may not read Pods.
 async fn read_pod(context: &Context, slot: u32) -> Outcome<Option<Pod>> {
     let (pods, name) = (context.pods(), context.pod_name(slot));
-    context.answer(&format!("read {name}"), || unless_forbidden(pods.get(&name))).await
+    context.send_idempotent(&format!("read {name}"), || unless_forbidden(pods.get(&name))).await
 }
 
 async fn unless_forbidden<T>(request: impl Future<Output = kube::Result<T>>) -> kube::Result<Option<T>> {
@@ -220,15 +224,16 @@ async fn unless_forbidden<T>(request: impl Future<Output = kube::Result<T>>) -> 
 
 async fn find_endpoints(context: &Context) -> Outcome<Vec<String>> {
     let observed = context.observe().await?;
-    let security = match observed.pods.iter().find(|pod| pod.told.is_some()) {
-        Some(pod) => context.ask_security(pod.ordinal).await?,
+    let security = match observed.pods.iter().find(|pod| pod.view.is_some()) {
+        Some(pod) => context.security(pod.ordinal).await?,
         None => None,
     };
     require(!observed.members().is_empty(), "no member is known: pass --endpoints")?;
     Ok(endpoints_of(observed.members(), security))
 }
 
-/// Returns the members' client URLs. They use TLS if authentication is enabled, because the client sends no token in the clear.
+/// Returns the members' client URLs. Uses `https` if authentication is enabled, because the client never sends a token
+/// over plain HTTP.
 fn endpoints_of(members: &[Member], security: Option<Security>) -> Vec<String> {
     let is_open = security.is_none_or(|security| security.anonymous == Anonymous::Everything);
     let scheme = if is_open { "http" } else { "https" };
@@ -268,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_cluster_is_asked_with_tls() {
+    fn uses_tls_when_authentication_is_enabled() {
         for (anonymous, endpoint) in [
             (None, "http://balsa-0:3000"),
             (Some(Anonymous::Everything), "http://balsa-0:3000"),

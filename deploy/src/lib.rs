@@ -1,14 +1,18 @@
-//! balsa-deploy: does what a StatefulSet cannot do for a Balsa cluster on Kubernetes. Also works as `kubectl balsa`.
+//! Operator-style tooling for a Balsa cluster on Kubernetes, installed as `balsa-deploy` or `kubectl balsa`.
 //!
-//! Every command is a pure plan and a thin layer that executes it, so that a controller with a custom resource could use the
-//! same functions. [`observed`] describes an installation at one moment, a plan is a function of it ([`status`], [`scale`],
-//! [`upgrade`], [`backup`], [`recover`], [`restore`]), and only [`context`] talks to Kubernetes.
+//! The tool covers the operations that a StatefulSet cannot perform safely by itself. An *installation* is one Balsa
+//! StatefulSet with its Pods and volumes. A member's *slot* is the ordinal of its Pod.
+//!
+//! Each command consists of a pure planning function and a thin executor, so a controller with a custom resource could
+//! reuse the same functions. [`observed`] is a snapshot of an installation, the plans ([`status`], [`scale`],
+//! [`upgrade`], [`backup`], [`recover`], [`restore`]) are computed from that snapshot, and all Kubernetes requests go
+//! through [`context`].
 //!
 //! Modules in reading order: [`observed`], [`status`], [`scale`], [`upgrade`], [`backup`], [`recover`], [`restore`],
 //! [`failover`], [`render`], [`context`], [`progress`], [`cli`].
 //!
-//! This crate never changes membership (the nodes follow their StatefulSet by themselves), never deletes a volume, and never
-//! continues after a failed step.
+//! This crate never changes Raft membership, because the nodes reconcile it with their StatefulSet themselves. It also
+//! never deletes a volume, and never continues after a failed step.
 
 pub mod observed;
 pub mod status;
@@ -20,7 +24,7 @@ pub mod backup;
 pub mod recover;
 pub mod restore;
 
-mod errand;
+mod maintenance;
 
 pub mod failover;
 
@@ -35,7 +39,7 @@ pub mod cli;
 #[cfg(test)]
 mod sample;
 
-/// Why a command failed, and what to do next, as a sentence for people.
+/// An error message for the user that explains why a command failed and what to do next.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Failure(pub String);

@@ -1,4 +1,4 @@
-//! `balsa-deploy`. With a link called `kubectl-balsa` on the PATH, it also runs as `kubectl balsa`.
+//! The `balsa-deploy` binary. A link to it named `kubectl-balsa` on the PATH makes it a kubectl plugin.
 
 use balsa_deploy::cli::{Args, run};
 use clap::Parser;

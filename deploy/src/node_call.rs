@@ -1,8 +1,9 @@
-//! Requests to the nodes in their Pods, from wherever `kubectl` works.
+//! HTTP requests to the nodes, tunnelled through the API server so that they work wherever `kubectl` does.
 //!
-//! They go through a port-forward, where the node takes the caller for an administrator (`local_access`), or else the token in
-//! `BALSA_TOKEN` or `BALSA_TOKEN_FILE`. Where Kubernetes does not grant that, they go through the API server's proxy, which passes on
-//! no token: that is enough for a cluster that serves everybody.
+//! Requests use a port-forward if possible. They authenticate with the token in `BALSA_TOKEN` or `BALSA_TOKEN_FILE`, or
+//! rely on the node's `local_access` setting, which treats loopback clients as administrators. If Kubernetes denies the
+//! port-forward, requests fall back to the API server's Pod proxy. The proxy does not forward tokens, so it only works
+//! when authentication is disabled.
 
 use crate::context::{Context, failed};
 use crate::{Failure, Outcome};
@@ -23,23 +24,23 @@ use serde::de::DeserializeOwned;
 use std::fmt::Display;
 use std::time::Duration;
 
-/// How long a node may take to answer.
+/// The timeout for a complete non-streaming request to a node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long to wait for the next bytes of a long answer.
+/// The timeout for receiving the next chunk of a streaming response.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A long answer of a node, read as it arrives.
+/// A streaming response body from a node.
 pub struct Stream {
     body: UnsyncBoxBody<Bytes, Failure>,
     pod: String,
 }
 
 impl Stream {
-    /// The next bytes, or `None` at the end.
+    /// Returns the next chunk of the body, or `None` when the body is complete.
     pub async fn next(&mut self) -> Outcome<Option<Bytes>> {
         loop {
             let frame = tokio::time::timeout(STALL_TIMEOUT, self.body.frame()).await;
-            let frame = frame.map_err(|_| Failure(format!("the answer of {} stalled", self.pod)))?;
+            let frame = frame.map_err(|_| Failure(format!("the response from {} stalled", self.pod)))?;
             match frame.transpose()? {
                 None => return Ok(None),
                 Some(frame) => {
@@ -53,8 +54,8 @@ impl Stream {
 }
 
 impl Context {
-    /// Asks a node for its view of the cluster.
-    pub async fn ask(&self, ordinal: u32) -> Outcome<(ClusterAnswer, Diagnostics)> {
+    /// Fetches a node's view of the cluster and its fault diagnostics.
+    pub async fn cluster_view(&self, ordinal: u32) -> Outcome<(ClusterAnswer, Diagnostics)> {
         #[derive(Deserialize)]
         struct View {
             #[serde(flatten)]
@@ -62,28 +63,28 @@ impl Context {
             #[serde(default)]
             diagnostics: Diagnostics,
         }
-        let View { cluster, diagnostics } = self.view(ordinal).await?;
+        let View { cluster, diagnostics } = self.get_cluster(ordinal).await?;
         Ok((cluster, diagnostics))
     }
 
-    /// Asks a node who can reach the cluster. `None`: its build knows nothing of that, so everybody can.
-    pub async fn ask_security(&self, ordinal: u32) -> Outcome<Option<Security>> {
+    /// Fetches a node's security configuration. Returns `None` if the node's version predates authentication.
+    pub async fn security(&self, ordinal: u32) -> Outcome<Option<Security>> {
         #[derive(Deserialize)]
         struct Part {
             security: Option<Security>,
         }
-        Ok(self.view::<Part>(ordinal).await?.security)
+        Ok(self.get_cluster::<Part>(ordinal).await?.security)
     }
 
-    async fn view<T: DeserializeOwned>(&self, ordinal: u32) -> Outcome<T> {
+    async fn get_cluster<T: DeserializeOwned>(&self, ordinal: u32) -> Outcome<T> {
         let text = self.call(ordinal, Method::GET, "v1/cluster", Vec::new()).await?;
-        serde_json::from_slice(&text).map_err(|error| failed("parse a node's answer", &error))
+        serde_json::from_slice(&text).map_err(|error| failed("parse a node's response", &error))
     }
 
-    /// Asks the node at `ordinal` to hand leadership to the member `to`.
+    /// Requests a leadership transfer to the member with ID `to`, through the node at `ordinal`.
     pub async fn transfer(&self, ordinal: u32, to: &str) -> Outcome<()> {
         let wanted = TransferLeadership { to: Some(to.to_owned()) };
-        let body = serde_json::to_vec(&wanted).map_err(|error| failed("write a request", &error))?;
+        let body = serde_json::to_vec(&wanted).map_err(|error| failed("encode a request", &error))?;
         self.call(ordinal, Method::POST, "v1/cluster/transfer-leadership", body).await.map(drop)
     }
 
@@ -96,22 +97,23 @@ impl Context {
             }
             Ok(answer.into())
         };
-        let silent = |_| {
+        let unreachable = |_| {
             let pod = self.pod_name(ordinal);
-            Failure(format!("{pod} did not answer within {} s", NODE_TIMEOUT.as_secs()))
+            Failure(format!("{pod} did not respond within {} s", NODE_TIMEOUT.as_secs()))
         };
-        tokio::time::timeout(NODE_TIMEOUT, whole).await.map_err(silent)?
+        tokio::time::timeout(NODE_TIMEOUT, whole).await.map_err(unreachable)?
     }
 
-    /// Requests something that may be long, and returns the answer as it arrives.
+    /// Sends a GET request to the node at `ordinal` and returns the response body as a stream.
     pub async fn open(&self, ordinal: u32, path: &str) -> Outcome<Stream> {
         let answered =
             tokio::time::timeout(STALL_TIMEOUT, self.request(ordinal, Method::GET, path, Vec::new())).await;
         let pod = self.pod_name(ordinal);
-        answered.map_err(|_| Failure(format!("{pod} did not answer within {} s", STALL_TIMEOUT.as_secs())))?
+        answered
+            .map_err(|_| Failure(format!("{pod} did not respond within {} s", STALL_TIMEOUT.as_secs())))?
     }
 
-    /// The answer to a request, if the node grants it.
+    /// Sends a request to a node and returns the response body. Any status other than 2xx is an error.
     async fn request(&self, ordinal: u32, method: Method, path: &str, body: Vec<u8>) -> Outcome<Stream> {
         let pod = self.pod_name(ordinal);
         let (status, mut stream) = match self.forwarded(&pod, &method, path, body.clone()).await? {
@@ -122,19 +124,22 @@ impl Context {
                 let request =
                     Request::builder().method(method).uri(uri).header(CONTENT_TYPE, "application/json");
                 let request =
-                    request.body(Body::from(body)).map_err(|error| failed("make a request", &error))?;
+                    request.body(Body::from(body)).map_err(|error| failed("build a request", &error))?;
                 let answered = self.client.send(request).await;
-                stream_of(answered.map_err(|error| failed(&format!("ask {pod}"), &error))?, &pod)
+                stream_of(
+                    answered.map_err(|error| failed(&format!("send a request to {pod}"), &error))?,
+                    &pod,
+                )
             }
         };
         if status.is_success() {
             return Ok(stream);
         }
-        let said = stream.next().await?.unwrap_or_default();
-        Err(Failure(format!("{} answered {status}: {}", stream.pod, String::from_utf8_lossy(&said))))
+        let output = stream.next().await?.unwrap_or_default();
+        Err(Failure(format!("{} responded with {status}: {}", stream.pod, String::from_utf8_lossy(&output))))
     }
 
-    /// The answer through a port-forward; `None`: Kubernetes opens none.
+    /// Sends a request through a port-forward. Returns `None` if Kubernetes does not open the port-forward.
     async fn forwarded(
         &self,
         pod: &str,
@@ -153,19 +158,20 @@ impl Context {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
         let request =
-            request.body(Full::new(Bytes::from(body))).map_err(|error| failed("make a request", &error))?;
-        let broke = |error: hyper::Error| failed(&format!("ask {pod}"), &error);
+            request.body(Full::new(Bytes::from(body))).map_err(|error| failed("build a request", &error))?;
+        let broke = |error: hyper::Error| failed(&format!("send a request to {pod}"), &error);
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broke)?;
         tokio::spawn(async move {
-            let _ = connection.await; // its end is seen where the answer is read
+            let _ = connection.await; // Connection errors surface when the response is read.
             drop(forwarder);
         });
         sender.send_request(request).await.map(Some).map_err(broke)
     }
 }
 
-/// The token in these variables, as `balsa` reads them. A file is read for each request, because it may be replaced.
+/// Reads the access token from `BALSA_TOKEN` or `BALSA_TOKEN_FILE`, as the `balsa` CLI does. The file is read again for
+/// each request, because the token may be rotated.
 fn token(variable: impl Fn(&str) -> Option<String>) -> Outcome<Option<String>> {
     let has_text = |text: &String| !text.trim().is_empty();
     let (place, found) = match ["BALSA_TOKEN", "BALSA_TOKEN_FILE"].map(|name| variable(name).filter(has_text))
@@ -174,18 +180,18 @@ fn token(variable: impl Fn(&str) -> Option<String>) -> Outcome<Option<String>> {
         [None, Some(file)] => (file.clone(), std::fs::read(file)),
         [None, None] => return Ok(None),
     };
-    let doing = secrets::masked(&format!("read the token in {place}"));
-    let found = found.map_err(|error| failed(&doing, &error))?;
-    secrets::token_in(&found).map(Some).map_err(|why| failed(&doing, &why))
+    let action = secrets::masked(&format!("read the token in {place}"));
+    let found = found.map_err(|error| failed(&action, &error))?;
+    secrets::token_in(&found).map(Some).map_err(|why| failed(&action, &why))
 }
 
 fn stream_of<B>(answer: Response<B>, pod: &str) -> (StatusCode, Stream)
 where
     B: hyper::body::Body<Data = Bytes, Error: Display> + Send + 'static,
 {
-    let doing = format!("read the answer of {pod}");
+    let action = format!("read the response from {pod}");
     let (status, body) = (answer.status(), answer.into_body());
-    let body = body.map_err(move |error| failed(&doing, &error)).boxed_unsync();
+    let body = body.map_err(move |error| failed(&action, &error)).boxed_unsync();
     (status, Stream { body, pod: pod.to_owned() })
 }
 
@@ -194,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_given_or_in_a_file() {
+    fn reads_token_from_variable_or_file() {
         let of = |given: &str, file: &str| {
             token(|name| Some(if name == "BALSA_TOKEN" { given } else { file }.into()))
         };

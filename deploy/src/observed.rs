@@ -1,42 +1,44 @@
-//! The state of an installation at one moment, as plain data: what Kubernetes reports, and what each node reports.
+//! A snapshot of an installation as plain data, combining the Kubernetes objects with each node's view of the cluster.
 
 use balsa_wire::cluster::{ClusterAnswer, Health, Member, MembershipKind, Role};
 use balsa_wire::verdict::{Diagnostics, Finding, Place, Verdict, assess};
 
-/// An installation.
+/// A snapshot of one Balsa installation on Kubernetes.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Observed {
-    /// The namespace.
+    /// The installation's namespace.
     pub namespace: String,
     /// The name of the StatefulSet.
     pub name: String,
-    /// Its StatefulSet, if there is one of that name.
+    /// The StatefulSet, or `None` if it does not exist.
     pub set: Option<Set>,
-    /// Its Pods, by ordinal.
+    /// The StatefulSet's Pods, sorted by ordinal.
     pub pods: Vec<Pod>,
-    /// The claims of its volumes, by ordinal, including those that no Pod uses now.
+    /// The StatefulSet's volume claims, sorted by ordinal. Includes claims that no Pod currently uses.
     pub claims: Vec<Claim>,
-    /// The cluster that was founded here, according to the founding mark.
+    /// The ID of the cluster that was bootstrapped in this installation, according to the bootstrap mark.
     pub mark: Option<String>,
 }
 
-/// The founding mark, in the installation's ConfigMap.
+/// The bootstrap mark: a record in the installation's ConfigMap of the cluster that belongs to it. It stops nodes with
+/// empty volumes from bootstrapping a second cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Mark {
-    /// The cluster that lives here.
+pub struct BootstrapMark {
+    /// The ID of the installation's current cluster.
     pub cluster: Option<String>,
-    /// Clusters that were given up and must not come back.
+    /// The IDs of clusters that a recovery or restore abandoned, oldest first. Their nodes must never start again.
     pub given_up: Vec<String>,
-    /// The cluster that a recovery was about to create. It may exist on a volume that has not been seen since.
-    pub heir: Option<String>,
+    /// The ID of the cluster that a recovery was about to create (the ConfigMap key `heir`). If the recovery was
+    /// interrupted, this cluster may exist on a volume that has not been inspected since.
+    pub successor: Option<String>,
 }
 
-impl Mark {
-    /// All clusters that were given up, including `more`, but without `lives`.
+impl BootstrapMark {
+    /// Returns the list of abandoned clusters with `more` appended and the `active` cluster removed.
     pub fn with_given_up<'a>(
         &self,
         more: impl IntoIterator<Item = &'a String>,
-        lives: Option<&str>,
+        active: Option<&str>,
     ) -> Vec<String> {
         let mut all = self.given_up.clone();
         for cluster in more {
@@ -44,76 +46,76 @@ impl Mark {
                 all.push(cluster.clone());
             }
         }
-        all.retain(|cluster| Some(cluster.as_str()) != lives);
+        all.retain(|cluster| Some(cluster.as_str()) != active);
         all
     }
 
-    /// Whether this cluster was given up.
+    /// Returns whether a recovery or restore abandoned `cluster`.
     pub fn gave_up(&self, cluster: &str) -> bool {
         self.given_up.iter().any(|given_up| given_up == cluster)
     }
 }
 
-/// A StatefulSet.
+/// The relevant parts of a StatefulSet's spec and status.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Set {
-    /// The number of Pods wanted.
+    /// The desired number of Pods.
     pub replicas: u32,
-    /// The node image wanted.
+    /// The node image in the Pod template.
     pub image: String,
-    /// The revision of the wanted Pod template, as Kubernetes names it.
+    /// The revision of the latest Pod template (`status.updateRevision`).
     pub revision: String,
-    /// The revision of the Pods that are held back: that of the last finished update.
+    /// The Pod template revision of the last completed rollout. Pods below the partition stay at this revision.
     pub current_revision: String,
-    /// Pods with a lower ordinal are not updated.
+    /// The rolling update partition. Pods with a lower ordinal are not updated.
     pub partition: u32,
-    /// The controller has seen the latest specification.
+    /// Whether the StatefulSet controller has observed the latest spec.
     pub is_current: bool,
-    /// It is being deleted.
+    /// Whether the StatefulSet is being deleted.
     pub being_deleted: bool,
-    /// Pods that have been ready for as long as the StatefulSet requires before the next one is replaced.
+    /// The number of Pods that have been ready for at least `minReadySeconds`.
     pub available: u32,
-    /// How many nodes found the cluster, as recorded by the chart.
+    /// The number of initial members that bootstrap the cluster, from the chart's annotation.
     pub initial_size: Option<u32>,
-    /// Kubernetes deletes the volumes of Pods that are scaled in.
+    /// Whether the retention policy deletes a Pod's volume when the StatefulSet is scaled down.
     pub deletes_volumes: bool,
 }
 
-/// A Pod, and what its node reports.
+/// The state of a Pod, and the status reported by the Balsa node inside it.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Pod {
-    /// Its ordinal, which is also its member's slot.
+    /// The Pod's ordinal, which is also the slot of its member.
     pub ordinal: u32,
-    /// The revision of the template that it was created from.
+    /// The revision of the Pod template that the Pod was created from.
     pub revision: String,
-    /// Its image.
+    /// The image of the node's container.
     pub image: String,
-    /// Kubernetes considers it ready.
+    /// Whether the Pod's `Ready` condition is true.
     pub ready: bool,
-    /// It is being deleted.
+    /// Whether the Pod is terminating.
     pub being_deleted: bool,
-    /// Why it is not running, in Kubernetes' words.
-    pub trouble: Option<String>,
-    /// How many times its container was restarted.
+    /// The reason why the Pod is not running, as reported by Kubernetes.
+    pub problem: Option<String>,
+    /// The restart count of the node's container.
     pub restarts: u32,
-    /// The Kubernetes node that it is on.
+    /// The Kubernetes node that the Pod is scheduled on.
     pub node: Option<String>,
-    /// Its node's view of the cluster, if it answered.
-    pub told: Option<ClusterAnswer>,
-    /// The faults that its node reports.
+    /// The Balsa node's view of the cluster, or `None` if the request for it failed.
+    pub view: Option<ClusterAnswer>,
+    /// The faults that the Balsa node has detected.
     pub diagnostics: Diagnostics,
-    /// The error if the node could not be asked.
-    pub silence: Option<String>,
+    /// The error from the status request to the Balsa node, if that request failed.
+    pub request_error: Option<String>,
 }
 
 impl Pod {
-    /// Returns why the Pod does not run, unless it is merely starting or stopping.
+    /// Returns the reason why the Pod is not running, or `None` if it is running, starting or terminating.
     pub fn failure(&self) -> Option<&str> {
-        let is_starting = |trouble: &&str| ["ContainerCreating", "PodInitializing"].contains(trouble);
-        self.trouble.as_deref().filter(|trouble| !is_starting(trouble) && !self.being_deleted)
+        let is_starting = |problem: &&str| ["ContainerCreating", "PodInitializing"].contains(problem);
+        self.problem.as_deref().filter(|problem| !is_starting(problem) && !self.being_deleted)
     }
 
-    /// Its ordinal, and the machine it is on, if known.
+    /// Formats the Pod's ordinal and, if known, its Kubernetes node, as in `2 on worker-1`.
     pub fn place(&self) -> String {
         self.node
             .as_ref()
@@ -121,112 +123,115 @@ impl Pod {
     }
 }
 
-/// What to do about a Pod that does not stop.
-pub const STOPS_NOT: &str = "Kubernetes keeps a Pod whose machine does not answer. \
-     If the machine is gone for good: `kubectl delete pod NAME --force`";
+/// The advice to print for a Pod that is stuck terminating.
+pub const STUCK_POD_ADVICE: &str = "Kubernetes cannot finish deleting a Pod while its machine is unreachable. \
+     If the machine is permanently lost, run `kubectl delete pod NAME --force`";
 
-/// A claim of a volume.
+/// The state of a PersistentVolumeClaim.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Claim {
-    /// Its name.
+    /// The claim's name.
     pub name: String,
-    /// The ordinal of the Pod that it belongs to.
+    /// The ordinal of the Pod that the claim belongs to.
     pub ordinal: u32,
-    /// It is bound to a volume.
+    /// Whether the claim is bound to a volume.
     pub bound: bool,
-    /// Its capacity, as Kubernetes writes it.
+    /// The volume's capacity as a Kubernetes quantity, such as `8Gi`.
     pub capacity: Option<String>,
 }
 
 impl Observed {
-    /// For the commands in advice.
+    /// Returns the installation's namespace and name, which are used to build the commands that findings suggest.
     pub fn place(&self) -> Place {
         Place::Kubernetes { namespace: self.namespace.clone(), stateful_set: self.name.clone() }
     }
 
-    /// The leader's view of the cluster. A deposed leader that does not know it yet has a lower term, and is ignored.
+    /// Returns the leader's view of the cluster. If several nodes claim to lead, the highest term wins, because a
+    /// deposed leader may not have noticed yet.
     pub fn leader(&self) -> Option<&ClusterAnswer> {
-        let told = self.pods.iter().filter_map(|pod| pod.told.as_ref());
-        told.filter(|told| told.role == Role::Leader && told.leader.is_some()).max_by_key(|told| told.term)
+        let view = self.pods.iter().filter_map(|pod| pod.view.as_ref());
+        view.filter(|view| view.role == Role::Leader && view.leader.is_some()).max_by_key(|view| view.term)
     }
 
-    /// Returns the verdict and the findings for a node's view.
-    pub fn assess(&self, told: &ClusterAnswer) -> (Verdict, Vec<Finding>) {
-        let diagnostics = self.pod(told.slot).map(|pod| pod.diagnostics.clone()).unwrap_or_default();
-        assess(told, &[], &diagnostics, &self.place())
+    /// Assesses the cluster's health from one node's view, and returns the overall verdict with the individual
+    /// findings.
+    pub fn assess(&self, view: &ClusterAnswer) -> (Verdict, Vec<Finding>) {
+        let diagnostics = self.pod(view.slot).map(|pod| pod.diagnostics.clone()).unwrap_or_default();
+        assess(view, &[], &diagnostics, &self.place())
     }
 
-    /// The members as the leader knows them; without a leader, as the node with the most recent log does.
+    /// Returns the member list from the leader or, if there is no leader, from the node with the most recent log.
     pub fn members(&self) -> &[Member] {
-        let told = self.pods.iter().filter_map(|pod| pod.told.as_ref());
-        let best = self.leader().or_else(|| told.max_by_key(|told| (told.term, told.last_index)));
-        best.map_or(&[], |told| &told.members)
+        let view = self.pods.iter().filter_map(|pod| pod.view.as_ref());
+        let best = self.leader().or_else(|| view.max_by_key(|view| (view.term, view.last_index)));
+        best.map_or(&[], |view| &view.members)
     }
 
-    /// The Pod of this ordinal.
+    /// Returns the Pod with this ordinal, if it exists.
     pub fn pod(&self, ordinal: u32) -> Option<&Pod> {
         self.pods.iter().find(|pod| pod.ordinal == ordinal)
     }
 
-    /// Whether there is a leader, the members are exactly those at the slots below `size`, all of them healthy voters that
-    /// are nearly up to date, and every Pod is ready.
-    pub fn is_whole(&self, size: u32) -> bool {
-        self.is_whole_but(size, None)
+    /// Returns whether the cluster is fully healthy at `size` members: it has a leader, its members occupy exactly the
+    /// slots `0..size`, all are caught-up voters, and every Pod is ready.
+    pub fn is_healthy(&self, size: u32) -> bool {
+        self.is_healthy_except(size, None)
     }
 
-    /// The same, but ignoring the state of the Pod and the member at slot `but`.
-    pub fn is_whole_but(&self, size: u32, but: Option<u32>) -> bool {
+    /// Returns whether the cluster is fully healthy at `size` members, ignoring the health of the Pod and the member at
+    /// slot `except`.
+    pub fn is_healthy_except(&self, size: u32, except: Option<u32>) -> bool {
         let Some(leader) = self.leader() else { return false };
         let slots: Vec<u32> = leader.members.iter().map(|member| member.slot).collect();
         let ready = |ordinal| self.pod(ordinal).is_some_and(|pod| pod.ready && !pod.being_deleted);
         slots == (0..size).collect::<Vec<_>>()
-            && leader.members.iter().all(|member| Some(member.slot) == but || is_well(member))
-            && (0..size).all(|ordinal| Some(ordinal) == but || ready(ordinal))
+            && leader.members.iter().all(|member| Some(member.slot) == except || is_healthy_voter(member))
+            && (0..size).all(|ordinal| Some(ordinal) == except || ready(ordinal))
     }
 
-    /// Pods that seem to run, but whose node could not be asked, with the error.
-    pub fn silent(&self) -> impl Iterator<Item = (&Pod, &str)> {
-        let runs = |pod: &&Pod| pod.trouble.is_none() && !pod.being_deleted;
-        self.pods.iter().filter(runs).filter_map(|pod| Some((pod, pod.silence.as_deref()?)))
+    /// Returns the Pods that appear to be running but whose node did not respond, each with the request's error.
+    pub fn unreachable(&self) -> impl Iterator<Item = (&Pod, &str)> {
+        let runs = |pod: &&Pod| pod.problem.is_none() && !pod.being_deleted;
+        self.pods.iter().filter(runs).filter_map(|pod| Some((pod, pod.request_error.as_deref()?)))
     }
 
-    /// The volumes that exist, as ordinal and claim.
+    /// Returns the ordinal and claim name of each bound volume.
     pub fn volumes(&self) -> Vec<(u32, String)> {
         let bound = self.claims.iter().filter(|claim| claim.bound);
         bound.map(|claim| (claim.ordinal, claim.name.clone())).collect()
     }
 
-    /// The slots of the voters, as far as known.
+    /// Returns the slots of the voters in the most recent known member list.
     pub fn voters(&self) -> Vec<u32> {
         let voters = self.members().iter().filter(|member| member.membership == MembershipKind::Voter);
         voters.map(|member| member.slot).collect()
     }
 
-    /// A short summary for progress messages: the members and the leader.
+    /// Returns a one-line summary of the leader and the members, for progress messages.
     pub fn summary(&self) -> String {
         let Some(leader) = self.leader() else {
-            let answering = self.pods.iter().filter(|pod| pod.told.is_some()).count();
-            return format!("no leader; {answering} of {} nodes answer", self.pods.len());
+            let responding = self.pods.iter().filter(|pod| pod.view.is_some()).count();
+            return format!("no leader; {responding} of {} nodes respond", self.pods.len());
         };
-        let members: Vec<String> = leader.members.iter().map(brief).collect();
+        let members: Vec<String> = leader.members.iter().map(describe_member).collect();
         format!("leader slot {}; members {}", leader.slot, members.join(" "))
     }
 }
 
-/// Whether a member is a voter, answers, and is nearly up to date.
-pub fn is_well(member: &Member) -> bool {
+/// Returns whether a member is a voter that is reachable and less than [`LAG_MAX`] entries behind the leader.
+pub fn is_healthy_voter(member: &Member) -> bool {
     member.membership == MembershipKind::Voter
         && member.health == Health::Healthy
         && member.lag.is_some_and(|lag| lag < LAG_MAX)
 }
 
-/// A member this many entries behind is not up to date.
+/// The replication lag, in log entries, at which a member no longer counts as caught up.
 pub const LAG_MAX: u64 = 1_000;
 
-fn brief(member: &Member) -> String {
+fn describe_member(member: &Member) -> String {
     let learner = if member.membership == MembershipKind::Voter { "" } else { " (learner)" };
-    let silent = if member.health == Health::Unreachable { " (silent)" } else { "" };
-    format!("{}{learner}{silent}", member.slot)
+    let unreachable = if member.health == Health::Unreachable { " (unreachable)" } else { "" };
+    format!("{}{learner}{unreachable}", member.slot)
 }
 
 #[cfg(test)]
@@ -234,26 +239,26 @@ mod tests {
     use super::*;
     use crate::sample::installation;
 
-    /// A leader that was cut off does not know that it was deposed, and may have appended more than the new one.
+    /// A partitioned leader does not know that it was deposed, and its log may be longer than the new leader's.
     #[test]
-    fn the_leader_of_the_newer_term_is_believed() {
+    fn leader_with_the_highest_term_wins() {
         let mut seen = installation(3, "0 1 2", Some(2));
-        let deposed = seen.pods[0].told.as_mut().unwrap();
+        let deposed = seen.pods[0].view.as_mut().unwrap();
         (deposed.role, deposed.leader, deposed.term) = (Role::Leader, deposed.node.clone(), 3);
         (deposed.last_index, deposed.members) = (900, installation(3, "0 1? 2?", Some(0)).members().to_vec());
-        assert_eq!(seen.leader().map(|told| told.slot), Some(2));
-        assert!(seen.is_whole(3), "{}", seen.summary());
-        // Without a leader, the newer term also comes before the longer log.
+        assert_eq!(seen.leader().map(|view| view.slot), Some(2));
+        assert!(seen.is_healthy(3), "{}", seen.summary());
+        // Without a leader, a higher term also takes precedence over a longer log.
         for pod in &mut seen.pods {
-            pod.told.as_mut().unwrap().role = Role::Follower;
+            pod.view.as_mut().unwrap().role = Role::Follower;
         }
         assert!(seen.members().iter().all(|member| member.health == Health::Healthy));
     }
 
     #[test]
-    fn what_goes_on_is_not_among_the_given_up_and_the_order_stays() {
+    fn abandoned_list_keeps_order_and_omits_the_active_cluster() {
         let given_up = ["a", "b"].map(str::to_owned).into();
-        let mark = Mark { cluster: Some("a".into()), given_up, heir: Some("c".into()) };
+        let mark = BootstrapMark { cluster: Some("a".into()), given_up, successor: Some("c".into()) };
         let more = ["c", "a"].map(str::to_owned);
         assert_eq!(mark.with_given_up(&more, None), ["a", "b", "c"]);
         assert_eq!(mark.with_given_up(&more, Some("b")), ["a", "c"]);

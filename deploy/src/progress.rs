@@ -1,14 +1,14 @@
-//! Waits for conditions, and prints progress when something changes.
+//! Progress messages, and polling an installation until a condition holds.
 
 use crate::context::Context;
 use crate::observed::Observed;
 use crate::{Failure, Outcome};
 use std::time::{Duration, Instant};
 
-/// How often to look at the installation.
-pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval between two polls of the installation's state.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Prints progress, without repeating a line.
+/// Prints timestamped progress messages to standard error and suppresses consecutive duplicates.
 #[derive(Debug)]
 pub struct Progress {
     started: Instant,
@@ -16,12 +16,12 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Starts the clock that progress messages show.
+    /// Creates a progress printer whose timestamps count from now.
     pub fn start() -> Progress {
         Progress { started: Instant::now(), last: String::new() }
     }
 
-    /// Prints this, unless it was the last thing printed.
+    /// Prints a progress message, unless it is identical to the previous one.
     pub fn say(&mut self, what: &str) {
         if self.last != what {
             eprintln!("{:>5.1} s  {what}", self.started.elapsed().as_secs_f64());
@@ -29,15 +29,16 @@ impl Progress {
         }
     }
 
-    /// Waits until `holds` is true. On a timeout, the failure says `what` was awaited, and what was seen last.
+    /// Polls the installation until `holds` returns true. On a timeout, the error names the awaited condition (`what`)
+    /// and the last observed state.
     pub async fn wait(
         &mut self,
         context: &Context,
         what: &str,
-        patience: Duration,
+        timeout: Duration,
         holds: impl Fn(&Observed) -> bool,
     ) -> Outcome<Observed> {
-        let until = Instant::now() + patience;
+        let until = Instant::now() + timeout;
         loop {
             let seen = context.observe().await;
             match &seen {
@@ -48,11 +49,11 @@ impl Progress {
             if Instant::now() >= until {
                 let last = seen.map_or_else(|Failure(why)| why, |observed| observed.summary());
                 return Err(Failure(format!(
-                    "timed out after {} s waiting for {what}; last seen: {last}. `status` shows more",
-                    patience.as_secs()
+                    "timed out after {} s waiting for {what}; last state: {last}. Run `status` for details",
+                    timeout.as_secs()
                 )));
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

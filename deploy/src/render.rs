@@ -8,21 +8,21 @@ use crate::{Failure, Outcome};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// What can be chosen.
+/// Options of the `render` command.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
-    /// How many nodes found the cluster: 1, 3 or 5. You can scale it to any other number later
+    /// Number of initial members: 1, 3 or 5. The cluster can be scaled to any other size later
     #[arg(long, default_value_t = 3)]
     pub size: u32,
-    /// The nodes' image, as REPOSITORY:TAG
+    /// Node image, as REPOSITORY:TAG
     #[arg(long, default_value = "balsa:dev")]
     pub image: String,
-    /// The size of each node's volume
+    /// Size of each node's volume
     #[arg(long, default_value = "8Gi")]
     pub storage: String,
 }
 
-/// The placeholders in the rendered files, and what each stands for.
+/// The placeholders in `deploy/rendered.yaml`, as pairs of a value's name and its placeholder text.
 pub const PLACEHOLDERS: [(&str, &str); 5] = [
     ("name", "balsa-placeholder-name"),
     ("namespace", "balsa-ns-placeholder"),
@@ -33,7 +33,7 @@ pub const PLACEHOLDERS: [(&str, &str); 5] = [
 
 const RENDERED: &str = include_str!("../rendered.yaml");
 
-/// The objects as YAML.
+/// Renders the installation's Kubernetes objects as multi-document YAML.
 pub fn render(args: &Args, name: &str, namespace: Option<&str>) -> Outcome<String> {
     if ![1, 3, 5].contains(&args.size) {
         return Err(Failure(format!(
@@ -58,7 +58,7 @@ pub fn render(args: &Args, name: &str, namespace: Option<&str>) -> Outcome<Strin
     if !args.image.bytes().all(fits) {
         return Err(Failure(format!("--image {} contains invalid characters", args.image)));
     }
-    if !is_amount(&args.storage) {
+    if !is_quantity(&args.storage) {
         let storage = &args.storage;
         return Err(Failure(format!(
             "--storage {storage}: write it as Kubernetes does, such as 10Gi or 10G"
@@ -72,12 +72,12 @@ pub fn render(args: &Args, name: &str, namespace: Option<&str>) -> Outcome<Strin
     for stateful_set in objects.iter_mut().filter(|object| object["kind"] == "StatefulSet") {
         set_size(stateful_set, args.size, name, namespace.unwrap_or("default"));
     }
-    let objects = objects.into_iter().map(as_our_own);
+    let objects = objects.into_iter().map(relabel);
     let documents: Result<Vec<String>, _> = objects.map(|object| serde_yaml::to_string(&object)).collect();
     Ok(documents.map_err(|error| Failure(error.to_string()))?.join("---\n"))
 }
 
-/// The objects of a rendered chart.
+/// Parses multi-document YAML into Kubernetes objects, skipping empty documents.
 pub fn read(text: &str) -> Outcome<Vec<Value>> {
     let documents = serde_yaml::Deserializer::from_str(text).map(Value::deserialize);
     let objects: Result<Vec<Value>, _> = documents.collect();
@@ -101,8 +101,9 @@ fn set_size(stateful_set: &mut Value, size: u32, name: &str, namespace: &str) {
     }
 }
 
-/// Replaces the labels that mark helm's own objects, and removes the template hash, which was computed from the placeholders.
-fn as_our_own(mut object: Value) -> Value {
+/// Relabels an object as managed by `balsa-deploy` instead of Helm. Also removes the Pod template hash, which is
+/// invalid because it was computed from the placeholders.
+fn relabel(mut object: Value) -> Value {
     if let Some(Value::Object(annotations)) = object.pointer_mut("/spec/template/metadata/annotations") {
         annotations.remove("balsa.kv/template-hash");
     }
@@ -121,8 +122,8 @@ fn is_label(text: &str, length_max: usize) -> bool {
     has_length && text.bytes().all(fits) && !text.starts_with('-') && !text.ends_with('-')
 }
 
-/// Whether Kubernetes reads this as an amount of disk: a number with a unit of bytes.
-fn is_amount(text: &str) -> bool {
+/// Returns whether `text` is a Kubernetes quantity that is plausible as a volume size, such as `10Gi`.
+fn is_quantity(text: &str) -> bool {
     const UNITS: [&str; 11] = ["M", "G", "T", "P", "E", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
     let unit = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
     let number = &text[..text.len() - unit.len()];
@@ -141,7 +142,7 @@ mod tests {
         objects.iter().find(|object| object["kind"] == kind).unwrap_or_else(|| panic!("no {kind}"))
     }
 
-    /// Readiness needs a quorum, and for that the members must find each other first.
+    /// A Pod only becomes ready once there is a quorum, so DNS must also publish the Pods that are not ready.
     #[test]
     fn members_find_each_other_before_they_are_ready() {
         let objects = read(RENDERED).unwrap();
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn words_take_the_place_of_placeholders() {
+    fn replaces_all_placeholders() {
         for size in [1, 3, 5] {
             let text = render(&args(size), "kv-store", Some("ns")).unwrap();
             for (what, placeholder) in PLACEHOLDERS {
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn rejects_invalid_arguments() {
         for (args, name, words) in [
             (args(2), "kv", "--size 2"),
             (Args { image: "kv".into(), ..args(3) }, "kv", "REPOSITORY:TAG"),

@@ -1,20 +1,22 @@
-//! `restore`: creates a new cluster from a backup, in an installation that is scaled to zero and whose volumes are empty.
+//! The `restore` command, which creates a new cluster from a backup. The installation must be scaled to zero and its
+//! volumes must be empty.
 //!
-//! 1. The whole backup is read and checked.
-//! 2. Each volume is inspected. If one holds a member's data, or cannot be inspected, the restore stops. Nothing is
-//!    overwritten; what a removed member left behind is set aside.
-//! 3. On the volume of slot 0 (claimed first if it does not exist), a Pod runs the node's own `restore` and receives the
-//!    backup through the API server.
-//! 4. The founding mark names the new cluster and records that the old one is given up. The Pods start, and the others join
-//!    by themselves. If the backup may have roles, they need a cluster key for that, which slot 0 makes if there is none.
+//! 1. Read and verify the whole backup.
+//! 2. Inspect each volume, and abort if one holds a member's data or cannot be inspected. Nothing is overwritten:
+//!    data left by a removed member is set aside.
+//! 3. Run `balsa-node restore` in a maintenance Pod on the volume of slot 0, creating the claim if necessary, and
+//!    stream the backup to it through the API server.
+//! 4. Record the new cluster in the bootstrap mark, with the old one as abandoned, and start the Pods. The other nodes
+//!    join automatically. If the backup may contain roles, joining requires a cluster key, which slot 0 generates if
+//!    none exists.
 //!
-//! It can be interrupted at any moment and run again with the same backup.
+//! The command can be interrupted at any point and run again with the same backup.
 
 use crate::context::Context;
-use crate::errand::Errand;
-use crate::observed::{Observed, STOPS_NOT};
+use crate::maintenance::MaintenancePod;
+use crate::observed::{Observed, STUCK_POD_ADVICE};
 use crate::progress::Progress;
-use crate::recover::{look_at, wake};
+use crate::recover::{inspect, start_cluster};
 use crate::{Failure, Outcome};
 use balsa_wire::backup::BackupAnswer;
 use balsa_wire::cluster::ACCESS_LEVEL;
@@ -26,21 +28,21 @@ use std::time::Duration;
 /// The slot whose volume receives the backup.
 const SLOT: u32 = 0;
 
-/// What the restore will do.
+/// A validated restore plan. Its `Display` output is the dry run that the user sees.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
-    /// Existing volumes, as ordinal and claim.
+    /// The ordinal and claim name of each existing volume.
     pub claims: Vec<(u32, String)>,
-    /// Replicas afterwards.
+    /// The number of replicas to start after the restore.
     pub replicas: u32,
-    /// The backup may have roles and tokens.
+    /// Whether the backup's feature level allows it to contain roles and tokens.
     pub may_have_roles: bool,
-    /// Its tokens are left out.
+    /// Whether to drop the backup's access tokens.
     pub without_tokens: bool,
 }
 
 impl Plan {
-    /// The node's command that does it.
+    /// Returns the `balsa-node` arguments that restore the backup from standard input.
     fn command(&self) -> Vec<&'static str> {
         let more = self.without_tokens.then_some("--without-tokens");
         ["restore", "-", "--json", "--yes"].into_iter().chain(more).collect()
@@ -56,15 +58,20 @@ impl fmt::Display for Plan {
             (false, _) => "",
             (true, true) => ", without its tokens",
             (true, false) => {
-                ". Its tokens are valid again, also those revoked since, unless you add --without-tokens"
+                ". Its tokens become valid again, including those revoked since the backup, unless you add --without-tokens"
             }
         };
         writeln!(f, "2. create a new cluster from the backup on the volume of slot {SLOT}{tokens};")?;
-        write!(f, "3. start {} Pods, which join it. To do it, run this again with --yes.", self.replicas)
+        write!(
+            f,
+            "3. start {} Pods, which join it. To proceed, run this command again with --yes.",
+            self.replicas
+        )
     }
 }
 
-/// What restoring a backup of this feature level into this installation takes, or why it is refused.
+/// Plans the restore of a backup with feature level `level`. Fails unless the installation is scaled to zero and all
+/// its Pods have stopped.
 pub fn plan(observed: &Observed, level: u32, replicas: Option<u32>, without_tokens: bool) -> Outcome<Plan> {
     let Some(set) = &observed.set else {
         return Err(Failure(
@@ -74,15 +81,15 @@ pub fn plan(observed: &Observed, level: u32, replicas: Option<u32>, without_toke
     };
     if set.replicas > 0 {
         return Err(Failure(format!(
-            "{} Pods are wanted, but a backup can only be restored if the installation is scaled to zero and its volumes are \
+            "the StatefulSet has {} replicas, but a backup can only be restored if the installation is scaled to zero and its volumes are \
              empty. Use a new installation (replicaCount=0 and initialSize=3). To replace this one, run `scale 0`, and delete \
-             its volume claims once you need nothing from them",
+             its volume claims when you no longer need their data",
             set.replicas
         )));
     }
     if let Some(pod) = observed.pods.first() {
         return Err(Failure(format!(
-            "Pod {} has not stopped yet: run this again once it has. {STOPS_NOT}",
+            "Pod {} has not stopped yet: run this again once it has. {STUCK_POD_ADVICE}",
             pod.place()
         )));
     }
@@ -93,47 +100,49 @@ pub fn plan(observed: &Observed, level: u32, replicas: Option<u32>, without_toke
     Ok(Plan { claims: observed.volumes(), replicas, may_have_roles: level >= ACCESS_LEVEL, without_tokens })
 }
 
-/// Reads and checks the whole backup, and returns its description.
+/// Reads and verifies the whole backup, and returns its header and size.
 pub fn check(file: &Path) -> Outcome<BackupAnswer> {
     if file.as_os_str() == "-" || file.metadata().is_ok_and(|data| !data.is_file()) {
-        let what =
-            "it is read twice, to check it before anything is changed, so it must be a file, and no pipe";
+        let what = "the backup must be a file, not a pipe, because it is verified first and then read again";
         return Err(Failure(format!("{}: {what}", file.display())));
     }
     balsa_client::verify_backup(file).map_err(|error| Failure(format!("{}: {error}", file.display())))
 }
 
-/// Carries out the plan.
+/// Executes a restore plan. `timeout` applies to each step.
 pub async fn execute(
     context: &Context,
     plan: &Plan,
     file: &Path,
-    patience: Duration,
+    timeout: Duration,
     progress: &mut Progress,
 ) -> Outcome<()> {
     for (ordinal, claim) in &plan.claims {
         progress.say(&format!("inspecting {claim}"));
-        let look = look_at(context, *ordinal, claim, patience).await;
+        let look = inspect(context, *ordinal, claim, timeout).await;
         if let Some(why) = obstacle(*ordinal, &look, plan.replicas) {
             return Err(Failure(format!(
-                "{claim} is not blank: {why}. Nothing was overwritten. Once you need nothing from it, delete the claim"
+                "{claim} is not blank: {why}. Nothing was overwritten. When you no longer need its data, delete the claim"
             )));
         }
         if let Ok(RecoveryLook::Nothing { .. }) = look {
-            // Data that a removed member left would keep its node from joining another cluster.
-            let said = Errand::new(context, *ordinal, claim).run(&["set-aside", "--yes"], patience).await?;
-            progress.say(&format!("{claim}: {}", said.trim()));
+            // Data left by a removed member would prevent the node from joining the new cluster.
+            let output =
+                MaintenancePod::new(context, *ordinal, claim).run(&["set-aside", "--yes"], timeout).await?;
+            progress.say(&format!("{claim}: {}", output.trim()));
         }
     }
     let mark = context.mark().await?;
-    context.give_up(&mark.with_given_up(mark.cluster.iter().chain(&mark.heir), None), None).await?; // they have no volumes left
+    // No volume of the previous clusters is left.
+    context.give_up(&mark.with_given_up(mark.cluster.iter().chain(&mark.successor), None), None).await?;
     context.set_needs_key(plan.may_have_roles).await?;
     let claim = context.ensure_claim(SLOT).await?;
     progress.say(&format!("restoring into {claim}"));
-    let said = Errand::new(context, SLOT, &claim).run_on(&plan.command(), file, patience, progress).await?;
-    let done: RestorationAnswer = serde_json::from_str(&said)
-        .map_err(|error| Failure(format!("cannot parse the restore's answer ({error}): {said}")))?;
-    let new = done.new_cluster.ok_or_else(|| Failure(format!("nothing was restored: {said}")))?;
+    let output =
+        MaintenancePod::new(context, SLOT, &claim).run_on(&plan.command(), file, timeout, progress).await?;
+    let done: RestorationAnswer = serde_json::from_str(&output)
+        .map_err(|error| Failure(format!("cannot parse the restore report ({error}): {output}")))?;
+    let new = done.new_cluster.ok_or_else(|| Failure(format!("nothing was restored: {output}")))?;
     context.set_mark(&new).await?;
     progress.say(&format!("slot {SLOT} holds cluster {new}, at revision {}", done.new_revision));
     if !done.token_owners.is_empty() {
@@ -141,16 +150,17 @@ pub async fn execute(
         progress.say(&format!("the tokens of {owners} are valid again; `balsa token delete` revokes them"));
     }
     if plan.may_have_roles {
-        // A blank disk does not wait for the key for ever, and would be refused without it.
+        // Start slot 0 alone, so that it can generate the cluster key. An empty node waits only a limited time for the
+        // key, and is rejected if it joins without one.
         context.set_replicas(1).await?;
         progress
-            .wait(context, &format!("slot {SLOT} to start"), patience, |seen| seen.leader().is_some())
+            .wait(context, &format!("slot {SLOT} to start"), timeout, |seen| seen.leader().is_some())
             .await?;
     }
-    wake(context, plan.replicas, &[], patience, progress).await
+    start_cluster(context, plan.replicas, &[], timeout, progress).await
 }
 
-/// Why the volume at this slot stands in the way of a restore with so many replicas.
+/// Returns the reason why a volume's contents block the restore, if they do. `replicas` is only used in the message.
 fn obstacle(ordinal: u32, look: &Outcome<RecoveryLook>, replicas: u32) -> Option<String> {
     Some(match look {
         Ok(RecoveryLook::Nothing { .. }) => return None,
@@ -173,43 +183,45 @@ mod tests {
     use balsa_wire::repair::RecoveryAnswer;
 
     #[test]
-    fn a_backup_goes_only_where_all_sleep() {
+    fn restore_requires_scaling_to_zero() {
         let plan = |observed: &Observed, replicas| plan(observed, 2, replicas, false);
         let awake = plan(&installation(3, "0 1 2", Some(0)), None).unwrap_err().to_string();
-        assert!(awake.contains("3 Pods are wanted"), "{awake}");
-        let mut asleep = installation(3, "0 1 2", None);
-        asleep.set.as_mut().unwrap().replicas = 0;
-        assert!(plan(&asleep, None).unwrap_err().to_string().contains("Pod 0 on node-0 has not stopped"));
-        asleep.pods.clear();
-        assert!(plan(&asleep, Some(0)).is_err());
-        assert_eq!(plan(&asleep, Some(5)).unwrap().replicas, 5);
-        asleep.set.as_mut().unwrap().initial_size = Some(3);
-        let found = plan(&asleep, None).unwrap();
+        assert!(awake.contains("has 3 replicas, but"), "{awake}");
+        let mut scaled_to_zero = installation(3, "0 1 2", None);
+        scaled_to_zero.set.as_mut().unwrap().replicas = 0;
+        assert!(
+            plan(&scaled_to_zero, None).unwrap_err().to_string().contains("Pod 0 on node-0 has not stopped")
+        );
+        scaled_to_zero.pods.clear();
+        assert!(plan(&scaled_to_zero, Some(0)).is_err());
+        assert_eq!(plan(&scaled_to_zero, Some(5)).unwrap().replicas, 5);
+        scaled_to_zero.set.as_mut().unwrap().initial_size = Some(3);
+        let found = plan(&scaled_to_zero, None).unwrap();
         assert_eq!((found.claims.len(), found.replicas), (3, 3));
-        asleep.claims.clear();
-        let text = plan(&asleep, None).unwrap().to_string();
+        scaled_to_zero.claims.clear();
+        let text = plan(&scaled_to_zero, None).unwrap().to_string();
         assert!(text.contains("there are none") && text.contains("again with --yes"), "{text}");
         assert!(plan(&Observed::default(), None).is_err());
     }
 
     #[test]
-    fn tokens_come_back_unless_they_are_left_out() {
-        let asleep = installation(0, "", None);
-        let old = plan(&asleep, 2, None, false).unwrap();
+    fn tokens_are_restored_unless_excluded() {
+        let scaled_to_zero = installation(0, "", None);
+        let old = plan(&scaled_to_zero, 2, None, false).unwrap();
         assert!(!old.may_have_roles && !old.to_string().contains("tokens"), "{old}");
-        let with = plan(&asleep, 3, None, false).unwrap();
+        let with = plan(&scaled_to_zero, 3, None, false).unwrap();
         assert!(
             with.may_have_roles && with.to_string().contains("unless you add --without-tokens"),
             "{with}"
         );
         assert_eq!(with.command(), ["restore", "-", "--json", "--yes"]);
-        let without = plan(&asleep, 3, None, true).unwrap();
+        let without = plan(&scaled_to_zero, 3, None, true).unwrap();
         assert!(without.to_string().contains("without its tokens"), "{without}");
         assert_eq!(without.command().last(), Some(&"--without-tokens"));
     }
 
     #[test]
-    fn only_a_blank_volume_or_its_own_begun_work_is_written_to() {
+    fn writes_only_to_empty_or_partly_restored_volumes() {
         let answer = || RecoveryAnswer { cluster: "c1".into(), ..RecoveryAnswer::default() };
         let member = || Ok(RecoveryLook::Member(answer()));
         let table = [
@@ -230,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_that_is_none_is_refused_before_anything_is_touched() {
+    fn rejects_invalid_backup_files() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("backup");
         assert!(check(&file).unwrap_err().to_string().contains("backup: "));

@@ -1,10 +1,11 @@
-//! Sample installations for tests, described by a few characters.
+//! Test fixtures: builds [`Observed`] snapshots from a compact notation.
 
 use crate::observed::{Claim, Observed, Pod, Set};
 use balsa_wire::cluster::{ClusterAnswer, Health, Member, MembershipKind, Phase, Role, StoreState};
 
-/// An installation that wants `replicas`, with members such as `0 1? 2l`: a voter at slot 0, an unreachable voter, a
-/// learner. The nodes of unreachable members cannot be asked. `leader` is a slot, or `None` if there is no leader.
+/// Builds an installation with `replicas` Pods. `members` lists slots with optional suffixes, as in `0 1? 2l`: `?` is
+/// unreachable, `l` is a learner, `<` is lagging and `!` is low on disk space. Requests to unreachable members fail.
+/// `leader` is the leader's slot, if there is one.
 pub(crate) fn installation(replicas: u32, members: &str, leader: Option<u32>) -> Observed {
     let members: Vec<Member> = members.split_whitespace().map(|text| member(text, leader)).collect();
     let answers = |slot: u32| {
@@ -18,8 +19,8 @@ pub(crate) fn installation(replicas: u32, members: &str, leader: Option<u32>) ->
         revision: "old".into(),
         image: "balsa:1".into(),
         ready: leader.is_some() && answers(ordinal),
-        told: answers(ordinal).then(|| told(ordinal, leader, &members)),
-        silence: (!answers(ordinal)).then(|| "connection refused".to_owned()),
+        view: answers(ordinal).then(|| view(ordinal, leader, &members)),
+        request_error: (!answers(ordinal)).then(|| "connection refused".to_owned()),
         node: Some(format!("node-{ordinal}")),
         ..Pod::default()
     });
@@ -65,7 +66,7 @@ fn member(text: &str, leader: Option<u32>) -> Member {
     }
 }
 
-fn told(slot: u32, leader: Option<u32>, members: &[Member]) -> ClusterAnswer {
+fn view(slot: u32, leader: Option<u32>, members: &[Member]) -> ClusterAnswer {
     let is_member = members.iter().any(|member| member.slot == slot);
     ClusterAnswer {
         cluster: Some("c1".into()),

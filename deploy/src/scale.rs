@@ -1,27 +1,28 @@
-//! `scale N`: changes the replicas, and waits until the members have followed. Refuses if the quorum would be lost.
+//! The `scale` command, which changes the replica count and waits until the cluster membership matches it. A change
+//! that would lose the quorum is rejected.
 
 use crate::context::Context;
-use crate::observed::{Observed, is_well};
+use crate::observed::{Observed, is_healthy_voter};
 use crate::progress::Progress;
 use crate::{Failure, Outcome};
 use std::time::Duration;
 
-/// What to do if Kubernetes would delete the volumes of Pods that are scaled in.
-pub(crate) const KEEP_VOLUMES: &str = "the StatefulSet's persistentVolumeClaimRetentionPolicy.whenScaled is Delete. \
+/// The advice to print when the retention policy would make Kubernetes delete the volumes of scaled-down Pods.
+pub(crate) const RETENTION_ADVICE: &str = "the StatefulSet's persistentVolumeClaimRetentionPolicy.whenScaled is Delete. \
      Set it to Retain first, as in the chart";
 
-/// A change of size.
+/// A validated change of the replica count.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
     /// The current number of replicas.
     pub from: u32,
     /// The new number of replicas.
     pub to: u32,
-    /// What the user should know, if anything.
+    /// An optional warning about the new size, printed before scaling.
     pub advice: Option<String>,
 }
 
-/// How to get to `to` replicas, or why that is refused.
+/// Plans a change to `to` replicas. Fails if the change could lose the quorum or delete all data.
 pub fn plan(observed: &Observed, to: u32) -> Outcome<Plan> {
     let refuse = |why: String| Err(Failure(why));
     let Some(set) = &observed.set else {
@@ -34,7 +35,9 @@ pub fn plan(observed: &Observed, to: u32) -> Outcome<Plan> {
     }
     let from = set.replicas;
     if to == 0 && set.deletes_volumes {
-        return refuse(format!("Kubernetes would delete every volume, and all data with it: {KEEP_VOLUMES}"));
+        return refuse(format!(
+            "Kubernetes would delete every volume, and all data with it: {RETENTION_ADVICE}"
+        ));
     }
     if to == 0 {
         let advice = "all Pods stop, and the cluster serves no requests. No member is removed, and all data is kept until you \
@@ -45,17 +48,17 @@ pub fn plan(observed: &Observed, to: u32) -> Outcome<Plan> {
         let members = observed.members();
         if observed.leader().is_none() {
             return refuse(format!(
-                "there is no leader, so members cannot be removed, and stopping more Pods could cost the quorum. {} replicas are \
-                 wanted now: bring their Pods back first, or see `recover`",
+                "there is no leader, so members cannot be removed, and stopping more Pods could lose the quorum. \
+                 Bring back the Pods of the current {} replicas first, or see `recover`",
                 from
             ));
         }
         let stay: Vec<_> = members.iter().filter(|member| member.slot < to).collect();
-        let well = stay.iter().filter(|member| is_well(member)).count();
+        let healthy = stay.iter().filter(|member| is_healthy_voter(member)).count();
         let needed = stay.len() / 2 + 1;
-        if stay.is_empty() || well < needed {
+        if stay.is_empty() || healthy < needed {
             return refuse(format!(
-                "the {} members that would stay include only {well} healthy and up-to-date voters, and {needed} are needed: the \
+                "the {} remaining members would include only {healthy} healthy and up-to-date voters, and {needed} are needed: the \
                  cluster would lose its quorum. `status` shows what is wrong with the others",
                 stay.len()
             ));
@@ -73,15 +76,16 @@ pub fn plan(observed: &Observed, to: u32) -> Outcome<Plan> {
         }
     }
     let advice = match to {
-        1 => Some("a cluster of one survives no failure".to_owned()),
-        even if even % 2 == 0 => Some(format!("{even} members survive no more failures than {}", even - 1)),
+        1 => Some("a single-node cluster tolerates no failures".to_owned()),
+        even if even % 2 == 0 => Some(format!("{even} members tolerate no more failures than {}", even - 1)),
         _ => None,
     };
     Ok(Plan { from, to, advice })
 }
 
-/// Changes the size, and waits until the members have followed.
-pub async fn execute(context: &Context, plan: &Plan, patience: Duration) -> Outcome<()> {
+/// Sets the replica count and waits until every Pod is a healthy voter, or until all Pods have stopped when scaling to
+/// zero.
+pub async fn execute(context: &Context, plan: &Plan, timeout: Duration) -> Outcome<()> {
     let mut progress = Progress::start();
     if let Some(advice) = &plan.advice {
         progress.say(advice);
@@ -93,13 +97,13 @@ pub async fn execute(context: &Context, plan: &Plan, patience: Duration) -> Outc
     let to = plan.to;
     if to == 0 {
         let gone = |observed: &Observed| observed.pods.is_empty();
-        progress.wait(context, "all Pods to stop", patience, gone).await?;
+        progress.wait(context, "all Pods to stop", timeout, gone).await?;
         progress.say("all Pods have stopped; start them again with `scale N`");
         return Ok(());
     }
     let what = format!("all {to} members to be healthy voters");
-    let settled = |observed: &Observed| observed.pods.len() == to as usize && observed.is_whole(to);
-    let seen = progress.wait(context, &what, patience, settled).await?;
+    let settled = |observed: &Observed| observed.pods.len() == to as usize && observed.is_healthy(to);
+    let seen = progress.wait(context, &what, timeout, settled).await?;
     progress.say(&format!("done: {}", seen.summary()));
     Ok(())
 }
@@ -110,15 +114,15 @@ mod tests {
     use crate::sample::installation;
 
     #[test]
-    fn what_is_done_and_what_is_refused() {
-        // members, leader, from, to, and what the plan or the refusal says
+    fn rejects_only_unsafe_scaling() {
+        // Columns: members, leader, current replicas, new replicas, expected advice or error.
         let table = [
             ("0 1 2", Some(0), 3, 5, Ok("")),
             ("0 1 2 3 4", Some(4), 5, 3, Ok("")),
-            ("0 1 2", Some(0), 3, 1, Ok("survives no failure")),
+            ("0 1 2", Some(0), 3, 1, Ok("tolerates no failures")),
             ("0 1 2", Some(0), 3, 4, Ok("failures than 3")),
             ("0 1 2", Some(0), 3, 0, Ok("all data is kept")),
-            ("0 1 2", None, 3, 5, Ok("")), // more Pods do no harm
+            ("0 1 2", None, 3, 5, Ok("")), // Scaling up is safe without a leader.
             ("0 1 2", None, 3, 1, Err("there is no leader")),
             ("0 1? 2? 3 4", Some(4), 5, 3, Err("only 1 healthy and up-to-date voters, and 2 are needed")),
             ("0 1? 2 3 4", Some(4), 5, 3, Ok("")),
@@ -132,22 +136,22 @@ mod tests {
             match (&plan, expected) {
                 (Ok(plan), Ok(advice)) => {
                     assert_eq!((plan.from, plan.to), (from, to));
-                    let said = plan.advice.clone().unwrap_or_default();
+                    let output = plan.advice.clone().unwrap_or_default();
                     assert!(
-                        said.contains(advice) && said.is_empty() == advice.is_empty(),
-                        "{members} to {to}: {said}"
+                        output.contains(advice) && output.is_empty() == advice.is_empty(),
+                        "{members} to {to}: {output}"
                     );
                 }
                 (Err(Failure(why)), Err(words)) => assert!(why.contains(words), "{members} to {to}: {why}"),
                 _ => panic!("{members} to {to}: {plan:?}"),
             }
         }
-        let mut asleep = installation(3, "0 1 2", None);
-        asleep.set.as_mut().unwrap().replicas = 0;
-        asleep.pods.clear();
-        let why = plan(&asleep, 1).unwrap_err().to_string();
+        let mut scaled_to_zero = installation(3, "0 1 2", None);
+        scaled_to_zero.set.as_mut().unwrap().replicas = 0;
+        scaled_to_zero.pods.clear();
+        let why = plan(&scaled_to_zero, 1).unwrap_err().to_string();
         assert!(why.contains("2 are needed") && why.contains("with `scale 3`"), "{why}");
-        assert!(plan(&asleep, 2).is_ok() && plan(&asleep, 3).is_ok());
+        assert!(plan(&scaled_to_zero, 2).is_ok() && plan(&scaled_to_zero, 3).is_ok());
         let mut deleting = installation(3, "0 1 2", Some(0));
         deleting.set.as_mut().unwrap().deletes_volumes = true;
         assert!(plan(&deleting, 0).unwrap_err().to_string().contains("all data with it"));

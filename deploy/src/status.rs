@@ -1,8 +1,9 @@
-//! `status`: shows members, roles, lag, versions and volumes; lists problems and what to do about them.
+//! The `status` command, which shows members, replication lag, versions and volumes, and lists problems with their
+//! remedies.
 //!
-//! [`diagnose`] is pure: its findings depend only on [`Observed`].
+//! [`diagnose`] is a pure function of an [`Observed`] snapshot.
 
-use crate::observed::{Observed, Pod, STOPS_NOT};
+use crate::observed::{Observed, Pod, STUCK_POD_ADVICE};
 use balsa_wire::cluster::{ClusterAnswer, Health, MembershipKind, Phase};
 use balsa_wire::verdict::{AT_RISK, Tone, Verdict};
 use serde::Serialize;
@@ -12,7 +13,7 @@ use std::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// No problem: a change in progress, or a state that was asked for.
+    /// Informational: a change is in progress, or the cluster is in a state that the operator requested.
     Note,
     /// The cluster serves requests, but tolerates fewer failures than it should.
     Warning,
@@ -20,37 +21,37 @@ pub enum Severity {
     Critical,
 }
 
-/// A problem or a note, with what to do about it.
+/// A problem or note in the status report, with the recommended action.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Finding {
-    /// Its severity.
+    /// The severity of the finding.
     pub severity: Severity,
-    /// What was found.
+    /// A description of the problem.
     pub what: String,
-    /// What to do; empty: nothing.
+    /// The recommended action, or an empty string if none is needed.
     pub next: String,
 }
 
-/// A row of the table: a slot with the state of its Pod, member and volume.
+/// One row of the status table: the state of a slot's Pod, member and volume.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Row {
-    /// The slot.
+    /// The slot, which equals the Pod's ordinal.
     pub slot: u32,
-    /// The id of its member.
+    /// The ID of the member in this slot, if there is one.
     pub member: Option<String>,
-    /// `leader`, `voter` or `learner`; for a node that is not a member, its phase.
+    /// `leader`, `voter` or `learner`. For a node that is not a member, this is its lifecycle phase.
     pub role: String,
-    /// Whether the leader hears from it.
+    /// The member's reachability from the leader: `healthy`, `silent` or `unknown`.
     pub health: String,
-    /// Entries behind the leader.
+    /// The number of log entries by which the member is behind the leader.
     pub lag: Option<u64>,
-    /// Its software version.
+    /// The member's software version.
     pub version: Option<String>,
-    /// The state of its Pod.
+    /// The state of the slot's Pod, such as `ready` or `stopping`.
     pub pod: String,
-    /// The Kubernetes node that the Pod is on.
+    /// The Kubernetes node that the Pod is scheduled on.
     pub on: Option<String>,
-    /// The capacity or state of its volume.
+    /// The capacity of the slot's volume, or the claim's state if it is not bound.
     pub volume: String,
 }
 
@@ -59,42 +60,42 @@ pub struct Row {
 pub struct Report {
     /// The cluster's id, as reported by its nodes.
     pub cluster: Option<String>,
-    /// The number of Pods wanted.
+    /// The StatefulSet's desired number of Pods.
     pub replicas: Option<u32>,
     /// The leader's slot.
     pub leader: Option<u32>,
-    /// The current term.
+    /// The current Raft term.
     pub term: Option<u64>,
-    /// The current revision.
+    /// The store's current revision.
     pub revision: Option<u64>,
-    /// How the cluster is, in the leader's words.
+    /// The overall health assessment, computed from the leader's view. `None` if there is no leader.
     pub verdict: Option<Verdict>,
     /// One row for each slot.
     pub rows: Vec<Row>,
-    /// The worst come first.
+    /// The findings, most severe first.
     pub findings: Vec<Finding>,
 }
 
 impl Report {
-    /// The severity of the worst finding.
+    /// Returns the highest severity among the findings.
     pub fn severity(&self) -> Severity {
         self.findings.iter().map(|finding| finding.severity).max().unwrap_or(Severity::Note)
     }
 }
 
-/// Describes the state of an installation.
+/// Builds the status report for a snapshot of an installation.
 pub fn diagnose(observed: &Observed) -> Report {
     let leader = observed.leader();
-    let told = leader.or_else(|| observed.pods.iter().find_map(|pod| pod.told.as_ref()));
+    let view = leader.or_else(|| observed.pods.iter().find_map(|pod| pod.view.as_ref()));
     let mut findings = findings(observed);
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     Report {
-        cluster: told.and_then(|told| told.cluster.clone()),
+        cluster: view.and_then(|view| view.cluster.clone()),
         replicas: observed.set.as_ref().map(|set| set.replicas),
-        leader: leader.map(|told| told.slot),
-        term: told.map(|told| told.term),
-        revision: told.map(|told| told.store.revision),
-        verdict: leader.map(|told| observed.assess(told).0),
+        leader: leader.map(|view| view.slot),
+        term: view.map(|view| view.term),
+        revision: view.map(|view| view.store.revision),
+        verdict: leader.map(|view| observed.assess(view).0),
         rows: rows(observed),
         findings,
     }
@@ -111,7 +112,7 @@ fn rows(observed: &Observed) -> Vec<Row> {
         let pod = observed.pod(slot);
         let member = members.iter().find(|member| member.slot == slot);
         let phase =
-            pod.and_then(|pod| pod.told.as_ref()).map(|told| format!("{:?}", told.phase).to_lowercase());
+            pod.and_then(|pod| pod.view.as_ref()).map(|view| format!("{:?}", view.phase).to_lowercase());
         let role = member.map(|member| match member.membership {
             _ if member.leader => "leader".to_owned(),
             MembershipKind::Voter => "voter".to_owned(),
@@ -128,9 +129,12 @@ fn rows(observed: &Observed) -> Vec<Row> {
             on: pod.and_then(|pod| pod.node.clone()),
             volume: observed.claims.iter().find(|claim| claim.ordinal == slot).map_or_else(
                 || "none".to_owned(),
-                |claim| match claim.bound {
-                    true => claim.capacity.clone().unwrap_or_else(|| "bound".into()),
-                    false => "not bound".into(),
+                |claim| {
+                    if claim.bound {
+                        claim.capacity.clone().unwrap_or_else(|| "bound".into())
+                    } else {
+                        "not bound".into()
+                    }
                 },
             ),
         }
@@ -147,7 +151,7 @@ fn health(health: Health) -> &'static str {
 }
 
 fn pod_state(pod: &Pod) -> String {
-    let state = match &pod.trouble {
+    let state = match &pod.problem {
         _ if pod.being_deleted => "stopping",
         Some(_) => "not running",
         None if pod.ready => "ready",
@@ -158,15 +162,15 @@ fn pod_state(pod: &Pod) -> String {
 
 fn findings(observed: &Observed) -> Vec<Finding> {
     let mut found = Vec::new();
-    let mut say =
+    let mut report =
         |severity, what: String, next: &str| found.push(Finding { severity, what, next: next.to_owned() });
     let Some(set) = &observed.set else {
         let next = "Install the chart, or pass the right --namespace and --name.";
-        say(Severity::Critical, "There is no such StatefulSet.".into(), next);
+        report(Severity::Critical, "There is no such StatefulSet.".into(), next);
         return found;
     };
     if set.being_deleted {
-        say(
+        report(
             Severity::Critical,
             "The StatefulSet is being deleted.".into(),
             "Its volumes are kept; install it again to continue.",
@@ -175,25 +179,25 @@ fn findings(observed: &Observed) -> Vec<Finding> {
     if set.replicas == 0 {
         for pod in &observed.pods {
             let what = format!("Pod {} has not stopped yet.", pod.place());
-            say(Severity::Warning, what, &format!("{STOPS_NOT}."));
+            report(Severity::Warning, what, &format!("{STUCK_POD_ADVICE}."));
         }
-        say(Severity::Note, "The cluster is scaled to zero.".into(), "Start it with `scale N`.");
+        report(Severity::Note, "The cluster is scaled to zero.".into(), "Start it with `scale N`.");
         return found;
     }
     for pod in &observed.pods {
         if let Some(what) = cause(pod) {
-            say(Severity::Warning, what, "See `kubectl describe pod` and `kubectl logs`.");
+            report(Severity::Warning, what, "See `kubectl describe pod` and `kubectl logs`.");
         }
         let waits =
-            pod.told.as_ref().and_then(|told| told.waiting_for.as_ref().map(|waits| (told.phase, waits)));
+            pod.view.as_ref().and_then(|view| view.waiting_for.as_ref().map(|waits| (view.phase, waits)));
         if let Some((phase, waits)) = waits {
             let severity = if phase == Phase::Removed { Severity::Note } else { Severity::Warning };
-            say(severity, format!("The node of slot {} is waiting for {waits}.", pod.ordinal), "");
+            report(severity, format!("The node of slot {} is waiting for {waits}.", pod.ordinal), "");
         }
     }
-    for (pod, why) in observed.silent() {
-        let what = format!("The node of slot {} could not be asked: {why}.", pod.ordinal);
-        say(
+    for (pod, why) in observed.unreachable() {
+        let what = format!("The node of slot {} is unreachable: {why}.", pod.ordinal);
+        report(
             Severity::Warning,
             what,
             "You need permission to proxy to Pods, the right --port, and a NetworkPolicy that lets the API server in.",
@@ -202,23 +206,23 @@ fn findings(observed: &Observed) -> Vec<Finding> {
     let missing = (0..set.replicas).filter(|ordinal| observed.pod(*ordinal).is_none()).count();
     if missing > 0 {
         let what = format!("{missing} of {} Pods do not exist.", set.replicas);
-        say(
+        report(
             Severity::Warning,
             what,
             "Kubernetes should create them; if it does not, see `kubectl get events`.",
         );
     }
     match observed.leader() {
-        None => no_leader(observed, set.replicas, &mut say),
-        Some(leader) => with_leader(observed, leader, set.replicas, &mut say),
+        None => no_leader(observed, set.replicas, &mut report),
+        Some(leader) => with_leader(observed, leader, set.replicas, &mut report),
     }
     if set.partition > 0 {
         let what =
             format!("An update is held back: Pods below ordinal {} keep their old image.", set.partition);
-        say(
+        report(
             Severity::Warning,
             what,
-            "Run `upgrade IMAGE` again to continue, or with the old image to go back.",
+            "Run `upgrade IMAGE` again to continue, or with the old image to roll back.",
         );
     }
     found
@@ -226,104 +230,117 @@ fn findings(observed: &Observed) -> Vec<Finding> {
 
 /// Returns a sentence that says why a Pod is not running.
 fn cause(pod: &Pod) -> Option<String> {
-    let trouble = pod.trouble.as_deref()?.trim_end_matches('.');
-    Some(format!("Pod {} is not running: {trouble}.", pod.ordinal))
+    let problem = pod.problem.as_deref()?.trim_end_matches('.');
+    Some(format!("Pod {} is not running: {problem}.", pod.ordinal))
 }
 
-fn no_leader(observed: &Observed, replicas: u32, say: &mut impl FnMut(Severity, String, &str)) {
-    let unasked = observed.pods.iter().filter(|pod| pod.ready && pod.silence.is_some());
+fn no_leader(observed: &Observed, replicas: u32, report: &mut impl FnMut(Severity, String, &str)) {
+    let unasked = observed.pods.iter().filter(|pod| pod.ready && pod.request_error.is_some());
     let ready: Vec<String> = unasked.map(|pod| pod.ordinal.to_string()).collect();
     if !ready.is_empty() {
         let what = format!(
-            "The cluster's state is unknown: Pod {} is ready, so it knows a leader, but none of the nodes that answered \
-             is one.",
+            "The cluster's state is unknown: Pod {} is ready, so it knows a leader, but no responding node is the \
+             leader.",
             ready.join(", ")
         );
-        say(Severity::Critical, what, "Fix the access to the nodes, then check again. Do not run `recover`.");
+        report(
+            Severity::Critical,
+            what,
+            "Fix the access to the nodes, then check again. Do not run `recover`.",
+        );
         return;
     }
-    let running = observed.pods.iter().filter_map(|pod| pod.told.as_ref());
-    let members = running.clone().filter(|told| told.phase == Phase::Running).count();
+    let running = observed.pods.iter().filter_map(|pod| pod.view.as_ref());
+    let members = running.clone().filter(|view| view.phase == Phase::Running).count();
     let slots = observed.voters();
     let voters = slots.len();
     if voters == 0 {
-        if observed.silent().next().is_some() {
+        if observed.unreachable().next().is_some() {
             let next = "Fix the access to the nodes, then check again. Do not run `recover`.";
-            say(Severity::Critical, "The cluster's state is unknown: no member answers.".into(), next);
+            report(Severity::Critical, "The cluster's state is unknown: no member responds.".into(), next);
         } else if let Some(claim) =
             observed.claims.iter().rev().find(|claim| claim.bound && claim.ordinal >= replicas)
         {
             let what = format!(
-                "No member answers, and slot {} has a volume, but no Pod is wanted for it.",
+                "No member responds. Slot {} has a volume, but the replica count is too low for it to have a Pod.",
                 claim.ordinal
             );
             let next = format!("If that slot had a member, run `scale {}`.", claim.ordinal + 1);
-            say(Severity::Critical, what, &next);
+            report(Severity::Critical, what, &next);
         } else if let Some(cluster) = &observed.mark {
-            let next = "If the volumes come back, so does the cluster. If all are lost, restore a backup. Or, to found an empty \
-                        cluster, remove the key `cluster`, and no other, from the data of the mark's ConfigMap.";
-            say(
+            let next = "The cluster resumes if its volumes come back. If all are lost, restore a backup. To bootstrap an empty \
+                cluster instead, remove only the key `cluster` from the installation's `-founding` ConfigMap.";
+            report(
                 Severity::Critical,
-                format!("Cluster {cluster} was founded here, but none of its members answers."),
+                format!("Cluster {cluster} was bootstrapped here, but none of its members responds."),
                 next,
             );
-        } else if let Some(founders) =
+        } else if let Some(initial_size) =
             observed.set.as_ref().and_then(|set| set.initial_size).filter(|size| *size > replicas)
         {
-            let what =
-                format!("The cluster is founded by {founders} nodes, but only {replicas} Pods are wanted.");
-            say(Severity::Critical, what, &format!("Run `scale {founders}`; you can scale down later."));
+            let what = format!(
+                "The cluster needs {initial_size} nodes to bootstrap, but has only {replicas} replicas."
+            );
+            report(
+                Severity::Critical,
+                what,
+                &format!("Run `scale {initial_size}`; you can scale down later."),
+            );
         } else {
-            say(Severity::Note, "The cluster is being founded.".into(), "");
+            report(Severity::Note, "The cluster is bootstrapping.".into(), "");
         }
         return;
     }
     let needed = voters / 2 + 1;
-    let what = format!("There is no leader. {members} members answer, and {needed} of {voters} are needed.");
+    let what = format!("There is no leader. {members} members respond, and {needed} of {voters} are needed.");
     let wanted = slots.iter().filter(|slot| **slot < replicas).count();
     let next = if wanted < needed {
-        "Fewer Pods are wanted than a quorum needs: `scale` back to the number of members."
+        "The replica count is too low for a quorum: `scale` back to the number of members."
     } else if members < needed {
-        "Bring the Pods and volumes back. If they are lost for good, `recover` shows what can be saved."
+        "Bring the Pods and volumes back. If they are permanently lost, run `recover` to see what can be saved."
     } else {
         "An election takes about a second. If this does not change, see the nodes' logs."
     };
-    say(Severity::Critical, what, next);
+    report(Severity::Critical, what, next);
 }
 
 fn with_leader(
     observed: &Observed,
     leader: &ClusterAnswer,
     replicas: u32,
-    say: &mut impl FnMut(Severity, String, &str),
+    report: &mut impl FnMut(Severity, String, &str),
 ) {
     for finding in observed.assess(leader).1 {
         let is_critical = finding.tone == Tone::Bad || finding.code == AT_RISK;
         let steps: Vec<String> =
             finding.steps.iter().map(|step| format!("{} `{}`", step.text, step.run)).collect();
         let severity = if is_critical { Severity::Critical } else { Severity::Warning };
-        // The steps may end with deleting a volume, so a known cause comes before them.
+        // Print any known cause before the repair steps, because the last step may be to delete a volume.
         let causes = finding.slots.iter().filter_map(|slot| cause(observed.pod(*slot)?));
         let sentences: Vec<String> = std::iter::once(finding.sentence).chain(causes).collect();
-        say(severity, sentences.join(" "), &steps.join(" "));
+        report(severity, sentences.join(" "), &steps.join(" "));
     }
     for member in &leader.members {
         if member.membership != MembershipKind::Voter {
-            say(
+            report(
                 Severity::Note,
                 format!("Slot {} is a learner: it becomes a voter once it has caught up.", member.slot),
                 "",
             );
         }
         if member.slot >= replicas {
-            say(Severity::Note, format!("Slot {} is scaled in and will be removed.", member.slot), "");
+            report(
+                Severity::Note,
+                format!("Slot {} is beyond the replica count and will be removed.", member.slot),
+                "",
+            );
         }
     }
     for slot in (0..replicas).filter(|slot| leader.members.iter().all(|member| member.slot != *slot)) {
-        say(
+        report(
             Severity::Warning,
             format!("Slot {slot} has no member yet."),
-            "Its node joins by itself once it runs.",
+            "Its node joins automatically once it is running.",
         );
     }
     let mut versions: Vec<&str> =
@@ -331,10 +348,14 @@ fn with_leader(
     versions.sort_unstable();
     versions.dedup();
     if versions.len() > 1 {
-        say(Severity::Note, format!("Versions differ: {}.", versions.join(", ")), "Finish the update.");
+        report(Severity::Note, format!("Versions differ: {}.", versions.join(", ")), "Finish the update.");
     }
     if leader.members.len() == 1 {
-        say(Severity::Note, "A cluster of one survives no failure.".into(), "Use `scale 3` if that matters.");
+        report(
+            Severity::Note,
+            "A single-node cluster tolerates no failures.".into(),
+            "Run `scale 3` for fault tolerance.",
+        );
     }
 }
 
@@ -375,7 +396,7 @@ impl fmt::Display for Report {
         writeln!(f)?;
         let lines = self.findings.iter().map(ToString::to_string);
         let verdict = self.verdict.iter().map(|Verdict { tone, title, text }| match *tone {
-            // The nodes may be well while their Pods are not.
+            // Omit the healthy headline if Kubernetes reports problems that the nodes cannot see.
             Tone::Good if self.severity() > Severity::Note => text.clone(),
             _ => format!("{title} {text}"),
         });
@@ -403,7 +424,7 @@ mod tests {
     #[test]
     fn the_cause_comes_before_the_offer_to_delete_a_volume() {
         let mut crashed = installation(3, "0 1 2?", Some(0));
-        crashed.pods[2].trouble = Some("CrashLoopBackOff (Error, exit code 2): invalid value '16M'".into());
+        crashed.pods[2].problem = Some("CrashLoopBackOff (Error, exit code 2): invalid value '16M'".into());
         let text = diagnose(&crashed).to_string();
         assert!(text.find("invalid value '16M'").unwrap() < text.find("delete pvc").unwrap(), "{text}");
     }
@@ -421,8 +442,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_found() {
-        // members, leader, replicas, the worst severity, a part of the findings
+    fn reports_findings_and_severities() {
+        // Columns: members, leader, replicas, expected severity, expected text in the report.
         let table = [
             ("0 1 2", Some(0), 3, Severity::Note, ""),
             (
@@ -430,21 +451,21 @@ mod tests {
                 Some(0),
                 3,
                 Severity::Critical,
-                "One node is silent. Writes go on. Until slot 2 is back, no other node may fail.",
+                "One node is unreachable. Writes continue. Until slot 2 is back, the cluster cannot tolerate another failure.",
             ),
-            ("0 1 2 3 4?", Some(0), 5, Severity::Warning, "One more may fail."),
-            ("0 1? 2?", None, 3, Severity::Critical, "1 members answer, and 2 of 3 are needed"),
+            ("0 1 2 3 4?", Some(0), 5, Severity::Warning, "The cluster can tolerate one more failure."),
+            ("0 1? 2?", None, 3, Severity::Critical, "1 members respond, and 2 of 3 are needed"),
             ("0 1 2l", Some(0), 3, Severity::Note, "Slot 2 is a learner"),
             ("0 1< 2", Some(0), 3, Severity::Warning, "Slot 1 is 20000 writes behind"),
             ("0 1! 2", Some(0), 3, Severity::Warning, "The disk of slot 1 is nearly full"),
-            ("0 1! 2!", Some(0), 3, Severity::Critical, "New data is refused"),
+            ("0 1! 2!", Some(0), 3, Severity::Critical, "New data is rejected"),
             ("0 1", Some(0), 3, Severity::Warning, "Slot 2 has no member yet"),
-            ("0 1 2 3", Some(0), 3, Severity::Note, "Slot 3 is scaled in"),
-            ("0", Some(0), 1, Severity::Note, "survives no failure"),
+            ("0 1 2 3", Some(0), 3, Severity::Note, "Slot 3 is beyond the replica count"),
+            ("0", Some(0), 1, Severity::Note, "tolerates no failures"),
             ("", None, 0, Severity::Note, "The cluster is scaled to zero"),
-            ("", None, 1, Severity::Critical, "Cluster c1 was founded here"),
-            ("0 1?", None, 1, Severity::Critical, "Fewer Pods are wanted than a quorum needs"),
-            ("0 1 2?", Some(0), 3, Severity::Critical, "slot 2 could not be asked: connection refused"),
+            ("", None, 1, Severity::Critical, "Cluster c1 was bootstrapped here"),
+            ("0 1?", None, 1, Severity::Critical, "The replica count is too low for a quorum"),
+            ("0 1 2?", Some(0), 3, Severity::Critical, "slot 2 is unreachable: connection refused"),
         ];
         for (members, leader, replicas, worst, words) in table {
             let report = diagnose(&installation(replicas, members, leader));
@@ -452,32 +473,33 @@ mod tests {
             assert!(text.contains(words), "{members}: {text}");
             assert_eq!(report.severity(), worst, "{members}: {text}");
         }
-        let well = diagnose(&installation(3, "0 1 2", Some(1))).to_string();
+        let healthy = diagnose(&installation(3, "0 1 2", Some(1))).to_string();
         assert!(
-            well.contains("leader    slot 1") && well.contains("\n\nAll is well. Three nodes hold"),
-            "{well}"
+            healthy.contains("leader    slot 1")
+                && healthy.contains("\n\nThe cluster is healthy. Three nodes hold"),
+            "{healthy}"
         );
         let mut unasked = installation(3, "0 1 2", Some(1));
         for pod in &mut unasked.pods {
-            (pod.told, pod.silence) = (None, Some("pods/proxy is forbidden".into()));
+            (pod.view, pod.request_error) = (None, Some("pods/proxy is forbidden".into()));
         }
         let unknown = diagnose(&unasked).to_string();
-        assert!(unknown.contains("slot 0 could not be asked: pods/proxy is forbidden"), "{unknown}");
+        assert!(unknown.contains("slot 0 is unreachable: pods/proxy is forbidden"), "{unknown}");
         assert!(unknown.contains("is unknown") && !unknown.contains("There is no leader"), "{unknown}");
         let mut unfounded = installation(1, "", None);
         unfounded.mark = None;
-        assert!(!diagnose(&unfounded).to_string().contains("is founded by"));
+        assert!(!diagnose(&unfounded).to_string().contains("nodes to bootstrap"));
         unfounded.set.as_mut().unwrap().initial_size = Some(3);
         let few = diagnose(&unfounded).to_string();
-        assert!(few.contains("only 1 Pods are wanted") && few.contains("`scale 3`"), "{few}");
+        assert!(few.contains("has only 1 replicas") && few.contains("`scale 3`"), "{few}");
         let mut beyond = installation(1, "", None);
         beyond.claims = installation(3, "0 1 2", None).claims;
         let text = diagnose(&beyond).to_string();
-        assert!(text.contains("slot 2 has a volume") && !text.contains("found an empty"), "{text}");
+        assert!(text.contains("slot 2 has a volume") && !text.contains("bootstrap an empty"), "{text}");
         let mut stopping = installation(3, "0 1 2", None);
         stopping.set.as_mut().unwrap().replicas = 0;
         assert!(diagnose(&stopping).to_string().contains("Pod 2 on node-2 has not stopped yet"));
-        // The leader was lost a moment ago: its followers are still ready, and answer.
+        // The leader has just failed, so its followers are still ready and still respond.
         let mut election = installation(3, "0 1 2", None);
         election.pods.iter_mut().for_each(|pod| pod.ready = true);
         assert!(diagnose(&election).to_string().contains("An election takes about a second"));

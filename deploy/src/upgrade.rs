@@ -1,21 +1,20 @@
-//! `upgrade IMAGE`: replaces one Pod at a time, the leader last, and checks all members in between. Stops if something is
-//! wrong.
+//! The `upgrade` command: a rolling update that replaces one Pod at a time and checks all members after each one.
 //!
-//! The StatefulSet's own partition holds the other Pods back. So if this program stops for any reason, the update stops,
-//! too, and the next run continues it. Pods are updated from the highest ordinal down. Leadership first moves to ordinal 0,
-//! which is updated last, and before its turn to an updated member.
+//! The StatefulSet's rolling update partition holds back the Pods that are not due yet. If this process exits for any
+//! reason, the rollout therefore pauses, and the next run resumes it. Pods are updated from the highest ordinal down.
+//! Leadership moves to ordinal 0 first, and then to an updated member before Pod 0 is replaced, so the leader is never
+//! restarted.
 //!
-//! If an update went wrong, the next one (back to the old image, or to a third) starts with the Pod that does not run: it is
-//! deleted while all others are held back, and Kubernetes creates it again from the previous template. Nothing else is
-//! touched before that.
+//! After a failed upgrade, the next one (a rollback, or an upgrade to a third image) starts with the broken Pod. That
+//! Pod is deleted while all others are held back, and Kubernetes recreates it from the previous template.
 //!
 //! An upgrade is rejected while any other member is down, because restarting a healthy one could cost the quorum. With
-//! `--allow-degraded`, or if no Pod runs at all, it becomes a repair instead: failed Pods are replaced first, and Kubernetes
-//! updates the rest without further checks.
+//! `--allow-degraded`, or if no Pod runs at all, it becomes a repair instead: failed Pods are replaced first, and
+//! Kubernetes updates the rest without further checks.
 
 use crate::context::Context;
 use crate::observed::{Observed, Pod};
-use crate::progress::{LOOK_INTERVAL, Progress};
+use crate::progress::{POLL_INTERVAL, Progress};
 use crate::{Failure, Outcome};
 use balsa_wire::cluster::MembershipKind;
 use std::time::{Duration, Instant};
@@ -23,35 +22,34 @@ use std::time::{Duration, Instant};
 /// The next step of an upgrade.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Set the wanted image, and hold all Pods back.
+    /// Set the new image, with a partition that holds back all Pods.
     SetImage,
-    /// Hand leadership to the member at this slot.
-    HandOver {
-        /// The slot.
+    /// Transfer leadership to another member.
+    TransferLeadership {
+        /// The slot of the member that becomes leader.
         slot: u32,
-        /// The member.
+        /// The ID of the member that becomes leader.
         id: String,
     },
-    /// Delete a Pod that does not run, left by an update that is no longer wanted. Kubernetes creates it again as it was
-    /// before.
-    PutBack {
-        /// Its ordinal.
+    /// Delete a broken Pod left by an abandoned upgrade, so that Kubernetes recreates it from the previous template.
+    Recreate {
+        /// The ordinal of the Pod to delete.
         ordinal: u32,
     },
-    /// Let the Pods from this ordinal up be updated.
-    Release {
-        /// The ordinal.
+    /// Lower the partition, so that Kubernetes updates the next Pod.
+    UpdatePod {
+        /// The new partition, which is the ordinal of the Pod to update.
         ordinal: u32,
     },
-    /// All Pods run the image: stop holding Pods back.
-    Settle,
-    /// Wait: an update is in progress, or a member is unhealthy.
+    /// Reset the partition to 0, because all Pods already run the new image.
+    ResetPartition,
+    /// Wait for the described condition, because a Pod is being replaced or a member is unhealthy.
     Wait(String),
-    /// All Pods run the image.
+    /// The upgrade is complete: all Pods run the new image.
     Done,
 }
 
-/// The next step of an upgrade to `image`.
+/// Computes the next step of an upgrade to `image` from the current state.
 pub fn next(observed: &Observed, image: &str) -> Outcome<Step> {
     let Some(set) = &observed.set else {
         return Err(Failure(
@@ -62,9 +60,9 @@ pub fn next(observed: &Observed, image: &str) -> Outcome<Step> {
         return Err(Failure("the cluster is scaled to zero: scale up first".into()));
     }
     if set.image != image {
-        refuse_tag(image, &set.image)?;
-        // Start only if all members are healthy, because updating an unhealthy cluster may cost its quorum. A Pod that does
-        // not run because of a previous update's image does not count.
+        reject_bare_tag(image, &set.image)?;
+        // Start only if all members are healthy, because restarting a member of a degraded cluster may lose the quorum.
+        // A Pod that a previous upgrade broke is exempt, so that rollbacks are possible.
         let of_update = |pod: &&Pod| pod.revision == set.revision && set.revision != set.current_revision;
         let left = observed.pods.iter().filter(of_update).find(|pod| !pod.ready);
         let left = left.map(|pod| pod.ordinal);
@@ -75,7 +73,7 @@ pub fn next(observed: &Observed, image: &str) -> Outcome<Step> {
                  --allow-degraded and accept that writes may stop. Kubernetes reports: {why}"
             )));
         }
-        return Ok(if observed.is_whole_but(set.replicas, left) {
+        return Ok(if observed.is_healthy_except(set.replicas, left) {
             Step::SetImage
         } else {
             Step::Wait("all members to be healthy before the first Pod is updated".into())
@@ -87,38 +85,40 @@ pub fn next(observed: &Observed, image: &str) -> Outcome<Step> {
     let is_left = |pod: &&Pod| ![&set.revision, &set.current_revision].contains(&&pod.revision);
     if let Some(left) = observed.pods.iter().filter(is_left).find(|pod| !pod.ready) {
         let ordinal = left.ordinal;
-        return Ok(match left.being_deleted || set.partition <= ordinal {
-            true => Step::Wait(format!("Kubernetes to replace Pod {ordinal}")),
-            false if observed.is_whole_but(set.replicas, Some(ordinal)) => Step::PutBack { ordinal },
-            false => Step::Wait("all other members to be healthy again".into()),
+        return Ok(if left.being_deleted || set.partition <= ordinal {
+            Step::Wait(format!("Kubernetes to replace Pod {ordinal}"))
+        } else if observed.is_healthy_except(set.replicas, Some(ordinal)) {
+            Step::Recreate { ordinal }
+        } else {
+            Step::Wait("all other members to be healthy again".into())
         });
     }
     let updated = |ordinal: u32| observed.pod(ordinal).is_some_and(|pod| pod.revision == set.revision);
     if let Some(pod) =
-        observed.pods.iter().find(|pod| updated(pod.ordinal) && pod.trouble.is_some() && !pod.ready)
+        observed.pods.iter().find(|pod| updated(pod.ordinal) && pod.problem.is_some() && !pod.ready)
     {
         return Ok(Step::Wait(format!(
             "Pod {} to run: {}",
             pod.ordinal,
-            pod.trouble.as_deref().unwrap_or_default()
+            pod.problem.as_deref().unwrap_or_default()
         )));
     }
-    if !observed.is_whole(set.replicas) {
+    if !observed.is_healthy(set.replicas) {
         return Ok(Step::Wait("all members to be healthy again".into()));
     }
     let Some(last) = (0..set.replicas).rev().find(|ordinal| !updated(*ordinal)) else {
-        return Ok(if set.partition > 0 { Step::Settle } else { Step::Done });
+        return Ok(if set.partition > 0 { Step::ResetPartition } else { Step::Done });
     };
     if set.available < set.replicas {
-        // By then, clients find the Pod again: DNS caches return its old address for a while.
+        // Wait for `minReadySeconds`, because DNS caches return a replaced Pod's old address to clients for a while.
         return Ok(Step::Wait("all Pods to have been ready for minReadySeconds".into()));
     }
     if set.partition <= last {
         return Ok(Step::Wait(format!("Kubernetes to replace Pod {last}")));
     }
-    // The Pod to be updated must not lead. While others are updated, ordinal 0 leads, which comes last.
+    // Never update the leader's Pod. Ordinal 0 is updated last, so it leads while the other Pods are replaced.
     let successor = if last == 0 { (1..set.replicas).find(|ordinal| updated(*ordinal)) } else { Some(0) };
-    let leader = observed.leader().map(|told| told.slot);
+    let leader = observed.leader().map(|view| view.slot);
     if let Some(successor) = successor
         && leader != Some(successor)
         && (leader == Some(last) || last > 0)
@@ -126,10 +126,10 @@ pub fn next(observed: &Observed, image: &str) -> Outcome<Step> {
         let member = observed.members().iter().find(|member| member.slot == successor);
         let member = member.filter(|member| member.membership == MembershipKind::Voter);
         if let Some(member) = member {
-            return Ok(Step::HandOver { slot: successor, id: member.id.clone() });
+            return Ok(Step::TransferLeadership { slot: successor, id: member.id.clone() });
         }
     }
-    Ok(Step::Release { ordinal: last })
+    Ok(Step::UpdatePod { ordinal: last })
 }
 
 /// Returns whether the upgrade is a repair, which skips the health checks.
@@ -138,61 +138,58 @@ fn is_repair(observed: &Observed, image: &str, allow_degraded: bool) -> Outcome<
         return Ok(false);
     };
     if set.image != image {
-        refuse_tag(image, &set.image)?;
+        reject_bare_tag(image, &set.image)?;
     }
     let has_failed = |ordinal| observed.pod(ordinal).and_then(Pod::failure).is_some();
-    Ok((0..set.replicas).all(has_failed) || allow_degraded && !observed.is_whole(set.replicas))
+    Ok((0..set.replicas).all(has_failed) || allow_degraded && !observed.is_healthy(set.replicas))
 }
 
 /// Sets the image without holding Pods back, replaces the failed Pods, and waits until Kubernetes has updated the others.
-async fn repair(context: &Context, image: &str, patience: Duration, progress: &mut Progress) -> Outcome<()> {
+async fn repair(context: &Context, image: &str, timeout: Duration, progress: &mut Progress) -> Outcome<()> {
     progress.say(&format!("the cluster is degraded: setting the image to {image} for all Pods"));
     context.set_image(image, 0).await?;
     let is_current = |seen: &Observed| seen.set.as_ref().is_some_and(|set| set.is_current);
-    let observed = progress.wait(context, "Kubernetes to notice the change", patience, is_current).await?;
+    let observed = progress.wait(context, "Kubernetes to notice the change", timeout, is_current).await?;
     let set = observed.set.unwrap_or_default();
-    // Kubernetes goes by ordinal, and would reach a failed Pod only after healthy ones.
+    // Delete the failed Pods explicitly. Kubernetes updates in ordinal order, so it could restart healthy Pods first.
     for pod in observed.pods.iter().filter(|pod| pod.failure().is_some() && pod.revision != set.revision) {
         progress.say(&format!("replacing Pod {}, which does not run", pod.ordinal));
         context.delete_pod(pod.ordinal, false).await?;
     }
     let is_done = |seen: &Observed| {
-        seen.is_whole(set.replicas) && seen.pods.iter().all(|pod| pod.revision == set.revision)
+        seen.is_healthy(set.replicas) && seen.pods.iter().all(|pod| pod.revision == set.revision)
     };
-    progress.wait(context, "all Pods to be updated", patience * set.replicas, is_done).await.map(drop)
+    progress.wait(context, "all Pods to be updated", timeout * set.replicas, is_done).await.map(drop)
 }
 
-/// Refuses a version or digest without an image: Kubernetes would take it for the name of one.
-fn refuse_tag(image: &str, current: &str) -> Outcome<()> {
+/// Rejects a bare tag or digest such as `0.2.0`, which Kubernetes would interpret as an image name.
+fn reject_bare_tag(image: &str, current: &str) -> Outcome<()> {
     let name = current.split_once('@').map_or(current, |(name, _)| name);
     let repository =
         name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name);
     let is_version =
         image == "latest" || image.trim_start_matches('v').starts_with(|c: char| c.is_ascii_digit());
-    let whole = match image.starts_with("sha256:") {
-        true => format!("{repository}@{image}"),
-        false if !is_version || image.contains([':', '/', '@']) || image == repository => return Ok(()),
-        false => format!("{repository}:{image}"),
+    let whole = if image.starts_with("sha256:") {
+        format!("{repository}@{image}")
+    } else if !is_version || image.contains([':', '/', '@']) || image == repository {
+        return Ok(());
+    } else {
+        format!("{repository}:{image}")
     };
     Err(Failure(format!("{image} is not an image: did you mean `upgrade {whole}`?")))
 }
 
-/// Carries out the steps one by one. `patience` applies to each wait.
-pub async fn execute(
-    context: &Context,
-    image: &str,
-    allow_degraded: bool,
-    patience: Duration,
-) -> Outcome<()> {
+/// Runs the upgrade step by step. `timeout` applies to each wait.
+pub async fn execute(context: &Context, image: &str, allow_degraded: bool, timeout: Duration) -> Outcome<()> {
     let mut progress = Progress::start();
-    // Decided once: a normal upgrade also makes the cluster look degraded between its steps.
-    let observed = progress.wait(context, "the state of the installation", patience, |_| true).await?;
+    // Choose between repair and upgrade only once, because a normal upgrade also looks degraded between its steps.
+    let observed = progress.wait(context, "the state of the installation", timeout, |_| true).await?;
     if is_repair(&observed, image, allow_degraded)? {
-        repair(context, image, patience, &mut progress).await?;
+        repair(context, image, timeout, &mut progress).await?;
     }
     let mut is_set = false;
     loop {
-        let observed = progress.wait(context, "the state of the installation", patience, |_| true).await?;
+        let observed = progress.wait(context, "the state of the installation", timeout, |_| true).await?;
         match next(&observed, image)? {
             Step::Done => {
                 progress.say(&format!("done: all Pods run {image}; {}", observed.summary()));
@@ -203,16 +200,16 @@ pub async fn execute(
                     observed.set.as_ref().map_or((0, ""), |set| (set.replicas, set.image.as_str()));
                 if std::mem::replace(&mut is_set, true) {
                     return Err(Failure(format!(
-                        "somebody else has set the image to {other} meanwhile: agree on one, and run this again with it"
+                        "another client changed the image to {other} during the upgrade: decide which image to use, and retry"
                     )));
                 }
                 progress.say(&format!("setting the image to {image}, with all Pods held back"));
                 context.set_image(image, replicas).await?;
             }
-            Step::HandOver { slot, id } => {
+            Step::TransferLeadership { slot, id } => {
                 progress.say(&format!("moving leadership to slot {slot}"));
-                let by = observed.leader().map_or(slot, |told| told.slot);
-                let until = Instant::now() + patience;
+                let by = observed.leader().map_or(slot, |view| view.slot);
+                let until = Instant::now() + timeout;
                 while let Err(Failure(why)) = context.transfer(by, &id).await {
                     if Instant::now() >= until {
                         return Err(Failure(format!(
@@ -220,12 +217,12 @@ pub async fn execute(
                         )));
                     }
                     progress.say(&format!("leadership has not moved to slot {slot} yet: {why}"));
-                    tokio::time::sleep(LOOK_INTERVAL).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
-                let leads = move |seen: &Observed| seen.leader().is_some_and(|told| told.slot == slot);
-                progress.wait(context, &format!("slot {slot} to become leader"), patience, leads).await?;
+                let leads = move |seen: &Observed| seen.leader().is_some_and(|view| view.slot == slot);
+                progress.wait(context, &format!("slot {slot} to become leader"), timeout, leads).await?;
             }
-            Step::PutBack { ordinal } => {
+            Step::Recreate { ordinal } => {
                 progress
                     .say(&format!("Pod {ordinal} does not run: recreating it from the previous template"));
                 context.delete_pod(ordinal, false).await?;
@@ -235,19 +232,19 @@ pub async fn execute(
                         set.is_none_or(|set| [&set.revision, &set.current_revision].contains(&&pod.revision))
                     })
                 };
-                progress.wait(context, &format!("Pod {ordinal} to be recreated"), patience, gone).await?;
+                progress.wait(context, &format!("Pod {ordinal} to be recreated"), timeout, gone).await?;
             }
-            Step::Release { ordinal } => {
+            Step::UpdatePod { ordinal } => {
                 progress.say(&format!("updating Pod {ordinal}"));
                 context.set_partition(ordinal).await?;
             }
-            Step::Settle => context.set_partition(0).await?,
+            Step::ResetPartition => context.set_partition(0).await?,
             Step::Wait(what) => {
                 let over = |seen: &Observed| !matches!(next(seen, image), Ok(Step::Wait(_)));
-                progress.wait(context, &what, patience, over).await.map_err(|Failure(why)| {
+                progress.wait(context, &what, timeout, over).await.map_err(|Failure(why)| {
                     Failure(format!(
                         "the upgrade has stopped, and no other Pod is touched: {why}. Look at the Pod's log; then run this \
-                         again to continue, or with the old image to go back"
+                         again to continue, or with the old image to roll back"
                     ))
                 })?;
             }
@@ -261,9 +258,9 @@ mod tests {
     use crate::sample::installation;
 
     /// Simulates how Kubernetes and the nodes react to a step.
-    fn happen(observed: Observed, step: &Step, image: &str) -> Observed {
+    fn simulate(observed: Observed, step: &Step, image: &str) -> Observed {
         let mut next = observed;
-        let leader = next.leader().map(|told| told.slot);
+        let leader = next.leader().map(|view| view.slot);
         match step {
             Step::SetImage => {
                 let set = next.set.as_mut().unwrap();
@@ -271,7 +268,7 @@ mod tests {
                 set.revision = "new".into();
                 set.partition = set.replicas;
             }
-            Step::HandOver { slot, .. } => {
+            Step::TransferLeadership { slot, .. } => {
                 let pods = next.pods.clone();
                 let replicas = next.set.as_ref().unwrap().replicas;
                 let members: Vec<String> = (0..replicas).map(|slot| slot.to_string()).collect();
@@ -281,23 +278,23 @@ mod tests {
                     pod.revision = before.revision;
                 }
             }
-            Step::Release { ordinal } => {
+            Step::UpdatePod { ordinal } => {
                 assert_ne!(leader, Some(*ordinal).filter(|_| next.pods.len() > 1), "the leader is updated");
                 let set = next.set.as_mut().unwrap();
                 set.partition = *ordinal;
                 let revision = set.revision.clone();
                 next.pods[*ordinal as usize].revision = revision;
             }
-            Step::PutBack { ordinal } => {
+            Step::Recreate { ordinal } => {
                 let revision = next.set.as_ref().unwrap().current_revision.clone();
                 let members = installation(3, "0 1 2", leader);
                 let pod = members.pods[*ordinal as usize].clone();
                 next.pods[*ordinal as usize] = Pod { revision, ..pod };
                 for pod in &mut next.pods {
-                    pod.told = members.pods[pod.ordinal as usize].told.clone();
+                    pod.view = members.pods[pod.ordinal as usize].view.clone();
                 }
             }
-            Step::Settle => next.set.as_mut().unwrap().partition = 0,
+            Step::ResetPartition => next.set.as_mut().unwrap().partition = 0,
             Step::Wait(_) | Step::Done => {}
         }
         next
@@ -313,55 +310,56 @@ mod tests {
                 let step = next(&observed, "balsa:2").unwrap();
                 match &step {
                     Step::Done => break,
-                    Step::Release { ordinal } => released.push(*ordinal),
+                    Step::UpdatePod { ordinal } => released.push(*ordinal),
                     Step::Wait(what) => panic!("all are healthy, but it waits for {what}"),
                     _ => {}
                 }
-                observed = happen(observed, &step, "balsa:2");
+                observed = simulate(observed, &step, "balsa:2");
             }
             assert_eq!(released, (0..replicas).rev().collect::<Vec<_>>());
             assert_eq!(observed.set.unwrap().partition, 0, "Pods are still held back");
         }
     }
 
-    /// An update to `balsa:2` whose first Pod does not run.
+    /// Returns an installation that is stuck upgrading to `balsa:2`, because the first updated Pod cannot pull the
+    /// image.
     fn stuck() -> Observed {
         let mut half = installation(3, "0 1 2?", Some(0));
         let set = half.set.as_mut().unwrap();
         (set.image, set.revision, set.partition) = ("balsa:2".into(), "new".into(), 2);
         half.pods[2].revision = "new".into();
-        half.pods[2].trouble = Some("ImagePullBackOff".into());
+        half.pods[2].problem = Some("ImagePullBackOff".into());
         half
     }
 
     #[test]
-    fn the_way_back_begins_with_the_pod_that_does_not_run() {
+    fn rollback_starts_with_the_broken_pod() {
         for (image, revision, released) in [("balsa:1", "old", 0), ("balsa:3", "third", 3)] {
             let mut observed = stuck();
             assert_eq!(next(&observed, image), Ok(Step::SetImage), "{image}");
             let set = observed.set.as_mut().unwrap();
             (set.image, set.revision, set.partition) = (image.into(), revision.into(), 3);
-            assert_eq!(next(&observed, image), Ok(Step::PutBack { ordinal: 2 }), "{image}");
-            observed = happen(observed, &Step::PutBack { ordinal: 2 }, image);
+            assert_eq!(next(&observed, image), Ok(Step::Recreate { ordinal: 2 }), "{image}");
+            observed = simulate(observed, &Step::Recreate { ordinal: 2 }, image);
             let mut steps = Vec::new();
             loop {
                 match next(&observed, image).unwrap() {
                     Step::Done => break,
                     step => {
-                        observed = happen(observed, &step, image);
+                        observed = simulate(observed, &step, image);
                         steps.push(step);
                     }
                 }
                 assert!(steps.len() < 20, "{image}: {steps:?}");
             }
-            let count = steps.iter().filter(|step| matches!(step, Step::Release { .. })).count();
+            let count = steps.iter().filter(|step| matches!(step, Step::UpdatePod { .. })).count();
             assert_eq!(count, released, "{image}: {steps:?}");
             assert_eq!(observed.set.unwrap().partition, 0, "Pods are still held back");
         }
         let mut two = stuck();
-        two.pods[1].ready = false; // it has the old image, so the update is not the reason
+        two.pods[1].ready = false; // Pod 1 has the old image, so the upgrade did not cause its failure.
         assert!(matches!(next(&two, "balsa:1"), Ok(Step::Wait(_))));
-        // The same, if the second Pod fails only after the image was set back.
+        // The rollback also waits if the second Pod fails after the image was reverted.
         let set = two.set.as_mut().unwrap();
         (set.image, set.revision, set.partition) = ("balsa:1".into(), "old".into(), 3);
         let waits = next(&two, "balsa:1").unwrap();
@@ -369,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn it_stops_where_something_is_wrong() {
+    fn waits_while_the_cluster_is_unhealthy() {
         let wait = |observed: &Observed, image: &str, words: &str| match next(observed, image) {
             Ok(Step::Wait(what)) => assert!(what.contains(words), "{what}"),
             other => panic!("{words}: {other:?}"),
@@ -379,19 +377,19 @@ mod tests {
         wait(&installation(3, "0 1< 2", Some(0)), "balsa:2", "before the first Pod");
         wait(&installation(3, "0 1l 2", Some(0)), "balsa:2", "before the first Pod");
 
-        let mut half = happen(installation(3, "0 1 2", Some(0)), &Step::SetImage, "balsa:2");
-        half = happen(half, &Step::Release { ordinal: 2 }, "balsa:2");
+        let mut half = simulate(installation(3, "0 1 2", Some(0)), &Step::SetImage, "balsa:2");
+        half = simulate(half, &Step::UpdatePod { ordinal: 2 }, "balsa:2");
         half.pods[2].ready = false;
         wait(&half, "balsa:2", "to be healthy again");
-        half.pods[2].trouble = Some("ImagePullBackOff".into());
+        half.pods[2].problem = Some("ImagePullBackOff".into());
         wait(&half, "balsa:2", "Pod 2 to run: ImagePullBackOff");
         half.set.as_mut().unwrap().is_current = false;
         wait(&half, "balsa:2", "notice the change");
-        let mut young = happen(installation(3, "0 1 2", Some(0)), &Step::SetImage, "balsa:2");
+        let mut young = simulate(installation(3, "0 1 2", Some(0)), &Step::SetImage, "balsa:2");
         young.set.as_mut().unwrap().available = 2;
         wait(&young, "balsa:2", "ready for minReadySeconds");
-        let asleep = installation(0, "", None);
-        assert!(next(&asleep, "balsa:2").is_err());
+        let scaled_to_zero = installation(0, "", None);
+        assert!(next(&scaled_to_zero, "balsa:2").is_err());
     }
 
     #[test]
@@ -400,9 +398,9 @@ mod tests {
         assert_eq!(is_repair(&whole, "balsa:2", true), Ok(false));
 
         let mut drained = installation(3, "0? 1 2", Some(1));
-        drained.pods[0].trouble = Some("ContainerCreating".into());
+        drained.pods[0].problem = Some("ContainerCreating".into());
         assert!(matches!(next(&drained, "balsa:2"), Ok(Step::Wait(_))), "the Pod is about to run");
-        drained.pods[0].trouble = Some("1 node(s) were unschedulable".into());
+        drained.pods[0].problem = Some("1 node(s) were unschedulable".into());
         let why = next(&drained, "balsa:2").unwrap_err().to_string();
         assert!(why.contains("while Pod 0 is down") && why.contains("unschedulable"), "{why}");
         assert_eq!(is_repair(&drained, "balsa:2", false), Ok(false));
@@ -410,12 +408,12 @@ mod tests {
         assert!(is_repair(&drained, "0.2.0", true).is_err(), "a tag is not an image");
 
         let mut single = installation(1, "0?", None);
-        single.pods[0].trouble = Some("ImagePullBackOff".into());
+        single.pods[0].problem = Some("ImagePullBackOff".into());
         assert_eq!(is_repair(&single, "balsa:2", false), Ok(true), "no healthy member is left to protect");
     }
 
     #[test]
-    fn a_tag_is_not_taken_for_an_image() {
+    fn rejects_a_bare_tag() {
         for (current, typed, meant) in [
             ("balsa:1", "0.2.0", "balsa:0.2.0"),
             ("registry:5000/kv:1", "latest", "registry:5000/kv:latest"),

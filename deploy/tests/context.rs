@@ -1,4 +1,4 @@
-//! The module that talks to Kubernetes, against a fake API server with one installation.
+//! Tests of the Kubernetes client against a fake API server that holds one installation.
 
 use axum::Router;
 use axum::body::Bytes;
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The changes that the server was asked for: content type and patch.
+/// The PATCH requests that the fake API server has received, as pairs of content type and body.
 type Patches = Arc<Mutex<Vec<(String, Value)>>>;
 
 struct Cluster {
@@ -131,7 +131,7 @@ async fn node(Path(pod): Path<String>) -> (StatusCode, String) {
 }
 
 #[tokio::test]
-async fn an_installation_is_seen_as_it_is_and_nothing_of_its_neighbours() {
+async fn observe_ignores_other_installations() {
     let cluster = start("kv").await;
     let seen = cluster.context.observe().await.unwrap();
     let set = seen.set.clone().unwrap();
@@ -139,19 +139,20 @@ async fn an_installation_is_seen_as_it_is_and_nothing_of_its_neighbours() {
     assert_eq!((set.image.as_str(), set.revision.as_str()), ("balsa:1", "kv-7"));
     assert_eq!(seen.pods.iter().map(|pod| pod.ordinal).collect::<Vec<_>>(), [0, 1, 2]);
     assert_eq!(seen.pods[0].restarts, 2);
-    assert_eq!(seen.pods[2].trouble.as_deref(), Some("ImagePullBackOff no such image"));
-    assert!(seen.pods[2].told.is_none() && !seen.pods[2].ready);
-    let silence = seen.pods[2].silence.as_deref().unwrap_or_default();
-    assert!(silence.contains("no endpoints"), "the reason is missing: {silence}");
+    assert_eq!(seen.pods[2].problem.as_deref(), Some("ImagePullBackOff no such image"));
+    assert!(seen.pods[2].view.is_none() && !seen.pods[2].ready);
+    let request_error = seen.pods[2].request_error.as_deref().unwrap_or_default();
+    assert!(request_error.contains("no endpoints"), "the reason is missing: {request_error}");
     let claims: Vec<(u32, &str)> =
         seen.claims.iter().map(|claim| (claim.ordinal, claim.name.as_str())).collect();
     assert_eq!(claims, [(0, "data-kv-0"), (4, "data-kv-4")]);
     assert_eq!(seen.mark.as_deref(), Some("c1"));
-    assert_eq!(seen.leader().map(|told| told.slot), Some(0));
-    let said = diagnose(&seen).to_string();
+    assert_eq!(seen.leader().map(|view| view.slot), Some(0));
+    let output = diagnose(&seen).to_string();
     assert!(
-        said.contains("Until slot 2 is back, no other node may fail.") && said.contains("ImagePullBackOff"),
-        "{said}"
+        output.contains("Until slot 2 is back, the cluster cannot tolerate another failure.")
+            && output.contains("ImagePullBackOff"),
+        "{output}"
     );
 
     let nobody = start("other").await;
@@ -159,7 +160,7 @@ async fn an_installation_is_seen_as_it_is_and_nothing_of_its_neighbours() {
 }
 
 #[tokio::test]
-async fn what_is_refused_changes_nothing_and_what_is_done_is_one_patch() {
+async fn each_change_is_a_single_patch() {
     let cluster = start("kv").await;
     let seen = cluster.context.observe().await.unwrap();
     assert!(scale::plan(&seen, 1).is_ok(), "the member that would stay is healthy");

@@ -1,4 +1,5 @@
-//! Runs a command of the node's own binary, in a Pod of its own, on a volume that no node is using.
+//! Maintenance Pods, which run an offline `balsa-node` command such as `recover` or `restore` on the volume of a
+//! stopped node.
 
 use crate::context::{CONTAINER, Context};
 use crate::progress::Progress;
@@ -13,19 +14,19 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 
-/// This file becomes a Pod's termination message.
+/// The file that the command writes its report to. Kubernetes exposes it as the Pod's termination message.
 const REPORT: &str = "/dev/termination-log";
-/// Bytes of an input sent at a time.
+/// The chunk size for streaming a file to the Pod's standard input.
 const SEND_BYTES: usize = 64 << 10;
-/// How long to wait for a Pod's own error message after sending its input has failed.
-const BROKEN_PATIENCE: Duration = Duration::from_secs(10);
-/// How long the API server may be silent during an errand that has no time limit.
-const SILENCE_MAX: Duration = Duration::from_secs(300);
-/// How often to look at an errand's Pod.
-const LOOK_INTERVAL: Duration = Duration::from_millis(300);
-/// Bytes between two progress messages.
+/// How long to wait for the Pod to exit and report its own error after a write to its standard input has failed.
+const SEND_FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the API server may be unreachable while waiting for a command that has no timeout.
+const API_OUTAGE_MAX: Duration = Duration::from_secs(300);
+/// The interval between two polls of the maintenance Pod's status.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// The number of bytes to send between two progress messages.
 const PROGRESS_BYTES: u64 = 256 << 20;
-/// Labels and annotations that ask service meshes not to inject a sidecar. The Pod needs no network.
+/// Labels and annotations that disable sidecar injection by service meshes. A maintenance Pod needs no network.
 const NO_SIDECAR: [(&str, &str); 4] = [
     ("sidecar.istio.io/inject", "false"),
     ("linkerd.io/inject", "disabled"),
@@ -33,86 +34,90 @@ const NO_SIDECAR: [(&str, &str); 4] = [
     ("consul.hashicorp.com/connect-inject", "false"),
 ];
 
-/// A Pod that runs one command of the node's binary on one volume.
-pub(crate) struct Errand<'a> {
+/// A temporary Pod that runs one `balsa-node` command on one member's volume.
+pub(crate) struct MaintenancePod<'a> {
     context: &'a Context,
     name: String,
     ordinal: u32,
     claim: &'a str,
 }
 
-impl<'a> Errand<'a> {
-    /// The Pod's name does not end in an ordinal, so it cannot clash with a StatefulSet's Pod.
-    pub(crate) fn new(context: &'a Context, ordinal: u32, claim: &'a str) -> Errand<'a> {
-        Errand { context, name: format!("{}-{ordinal}-recover", context.name), ordinal, claim }
+impl<'a> MaintenancePod<'a> {
+    /// Prepares a maintenance Pod for `claim`. The Pod's name does not end in an ordinal, so it cannot collide with a
+    /// Pod of the StatefulSet.
+    pub(crate) fn new(context: &'a Context, ordinal: u32, claim: &'a str) -> MaintenancePod<'a> {
+        MaintenancePod { context, name: format!("{}-{ordinal}-recover", context.name), ordinal, claim }
     }
 
-    /// Runs the command to its end and returns its report. The Pod is removed afterwards, whether it succeeded or not.
-    pub(crate) async fn run(&self, arguments: &[&str], patience: Duration) -> Outcome<String> {
-        self.start(arguments, patience, false).await?;
-        let ended = self.wait_for_end(patience).await;
-        self.remove(patience).await?;
+    /// Runs the command to completion and returns its report. The Pod is deleted afterwards, even if the command
+    /// failed.
+    pub(crate) async fn run(&self, arguments: &[&str], timeout: Duration) -> Outcome<String> {
+        self.start(arguments, timeout, false).await?;
+        let ended = self.wait_for_end(timeout).await;
+        self.remove(timeout).await?;
         outcome(&ended?)
     }
 
-    /// Like [`run`](Self::run), with a file as standard input.
+    /// Runs the command like [`run`](Self::run), and streams the file `input` to its standard input.
     pub(crate) async fn run_on(
         &self,
         arguments: &[&str],
         input: &Path,
-        patience: Duration,
+        timeout: Duration,
         progress: &mut Progress,
     ) -> Outcome<String> {
-        self.start(arguments, patience, true).await?;
-        let ended = self.run_to_end(input, patience, progress).await;
-        self.remove(patience).await?;
+        self.start(arguments, timeout, true).await?;
+        let ended = self.run_to_end(input, timeout, progress).await;
+        self.remove(timeout).await?;
         outcome(&ended?)
     }
 
-    /// The command may end before it has read all its input; its report then says why.
-    async fn run_to_end(&self, input: &Path, patience: Duration, progress: &mut Progress) -> Outcome<Pod> {
+    /// Streams `input` to the Pod and waits for the command to exit. If the command exits before it has read all input,
+    /// its report gives the reason.
+    async fn run_to_end(&self, input: &Path, timeout: Duration, progress: &mut Progress) -> Outcome<Pod> {
         let running = |phase: &str| matches!(phase, "Running" | "Succeeded" | "Failed");
-        self.wait_until(Some(patience), "start", running).await?;
+        self.wait_until(Some(timeout), "start", running).await?;
         let sent = tokio::select! {
-            ended = self.wait_until(None, "end", has_ended) => return ended,
-            sent = self.send(input, patience, progress) => sent,
+            ended = self.wait_until(None, "finish", has_ended) => return ended,
+            sent = self.send(input, timeout, progress) => sent,
         };
         match sent {
             Ok(_attached) => {
-                // The Pod still has to read what is left in the pipe, and to process it: no time limit.
-                progress.say("everything is sent");
-                self.wait_until(None, "end", has_ended).await
+                // Wait without a timeout, because the command still has to read and process the buffered input.
+                progress.say("upload complete");
+                self.wait_until(None, "finish", has_ended).await
             }
-            Err(Failure(broke)) => {
-                let ended = self.wait_until(Some(BROKEN_PATIENCE), "end", has_ended).await;
-                ended.map_err(|_| Failure(broke))
+            Err(Failure(send_error)) => {
+                let ended = self.wait_until(Some(SEND_FAILURE_TIMEOUT), "finish", has_ended).await;
+                ended.map_err(|_| Failure(send_error))
             }
         }
     }
 
-    async fn start(&self, arguments: &[&str], patience: Duration, has_input: bool) -> Outcome<()> {
-        self.remove(patience).await?; // left by an interrupted run
+    async fn start(&self, arguments: &[&str], timeout: Duration, has_input: bool) -> Outcome<()> {
+        self.remove(timeout).await?; // An interrupted run may have left its Pod behind.
         let set = self.context.set().await?;
         let template = set.spec.and_then(|spec| spec.template.spec).unwrap_or_default();
-        let mut pod = errand_pod(&self.name, self.claim, self.member(), template, arguments)?;
+        let mut pod = build_pod(&self.name, self.claim, self.member(), template, arguments)?;
         for container in pod.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
             (container.stdin, container.stdin_once) = (Some(has_input), Some(has_input));
         }
         let pods = self.context.pods();
-        let made = self.context.create(&format!("make Pod {}", self.name), &pods, &pod).await;
+        let made = self.context.create(&format!("create Pod {}", self.name), &pods, &pod).await;
         if made.is_err() {
-            let _ = self.remove(patience).await; // it may exist all the same, and nothing else would remove it
+            // The Pod may exist despite the error, and nothing else would delete it.
+            let _ = self.remove(timeout).await;
         }
         made
     }
 
-    /// Waits for the API server's answer to a request about the Pod.
-    async fn answer<T, F: Future<Output = kube::Result<T>>>(
+    /// Sends an idempotent API server request about the maintenance Pod, with retries.
+    async fn send_idempotent<T, F: Future<Output = kube::Result<T>>>(
         &self,
-        doing: &str,
-        ask: impl Fn() -> F,
+        action: &str,
+        request: impl Fn() -> F,
     ) -> Outcome<T> {
-        self.context.answer(&format!("{doing} Pod {}", self.name), ask).await
+        self.context.send_idempotent(&format!("{action} Pod {}", self.name), request).await
     }
 
     fn member(&self) -> (String, u32) {
@@ -122,11 +127,11 @@ impl<'a> Errand<'a> {
     async fn send(
         &self,
         input: &Path,
-        patience: Duration,
+        timeout: Duration,
         progress: &mut Progress,
     ) -> Outcome<AttachedProcess> {
-        let broke = |error: &dyn Display| Failure(format!("cannot send {}: {error}", input.display()));
-        let mut file = std::fs::File::open(input).map_err(|error| broke(&error))?;
+        let send_error = |error: &dyn Display| Failure(format!("cannot send {}: {error}", input.display()));
+        let mut file = std::fs::File::open(input).map_err(|error| send_error(&error))?;
         let only_input = AttachParams::default()
             .container(CONTAINER)
             .stdin(true)
@@ -134,100 +139,103 @@ impl<'a> Errand<'a> {
             .stderr(false)
             .max_stdin_buf_size(SEND_BYTES);
         let pods = self.context.pods();
-        let attached = self.answer("attach to", || pods.attach(&self.name, &only_input)).await;
-        let mut attached = attached.map_err(|error| broke(&error))?;
-        let mut pipe = attached.stdin().ok_or_else(|| broke(&"its Pod accepts no input"))?;
+        let attached = self.send_idempotent("attach to", || pods.attach(&self.name, &only_input)).await;
+        let mut attached = attached.map_err(|error| send_error(&error))?;
+        let mut pipe =
+            attached.stdin().ok_or_else(|| send_error(&"the maintenance Pod has no standard input"))?;
         let (mut buffer, mut sent) = (vec![0; SEND_BYTES], 0);
         loop {
-            let bytes = match file.read(&mut buffer).map_err(|error| broke(&error))? {
+            let bytes = match file.read(&mut buffer).map_err(|error| send_error(&error))? {
                 0 => break,
                 bytes => &buffer[..bytes],
             };
-            let written = tokio::time::timeout(patience, pipe.write_all(bytes)).await;
-            written.map_err(|_| broke(&"no progress"))?.map_err(|error| broke(&error))?;
+            let written = tokio::time::timeout(timeout, pipe.write_all(bytes)).await;
+            written.map_err(|_| send_error(&"no progress"))?.map_err(|error| send_error(&error))?;
             sent += bytes.len() as u64;
             if sent / PROGRESS_BYTES > 0 {
                 progress.say(&format!("{} MiB sent", sent / PROGRESS_BYTES * (PROGRESS_BYTES >> 20)));
             }
         }
-        pipe.flush().await.map_err(|error| broke(&error))?;
+        pipe.flush().await.map_err(|error| send_error(&error))?;
         Ok(attached)
     }
 
-    async fn wait_for_end(&self, patience: Duration) -> Outcome<Pod> {
-        self.wait_until(Some(patience), "end", has_ended).await
+    async fn wait_for_end(&self, timeout: Duration) -> Outcome<Pod> {
+        self.wait_until(Some(timeout), "finish", has_ended).await
     }
 
     async fn wait_until(
         &self,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
         what: &str,
         reached: impl Fn(&str) -> bool,
     ) -> Outcome<Pod> {
         let (started, pods) = (Instant::now(), self.context.pods());
-        let mut heard = started;
+        let mut last_response = started;
         loop {
-            // The Pod keeps working while the API server is silent.
-            let pod = match self.answer("look at", || pods.get_opt(&self.name)).await {
+            // Tolerate API server errors until the timeout, because the Pod keeps running during an outage.
+            let pod = match self.send_idempotent("read", || pods.get_opt(&self.name)).await {
                 Ok(Some(pod)) => pod,
-                Ok(None) => return Err(Failure(format!("Pod {} was deleted by somebody else", self.name))),
+                Ok(None) => return Err(Failure(format!("Pod {} was deleted by another client", self.name))),
                 Err(failure) => {
-                    let is_over = match patience {
-                        Some(patience) => started.elapsed() >= patience,
-                        None => heard.elapsed() >= SILENCE_MAX,
+                    let is_over = match timeout {
+                        Some(timeout) => started.elapsed() >= timeout,
+                        None => last_response.elapsed() >= API_OUTAGE_MAX,
                     };
                     if is_over {
                         return Err(failure);
                     }
-                    tokio::time::sleep(LOOK_INTERVAL).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                     continue;
                 }
             };
-            heard = Instant::now();
+            last_response = Instant::now();
             let phase = phase(&pod);
             if reached(phase) {
                 return Ok(pod);
             }
-            if let Some(patience) = patience.filter(|patience| started.elapsed() >= *patience) {
+            if let Some(timeout) = timeout.filter(|timeout| started.elapsed() >= *timeout) {
                 let why = match phase {
-                    "Running" => "it is still working: allow more time with --timeout",
-                    _ => "is the machine with its volume gone?",
+                    "Running" => "the command is still running; allow more time with --timeout",
+                    _ => "check that the machine that holds its volume is available",
                 };
-                let (name, seconds) = (&self.name, patience.as_secs());
+                let (name, seconds) = (&self.name, timeout.as_secs());
                 return Err(Failure(format!(
                     "Pod {name} did not {what} within {seconds} s (it is {phase}): {why}"
                 )));
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn remove(&self, patience: Duration) -> Outcome<()> {
-        let until = Instant::now() + patience;
+    async fn remove(&self, timeout: Duration) -> Outcome<()> {
+        let until = Instant::now() + timeout;
         let now = DeleteParams { grace_period_seconds: Some(0), ..DeleteParams::default() };
         let pods = self.context.pods();
         loop {
-            let left = match self.answer("look at", || pods.get_opt(&self.name)).await {
+            let left = match self.send_idempotent("read", || pods.get_opt(&self.name)).await {
                 Ok(None) => return Ok(()),
-                Ok(Some(_)) => Failure(format!("Pod {} was deleted, but is still there", self.name)),
+                Ok(Some(_)) => Failure(format!("Pod {} still exists after it was deleted", self.name)),
                 Err(failure) => failure,
             };
             if Instant::now() > until {
                 return Err(left);
             }
-            let _ = self.answer("delete", || pods.delete(&self.name, &now)).await; // an error shows in the next look
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            // The next poll detects a failed deletion.
+            let _ = self.send_idempotent("delete", || pods.delete(&self.name, &now)).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Returns the state of the command's own container.
+/// Returns the state of the container that runs the command, ignoring any sidecars.
 fn own_state(pod: &Pod) -> Option<&ContainerState> {
     let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
     containers.iter().find(|container| container.name == CONTAINER)?.state.as_ref()
 }
 
-/// Returns the phase that the Pod would have without sidecars. An injected sidecar keeps it `Running` after the command ends.
+/// Returns the Pod's phase, ignoring sidecars. An injected sidecar would keep the Pod `Running` after the command has
+/// exited.
 fn phase(pod: &Pod) -> &str {
     match own_state(pod).and_then(|state| state.terminated.as_ref()) {
         Some(exit) if exit.exit_code == 0 => "Succeeded",
@@ -240,27 +248,31 @@ fn has_ended(phase: &str) -> bool {
     matches!(phase, "Succeeded" | "Failed")
 }
 
-/// The report of an errand's Pod: its termination message, which is part of the Pod object. Its log may be out of reach.
+/// Returns the command's report or error from the Pod's termination message. The message is part of the Pod object, so
+/// it is available even when the Pod's log is not.
 fn outcome(pod: &Pod) -> Outcome<String> {
     let status = pod.status.as_ref();
     let Some(ended) = own_state(pod).and_then(|state| state.terminated.as_ref()) else {
         let why = status.and_then(|status| status.message.clone().or_else(|| status.reason.clone()));
-        return Err(Failure(why.unwrap_or_else(|| "its Pod ended, and Kubernetes gives no reason".into())));
+        return Err(Failure(
+            why.unwrap_or_else(|| "the maintenance Pod terminated, and Kubernetes reports no reason".into()),
+        ));
     };
-    let said = ended.message.as_deref().unwrap_or_default().trim().to_owned();
+    let output = ended.message.as_deref().unwrap_or_default().trim().to_owned();
     match ended.exit_code {
-        0 => Ok(said),
-        code if said.is_empty() => {
+        0 => Ok(output),
+        code if output.is_empty() => {
             let reason = ended.reason.as_deref().unwrap_or("no reason given");
-            Err(Failure(format!("it ended with exit code {code} ({reason}) and no message")))
+            Err(Failure(format!("the command exited with code {code} ({reason}) and no message")))
         }
-        _ => Err(Failure(said)),
+        _ => Err(Failure(output)),
     }
 }
 
-/// The errand's Pod: like the StatefulSet's, with the same image, user and restrictions, but another command. Variables that
-/// the member's own Pod derives from its name and labels are set as plain values.
-fn errand_pod(
+/// Builds a maintenance Pod from the StatefulSet's Pod template, with the same image, user and security context but a
+/// different command. Environment variables that a member's Pod derives from its name and labels are replaced with
+/// literal values.
+fn build_pod(
     name: &str,
     claim: &str,
     (member, ordinal): (String, u32),
@@ -330,7 +342,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     #[test]
-    fn an_errand_runs_the_node_s_own_binary_on_the_volume() {
+    fn pod_runs_the_node_binary_on_the_volume() {
         let container = Container {
             name: CONTAINER.into(),
             image: Some("i".into()),
@@ -347,7 +359,7 @@ mod tests {
         };
         let template = PodSpec { containers: vec![container], ..PodSpec::default() };
         let pod =
-            errand_pod("kv-1-recover", "data-kv-1", ("kv-1".into(), 1), template, &["recover", "--json"]);
+            build_pod("kv-1-recover", "data-kv-1", ("kv-1".into(), 1), template, &["recover", "--json"]);
         let spec = pod.unwrap().spec.unwrap();
         let env = spec.containers[0].env.clone().unwrap();
         assert_eq!((env[0].value.as_deref(), env[0].value_from.as_ref()), (Some("kv-1"), None));
@@ -365,7 +377,7 @@ mod tests {
         assert_eq!(spec.restart_policy.as_deref(), Some("Never"));
     }
     #[test]
-    fn what_an_errand_said_is_part_of_its_pod() {
+    fn report_comes_from_the_termination_message() {
         let ended = |exit_code, message: Option<&str>| {
             let terminated = ContainerStateTerminated {
                 exit_code,
@@ -381,20 +393,21 @@ mod tests {
         };
         assert_eq!(ended(0, Some("{}\n")), Ok("{}".to_owned()));
         assert_eq!(ended(1, Some("it is blank")), Err(Failure("it is blank".into())));
-        let silent = ended(137, None).unwrap_err().to_string();
-        assert!(silent.contains("137 (Error)"), "{silent}");
+        let unreachable = ended(137, None).unwrap_err().to_string();
+        assert!(unreachable.contains("137 (Error)"), "{unreachable}");
         let evicted =
             PodStatus { message: Some("The node was low on memory".into()), ..PodStatus::default() };
         let evicted = outcome(&Pod { status: Some(evicted), ..Pod::default() }).unwrap_err().to_string();
         assert!(evicted.contains("low on memory"), "{evicted}");
     }
 
-    /// An API server, whose answers about Pods depend on how often it was asked and on the method.
+    /// Starts a fake API server. The callback computes each response about Pods from the request's sequence number and
+    /// method.
     async fn serve(
         answer_about_pod: impl Fn(usize, &Method) -> (StatusCode, String) + Clone + Send + Sync + 'static,
     ) -> (Context, Arc<AtomicUsize>) {
-        let asked = Arc::new(AtomicUsize::new(0));
-        let count = Arc::clone(&asked);
+        let requests = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&requests);
         let routes = axum::Router::new().fallback(async move |request: Request| {
             if request.uri().path().contains("statefulsets") {
                 let set = json!({"metadata": {"name": "kv"}, "spec": {"serviceName": "kv", "selector": {},
@@ -407,10 +420,10 @@ mod tests {
         let address = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(async move { axum::serve(listener, routes).await.unwrap() });
         let context = Context::new(Config::new(address.parse().unwrap()), "ns".into(), "kv".into(), 3000);
-        (context.unwrap(), asked)
+        (context.unwrap(), requests)
     }
 
-    fn refused(code: StatusCode) -> (StatusCode, String) {
+    fn error_response(code: StatusCode) -> (StatusCode, String) {
         let reason = if code == StatusCode::NOT_FOUND { "NotFound" } else { "" };
         let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
             "message": code.to_string(), "reason": reason, "code": code.as_u16()});
@@ -426,17 +439,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_errand_goes_on_while_the_api_server_fails_for_a_moment() {
-        // Before the Pod exists, its creation, a failure, its end, after its removal.
-        let (context, asked) = serve(|nth, _| match nth {
+    async fn tolerates_transient_api_server_errors() {
+        // Responses in order: no Pod yet, Pod created, server error, Pod finished, Pod deleted.
+        let (context, requests) = serve(|nth, _| match nth {
             1 | 3 => done(),
-            2 => refused(StatusCode::INTERNAL_SERVER_ERROR),
-            _ => refused(StatusCode::NOT_FOUND),
+            2 => error_response(StatusCode::INTERNAL_SERVER_ERROR),
+            _ => error_response(StatusCode::NOT_FOUND),
         })
         .await;
-        let said = Errand::new(&context, 1, "data-kv-1").run(&["recover"], Duration::from_secs(10)).await;
-        assert_eq!(said, Ok("all done".to_owned()));
-        assert_eq!(asked.load(Ordering::Relaxed), 5);
+        let output =
+            MaintenancePod::new(&context, 1, "data-kv-1").run(&["recover"], Duration::from_secs(10)).await;
+        assert_eq!(output, Ok("all done".to_owned()));
+        assert_eq!(requests.load(Ordering::Relaxed), 5);
     }
 
     #[tokio::test]
@@ -449,33 +463,37 @@ mod tests {
             pod["status"]["containerStatuses"].as_array_mut().unwrap().insert(0, proxy);
             let (context, _) = serve(move |nth, _| match nth {
                 1 | 2 => (StatusCode::OK, pod.to_string()),
-                _ => refused(StatusCode::NOT_FOUND),
+                _ => error_response(StatusCode::NOT_FOUND),
             })
             .await;
-            let said = Errand::new(&context, 1, "data-kv-1").run(&["recover"], Duration::from_secs(10)).await;
-            assert_eq!(said, Ok("all done".to_owned()));
+            let output = MaintenancePod::new(&context, 1, "data-kv-1")
+                .run(&["recover"], Duration::from_secs(10))
+                .await;
+            assert_eq!(output, Ok("all done".to_owned()));
         }
     }
 
     #[tokio::test]
-    async fn a_pod_that_was_made_although_the_answer_was_lost_is_the_errand_s_own() {
+    async fn create_conflict_is_success_only_on_a_retry() {
         let (context, _) = serve(|nth, method| match (nth, method) {
-            (1, &Method::POST) => refused(StatusCode::GATEWAY_TIMEOUT),
-            (2, &Method::POST) => refused(StatusCode::CONFLICT),
+            (1, &Method::POST) => error_response(StatusCode::GATEWAY_TIMEOUT),
+            (2, &Method::POST) => error_response(StatusCode::CONFLICT),
             (3, _) => done(),
-            _ => refused(StatusCode::NOT_FOUND),
+            _ => error_response(StatusCode::NOT_FOUND),
         })
         .await;
-        let said = Errand::new(&context, 1, "data-kv-1").run(&["recover"], Duration::from_secs(10)).await;
-        assert_eq!(said, Ok("all done".to_owned()));
+        let output =
+            MaintenancePod::new(&context, 1, "data-kv-1").run(&["recover"], Duration::from_secs(10)).await;
+        assert_eq!(output, Ok("all done".to_owned()));
 
-        // A Pod of somebody else is not.
+        // A conflict on the first attempt means that another client created the Pod, which is an error.
         let (context, _) = serve(|_, method| match *method {
-            Method::POST => refused(StatusCode::CONFLICT),
-            _ => refused(StatusCode::NOT_FOUND),
+            Method::POST => error_response(StatusCode::CONFLICT),
+            _ => error_response(StatusCode::NOT_FOUND),
         })
         .await;
-        let said = Errand::new(&context, 1, "data-kv-1").run(&["recover"], Duration::from_secs(10)).await;
-        assert!(said.unwrap_err().to_string().contains("409"));
+        let output =
+            MaintenancePod::new(&context, 1, "data-kv-1").run(&["recover"], Duration::from_secs(10)).await;
+        assert!(output.unwrap_err().to_string().contains("409"));
     }
 }
