@@ -1,110 +1,115 @@
-# -- For a parent chart's `condition: balsa.enabled`
+# -- Whether a parent chart installs Balsa, for use with `condition: balsa.enabled`
 enabled: true
 global:
-  # -- Registry of the image. It replaces the one in `image.repository`
+  # -- Image registry; overrides the registry in `image.repository`
   imageRegistry: ""
-  # -- Secrets for pulling the image, in addition to `imagePullSecrets`
+  # -- Image pull secrets, added to `imagePullSecrets`
   imagePullSecrets: []
 
-# -- Number of members. Membership follows it, up and down, and also follows `kubectl scale`. An upgrade that does not change
-# this value keeps the current size.
+# -- Number of members. Raft membership follows the StatefulSet's replica count, including changes made with `kubectl scale`. An
+# upgrade that does not change this value keeps the current size
 replicaCount: 3
-# -- Number of members that found the cluster, from ordinal 0. Null: `replicaCount` at install (at most 9). It cannot change
-# later. Set it if the chart is rendered without access to the cluster (`helm template`, Argo CD). Each such render sets the
-# size to `replicaCount`, and so undoes `kubectl scale`.
+# -- Number of members that bootstrap the cluster, starting at ordinal 0; cannot be changed later. Defaults to `replicaCount` at
+# installation (at most 9). Set it if you render the chart without cluster access (`helm template`, Argo CD); each such render
+# resets the size to `replicaCount`, undoing `kubectl scale`
 initialSize: null
 
 image:
-  # -- Name of the image, with its registry. It may include the tag or digest
+  # -- Image name, including the registry and optionally a tag or digest
   repository: balsa
-  # -- Tag or digest of the image. Empty: the chart's appVersion
+  # -- Image tag or digest. Defaults to the chart's appVersion
   tag: ""
-  # -- When to pull the image
+  # -- Image pull policy
   pullPolicy: IfNotPresent
-# -- Secrets for pulling the image, as `[{name: ...}]`
+# -- Image pull secrets, as `[{name: ...}]`
 imagePullSecrets: []
 
-# -- Replaces the chart's name in the names of objects
+# -- Overrides the chart name in the names of Kubernetes objects
 nameOverride: ""
-# -- Replaces the whole name of objects
+# -- Overrides the full name of the chart's Kubernetes objects
 fullnameOverride: ""
 
-# -- Settings of the nodes, by their names in `balsa-node serve --help`, for example `election_timeout_ms: 1000`. The chart
-# itself sets slots, addresses and peers.
+# -- Node settings, as listed by `balsa-node serve --help`, for example `election_timeout_ms: 1000`. The chart sets slots,
+# addresses and peers itself
 config:
-  # -- Format of the nodes' own logs: text or json
+  # -- Format of the nodes' log output: text or json
   log_format: json
-# -- Where nodes listen: all IPv4 addresses of the Pod. Set `"[::]"` if Pods have only IPv6 addresses; it serves both
+# -- Address on which the nodes listen. If Pods have only IPv6 addresses, set `"[::]"`, which accepts both IPv4 and IPv6
 listenHost: 0.0.0.0
-# -- Additional environment variables of the nodes, as a list of `{name, value}`
+# -- Additional environment variables for the nodes, as a list of `{name, value}`
 extraEnv: []
 
 persistence:
-  # -- Size of each member's volume. An upgrade cannot change it: see "Larger volumes" in docs/operating/kubernetes.md
+  # -- Size of each member's volume. An upgrade cannot change it; see "Larger volumes" in docs/operating/kubernetes.md
   size: 8Gi
-  # -- Storage class. Empty: the cluster's default. An upgrade cannot change it
+  # -- Storage class of the volumes; an upgrade cannot change it. If empty, the default storage class is used
   storageClass: ""
-  # -- What happens to the volumes when the StatefulSet is deleted
+  # -- Retention policy for the volumes when the StatefulSet is deleted
   whenDeleted: Retain
 
 service:
-  # -- Type of the Service for clients
+  # -- Type of the client Service
   type: ClusterIP
-  # -- Port of the Service
+  # -- Port of the client Service
   port: 3000
-  # -- Annotations of the Service
+  # -- Annotations for the client Service
   annotations: {}
 
 etcd:
-  # -- Serve etcd's API, too, on port 2379 of the Pods and Services, for programs that speak it
+  # -- Also serve the etcd v3 API, on port 2379 of the Pods and Services
   enabled: false
 
 serviceAccount:
-  # -- Create a ServiceAccount for the nodes. It may access only its own StatefulSet, the cluster key, and two ConfigMaps for
-  # what nodes record.
+  # -- Create a ServiceAccount for the nodes. It can access only Balsa's StatefulSet, the Secret with the cluster key, and the two
+  # ConfigMaps that the nodes write
   create: true
-  # -- Name of the ServiceAccount. Empty: derived from the release's name. Required if `create` is false
+  # -- Name of the nodes' ServiceAccount; required if `create` is false. If empty, it is derived from the release name
   name: ""
-  # -- Annotations of the ServiceAccount
+  # -- Annotations for the nodes' ServiceAccount
   annotations: {}
 
 security:
-  # -- Serve only callers with a name, from the first moment: a Pod's service account, or a token. Also closes a running cluster.
-  # To open one again, set the role `anonymous` (docs/operating/security.md)
+  # -- Require clients to authenticate with a service account token or an API token. Also takes effect on a running cluster. To
+  # disable authentication again, set this to false and then recreate the `anonymous` role (see docs/operating/security.md)
   closed: false
-  # -- Your own Secret with the cluster key, as `cluster.key`. Empty: the nodes make a key when they found a cluster
+  # -- Name of an existing Secret that holds the cluster key as `cluster.key`. If empty, the nodes generate a key when they
+  # bootstrap the cluster
   keySecret: ""
-  # -- A Secret with your own certificate (`tls.crt`, `tls.key`), for names other than those of the chart's Services
+  # -- Name of a Secret with your own server certificate (`tls.crt`, `tls.key`), for host names other than those of the chart's
+  # Services
   tlsSecret: ""
-  # -- A ConfigMap whose `ca.crt` has the authorities for client certificates of etcd's API
+  # -- Name of a ConfigMap whose `ca.crt` holds the CA certificates for client certificate authentication (mTLS) on the etcd API
   clientCA: ""
-  # -- Roles by name, as in the API. The nodes keep them as they are here
+  # -- RBAC roles by name, in the format of the HTTP API. The nodes keep these roles in sync with this value
   roles: {}
-  # -- Whoever may `kubectl port-forward` to a Pod is an administrator. Kubernetes' own role `edit` allows that, and `exec` with it
+  # -- Grant admin access to anyone who can `kubectl port-forward` to a Pod. Kubernetes' built-in `edit` role allows
+  # port-forwarding, as well as `exec`
   localAccess: true
-  # -- Accept tokens without TLS, because a mesh encrypts
+  # -- Accept tokens over plain HTTP. Enable this only if a service mesh encrypts the traffic
   plainTokens: false
 
 networkPolicy:
-  # -- Let only members reach the peers' port, and only `clients` the API's port
+  # -- Create a NetworkPolicy that restricts the peer port to members, and the client port to `networkPolicy.clients`
   enabled: true
-  # -- Who may reach the API, as a list of NetworkPolicy peers. Empty: everyone who can reach the Pods. Besides your clients,
-  # include Prometheus, which scrapes the same port.
+  # -- NetworkPolicy peers that can connect to the client port. If empty, all sources are allowed. Include Prometheus, which
+  # scrapes the same port
   clients: []
 
 upgrade:
-  # -- Before an upgrade restarts any Pod, validate the settings with the new image, in a hook Pod
+  # -- Validate the settings with the new image in a hook Pod before an upgrade restarts any node
   checkSettings: true
-  # -- Accept an upgrade that restarts a healthy member while another is down. Writes may stop. Set it back to false afterwards
+  # -- Allow an upgrade to restart a healthy member while another member is down, which can make writes unavailable. Set it back
+  # to false afterwards
   allowDegraded: false
 
 podDisruptionBudget:
-  # -- Limit how many members drains and similar operations may evict at a time
+  # -- Create a PodDisruptionBudget, which limits how many members a drain can evict at a time
   enabled: true
-  # -- How many members may be unavailable at a time
+  # -- Maximum number of members that the PodDisruptionBudget allows to be unavailable
   maxUnavailable: 1
 
-# -- Requests and limits of a node. There is no CPU limit, because throttling looks like a slow disk to the other nodes.
+# -- Resource requests and limits for each node. There is no CPU limit, because a throttled node looks to its peers like a node
+# with a slow disk
 resources:
   requests:
     cpu: 100m
@@ -112,22 +117,23 @@ resources:
   limits:
     memory: 1Gi
 
-# -- Affinity of the Pods, for hard placement rules. By default, Pods are only softly spread over nodes and zones
+# -- Affinity for the nodes' Pods, for hard placement rules. By default, Pods are spread across hosts and zones on a best-effort
+# basis
 affinity: {}
-# -- Labels that a Pod's node must have
+# -- Node selector for the nodes' Pods
 nodeSelector: {}
-# -- Taints that the Pods tolerate
+# -- Tolerations for the nodes' Pods
 tolerations: []
-# -- How Pods are spread. Empty: softly over nodes and zones
+# -- Topology spread constraints for the nodes' Pods. If empty, Pods are spread across hosts and zones on a best-effort basis
 topologySpreadConstraints: []
-# -- Priority class of the Pods
+# -- Priority class for the nodes' Pods
 priorityClassName: ""
-# -- Annotations of the Pods
+# -- Annotations for the nodes' Pods
 podAnnotations: {}
-# -- Labels of the Pods
+# -- Labels for the nodes' Pods
 podLabels: {}
 
-# -- Security context of the Pods
+# -- Pod security context
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
@@ -136,32 +142,33 @@ podSecurityContext:
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
     type: RuntimeDefault
-# -- Security context of the containers
+# -- Container security context
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities:
     drop: [ALL]
 
-# -- How long a Pod may take to stop, at least 15. A node hands over, serves clients for 5 s, until Services have forgotten it,
-# and stops. Only if the other members need it, or if its removal has to wait, does it take longer.
+# -- Maximum time for a Pod to shut down, in seconds; at least 15. A terminating node transfers leadership and keeps serving for 5
+# s, until Services stop routing to it. It takes longer only if the quorum depends on it, or if its removal from the cluster is
+# delayed
 terminationGracePeriodSeconds: 300
-# -- How long a Pod must be ready before the next one is updated. This gives DNS servers time to forget its old address;
-# otherwise clients lose a second trying it. CoreDNS caches for 5 s by default, and for 30 s as kubeadm sets it up. Kubernetes
-# ignores this value before 1.34: there the next Pod itself waits before it stops, for a minute at most.
+# -- How long a Pod must be ready before a rolling update continues. The delay lets DNS caches drop the Pod's old address, which
+# would otherwise cost clients a second. CoreDNS caches for 5 s by default, and for 30 s in kubeadm clusters. Kubernetes before
+# 1.34 ignores this value, so the next Pod delays its own shutdown instead, by up to one minute
 minReadySeconds: 10
 
-# -- Nodes open their ports at once, whatever else they still have to do. This probe is for slow machines
+# -- Startup probe timing. A node opens its ports before the rest of its startup, so this probe matters only on slow machines
 startupProbe:
   periodSeconds: 1
   timeoutSeconds: 2
   failureThreshold: 120
-# -- Succeeds while the node's engine runs, even if the node is slow or isolated
+# -- Liveness probe timing. The probe succeeds while the node's event loop runs, even if the node is slow or partitioned
 livenessProbe:
   periodSeconds: 10
   timeoutSeconds: 5
   failureThreshold: 6
-# -- Succeeds if the node has caught up and knows a leader
+# -- Readiness probe timing. The probe succeeds when the node has caught up and knows the leader
 readinessProbe:
   periodSeconds: 2
   timeoutSeconds: 2
@@ -173,35 +180,37 @@ metrics:
     enabled: false
     # -- Scrape interval
     interval: 15s
-    # -- Labels by which your Prometheus selects the ServiceMonitor
+    # -- Labels for the ServiceMonitor, to match your Prometheus' selector
     labels: {}
   prometheusRule:
-    # -- Create the alerts, for the Prometheus operator
+    # -- Create a PrometheusRule with Balsa's alerts, for the Prometheus operator
     enabled: false
-    # -- Labels by which your Prometheus selects the alerts
+    # -- Labels for the PrometheusRule, to match your Prometheus' selector
     labels: {}
   dashboard:
     # -- Create a ConfigMap with the dashboard, for Grafana's sidecar
     enabled: false
-    # -- Labels by which the sidecar finds the dashboard
+    # -- Labels for the dashboard's ConfigMap, to match the selector of Grafana's sidecar
     labels:
       grafana_dashboard: "1"
 
 failoverTest:
-  # -- Provide the failover test, for `helm test` and as a suspended CronJob. Its ServiceAccount may delete the nodes' Pods
+  # -- Install the failover test, for `helm test` and as a suspended CronJob. The test's ServiceAccount can delete the nodes' Pods
   enabled: true
-  # -- How often `helm test` deletes the leader's Pod under load. The last deletion has no grace period
+  # -- Number of times that `helm test` deletes the leader's Pod under load. The last deletion has no grace period
   kills: 3
-  # -- Writes per second, and reads per second, during that test
+  # -- Number of writes, and of reads, that the failover test sends per second
   perSecond: 200
-  # -- Requests and limits of the test's Pod. Without a CPU request, it may be starved on a busy node, and its requests time out
+  # -- Resource requests and limits for the failover test's Pod. Without a CPU request, the test can be starved on a busy host and
+  # time out
   resources:
     requests:
       cpu: 100m
       memory: 64Mi
     limits:
       memory: 512Mi
-  # -- Labels of the test's Pod. They override the defaults, which turn off the sidecar injection of service meshes
+  # -- Labels for the failover test's Pod. They override the default labels, which disable sidecar injection by service meshes
   podLabels: {}
-  # -- Annotations of the test's Pod, which override the defaults in the same way
+  # -- Annotations for the failover test's Pod. They override the default annotations, which disable sidecar injection by service
+  # meshes
   podAnnotations: {}
