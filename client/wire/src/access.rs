@@ -1,32 +1,33 @@
-//! Who may do what: roles, tokens, and the problems of those who may not.
+//! Authentication and role-based access control (RBAC): roles, tokens and access errors.
 
 use crate::kv::present;
 use crate::problem::{AccessCode, Outcome};
 use serde::{Deserialize, Serialize};
 
-/// What a rule can allow.
+/// A permission that a [`Rule`] can grant.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Right {
-    /// Read keys, and watch them.
+    /// Read and watch keys.
     Read,
-    /// Set and delete keys.
+    /// Write and delete keys.
     Write,
-    /// Use locks.
+    /// Acquire and release locks.
     Lock,
-    /// Everything, including changes of members, roles and tokens. Only with an empty prefix.
+    /// All operations, including changes to the membership, roles and tokens. Requires an empty prefix.
     Admin,
 }
 
-/// What a role allows with the keys, or locks, of a prefix.
+/// A grant of permissions on all keys and locks with a prefix.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Rule {
-    /// The prefix; empty: everything. For service accounts of Kubernetes, `{namespace}` and `{account}` stand for their own.
+    /// The key or lock name prefix; an empty prefix matches everything. For a Kubernetes service account, `{namespace}`
+    /// and `{account}` expand to the caller's namespace and account name.
     pub prefix: String,
-    /// What it allows.
+    /// The permissions that the rule grants.
     pub can: Vec<Right>,
 }
 
@@ -35,27 +36,28 @@ pub struct Rule {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PutRole {
-    /// What its members may do. Rights add up.
+    /// The role's rules. A member of the role gets the union of their permissions.
     #[serde(default)]
     pub allow: Vec<Rule>,
-    /// The names of its members. `kubernetes:NAMESPACE/ACCOUNT` is a service account, where `*` stands for any.
+    /// The names of the callers that have this role. `kubernetes:NAMESPACE/ACCOUNT` names a service account; either
+    /// part may be the wildcard `*`.
     #[serde(default)]
     pub members: Vec<String>,
 }
 
-/// A role.
+/// A role: a set of rules, and the callers to which they apply.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RoleState {
-    /// Its name.
+    /// The role's name.
     pub role: String,
-    /// What its members may do.
+    /// The rules that grant permissions to the role's members.
     pub allow: Vec<Rule>,
-    /// The names of its members.
+    /// The names of the callers that have this role.
     pub members: Vec<String>,
 }
 
-/// The answer to `GET /v1/roles`.
+/// The response to `GET /v1/roles`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Roles {
@@ -63,13 +65,13 @@ pub struct Roles {
     pub roles: Vec<RoleState>,
 }
 
-/// The answer to `DELETE /v1/roles/{name}`.
+/// The response to `DELETE /v1/roles/{name}`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RoleDeleted {
-    /// Its name.
+    /// The role's name.
     pub role: String,
-    /// Whether it existed.
+    /// Whether the role existed.
     pub deleted: bool,
 }
 
@@ -78,24 +80,24 @@ pub struct RoleDeleted {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NewToken {
-    /// The name that it proves. It may have several tokens.
+    /// The caller name that the token authenticates. One name can have several tokens.
     pub name: String,
-    /// How long it lasts, such as `2160h`. Default: until it is revoked.
+    /// The token's lifetime, such as `2160h`. By default, the token is valid until it is revoked.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
 }
 
-/// The answer to `POST /v1/tokens`.
+/// The response to `POST /v1/tokens`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TokenMade {
-    /// The token. Nobody can read it again.
+    /// The token, including its secret. It cannot be retrieved again.
     pub token: String,
-    /// Its ID, which is no secret.
+    /// The token's ID, which is not secret.
     pub id: String,
-    /// The name that it proves.
+    /// The caller name that the token authenticates.
     pub name: String,
-    /// How long it lasts, in milliseconds; absent: until it is revoked.
+    /// The token's lifetime, in milliseconds. Absent if the token does not expire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
 }
@@ -104,16 +106,16 @@ pub struct TokenMade {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Token {
-    /// Its ID.
+    /// The token's ID.
     pub id: String,
-    /// The name that it proves.
+    /// The caller name that the token authenticates.
     pub name: String,
-    /// How long it still lasts, in milliseconds; 0: it has ended; absent: until it is revoked.
+    /// The time until the token expires, in milliseconds. 0 if it has expired, and absent if it does not expire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remaining_ms: Option<u64>,
 }
 
-/// The answer to `GET /v1/tokens`.
+/// The response to `GET /v1/tokens`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Tokens {
@@ -121,104 +123,105 @@ pub struct Tokens {
     pub tokens: Vec<Token>,
 }
 
-/// The answer to the deletion of tokens.
+/// The response to a request that revokes tokens.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TokensRevoked {
-    /// How many there were.
+    /// The number of tokens that were revoked.
     pub revoked: u64,
 }
 
-/// The answer to `GET /v1/whoami`.
+/// The response to `GET /v1/whoami`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Whoami {
-    /// The caller's name; `anonymous`: none.
+    /// The caller's name, or `anonymous` if the caller is not authenticated.
     pub name: String,
-    /// Its roles.
+    /// The names of the caller's roles.
     pub roles: Vec<String>,
-    /// Whether it may do everything.
+    /// Whether the caller is an administrator, with all permissions.
     pub admin: bool,
-    /// What it may do.
+    /// The rules that apply to the caller.
     pub allow: Vec<Rule>,
-    /// How long its token still lasts, in milliseconds.
+    /// The time until the caller's token expires, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remaining_ms: Option<u64>,
 }
 
-/// Who can reach the cluster: the member `security` of `GET /v1/cluster`.
+/// The cluster's security settings: the `security` field of `GET /v1/cluster`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Security {
-    /// Whether the answering node speaks with the other nodes in the clear.
+    /// Whether the responding node encrypts its connections to other nodes.
     pub peers: Peers,
-    /// What callers without a name may do.
+    /// The permissions of unauthenticated callers.
     pub anonymous: Anonymous,
-    /// The names of the answering node's cluster keys; the first one is its own.
+    /// The names of the cluster keys that the responding node accepts. The node uses the first key for its own
+    /// identity.
     pub keys: Vec<String>,
 }
 
-/// How nodes speak with each other.
+/// The encryption mode of connections between nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Peers {
-    /// In the clear.
+    /// Connections between nodes are not encrypted.
     Plain,
-    /// Encrypted with those that have the cluster key, and in the clear with others.
+    /// Connections use TLS with nodes that have the cluster key, and plaintext with the others.
     Mixed,
-    /// Encrypted.
+    /// All connections between nodes use TLS.
     Tls,
 }
 
-/// What callers without a name may do.
+/// The permissions of unauthenticated callers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Anonymous {
-    /// Everything.
+    /// Unauthenticated callers have all permissions.
     Everything,
-    /// What the role `anonymous` allows.
+    /// Unauthenticated callers have the limited permissions of the `anonymous` role.
     Some,
-    /// Nothing.
+    /// Unauthenticated callers have no permissions.
     Nothing,
 }
 
-/// The right that a caller lacks.
+/// The permission that a rejected caller lacks.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Needs {
-    /// The right.
+    /// The missing permission.
     pub can: Right,
-    /// The longest prefix that covers what was asked for.
+    /// The longest prefix that covers all keys in the rejected request.
     pub prefix: String,
 }
 
-/// The problem document of a caller that may not do what it asks. Clients that do not know it read it as a
+/// The error response for a failed authentication or authorization. Clients can also parse it as a
 /// [`Problem`](crate::problem::Problem).
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct AccessProblem {
-    /// As in every problem document.
+    /// A URI that identifies the kind of error: `urn:balsa:problem:CODE`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The kind of problem in words.
+    /// A short, human-readable name for the kind of error.
     pub title: &'static str,
     /// The HTTP status.
     pub status: u16,
-    /// What to do about it.
+    /// A human-readable explanation of this error, with advice.
     pub detail: String,
-    /// The kind of problem, for programs.
+    /// The stable, machine-readable error code.
     pub code: AccessCode,
-    /// On writes: what became of the write.
+    /// For a write: whether it was applied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outcome: Option<Outcome>,
-    /// The right that is missing.
+    /// The permission that the caller lacks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub needs: Option<Needs>,
 }
 
 impl AccessProblem {
-    /// A document with what every occurrence of this kind has.
+    /// Creates an error response with the type, title and status that belong to `code`.
     pub fn new(code: AccessCode, detail: String) -> AccessProblem {
         let about = code.about();
         AccessProblem {

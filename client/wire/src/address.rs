@@ -1,16 +1,17 @@
-//! Parses addresses of nodes: `HOST:PORT`, with IPv6 hosts in brackets.
+//! Parsing of node addresses: `HOST:PORT`, with IPv6 hosts in brackets.
 //!
-//! Node and client share this, so that all of them accept the same addresses in settings, endpoints and messages. It does
-//! not check whether anything listens there.
+//! The node and the client share these functions, so that both accept the same addresses in settings, endpoints and
+//! messages. Only the syntax is checked.
 
 use std::net::Ipv6Addr;
 
-/// The port for clients of a node that was told no other.
+/// The default port on which a node serves clients.
 pub const CLIENT_PORT: u16 = 3000;
-/// The port for peers of such a node.
+/// The default port on which a node serves other nodes.
 pub const PEER_PORT: u16 = 3300;
 
-/// Splits `HOST:PORT`, and removes brackets from the host. `None` if this is not an address to which one can connect.
+/// Splits `HOST:PORT`, and removes the brackets from an IPv6 host. Returns `None` if the syntax is invalid or the port
+/// is 0.
 pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     const BYTES_MAX: usize = 253 + 6; // a DNS name and a port
     let (host, port) = address.rsplit_once(':')?;
@@ -25,7 +26,8 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     (is_host && is_number && address.len() <= BYTES_MAX).then_some((host, port))
 }
 
-/// The `HOST:PORT` of an endpoint: `http://HOST:PORT`, with an optional slash at the end, or just `HOST:PORT`.
+/// Extracts `HOST:PORT` from an endpoint, which must be `HOST:PORT` or `http://HOST:PORT` with an optional trailing
+/// slash.
 pub fn of_endpoint(endpoint: &str) -> Option<&str> {
     let address = match endpoint.strip_prefix("http://") {
         Some(rest) => rest.strip_suffix('/').unwrap_or(rest),
@@ -34,24 +36,26 @@ pub fn of_endpoint(endpoint: &str) -> Option<&str> {
     host_and_port(address).map(|_| address)
 }
 
-/// The endpoints in a list as people write it: separated by commas or blanks, perhaps in quotes, which some files of variables
-/// leave in place.
+/// Splits a list of endpoints at commas, semicolons and whitespace. Strips quotes, because some readers of environment
+/// files leave them in the value.
 pub fn endpoints(list: &str) -> impl Iterator<Item = &str> {
     let separates = |c: char| c == ',' || c == ';' || c.is_whitespace();
     list.split(separates)
-        .map(|endpoint| endpoint.trim_matches(is_around))
+        .map(|endpoint| endpoint.trim_matches(is_padding))
         .filter(|endpoint| !endpoint.is_empty())
 }
 
-/// The `HOST:PORT` of an endpoint as people write it: [`with_port`] for clients.
+/// Normalizes a user-supplied endpoint to `HOST:PORT`, like [`with_port`] with [`CLIENT_PORT`] as the default port.
 pub fn endpoint(text: &str) -> Result<String, String> {
     with_port(text, CLIENT_PORT)
 }
 
-/// The `HOST:PORT` of an address as people write it: `HOST:PORT`, `http://HOST:PORT` with or without a slash at the end, or just
-/// `HOST` for the port `missing`. The error says what is wrong and what would be right.
+/// Normalizes a user-supplied address to lowercase `HOST:PORT`.
+///
+/// Accepts `HOST:PORT`, `http://HOST:PORT` with an optional trailing slash, and a bare `HOST`, which gets the port
+/// `missing`. The error explains the mistake and suggests a correction.
 pub fn with_port(text: &str, missing: u16) -> Result<String, String> {
-    let text = text.trim_matches(is_around);
+    let text = text.trim_matches(is_padding);
     let (scheme, rest) = text.split_once("://").map_or((None, text), |(scheme, rest)| (Some(scheme), rest));
     let (address, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     let (user, address) = address.rsplit_once('@').map_or((None, address), |(user, at)| (Some(user), at));
@@ -65,7 +69,7 @@ pub fn with_port(text: &str, missing: u16) -> Result<String, String> {
     }
     let is_ipv6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
     let address = match address.rsplit_once(':') {
-        // `::1:3000` is an IPv6 address, too, but seldom meant as one.
+        // `::1:3000` is a valid IPv6 address, but the user most likely means `[::1]:3000`.
         Some((host, port)) if is_ipv6(host) && port.parse::<u16>().is_ok() => {
             return Err(format!("put the IPv6 address in brackets, as in [{host}]:{port}"));
         }
@@ -76,7 +80,7 @@ pub fn with_port(text: &str, missing: u16) -> Result<String, String> {
         }
         _ => {
             let host = if is_ipv6(address) { format!("[{address}]") } else { address.to_owned() };
-            // In a URL, a port that is left out is 80, where no node listens unless it was told to.
+            // A URL without a port means port 80, which is not a node's default. Require the port instead of guessing.
             if scheme.is_some() && !host.is_empty() {
                 return Err(format!("add the port, as in http://{host}:{missing}"));
             }
@@ -89,14 +93,15 @@ pub fn with_port(text: &str, missing: u16) -> Result<String, String> {
     }
 }
 
-/// An endpoint that begins with `https://`, with `http://` instead; `None`: it does not.
+/// Replaces the `https://` scheme of an endpoint with `http://`. Returns `None` if the endpoint does not use
+/// `https://`.
 pub fn without_tls(endpoint: &str) -> Option<String> {
-    let (scheme, rest) = endpoint.trim_matches(is_around).split_once("://")?;
+    let (scheme, rest) = endpoint.trim_matches(is_padding).split_once("://")?;
     scheme.eq_ignore_ascii_case("https").then(|| format!("http://{rest}"))
 }
 
-/// What may stand around an endpoint without being a part of it.
-fn is_around(c: char) -> bool {
+/// Returns whether `c` is whitespace or a quote, which are trimmed from both ends of an endpoint.
+fn is_padding(c: char) -> bool {
     c.is_whitespace() || matches!(c, '"' | '\'')
 }
 
@@ -105,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_as_people_write_them() {
+    fn endpoints_are_parsed_leniently() {
         for (text, address) in [
             ("http://a:3000", "a:3000"),
             ("http://a:3000/", "a:3000"),
@@ -149,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_as_people_write_them() {
+    fn endpoint_lists_accept_any_separator() {
         for list in [
             "a:1,b:2",
             "a:1, b:2,",
@@ -182,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_in_one_form() {
+    fn of_endpoint_is_strict() {
         for (endpoint, address) in [
             ("http://a:3000", "a:3000"),
             ("http://a:3000/", "a:3000"),

@@ -1,4 +1,5 @@
-//! The format of backups, which `GET /v1/backup` streams, `balsa backup` verifies and saves, and `balsa-node restore` reads.
+//! The backup file format, which `GET /v1/backup` streams, `balsa backup` verifies and saves, and `balsa-node restore`
+//! reads.
 //!
 //! ```text
 //! magic (8)  format (4)          then frames: checksum (8)  kind (1)  length (4)  payload (length)
@@ -6,11 +7,11 @@
 //! chunks     any number          the store's state; opaque to this module
 //! end        one, last           chunks (8)  bytes (8): the number of chunks and their total length
 //! ```
-//! Numbers are little-endian. A frame's checksum is the xxh3 of the rest of the frame, seeded with the checksum of the
-//! previous frame (for the first frame: of magic and format). This detects frames that are damaged, missing, out of order or
-//! from another backup. A backup without an end frame is incomplete.
+//! Numbers are little-endian. Checksums are chained: each is the xxh3 of the rest of its frame, seeded with the
+//! previous frame's checksum. The first frame's seed is the hash of the magic and the format. This detects frames that
+//! are damaged, missing, out of order or from another backup. A backup without an end frame is incomplete.
 //!
-//! Pure: the caller reads and writes the bytes.
+//! This module does no I/O: the caller reads and writes the bytes.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -18,7 +19,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 /// The content type of a backup.
 pub const CONTENT_TYPE: &str = "application/octet-stream";
-/// The format that this build writes, and the only one that it reads.
+/// The version of the backup format that this build writes, and the only version that it reads.
 pub const FORMAT: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"balsa-bk";
@@ -30,41 +31,41 @@ const KIND_HEADER: u8 = 1;
 const KIND_CHUNK: u8 = 2;
 const KIND_END: u8 = 3;
 
-/// The longest valid frame, in bytes: much more than the longest row of the store.
+/// The maximum length of a frame, in bytes. It is far above the size of the store's largest row.
 const FRAME_BYTES_MAX: usize = 1 << 30;
-/// The most memory to reserve for a frame before it has arrived, in bytes, because its length may be damaged.
+/// The maximum number of bytes to preallocate for a frame, because the frame's length field may be corrupt.
 const RESERVED_BYTES_MAX: usize = 1 << 20;
 
-/// Describes a backup.
+/// The metadata at the start of a backup.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Header {
     /// The cluster's ID, in hexadecimal digits.
     pub cluster: String,
-    /// The ID of the node that sent it, in hexadecimal digits.
+    /// The ID of the node that produced the backup, in hexadecimal digits.
     pub node: String,
-    /// That node's software version.
+    /// The software version of the node that produced the backup.
     pub version: String,
-    /// The revision of the state.
+    /// The store revision that the backup captures.
     pub revision: u64,
-    /// The index of the last entry that it includes.
+    /// The index of the last log entry that the backup includes.
     pub index: u64,
-    /// The cluster time, in milliseconds.
+    /// The cluster's clock when the backup was taken, in milliseconds.
     pub time_ms: u64,
     /// The cluster's feature level. The build that restores the backup must support it.
     pub feature_level: u32,
     /// The digest of the state at `index`, in hexadecimal digits. All members have the same digest at that index.
     pub digest: String,
-    /// The number of keys.
+    /// The number of keys in the backup.
     pub keys: u64,
 }
 
-/// What `balsa backup` prints for programs about a complete backup.
+/// The JSON output of `balsa backup` for a complete backup.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BackupAnswer {
-    /// Its header.
+    /// The backup's header.
     #[serde(flatten)]
     pub backup: Header,
-    /// Its length, in bytes.
+    /// The length of the backup, in bytes.
     pub bytes: u64,
 }
 
@@ -73,7 +74,7 @@ pub struct BackupAnswer {
 pub struct Totals {
     /// The number of chunks.
     pub chunks: u64,
-    /// Their total length in bytes.
+    /// The total length of all chunks, in bytes.
     pub bytes: u64,
 }
 
@@ -85,29 +86,29 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Begins a backup. Returns its first bytes.
+    /// Starts a backup. Returns the writer and the first bytes to write: the magic, the format and the header frame.
     pub fn begin(header: &Header) -> (Writer, Vec<u8>) {
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&FORMAT.to_le_bytes());
         let mut writer = Writer { checksum: xxh3_64(&bytes), totals: Totals::default() };
-        // Strings and numbers always serialise.
+        // The header contains only strings and numbers, so serialization cannot fail.
         let header = serde_json::to_vec(header).unwrap_or_default();
         bytes.extend_from_slice(&writer.head(KIND_HEADER, &header));
         bytes.extend_from_slice(&header);
         (writer, bytes)
     }
 
-    /// The bytes to write before this chunk.
+    /// Returns the frame head for `chunk`. The caller writes the head, followed by the chunk.
     ///
     /// # Panics
-    /// If the chunk is longer than a frame may be.
+    /// If the chunk is longer than the maximum frame length.
     pub fn chunk(&mut self, chunk: &[u8]) -> [u8; HEAD_BYTES] {
         self.totals.chunks += 1;
         self.totals.bytes += chunk.len() as u64;
         self.head(KIND_CHUNK, chunk)
     }
 
-    /// The last bytes.
+    /// Finishes the backup, and returns the end frame to write.
     pub fn end(mut self) -> Vec<u8> {
         let mut payload = [0; END_BYTES];
         payload[..8].copy_from_slice(&self.totals.chunks.to_le_bytes());
@@ -135,42 +136,42 @@ fn checksum(seed: u64, head: &[u8], payload: &[u8]) -> u64 {
     hash.digest()
 }
 
-/// A part of a backup that has arrived completely and passed its checks.
+/// A complete, verified frame of a backup.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Piece {
-    /// The header.
+    /// The backup's header.
     Header(Header),
-    /// A chunk of the state.
+    /// A chunk of the store's state.
     Chunk(Vec<u8>),
-    /// The end: everything has arrived.
+    /// The end frame, which shows that the backup is complete.
     End(Totals),
 }
 
-/// Why bytes are not a valid, complete backup.
+/// An error from reading a backup.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BackupError {
-    /// They do not begin like a backup.
+    /// The input does not start with a backup's magic number and format.
     NotABackup,
-    /// A later build wrote it.
+    /// The backup has a newer format than this build can read.
     NewerFormat {
-        /// Its format.
+        /// The backup's format version.
         found: u32,
     },
     /// A frame is damaged.
     Damaged {
-        /// Where the frame begins, in bytes.
+        /// The byte offset of the damaged frame.
         at: u64,
-        /// Which check failed.
+        /// A description of the check that failed.
         what: &'static str,
     },
-    /// It is incomplete.
+    /// The backup is truncated.
     Cut {
-        /// Its length in bytes.
+        /// The length of the truncated backup, in bytes.
         at: u64,
     },
-    /// There is more data after its end.
+    /// More data follows the backup's end frame.
     TooLong {
-        /// The offset of its end, in bytes.
+        /// The byte offset at which the backup ends.
         at: u64,
     },
 }
@@ -188,7 +189,7 @@ impl fmt::Display for BackupError {
             BackupError::Damaged { at, what } => {
                 write!(f, "the backup is damaged in the part that begins at byte {at}: {what}")
             }
-            BackupError::Cut { at: 0 } => write!(f, "there is no backup: not a single byte arrived"),
+            BackupError::Cut { at: 0 } => write!(f, "the backup is empty: no data was received"),
             BackupError::Cut { at } => write!(f, "the backup is incomplete: it is cut off at byte {at}"),
             BackupError::TooLong { at } => write!(f, "the backup ends at byte {at}, but more data follows"),
         }
@@ -197,8 +198,8 @@ impl fmt::Display for BackupError {
 
 impl std::error::Error for BackupError {}
 
-/// What a file is that begins like this and is not a backup ([`BackupError::NotABackup`]), for people who took it for one;
-/// `None` if that is not known.
+/// Describes a file that failed with [`BackupError::NotABackup`], from its first bytes, for use in an error message.
+/// Recognizes compressed files and text, and returns `None` for anything else.
 pub fn mistaken(start: &[u8]) -> Option<String> {
     const TEXT_CHARS_MAX: usize = 60;
     const COMPRESSED: [(&[u8], &str); 5] = [
@@ -211,19 +212,19 @@ pub fn mistaken(start: &[u8]) -> Option<String> {
     if let Some((_, program)) = COMPRESSED.into_iter().find(|(magic, _)| start.starts_with(magic)) {
         return Some(format!("it is compressed, and `{program} -dc` decompresses it"));
     }
-    // Most likely the answer of a server that refused to send a backup.
+    // A text file is most likely a server's error response that was saved instead of a backup.
     let text = start.utf8_chunks().next()?.valid().lines().next()?;
     let text: String = text.chars().take_while(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect();
     (text.len() >= MAGIC.len()).then(|| format!("it begins with `{text}`"))
 }
 
-/// Reads a backup piece by piece, and checks each frame.
+/// An incremental backup parser that verifies each frame.
 #[derive(Debug)]
 pub struct Reader {
     stage: Stage,
-    /// What has arrived of the current part.
+    /// The bytes received so far of the current part: the file's start, a frame head or a payload.
     part: Vec<u8>,
-    /// The length of that part.
+    /// The full length of the current part, in bytes.
     wanted: usize,
     /// The checksum of the previous frame.
     checksum: u64,
@@ -259,8 +260,8 @@ impl Default for Reader {
 }
 
 impl Reader {
-    /// Takes bytes from the front of `input` until they complete a piece; `None` if they do not. After an error, the reader
-    /// cannot be used any more.
+    /// Consumes bytes from the front of `input` until a frame is complete. Returns `None` if `input` runs out first.
+    /// The reader must not be used after an error.
     pub fn take(&mut self, input: &mut &[u8]) -> Result<Option<Piece>, BackupError> {
         loop {
             if self.stage == Stage::Ended {
@@ -284,7 +285,7 @@ impl Reader {
         }
     }
 
-    /// Takes and checks all of `input`. Returns the header if this completes it.
+    /// Consumes and verifies all of `input`, discarding the chunks. Returns the header if `input` completes it.
     pub fn check(&mut self, mut input: &[u8]) -> Result<Option<Header>, BackupError> {
         let mut header = None;
         while let Some(piece) = self.take(&mut input)? {
@@ -295,12 +296,12 @@ impl Reader {
         Ok(header)
     }
 
-    /// The number of bytes read so far.
+    /// Returns the number of bytes consumed so far.
     pub fn taken(&self) -> u64 {
         self.taken
     }
 
-    /// Checks that the backup is complete. Call this when there are no more bytes.
+    /// Checks that the backup is complete. Call this at the end of the input.
     pub fn finish(&self) -> Result<Totals, BackupError> {
         match self.stage {
             Stage::Ended => Ok(self.totals),
@@ -311,7 +312,7 @@ impl Reader {
         }
     }
 
-    /// Processes the current part, which is complete.
+    /// Parses the fully received current part, and advances to the next stage.
     fn complete(&mut self) -> Result<Option<Piece>, BackupError> {
         let part = std::mem::take(&mut self.part);
         match self.stage {
@@ -397,7 +398,7 @@ impl Reader {
     }
 }
 
-/// Converts up to eight little-endian bytes.
+/// Decodes a little-endian integer of up to eight bytes.
 fn number(bytes: &[u8]) -> u64 {
     let mut number = [0; 8];
     number[..bytes.len()].copy_from_slice(bytes);
@@ -444,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read_however_it_comes() {
+    fn a_backup_round_trips_with_any_read_size() {
         let bytes = backup(&[b"one", b"", b"three"]);
         let expected = vec![
             Piece::Header(header()),
@@ -459,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn each_flipped_bit_is_noticed() {
+    fn every_bit_flip_is_detected() {
         let good = backup(&[b"one", b"two"]);
         for at in 0..good.len() {
             for bit in 0..8 {
@@ -471,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn each_cut_is_noticed() {
+    fn every_truncation_is_detected() {
         let good = backup(&[b"one", b"two"]);
         for end in 0..good.len() {
             let error = read(&good[..end], 64).unwrap_err();
@@ -482,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_cannot_be_lost_moved_or_taken_from_another() {
+    fn missing_reordered_and_foreign_frames_are_detected() {
         let frames = |bytes: &[u8]| {
             let start = bytes.len() - (HEAD_BYTES + END_BYTES) - 2 * (HEAD_BYTES + 3);
             let (one, two) = (start + HEAD_BYTES + 3, start + 2 * (HEAD_BYTES + 3));
@@ -507,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn what_people_take_for_a_backup_is_named() {
+    fn files_mistaken_for_a_backup_are_identified() {
         for (start, says) in [
             (&b"\x1F\x8B\x08\0\0\0\0\0\0\x03"[..], "`gzip -dc`"),
             (b"\x28\xB5\x2F\xFD\x04\x58", "`zstd -dc`"),
@@ -519,6 +520,6 @@ mod tests {
         for start in [&b""[..], b"\0\0\0\0\0\0\0\0\0\0", b"\xFF\xFE"] {
             assert_eq!(mistaken(start), None);
         }
-        assert!(BackupError::Cut { at: 0 }.to_string().contains("not a single byte"));
+        assert!(BackupError::Cut { at: 0 }.to_string().contains("no data was received"));
     }
 }

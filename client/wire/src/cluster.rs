@@ -1,56 +1,56 @@
-//! The cluster's state, and requests to change its members.
+//! Cluster status, readiness and membership changes.
 //!
-//! IDs are hexadecimal strings, because they use all 64 bits, which many JSON parsers would round.
+//! Node and cluster IDs are hexadecimal strings, because many JSON parsers would round a 64-bit number.
 
 use crate::kv::present;
 use serde::{Deserialize, Serialize};
 
-/// The feature level from which a cluster, and a backup of it, may have roles and tokens.
+/// The lowest feature level at which a cluster, or a backup of it, can contain roles and tokens.
 pub const ACCESS_LEVEL: u32 = 3;
 
-/// The answer to `GET /v1/cluster`: what the answering node knows, whether or not there is a leader.
+/// The response to `GET /v1/cluster`: the responding node's view of the cluster. It is available even without a leader.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterAnswer {
-    /// The cluster; `None` before founding or joining.
+    /// The cluster's ID, or `None` until the node has bootstrapped or joined a cluster.
     pub cluster: Option<String>,
-    /// The answering node; `None` before founding or joining.
+    /// The responding node's ID, or `None` until it has bootstrapped or joined a cluster.
     pub node: Option<String>,
-    /// Its slot.
+    /// The responding node's slot: its stable number in the cluster.
     pub slot: u32,
-    /// Its software version.
+    /// The responding node's software version.
     pub version: String,
-    /// Its phase of life.
+    /// The responding node's lifecycle phase.
     pub phase: Phase,
-    /// What it is waiting for, in words.
+    /// A description of what the node is waiting for before it can serve requests.
     pub waiting_for: Option<String>,
-    /// Its role.
+    /// The responding node's Raft role.
     pub role: Role,
-    /// Its term.
+    /// The responding node's current Raft term.
     pub term: u64,
-    /// The current leader, as far as it knows.
+    /// The ID of the current leader, if the responding node knows one.
     pub leader: Option<String>,
     /// The leader's client address, `host:port`.
     pub leader_address: Option<String>,
-    /// The number of leader changes since it started.
+    /// The number of leader changes since the responding node started.
     pub leader_changes: u64,
-    /// The index of the oldest entry in its log.
+    /// The index of the oldest entry in the responding node's log.
     pub first_index: u64,
-    /// The index of the newest entry in its log.
+    /// The index of the newest entry in the responding node's log.
     pub last_index: u64,
-    /// Its commit index.
+    /// The highest log index that the responding node knows to be committed.
     pub commit_index: u64,
-    /// Whether it has applied everything that was committed when it first heard from its leader.
+    /// Whether the node has applied all entries that were committed when it first heard from its leader.
     pub caught_up: bool,
-    /// The cluster's feature level, as far as it has applied the log; 0: not reported.
+    /// The cluster's feature level at the node's applied index, or 0 if the node does not report it.
     #[serde(default)]
     pub feature_level: u32,
-    /// Why writes that need space are refused, as far as it knows; absent: they are accepted.
+    /// The reason why the cluster rejects writes that need space. Absent if the node knows of no such reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_full: Option<String>,
-    /// Its store.
+    /// The state of the responding node's store.
     pub store: StoreState,
-    /// The members, by slot.
+    /// The cluster's members, ordered by slot.
     pub members: Vec<Member>,
 }
 
@@ -62,75 +62,76 @@ pub struct StoreState {
     pub applied_index: u64,
     /// The store's revision.
     pub revision: u64,
-    /// A digest of everything applied, including refused commands, as 32 hexadecimal digits. Nodes with the same
+    /// A digest of all applied commands, including rejected ones, as 32 hexadecimal digits. Nodes with the same
     /// `applied_index` have the same digest. Empty unless the caller may read all keys.
     pub digest: String,
 }
 
-/// A member, with what the answering node knows about it.
+/// A cluster member, as seen by the responding node.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Member {
-    /// Its ID.
+    /// The member's node ID.
     pub id: String,
-    /// Its slot, a stable number: a new node with the same slot replaces it.
+    /// The member's slot: its stable number in the cluster. A new node that joins with the same slot replaces the
+    /// member.
     pub slot: u32,
-    /// Whether it votes.
+    /// Whether the member is a voter or a learner.
     pub membership: MembershipKind,
-    /// Whether it leads, as far as the answering node knows.
+    /// Whether the responding node considers this member the leader.
     pub leader: bool,
-    /// The address for peers, `host:port`.
+    /// The address at which other nodes reach the member, as `host:port`.
     pub peer_address: String,
-    /// The address for clients, `host:port`.
+    /// The address at which clients reach the member, as `host:port`.
     pub client_address: String,
-    /// The index of the newest entry that it has on disk, according to the leader.
+    /// The index of the newest log entry that the member has on disk, according to the leader.
     pub match_index: Option<u64>,
-    /// How many entries it is behind the answering node's log.
+    /// The number of entries by which the member's log trails the responding node's log.
     pub lag: Option<u64>,
-    /// Whether it responds.
+    /// Whether the member responds and can be part of a quorum.
     pub health: Health,
-    /// The software version that it last reported.
+    /// The software version that the member last reported.
     pub version: Option<String>,
-    /// The highest feature level that it accepts, as last reported.
+    /// The highest feature level that the member accepts, as last reported.
     #[serde(default)]
     pub feature_level: Option<u32>,
-    /// Whether its disk is nearly full, as last reported.
+    /// Whether the member's disk is nearly full, as last reported.
     #[serde(default)]
     pub disk_low: bool,
 }
 
-/// A node's phase of life.
+/// A node's lifecycle phase.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
-    /// Waits for its peers to found a cluster.
+    /// The node is waiting for the other initial members, to bootstrap a cluster.
     Founding,
-    /// Asks a running cluster to add it.
+    /// The node is waiting for an existing cluster to add it.
     Joining,
-    /// A member of a cluster.
+    /// The node is a member of a cluster.
     Running,
-    /// Removed from the cluster: it serves no requests, and joins as a new member when it is restarted.
+    /// The node was removed from the cluster. It serves no requests, and joins as a new member when it is restarted.
     Removed,
-    /// Hands over leadership, finishes requests and stops.
+    /// The node is shutting down: it transfers leadership and finishes pending requests.
     Stopping,
     /// A value that this build does not know.
     #[serde(other)]
     Other,
 }
 
-/// A node's role.
+/// A node's Raft role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Follows and votes.
+    /// A voter that replicates the leader's log.
     Follower,
-    /// Asks for votes.
+    /// A voter that is running for election.
     Candidate,
-    /// Leads.
+    /// The voter that orders writes and replicates them to the other members.
     Leader,
-    /// Replicates the log, but does not vote.
+    /// A member that replicates the log but does not vote.
     Learner,
     /// A value that this build does not know.
     #[serde(other)]
@@ -142,25 +143,26 @@ pub enum Role {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum MembershipKind {
-    /// Votes.
+    /// The member votes in elections and counts towards the quorum.
     Voter,
-    /// Replicates the log, but does not vote.
+    /// The member replicates the log but does not vote.
     Learner,
     /// A value that this build does not know.
     #[serde(other)]
     Other,
 }
 
-/// Whether a member responds.
+/// Whether a member responds and can be part of a quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
-    /// It responds to the leader and acknowledges writes. Without a leader: it is the responding node, and its disk works.
+    /// The member responds to the leader and acknowledges writes. Without a leader, only the responding node can be
+    /// healthy, and only if its disk works.
     Healthy,
-    /// It does not respond to the leader, or cannot be part of a quorum, for example because its disk is full.
+    /// The member does not respond to the leader, or cannot be part of a quorum, for example because its disk is full.
     Unreachable,
-    /// The answering node does not know, because it knows no leader.
+    /// The responding node has no current report about the member from a leader.
     Unknown,
     /// A value that this build does not know.
     #[serde(other)]
@@ -174,12 +176,12 @@ pub enum Health {
 pub struct AddMember {
     /// The new node's ID, which it generated itself: up to 16 hexadecimal digits, not 0.
     pub id: String,
-    /// Its slot. Default: the lowest free one.
+    /// The new member's slot. Defaults to the lowest free slot.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub slot: Option<u32>,
-    /// The address for peers, `host:port`.
+    /// The address at which other nodes reach the new member, as `host:port`.
     pub peer_address: String,
-    /// The address for clients, `host:port`.
+    /// The address at which clients reach the new member, as `host:port`.
     pub client_address: String,
 }
 
@@ -193,13 +195,13 @@ pub struct TransferLeadership {
     pub to: Option<String>,
 }
 
-/// The answer to a change of members or leader.
+/// The response to a membership change or a leadership transfer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MembershipAnswer {
-    /// The cluster.
+    /// The cluster's ID.
     pub cluster: String,
-    /// The new membership, by slot.
+    /// The members after the change, ordered by slot.
     pub members: Vec<MemberAddress>,
 }
 
@@ -207,36 +209,36 @@ pub struct MembershipAnswer {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MemberAddress {
-    /// Its ID.
+    /// The member's node ID.
     pub id: String,
-    /// Its slot.
+    /// The member's slot: its stable number in the cluster.
     pub slot: u32,
-    /// Whether it votes.
+    /// Whether the member is a voter or a learner.
     pub membership: MembershipKind,
-    /// The address for peers, `host:port`.
+    /// The address at which other nodes reach the member, as `host:port`.
     pub peer_address: String,
-    /// The address for clients, `host:port`.
+    /// The address at which clients reach the member, as `host:port`.
     pub client_address: String,
 }
 
-/// The answer to `GET /readyz?verbose`.
+/// The response to `GET /readyz?verbose`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReadyAnswer {
-    /// Whether all checks passed.
+    /// Whether all readiness checks passed.
     pub ready: bool,
-    /// The checks.
+    /// The result of each readiness check.
     pub checks: Vec<Check>,
 }
 
-/// A condition for readiness.
+/// The result of one readiness check.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Check {
-    /// Its name.
+    /// The name of the check.
     pub name: String,
-    /// Whether it passed.
+    /// Whether the check passed.
     pub ok: bool,
-    /// The result in words.
+    /// A human-readable explanation of the result.
     pub detail: String,
 }

@@ -1,6 +1,7 @@
-//! Durations in text: `500ms`, `30s`, `5m`, `2h`, and as Go writes them: `1m30s`, `1.5s`.
+//! Parsing and formatting of durations: `500ms`, `30s`, `5m`, `2h`, and Go-style forms such as `1m30s` and `1.5s`.
 
-/// Parses a duration to milliseconds; `None` if it is invalid, too long, or not a whole number of milliseconds.
+/// Parses a duration into milliseconds. Returns `None` if it is invalid, overflows, or is not a whole number of
+/// milliseconds.
 pub fn parse_ms(text: &str) -> Option<u64> {
     let (mut rest, mut total_ms) = (text, 0u64);
     loop {
@@ -33,7 +34,7 @@ fn part_ms(number: &str, unit: &str) -> Option<u64> {
     decimals_ms.is_multiple_of(scale).then(|| whole_ms.checked_add(decimals_ms / scale))?
 }
 
-/// Formats a duration for [`parse_ms`], in the largest unit that is exact.
+/// Formats a duration in the largest unit that represents it exactly. [`parse_ms`] can parse the result.
 pub fn format_ms(ms: u64) -> String {
     for (unit, ms_per_unit) in [("h", 3_600_000), ("m", 60_000), ("s", 1_000)] {
         if ms > 0 && ms.is_multiple_of(ms_per_unit) {
@@ -43,7 +44,7 @@ pub fn format_ms(ms: u64) -> String {
     format!("{ms}ms")
 }
 
-/// About how long something takes, for people.
+/// Formats a duration for display, rounded to seconds, minutes, hours or days.
 pub fn spoken(ms: u64) -> String {
     match ms / 1_000 {
         seconds @ 0..90 => format!("{seconds} s"),

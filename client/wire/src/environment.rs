@@ -1,14 +1,18 @@
-//! The variables `BALSA_…` of the environment. Node and command line tool often share one, so each knows the other's: a
-//! variable that means nothing to either is probably misspelt.
+//! Detection of misspelled `BALSA_…` environment variables.
+//!
+//! The node and the CLI often share an environment, so this module lists the variables of both. A variable that neither
+//! binary uses is probably a typo.
 
 use std::ffi::OsString;
 
 const PREFIX: &str = "BALSA_";
 
-/// The settings, without the prefix: those of a node, which its tests compare with this list, then the command line tool's.
-const KNOWN: [&str; 62] = [
+/// The names of all settings, without the prefix: first the node's, then the CLI's. A test in the node compares its
+/// settings with this list.
+const KNOWN: [&str; 63] = [
     "ADVERTISE",
     "BACKUP_BYTES_PER_SECOND",
+    "CLIENT_THREADS",
     "CLUSTER_KEY",
     "CLUSTER_NAME",
     "CONFIG",
@@ -65,23 +69,25 @@ const KNOWN: [&str; 62] = [
     "WATCH_PROGRESS_MS",
     "WRITES_IN_FLIGHT_MAX",
     "WRITE_BYTES_IN_FLIGHT_MAX",
-    // The tool's.
+    // The CLI's settings.
     "CA",
     "ENDPOINTS",
     "TOKEN",
     "TOKEN_FILE",
 ];
 
-/// Other variables, without the prefix: those that the tool sets for the commands that it runs, then those of the project's
-/// tests. `X_` stands for all that begin so.
+/// Known variables that are not settings, without the prefix: first those that the CLI sets for child processes, then
+/// those that the test suite uses. An entry that ends in `_` matches every name with that prefix.
 const OTHERS: &str = "LEADER_ LOCK_TOKEN \
     BLESS CLI DEPLOY ETCD IMAGE IMAGE_ KEEP_NAMESPACE MEMBERS MODEL_CASES MUTANT NODE PROMETHEUS \
     PROMTOOL RAFT_ RENEW_OPENAPI SCHEMATHESIS STORE_ TESTDATA TEST_ TORTURE_";
 
-/// Names that other servers have for a setting.
-const ELSEWHERE: [(&str, &str); 3] = [("LOG_LEVEL", "LOG_FILTER"), ("NODE_ID", "SLOT"), ("PORT", "LISTEN")];
+/// Setting names that are common in other servers, each with Balsa's equivalent.
+const FOREIGN_NAMES: [(&str, &str); 3] =
+    [("LOG_LEVEL", "LOG_FILTER"), ("NODE_ID", "SLOT"), ("PORT", "LISTEN")];
 
-/// One sentence about the variables that mean nothing, if there are any. `variables`: the whole environment.
+/// Returns a warning that lists the unknown `BALSA_…` variables in the environment `variables`, or `None` if there are
+/// none.
 pub fn warning(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Option<String> {
     let mut unknown: Vec<String> = variables
         .into_iter()
@@ -89,49 +95,50 @@ pub fn warning(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Opt
             let (name, value) = (name.to_string_lossy().into_owned(), value.to_string_lossy());
             let own = name.strip_prefix(PREFIX)?;
             let is_this = |other: &str| own == other || other.ends_with('_') && own.starts_with(other);
-            let means_something = KNOWN.contains(&own)
+            let is_known = KNOWN.contains(&own)
                 || OTHERS.split(' ').any(is_this)
-                || is_of_service(&name, &value)
-                || value.trim().is_empty(); // as if it were not set
-            (!means_something).then(|| match similar(own) {
-                Some(meant) => format!("{name} (is it {PREFIX}{meant}?)"),
+                || is_kubernetes_service_variable(&name, &value)
+                || value.trim().is_empty(); // an empty variable counts as unset
+            (!is_known).then(|| match similar(own) {
+                Some(meant) => format!("{name} (did you mean {PREFIX}{meant}?)"),
                 None => name.clone(),
             })
         })
         .collect();
     unknown.sort();
-    (!unknown.is_empty()).then(|| format!("no setting has this name: {}", unknown.join(", ")))
+    (!unknown.is_empty()).then(|| format!("unknown environment variables: {}", unknown.join(", ")))
 }
 
-/// Whether Kubernetes sets this variable in Pods, for a Service whose name begins with `balsa`: `BALSA_SERVICE_HOST`,
-/// `BALSA_SERVICE_PORT_HTTP`, `BALSA_PORT=tcp://10.0.0.1:3000`, `BALSA_PORT_3000_TCP_ADDR` and the like.
-fn is_of_service(name: &str, value: &str) -> bool {
+/// Returns whether Kubernetes injects this variable into Pods for a Service whose name starts with `balsa`. Examples
+/// are `BALSA_SERVICE_HOST`, `BALSA_SERVICE_PORT_HTTP`, `BALSA_PORT=tcp://10.0.0.1:3000` and
+/// `BALSA_PORT_3000_TCP_ADDR`.
+fn is_kubernetes_service_variable(name: &str, value: &str) -> bool {
     name.ends_with("_SERVICE_HOST")
         || name.contains("_SERVICE_PORT")
         || name.ends_with("_PORT") && value.contains("://")
         || name.contains("_PORT_") && ["_TCP", "_UDP", "_SCTP"].iter().any(|protocol| name.contains(protocol))
 }
 
-/// The known name that was probably meant by this one, both without the prefix: one that has more words or fewer, such as a unit,
-/// or one that differs in a few letters.
+/// Suggests the setting that the unknown `name` was probably meant to be. Both names are without the prefix.
+///
+/// A setting matches if it differs only by extra or missing words, such as a unit, if `name` is another server's name
+/// for it, or if the edit distance is small.
 pub fn similar(name: &str) -> Option<&'static str> {
     let has = |whole: &str, words: &str| format!("_{whole}_").contains(&format!("_{words}_"));
-    let common = |known: &str| match has(known, name) || has(name, known) {
-        true => known.len().min(name.len()),
-        false => 0,
-    };
+    let common =
+        |known: &str| if has(known, name) || has(name, known) { known.len().min(name.len()) } else { 0 };
     let most = KNOWN.into_iter().map(common).max().filter(|most| *most > 0);
     let mut alike = KNOWN.into_iter().filter(|known| Some(common(known)) == most);
     if let (Some(only), None) = (alike.next(), alike.next()) {
         return Some(only);
     }
-    let elsewhere = ELSEWHERE.into_iter().find(|(elsewhere, _)| *elsewhere == name);
+    let elsewhere = FOREIGN_NAMES.into_iter().find(|(elsewhere, _)| *elsewhere == name);
     let nearest = || KNOWN.into_iter().min_by_key(|known| distance(known, name));
     let is_near = |known: &&str| 3 * distance(known, name) <= name.len();
     elsewhere.map(|(_, known)| known).or_else(|| nearest().filter(is_near))
 }
 
-/// How many letters have to be added, left out or replaced to make one of the other (Levenshtein).
+/// Returns the Levenshtein edit distance between two strings.
 fn distance(one: &str, other: &str) -> usize {
     let mut row: Vec<usize> = (0..=other.len()).collect();
     for (at, letter) in one.bytes().enumerate() {
@@ -154,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_means_nothing_is_named_once_with_what_was_probably_meant() {
+    fn unknown_variables_are_reported_once_with_suggestions() {
         let variables = [
             ("PATH", "/bin"),
             ("BALSA_ENDPOINTS", "a:1"),
@@ -166,13 +173,13 @@ mod tests {
             ("BALSA_TORTURE_BITS", "1"),
             ("BALSA_NODES", "3"),
         ];
-        let expected = "no setting has this name: BALSA_ELECTION_TIMEOUT (is it BALSA_ELECTION_TIMEOUT_MS?), \
-                        BALSA_ENPOINTS (is it BALSA_ENDPOINTS?), BALSA_NODES";
+        let expected = "unknown environment variables: BALSA_ELECTION_TIMEOUT (did you mean BALSA_ELECTION_TIMEOUT_MS?), \
+                        BALSA_ENPOINTS (did you mean BALSA_ENDPOINTS?), BALSA_NODES";
         assert_eq!(about(&variables).as_deref(), Some(expected));
     }
 
     #[test]
-    fn names_that_people_mistake_for_others() {
+    fn common_mistakes_get_a_suggestion() {
         for (name, meant) in [
             ("HEARTBEAT", Some("HEARTBEAT_MS")),
             ("PEERS", Some("INITIAL_PEERS")),
@@ -183,7 +190,7 @@ mod tests {
             ("ENDPOINT", Some("ENDPOINTS")),
             ("LOG_LEVEL", Some("LOG_FILTER")),
             ("PORT", Some("LISTEN")),
-            ("TIMEOUT_MS", None), // of several
+            ("TIMEOUT_MS", None), // ambiguous
             ("PASSWORD", None),
         ] {
             assert_eq!(similar(name), meant, "{name}");
@@ -191,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_kubernetes_sets_for_services_is_not_mentioned() {
+    fn kubernetes_service_variables_are_ignored() {
         let variables = [
             ("BALSA_SERVICE_HOST", "10.0.0.1"),
             ("BALSA_SERVICE_PORT", "3000"),

@@ -1,31 +1,33 @@
 //! The names of Balsa's headers, in lower case, as HTTP libraries expect them.
 
-/// The cluster's ID, on every answer of a member.
+/// The cluster's ID. Every response from a cluster member has this header.
 pub const CLUSTER: &str = "balsa-cluster";
-/// The newest revision on the answering node; at least that of the answer.
+/// The responding node's latest revision, which is at least the revision in the response body.
 pub const REVISION: &str = "balsa-revision";
-/// The term of the answering node.
+/// The responding node's current Raft term.
 pub const TERM: &str = "balsa-term";
-/// The leader's client address, `host:port`, as far as the node knows.
+/// The leader's client address as `host:port`, if the responding node knows it.
 pub const LEADER: &str = "balsa-leader";
-/// For stale reads: how old the state may be, in milliseconds.
+/// For stale reads: an upper bound on the age of the returned data, in milliseconds.
 pub const APPLIED_AGE_MS: &str = "balsa-applied-age-ms";
-/// `NUMBER:SEQ:LOWEST_UNFINISHED`: the request's place in a session.
+/// `NUMBER:SEQ:LOWEST_UNFINISHED`: the session ID, the request's sequence number, and the lowest sequence number that
+/// has no response yet.
 pub const SESSION: &str = "balsa-session";
-/// How long the client waits for the answer, in milliseconds, from [`TIMEOUT_MS_MIN`]. The node answers before that, so that
-/// the client learns the outcome.
+/// The client's timeout in milliseconds, at least [`TIMEOUT_MS_MIN`]. The node responds before the timeout, so that the
+/// client learns the request's outcome.
 pub const TIMEOUT_MS: &str = "balsa-timeout-ms";
 /// The minimum for [`TIMEOUT_MS`].
 pub const TIMEOUT_MS_MIN: u64 = 1_000;
 /// The maximum for [`TIMEOUT_MS`]: seven digits.
 pub const TIMEOUT_MS_MAX: u64 = 9_999_999;
-/// 1 to 255 visible ASCII characters that make a write safe to retry.
+/// A client-chosen request ID of 1 to 255 visible ASCII characters, which makes a write safe to retry.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
-/// `true` if this is the recorded answer to an earlier, identical request.
+/// `true` if the response was replayed from an earlier, identical request.
 pub const IDEMPOTENCY_REPLAYED: &str = "idempotency-replayed";
-/// Who asks for a lock, for people: percent-encoded text of at most [`OWNER_BYTES_MAX`] bytes.
+/// A human-readable label for the client that acquires a lock: percent-encoded text of at most [`OWNER_BYTES_MAX`]
+/// bytes.
 pub const OWNER: &str = "balsa-owner";
-/// See [`OWNER`].
+/// The maximum length of the [`OWNER`] header, in bytes.
 pub const OWNER_BYTES_MAX: usize = 256;
-/// The revision of a backup.
+/// The store revision that a backup captures.
 pub const BACKUP_REVISION: &str = "balsa-backup-revision";

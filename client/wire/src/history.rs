@@ -1,4 +1,4 @@
-//! History: compaction, and the events of watches.
+//! History compaction and watch events.
 
 use crate::kv::Item;
 use serde::{Deserialize, Serialize};
@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CompactRequest {
-    /// The oldest revision that stays readable; it must not be in the future.
+    /// The oldest revision to keep readable. It must not be greater than the current revision.
     pub revision: u64,
 }
 
-/// The answer to `POST /v1/compact`.
+/// The response to `POST /v1/compact`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CompactAnswer {
@@ -20,11 +20,11 @@ pub struct CompactAnswer {
     pub oldest_revision: u64,
 }
 
-/// What the data of a `put` event contains with `?prev`, in addition to the key's new state ([`Item`]).
+/// The field that `?prev` adds to the data of a `put` event. The rest of the data is the key's new state, an [`Item`].
 #[derive(Clone, Debug, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Previous {
-    /// The key before the event; `null` if it did not exist.
+    /// The key's state before the event, or `null` if the key did not exist.
     #[serde(default)]
     pub prev: Option<Item>,
 }
@@ -33,11 +33,11 @@ pub struct Previous {
 #[derive(Clone, Debug, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeleteEvent {
-    /// The key.
+    /// The deleted key.
     pub key: String,
     /// The revision of the deletion.
     pub revision: u64,
-    /// With `?prev`: the key before the event.
+    /// With `?prev`: the key's state before it was deleted.
     #[serde(default)]
     pub prev: Option<Item>,
 }
@@ -50,7 +50,7 @@ pub struct ProgressEvent {
     pub revision: u64,
 }
 
-/// The data of a `compacted` event.
+/// The data of a `compacted` event, which ends a watch because its next events have been compacted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CompactedEvent {

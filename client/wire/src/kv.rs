@@ -1,15 +1,16 @@
-//! Answers to requests for keys and sessions.
+//! Responses for single keys and sessions.
 
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
-/// A key with its value and counters: the answer to a GET, and the previous value with `?prev`.
+/// A key with its value and metadata. This is the response to a GET, and the previous value that `?prev` returns.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Item {
     /// The key.
     pub key: String,
-    /// The JSON value, byte for byte (it may be `null`); or a raw value that is UTF-8, as a JSON string.
+    /// The JSON value exactly as it was stored, which may be `null`. A raw value that is valid UTF-8 appears here as a
+    /// JSON string.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = serde_json::Value))]
     pub value: Option<Box<RawValue>>,
@@ -19,22 +20,24 @@ pub struct Item {
     /// The content type of a raw value; absent if the value is JSON.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
-    /// The revision of the key's last change; its `ETag`.
+    /// The revision of the key's last change. This is also the key's `ETag`.
     pub revision: u64,
-    /// The revision at which it was created.
+    /// The revision at which the key was created.
     pub create_revision: u64,
-    /// How often it was written since it was created, including that.
+    /// The number of writes to the key since it was created, including the write that created it.
     pub version: u64,
-    /// The lease with which the key ends.
+    /// The ID of the lease to which the key is attached. The key is deleted when the lease expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<u64>,
-    /// On a GET: the remaining time of that lease, as far as the answering node knows, in milliseconds.
+    /// In the response to a GET: the responding node's estimate of the time until the key's lease expires, in
+    /// milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
 }
 
 impl Item {
-    /// Deserialises the JSON value. A raw value that is UTF-8 counts as a JSON string; any other is an error.
+    /// Deserializes the value as JSON. A raw value is treated as a JSON string if it is valid UTF-8, and is an error
+    /// otherwise.
     pub fn json<T: serde::de::DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
         match &self.value {
             Some(value) => serde_json::from_str(value.get()),
@@ -43,20 +46,20 @@ impl Item {
     }
 }
 
-/// The answer to a PUT.
+/// The response to a PUT of a key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PutAnswer {
-    /// The key.
+    /// The key that was written.
     pub key: String,
-    /// The revision of this write, which is now the key's.
+    /// The revision of this write, which is the key's new revision.
     pub revision: u64,
     /// With `?prev`: the previous value; absent or `null` if there was none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prev: Option<Item>,
 }
 
-/// The answer to a DELETE.
+/// The response to a DELETE of a key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeleteAnswer {
@@ -64,33 +67,33 @@ pub struct DeleteAnswer {
     pub key: String,
     /// Whether the key existed.
     pub deleted: bool,
-    /// The store's revision; not a new one if nothing was deleted.
+    /// The store's revision after the request. It is unchanged if nothing was deleted.
     pub revision: u64,
     /// With `?prev`: the previous value; absent or `null` if there was none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prev: Option<Item>,
 }
 
-/// The answer to `POST /clear`.
+/// The response to `POST /clear`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClearAnswer {
-    /// How many keys were deleted.
+    /// The number of keys that were deleted.
     pub deleted: u64,
-    /// The store's revision; not a new one if there were no keys.
+    /// The store's revision after the request. It is unchanged if there were no keys.
     pub revision: u64,
 }
 
-/// The answer to `POST /v1/sessions`.
+/// The response to `POST /v1/sessions`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SessionAnswer {
-    /// The session's number, for the `Balsa-Session` header.
+    /// The session ID, for use in the `Balsa-Session` header.
     pub session: u64,
 }
 
-/// Deserialises an optional member so that `null` is not the same as a missing member: it is a value if any JSON is allowed,
-/// and an error otherwise.
+/// Deserializes an optional field without treating `null` as absent. `null` becomes a value if `T` accepts any JSON,
+/// and is an error otherwise.
 pub(crate) fn present<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,

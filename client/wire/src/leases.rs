@@ -1,4 +1,4 @@
-//! Leases and locks.
+//! Requests and responses for leases and locks.
 
 use crate::kv::present;
 use serde::{Deserialize, Serialize};
@@ -9,55 +9,56 @@ use serde_json::value::RawValue;
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct GrantLease {
-    /// The time to live, such as `10s`: the lease ends if it is not renewed within it.
+    /// The time to live (TTL), such as `10s`. The lease expires unless it is renewed within this time.
     pub ttl: String,
 }
 
-/// The answer to granting or renewing a lease.
+/// The response to granting or renewing a lease.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LeaseAnswer {
-    /// Its number.
+    /// The lease ID.
     pub lease: u64,
-    /// Its time to live from now on, in milliseconds.
+    /// The lease's time to live, counted from now, in milliseconds.
     pub ttl_ms: u64,
 }
 
-/// The answer to `GET /v1/leases/{id}`.
+/// The response to `GET /v1/leases/{id}`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LeaseState {
-    /// Its number.
+    /// The lease ID.
     pub lease: u64,
-    /// Its time to live, in milliseconds.
+    /// The lease's full time to live, in milliseconds.
     pub ttl_ms: u64,
-    /// The remaining time, as far as the answering node knows, in milliseconds.
+    /// The responding node's estimate of the time until the lease expires, in milliseconds.
     pub remaining_ms: u64,
-    /// The keys that end with it; empty in a list of leases.
+    /// The keys attached to the lease. `GET /v1/leases` omits them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<String>,
-    /// Whether there are more keys.
+    /// Whether the lease has more keys than `keys` lists.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub more: bool,
 }
 
-/// The answer to `GET /v1/leases`.
+/// The response to `GET /v1/leases`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LeasesAnswer {
-    /// The leases, ordered by number.
+    /// One page of leases, ordered by ID.
     pub leases: Vec<LeaseState>,
-    /// Whether there are more: repeat the request with the last number as `after`.
+    /// Whether more leases follow. To get them, repeat the request with the last lease ID as `after`.
     pub more: bool,
 }
 
-/// The answer to `DELETE /v1/leases/{id}`.
+/// The response to `DELETE /v1/leases/{id}`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RevokeAnswer {
-    /// Its number.
+    /// The ID of the revoked lease.
     pub lease: u64,
-    /// How many of its keys the first step deleted; the others follow immediately.
+    /// The number of the lease's keys that were deleted in the first batch. The remaining keys are deleted immediately
+    /// afterwards.
     pub deleted: u64,
     /// The store's revision.
     pub revision: u64,
@@ -68,59 +69,60 @@ pub struct RevokeAnswer {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AcquireLock {
-    /// The time to live of the lock's own lease, such as `10s`. Default: 10 s. Cannot be combined with `lease`.
+    /// The time to live of the lease that is created for the lock, such as `10s`. Defaults to 10 s. Cannot be combined
+    /// with `lease`.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
-    /// The lease with which the lock ends. Default: its own.
+    /// The ID of an existing lease to attach the lock to. By default, the lock gets a lease of its own.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub lease: Option<u64>,
     /// How long to wait for the lock, such as `30s`: up to 10 minutes, or with `lease` up to a year. Default: do not wait.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub wait: Option<String>,
-    /// A key that has `value` for as long as the lock is held.
+    /// A key that is set to `value` for as long as the lock is held. Use it to publish the winner of a leader election.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The value of that key.
+    /// The value to store in `key` while the lock is held.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = serde_json::Value))]
     pub value: Option<Box<RawValue>>,
 }
 
-/// A lock that is held.
+/// The response to acquiring a lock.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LockAnswer {
-    /// Its name.
+    /// The lock's name.
     pub name: String,
-    /// The fencing token: greater than that of any earlier holder.
+    /// The fencing token, which is greater than the token of every earlier holder of the lock.
     pub token: u64,
-    /// The lease with which the lock ends.
+    /// The ID of the lock's lease. The lock is released when the lease expires.
     pub lease: u64,
     /// The lease's time to live, in milliseconds.
     pub ttl_ms: u64,
 }
 
-/// The answer to `DELETE /v1/locks/{name}`.
+/// The response to `DELETE /v1/locks/{name}`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReleaseAnswer {
-    /// Its name.
+    /// The lock's name.
     pub name: String,
-    /// Whether the lock was held, or waited for, under this token.
+    /// Whether the token belonged to the lock's holder or to one of its waiters.
     pub released: bool,
     /// The store's revision.
     pub revision: u64,
 }
 
-/// The answer to `GET /v1/locks/{name}`.
+/// The response to `GET /v1/locks/{name}`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LockState {
-    /// Its name.
+    /// The lock's name.
     pub name: String,
-    /// Its holder; absent if the lock is free.
+    /// The lock's holder, or `None` if the lock is free.
     pub holder: Option<LockHolder>,
-    /// How many wait for it.
+    /// The number of requests that are waiting for the lock.
     pub waiting: u64,
 }
 
@@ -130,93 +132,93 @@ pub struct LockState {
 pub struct LockHolder {
     /// The fencing token.
     pub token: u64,
-    /// The lease with which the lock ends.
+    /// The ID of the lock's lease. The lock is released when the lease expires.
     pub lease: u64,
     /// The lease's time to live, in milliseconds.
     pub ttl_ms: u64,
-    /// The key that shows the holder.
+    /// The key in which the holder publishes a value while it holds the lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
 }
 
-/// What answers also say of a lock's holder.
+/// Additional fields that describe a lock's holder.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HolderDetails {
-    /// What the holder called itself, with the header `Balsa-Owner`; otherwise the name that asked for the lock.
+    /// The holder's label from the `Balsa-Owner` header, or else the name of the caller that acquired the lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// For how long the lock has been held, in milliseconds.
+    /// The time since the lock was acquired, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_ms: Option<u64>,
-    /// How long the lock lasts unless its lease is renewed, in milliseconds.
+    /// The time until the lock is released unless its lease is renewed, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remaining_ms: Option<u64>,
 }
 
-/// A [`LockState`] with its details.
+/// A [`LockState`] that includes the [`HolderDetails`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DetailedLockState {
-    /// Its name.
+    /// The lock's name.
     pub name: String,
-    /// Its holder; absent if the lock is free.
+    /// The lock's holder, or `None` if the lock is free.
     pub holder: Option<Detailed<LockHolder>>,
-    /// How many wait for it.
+    /// The number of requests that are waiting for the lock.
     pub waiting: u64,
 }
 
-/// A [`LocksAnswer`] with details.
+/// A [`LocksAnswer`] that includes each lock's waiter count and [`HolderDetails`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DetailedLocksAnswer {
     /// The held locks, ordered by name.
     pub locks: Vec<ListedLock>,
-    /// Whether there are more: repeat the request with the last name as `after`.
+    /// Whether more locks follow. To get them, repeat the request with the last lock name as `after`.
     pub more: bool,
 }
 
-/// A lock in a list.
+/// A held lock in the response to `GET /v1/locks`, with its details.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ListedLock {
-    /// Its name and its holder's token.
+    /// The lock's name and its holder's fencing token.
     #[serde(flatten)]
     pub held: HeldLock,
-    /// How many wait for it.
+    /// The number of requests that are waiting for the lock.
     #[serde(default)]
     pub waiting: u64,
-    /// More of its holder.
+    /// Details about the lock's holder.
     #[serde(flatten)]
     pub details: HolderDetails,
 }
 
-/// What a type of the API has, and what answers have since then: programs that make such values themselves would not compile with
-/// more members.
+/// A released API type `T`, extended with [`HolderDetails`]. Adding the fields to `T` itself would break code that
+/// constructs `T`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Detailed<T> {
-    /// The former members.
+    /// The fields of the released type.
     #[serde(flatten)]
     pub known: T,
-    /// The others.
+    /// The fields that were added after `T` was released.
     #[serde(flatten)]
     pub details: HolderDetails,
 }
 
-/// The answer to `GET /v1/locks`.
+/// The response to `GET /v1/locks`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LocksAnswer {
     /// The held locks, ordered by name.
     pub locks: Vec<HeldLock>,
-    /// Whether there are more: repeat the request with the last name as `after`.
+    /// Whether more locks follow. To get them, repeat the request with the last lock name as `after`.
     pub more: bool,
 }
 
-/// A lock that is held.
+/// A held lock in the response to `GET /v1/locks`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HeldLock {
-    /// Its name.
+    /// The lock's name.
     pub name: String,
-    /// Its holder's token.
+    /// The fencing token of the lock's holder.
     pub token: u64,
 }

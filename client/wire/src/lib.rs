@@ -1,21 +1,25 @@
-//! balsa-wire: the types of the HTTP API, shared by the node and the client.
+//! The request and response types of Balsa's HTTP API, shared by the node and the client.
 //!
-//! This crate contains only types, names and formats. It never opens a socket, never retries, and has no rules of the store.
+//! This crate contains only types, constants and formats. It does no network I/O and has no retry or store logic.
 //!
-//! - [`kv`]: answers to requests for keys and sessions
-//! - [`txn`]: transactions and ranges; [`leases`]: leases and locks; [`duration`]: durations in text
-//! - [`access`]: roles and tokens
-//! - [`history`]: compaction, and the events of watches
-//! - [`cluster`]: the cluster's state, and requests to change its members; [`verdict`]: that state in words; [`recent`]: the last minutes
-//! - [`problem`]: errors (RFC 9457), their stable codes and the outcome of the write
-//! - [`repair`]: what the node's offline repair prints for programs
-//! - [`backup`]: the format of backups
-//! - [`address`]: addresses of nodes; [`environment`]: the variables `BALSA_…`
-//! - [`percent`]: keys in paths; [`base64`]: bytes in JSON; [`text`]: text in files; [`secrets`]: keys and tokens in them
-//! - [`header`]: the names of Balsa's headers
+//! - [`kv`]: responses for single keys and sessions
+//! - [`txn`]: transactions and range reads
+//! - [`leases`]: leases and locks
+//! - [`access`]: authentication and role-based access control (RBAC)
+//! - [`history`]: compaction and watch events
+//! - [`cluster`]: cluster status and membership changes
+//! - [`verdict`]: the health assessment derived from the cluster status
+//! - [`recent`]: a node's recent load, latency and events
+//! - [`problem`]: error responses (RFC 9457) and their stable codes
+//! - [`repair`]: the JSON output of `balsa-node recover` and `balsa-node restore`
+//! - [`backup`]: the backup file format
+//! - [`header`]: HTTP header names
+//! - [`address`], [`duration`], [`percent`], [`base64`], [`text`]: parsers and encodings
+//! - [`environment`]: detection of misspelled `BALSA_…` variables
+//! - [`secrets`]: reading tokens from files, and masking secrets in messages
 //!
-//! Invariant: clients ignore unknown members and codes, so that an old client can talk to a new node. The node refuses
-//! unknown members, so that nothing a user asks for is silently ignored.
+//! Clients ignore unknown fields and error codes, so that an old client works with a new node. The node rejects unknown
+//! fields, so that no part of a request is silently ignored.
 
 pub mod access;
 pub mod address;

@@ -1,7 +1,7 @@
 //! Percent-encoding for keys in paths and for query components (RFC 3986 section 2.1).
 //!
-//! Nothing is normalised, and decoding an encoded key returns the same key. Encoded text never contains a `+`, because in a
-//! query it means a space.
+//! Keys are not normalized, so decoding an encoded key returns the same key. Encoded text never contains a `+`, because
+//! a `+` in a query means a space.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use std::borrow::Cow;
@@ -49,7 +49,7 @@ pub fn decode_query(text: &str) -> Result<Cow<'_, str>, DecodeError> {
 
 /// Decodes part of a path, where `+` is literal. Borrows `text` if there is nothing to decode.
 pub fn decode(text: &str) -> Result<Cow<'_, str>, DecodeError> {
-    // The library passes malformed escapes through, which would silently address a different key.
+    // The `percent_encoding` crate passes malformed escapes through, which would silently address a different key.
     for (at, _) in text.match_indices('%') {
         let digits = text.as_bytes().get(at + 1..at + 3);
         if !digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)) {

@@ -1,4 +1,4 @@
-//! Errors: RFC 9457 problem documents with a stable code and, for writes, the outcome.
+//! Error responses: RFC 9457 problem documents with a stable code and, for writes, an outcome.
 
 use crate::cluster::Check;
 use serde::{Deserialize, Serialize};
@@ -6,43 +6,43 @@ use serde::{Deserialize, Serialize};
 /// The content type of a [`Problem`].
 pub const CONTENT_TYPE: &str = "application/problem+json";
 
-/// A problem document.
+/// An error response, in the form of an RFC 9457 problem document.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Problem {
-    /// A URI for the kind of problem: `urn:balsa:problem:CODE`.
+    /// A URI that identifies the kind of error: `urn:balsa:problem:CODE`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The kind of problem in words; the same for every occurrence.
+    /// A short, human-readable name for the kind of error. All errors with the same code have the same title.
     pub title: String,
     /// The HTTP status.
     pub status: u16,
-    /// What went wrong this time and what to do about it, for people.
+    /// A human-readable explanation of this error, with advice. The wording may change between releases.
     pub detail: String,
-    /// The kind of problem, for programs.
+    /// The stable, machine-readable error code.
     pub code: Code,
-    /// On writes: what became of the write.
+    /// For a write: whether it was applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<Outcome>,
-    /// On [`Code::PreconditionFailed`]: the key's revision; 0: the key does not exist.
+    /// For [`Code::PreconditionFailed`]: the key's current revision, or 0 if the key does not exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current_revision: Option<u64>,
-    /// On transactions: the invalid part, as a path into the request.
+    /// For an invalid transaction: the path to the invalid part of the request, such as `/if/0`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// On [`Code::Compacted`]: the oldest revision that can be read.
+    /// For [`Code::Compacted`]: the oldest revision that can be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_revision: Option<u64>,
     /// The limit that was exceeded, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit_bytes: Option<u64>,
-    /// On [`Code::NotReady`]: the results of all checks.
+    /// For [`Code::NotReady`]: the results of all readiness checks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<Check>,
 }
 
 impl Problem {
-    /// A document with what every occurrence of this kind has.
+    /// Creates an error response with the type, title and status that belong to `code`.
     pub fn new(code: Code, detail: String) -> Problem {
         Problem {
             kind: format!("urn:balsa:problem:{}", code.as_str()),
@@ -59,7 +59,7 @@ impl Problem {
         }
     }
 
-    /// The code as the document has it, also if this build does not know it.
+    /// Returns the error code as the node sent it, even if this build does not know the code.
     pub fn code_text(&self) -> &str {
         match self.code {
             Code::Other => self.kind.rsplit(':').next().unwrap_or_default(),
@@ -68,35 +68,35 @@ impl Problem {
     }
 }
 
-/// What became of a write that got an error.
+/// Whether a write that returned an error was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It had no effect and never will.
+    /// The write was not applied and never will be.
     NotApplied,
-    /// It took effect.
+    /// The write was applied despite the error.
     Applied,
-    /// It may have taken effect, or may still do so.
+    /// The write may have been applied, or may still be applied later.
     Unknown,
 }
 
-/// What all problems with a code have in common.
+/// The static description of an error code, from which the error reference is generated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct About {
-    /// The code as documents contain it.
+    /// The code as it appears in the `code` field of a response.
     pub code: &'static str,
-    /// The HTTP status; 0: unknown.
+    /// The HTTP status, or 0 for [`Code::Other`].
     pub status: u16,
-    /// The title.
+    /// The `title` field of responses with this code.
     pub title: &'static str,
-    /// What it means, in a sentence.
+    /// A one-sentence explanation of the error.
     pub meaning: &'static str,
-    /// What to do about it, in Markdown.
+    /// Advice on how to handle the error, in Markdown.
     pub remedy: &'static str,
 }
 
-/// All codes that a node may send.
+/// Returns the descriptions of all error codes that a node can send.
 pub fn all_codes() -> impl Iterator<Item = About> {
     let access = AccessCode::ALL.iter().map(|code| code.about());
     Code::ALL.iter().map(|code| code.about()).chain(access)
@@ -116,10 +116,10 @@ macro_rules! codes {
         }
 
         impl $Codes {
-            /// Every code that a node may send.
+            /// Every code of this type that a node can send.
             pub const ALL: &[$Codes] = &[$($Codes::$name,)*];
 
-            /// What all problems with it have in common.
+            /// Returns the code's status, title, meaning and remedy.
             pub fn about(self) -> About {
                 match self {
                     $($Codes::$name => About {
@@ -132,9 +132,9 @@ macro_rules! codes {
                     $($Codes::$Other => About {
                         code: "other",
                         status: 0,
-                        title: "Another problem",
+                        title: "Unknown error",
                         meaning: "This build does not know the code.",
-                        remedy: "Use the status",
+                        remedy: "Handle the error by its HTTP status",
                     },)?
                 }
             }
@@ -143,58 +143,60 @@ macro_rules! codes {
 }
 
 impl Code {
-    /// The code as documents contain it.
+    /// Returns the code as it appears in the `code` field of a response.
     pub fn as_str(self) -> &'static str {
         self.about().code
     }
 
-    /// The HTTP status of problems with this code; 0: unknown.
+    /// Returns the HTTP status of errors with this code, or 0 for [`Code::Other`].
     pub fn status(self) -> u16 {
         self.about().status
     }
 
-    /// The title; the same for every occurrence.
+    /// Returns the title that all errors with this code share.
     pub fn title(self) -> &'static str {
         self.about().title
     }
 
-    /// What it means, in a sentence.
+    /// Returns a one-sentence explanation of the error.
     pub fn meaning(self) -> &'static str {
         self.about().meaning
     }
 
-    /// What to do about it, in Markdown.
+    /// Returns advice on how to handle the error, in Markdown.
     pub fn remedy(self) -> &'static str {
         self.about().remedy
     }
 }
 
 codes! {
-    /// Kinds of problems of callers that may not do what they ask. Programs that match all of [`Code`] would not compile with
-    /// more of those, so these are read as [`Code::Other`] there; [`Problem::code_text`] has their names.
+    /// Error codes for failed authentication and authorization.
+    ///
+    /// They are separate from [`Code`], because new variants would break code that matches it exhaustively. A
+    /// [`Problem`] parses them as [`Code::Other`], and [`Problem::code_text`] returns the actual code.
     enum AccessCode;
 
-    /// The cluster has to know who asks.
-    CredentialsRequired = 401, "credentials_required", "The cluster has to know who asks",
-        "Send a token ([how](security.md))";
-    /// The token is unknown, revoked, has ended, or is for somebody else.
+    /// The request has no credentials, and unauthenticated callers lack the permission.
+    CredentialsRequired = 401, "credentials_required", "Authentication is required",
+        "Send a token; see [Security](../operating/security.md)";
+    /// The token is unknown, revoked or expired, or was issued for another audience.
     CredentialsInvalid = 401, "credentials_invalid", "The token is not valid",
-        "The detail says why; ask an administrator for another one";
-    /// The token came over the network without TLS, so that others may have read it.
-    CredentialsInClear = 401, "credentials_in_clear", "The token came in the clear",
+        "See `detail` for the reason, and get a new token from an administrator";
+    /// The token was sent over the network without TLS, so it may have been intercepted.
+    CredentialsInClear = 401, "credentials_in_clear", "The token was sent without TLS",
         "Use `https://`, and replace the token";
-    /// The caller is known, and may not do this.
-    Forbidden = 403, "forbidden", "The caller may not do this",
-        "`needs` is the right that is missing; a role can give it";
-    /// The keys of the Kubernetes cluster are not known yet, so nobody can tell whether the token is valid.
-    CredentialsUnchecked = 503, "credentials_unchecked", "The token cannot be checked now",
-        "Retry. If it lasts, the node cannot reach the API server of Kubernetes: its log says why";
+    /// The caller is authenticated but lacks a required permission.
+    Forbidden = 403, "forbidden", "Permission denied",
+        "Grant the permission in `needs` through one of the caller's roles";
+    /// The node cannot verify a service account token, because it does not have the Kubernetes signing keys yet.
+    CredentialsUnchecked = 503, "credentials_unchecked", "The token cannot be verified yet",
+        "Retry. If the error persists, check the node's log for why it cannot reach the Kubernetes API server";
 }
 
 codes! {
-    /// The kinds of problems. New ones are in [`AccessCode`]; existing ones keep their meaning.
+    /// Stable error codes. Existing codes keep their meaning; later additions are in [`AccessCode`].
     enum Code [
-        /// A code that this build does not know: use the status.
+        /// A code that this build does not know. Handle the error by its HTTP status.
         #[serde(other, rename = "other")]
         Other
     ];
@@ -202,51 +204,51 @@ codes! {
     /// The key is empty, not UTF-8, or has invalid percent-encoding.
     InvalidKey = 400, "invalid_key", "The key is not valid",
         "Use 1 to 4096 bytes of UTF-8, percent-encoded in the path";
-    /// The key exceeds the limit.
+    /// The key is longer than the configured limit.
     KeyTooLong = 400, "key_too_long", "The key is too long",
         "Shorten the key, or raise `--key-bytes-max` on all nodes";
-    /// The name is not available as a key at the root.
+    /// The name is reserved for a route, so it cannot be used as a key at `/{key}`.
     ReservedName = 400, "reserved_name", "The name is reserved at the root",
-        "Use `/v1/kv/NAME`, where every name is free";
+        "Use `/v1/kv/NAME`, where no name is reserved";
     /// The body is not the expected JSON.
     InvalidJson = 400, "invalid_json", "The body is not valid",
-        "The detail names the place and the right form";
-    /// The body has a member that this call does not know.
-    UnknownMember = 400, "unknown_member", "The body has an unknown member",
-        "Correct or remove the member that the detail names";
-    /// A query parameter that this call does not know.
+        "Correct the body; `detail` gives the position and the expected form";
+    /// The body has a JSON field that this endpoint does not support.
+    UnknownMember = 400, "unknown_member", "The body has an unknown field",
+        "Correct or remove the field named in `detail`";
+    /// The request has a query parameter that this endpoint does not support.
     UnknownParameter = 400, "unknown_parameter", "Unknown query parameter",
-        "The detail lists the parameters that this call knows";
+        "Use only the parameters listed in `detail`";
     /// A parameter in the path or query is invalid, missing, given twice, or conflicts with another.
     InvalidParameter = 400, "invalid_parameter", "Invalid parameter",
-        "The detail names the value and the right form";
+        "Correct the parameter; `detail` gives the expected form";
     /// A part of the transaction is invalid; `path` names it.
     InvalidTxn = 400, "invalid_txn", "The transaction is not valid",
         "Correct the part that `path` names";
-    /// A condition that is not supported.
+    /// The request has a conditional header that this endpoint does not support.
     InvalidCondition = 400, "invalid_condition", "The condition is not supported",
         "Use `If-Match: \"REVISION\"`, `If-None-Match: *`, or a transaction";
     /// A header has an invalid value.
     InvalidHeader = 400, "invalid_header", "Invalid header",
-        "The detail names the header and the right form";
+        "Correct the header; `detail` gives the expected form";
     /// The body ended early or could not be read.
     IncompleteBody = 400, "incomplete_body", "The body is incomplete",
-        "Send the request again, whole";
+        "Send the complete request again";
     /// The request comes from a web page of another origin.
-    CrossOrigin = 403, "cross_origin", "Requests from other websites are refused",
+    CrossOrigin = 403, "cross_origin", "Cross-origin requests are not allowed",
         "Call the API from your server, or from a page of the same origin";
     /// Nothing is served at this path.
     NoSuchRoute = 404, "no_such_route", "There is nothing at this path",
-        "See [api.md](api.md); keys with slashes are below `/v1/kv/`";
+        "Check the path against the [HTTP API](../using/http-api.md); keys with slashes are under `/v1/kv/`";
     /// The key does not exist.
     KeyNotFound = 404, "key_not_found", "The key does not exist",
-        "None, if the key need not exist";
-    /// The lease has ended, or never existed.
+        "Check the key, or treat it as absent";
+    /// The lease has expired, was revoked, or never existed.
     LeaseNotFound = 404, "lease_not_found", "The lease does not exist",
         "Grant a new lease, and write its keys again";
     /// The requested revision is in the future.
     FutureRevision = 404, "future_revision", "The revision does not exist yet",
-        "Ask again later, or for a revision that the node has";
+        "Retry later, or request an existing revision";
     /// The cluster has no such member.
     NoSuchMember = 404, "no_such_member", "The member does not exist",
         "`GET /v1/cluster` lists the members";
@@ -258,76 +260,77 @@ codes! {
         "Send the request again, on a faster link or in smaller parts";
     /// The session has expired, or no longer remembers this request.
     SessionExpired = 409, "session_expired", "The session has expired",
-        "Read whether the write took effect, then go on with a new session";
-    /// Another client held the lock for the whole waiting time.
+        "Read the data to see whether the write was applied, then continue with a new session";
+    /// Another client held the lock until the wait timed out.
     LockBusy = 409, "lock_busy", "The lock is held",
-        "Ask with a longer `wait`, or later";
-    /// The place in the lock's queue is gone: it was released, or its lease or its waiting time ended.
-    LockLost = 409, "lock_lost", "The place in the lock's queue is gone",
-        "Ask for the lock again; you may have held it meanwhile";
-    /// Another membership change is under way.
-    MembershipBusy = 409, "membership_busy", "Another membership change is under way",
-        "Ask again when the other change is done";
-    /// The change of membership or leader is not possible.
+        "Retry later, or with a longer `wait`";
+    /// The request's entry in the lock's queue was released, its lease expired, or its wait timed out.
+    LockLost = 409, "lock_lost", "The request is no longer in the lock's queue",
+        "Acquire the lock again; the lost request may have held it in the meantime";
+    /// Another membership change is in progress.
+    MembershipBusy = 409, "membership_busy", "Another membership change is in progress",
+        "Retry when the other change has finished";
+    /// The membership change, leadership transfer or change to a role or token is not possible.
     ChangeRefused = 409, "change_refused", "The change cannot be made",
-        "The detail says what would make it possible";
+        "Follow the advice in `detail`";
     /// The revision has been compacted.
     Compacted = 410, "compacted", "The revision has been compacted",
-        "Read the current state, and go on from its revision";
-    /// The condition did not hold.
+        "Read the current state, and continue from its revision";
+    /// The `If-Match` or `If-None-Match` condition did not hold.
     PreconditionFailed = 412, "precondition_failed", "The condition does not hold",
-        "Read the key again, and decide anew";
-    /// The value or the body exceeds the limit.
+        "Read the key again, and retry with its current revision if the write still makes sense";
+    /// The value or the request body is larger than the limit.
     TooLarge = 413, "too_large", "The body is too large",
-        "Store less in one value; `limit_bytes` is the limit";
-    /// This call does not accept the content type.
+        "Send a smaller value; `limit_bytes` is the limit";
+    /// This endpoint does not accept the request's content type.
     UnsupportedMediaType = 415, "unsupported_media_type", "The content type is not supported here",
-        "Use the content type that the detail names";
+        "Use the content type named in `detail`";
     /// The idempotency key or session number was used for another request.
     RequestMismatch = 422, "request_mismatch", "The idempotency key was used for another request",
         "Use a new key for a new request";
-    /// An error inside the node.
+    /// The node encountered an internal error.
     Internal = 500, "internal", "Internal error",
-        "Look at the node's log";
+        "Check the node's log";
     /// The node has reached one of its limits.
     Overloaded = 503, "overloaded", "The node is overloaded",
-        "Ask again after `Retry-After`, or another node";
+        "Retry after `Retry-After` seconds, or on another node";
     /// No leader was found in time.
     NoLeader = 503, "no_leader", "There is no leader",
-        "Ask again; if it lasts, see [BalsaNoLeader](runbook.md#balsanoleader)";
+        "Retry. If the error persists, see [BalsaNoLeader](../runbook.md#balsanoleader)";
     /// A quorum did not confirm the read in time.
     NotConfirmed = 503, "not_confirmed", "The read was not confirmed in time",
-        "Ask again, or read with `consistency=stale`";
+        "Retry, or read with `consistency=stale`";
     /// A new leader's entry replaced the write in the log.
     Overwritten = 503, "overwritten", "A new leader discarded the write",
         "Send the write again";
-    /// There are too many recorded replies.
+    /// The table of responses that are kept for deduplicating retries is full.
     ReplyTableFull = 503, "reply_table_full", "The reply table is full",
-        "Use fewer idempotency keys, or sessions; entries expire by themselves";
-    /// There are too many leases, keys with leases, or places in lock queues.
-    TableFull = 503, "table_full", "A table of the cluster is full",
-        "End leases and locks that nobody needs";
-    /// The cluster's feature level does not support this yet, because some members run an older build.
+        "Use fewer idempotency keys, or sessions; entries expire automatically";
+    /// The cluster has reached a limit, such as the number of leases, keys with leases, or lock queue entries.
+    TableFull = 503, "table_full", "A cluster-wide limit has been reached",
+        "Revoke unused leases and release unused locks";
+    /// The request needs a higher feature level than the cluster can use, usually because some members run an older
+    /// build.
     FeatureLevel = 503, "feature_level", "The cluster's feature level is too low",
-        "Upgrade the members that the detail names ([how](compatibility.md))";
+        "Upgrade the members named in `detail`; see [Upgrades](../operating/upgrades.md)";
     /// The node is stopping.
     Stopping = 503, "stopping", "The node is stopping",
-        "Ask another node";
+        "Retry on another node";
     /// The node was removed from the cluster; use another member.
     Removed = 503, "removed", "The node was removed from the cluster",
-        "Ask one of the members that the detail names";
+        "Retry on one of the members named in `detail`";
     /// The node is not ready for requests.
     NotReady = 503, "not_ready", "The node is not ready",
-        "`checks` says what is missing";
-    /// The node's event loop hangs.
-    NotAlive = 503, "not_alive", "The node hangs",
+        "See `checks` for the readiness checks that fail";
+    /// The node's event loop is stalled.
+    NotAlive = 503, "not_alive", "The node is stalled",
         "Restart the node";
     /// The write may or may not have been applied.
     OutcomeUnknown = 504, "outcome_unknown", "The outcome is unknown",
-        "Send the write again with the same `Idempotency-Key`, or read whether it took effect";
-    /// The quota or the disk is full.
+        "Send the write again with the same `Idempotency-Key`, or read the data to see whether it was applied";
+    /// The storage quota is reached, or the disks are nearly full.
     StorageFull = 507, "storage_full", "The storage is full",
-        "Free space ([how](api.md#room))";
+        "Delete keys and compact the history, or enlarge the disk or the quota; see [BalsaDiskFilling](../runbook.md#balsadiskfilling)";
 }
 
 #[cfg(test)]
@@ -335,7 +338,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_written_as_they_say_and_unknown_ones_are_read() {
+    fn codes_round_trip_and_unknown_ones_become_other() {
         for code in Code::ALL {
             let written = serde_json::to_string(code).unwrap();
             assert_eq!(written, format!("\"{}\"", code.as_str()));
@@ -345,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_problem_leaves_out_what_it_does_not_have() {
+    fn absent_fields_are_omitted() {
         let problem = Problem {
             kind: "urn:balsa:problem:key_not_found".into(),
             title: Code::KeyNotFound.title().into(),

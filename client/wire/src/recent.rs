@@ -1,38 +1,38 @@
-//! What a node saw in the last minutes.
+//! A node's recent load, latency and events, which the console displays.
 
 use serde::{Deserialize, Serialize};
 
-/// The answer to `GET /v1/samples`: one value a second in each list, the oldest first. Times are in milliseconds since 1970, by the
-/// clock of the answering node.
+/// The response to `GET /v1/samples`. Each series has one sample per second, oldest first. Timestamps are Unix time in
+/// milliseconds, from the responding node's clock.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SamplesAnswer {
-    /// The node's time now.
+    /// The responding node's current time.
     pub now_ms: u64,
-    /// When each sample was taken.
+    /// The timestamp of each sample.
     pub at_ms: Vec<u64>,
-    /// The store's revision.
+    /// The store's revision at each sample.
     pub revision: Vec<u64>,
-    /// Writes of single keys that this node answered in that second.
+    /// The number of single-key writes that this node served in each second.
     pub puts: Vec<u64>,
-    /// Reads of single keys that this node answered in that second.
+    /// The number of single-key reads that this node served in each second.
     pub gets: Vec<u64>,
-    /// The typical time for such a write, in milliseconds; `null`: there was none.
+    /// The median latency of single-key writes in each second, in milliseconds, or `null` if there were none.
     pub put_ms: Vec<Option<f64>>,
-    /// The time that one write in a hundred exceeded, in milliseconds.
+    /// The 99th percentile latency of single-key writes in each second, in milliseconds.
     pub slow_put_ms: Vec<Option<f64>>,
-    /// The time that one sync of the log in a hundred exceeded, in milliseconds.
+    /// The 99th percentile latency of log syncs in each second, in milliseconds.
     pub slow_sync_ms: Vec<Option<f64>>,
-    /// What happened, the newest first.
+    /// Recent cluster events, such as leader changes, newest first.
     pub events: Vec<Happening>,
 }
 
-/// Something that happened.
+/// A cluster event that a node observed, such as a leader change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Happening {
-    /// When.
+    /// The time of the event, as Unix time in milliseconds.
     pub at_ms: u64,
-    /// What, in a sentence.
+    /// A one-sentence description of the event.
     pub text: String,
 }

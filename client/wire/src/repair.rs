@@ -1,71 +1,73 @@
-//! What the node's offline repair prints for programs.
+//! The JSON output of the offline repair commands `balsa-node recover` and `balsa-node restore`.
 
 use serde::{Deserialize, Serialize};
 
-/// What `balsa-node recover --json` finds in a data directory, without changing it. If that cannot be determined, for
-/// example because the log is damaged, the command fails instead.
+/// The output of `balsa-node recover --json`, a dry run that reports the contents of a data directory. If the contents
+/// cannot be determined, for example because the log is damaged, the command fails instead.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "holds", rename_all = "snake_case")]
 pub enum RecoveryLook {
-    /// A member whose data can be recovered.
+    /// The directory holds a member's data, which can be recovered.
     Member(RecoveryAnswer),
-    /// An unfinished recovery, with what the directory contained before it.
+    /// The directory holds an unfinished recovery. The fields describe the data from before that recovery.
     Begun(RecoveryAnswer),
-    /// An unfinished restore: there is no other data.
+    /// The directory holds an unfinished restore and no other data.
     Restoring,
-    /// Certainly no data that could be recovered.
+    /// The directory definitely holds no recoverable data.
     Nothing {
-        /// Why this is certain.
+        /// The reason why there is nothing to recover.
         why: String,
     },
 }
 
-/// The result of `balsa-node recover --json --yes`, with the data on which it is based. IDs are hexadecimal.
+/// The output of `balsa-node recover --json --yes`: the surviving data, and the new cluster created from it. IDs are
+/// hexadecimal.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RecoveryAnswer {
-    /// The cluster that lost its quorum.
+    /// The ID of the cluster that lost its quorum.
     pub cluster: String,
-    /// The member whose data this is.
+    /// The ID of the member that wrote the data directory.
     pub node: String,
-    /// Its slot.
+    /// The member's slot.
     pub slot: u32,
-    /// The term of its last log entry. Of several survivors, the one with the highest term, and then the highest index, has
-    /// the most recent data.
+    /// The term of the member's last log entry. Among several surviving members, the one with the highest term, and
+    /// then the highest index, has the most recent data.
     pub last_term: u64,
-    /// The index of its last log entry.
+    /// The index of the member's last log entry.
     pub last_index: u64,
-    /// The revision of its state.
+    /// The store revision of the member's data.
     pub revision: u64,
-    /// Increases whenever data is recovered or restored. A cluster with a higher generation succeeds one with a lower
-    /// generation, whatever their terms.
+    /// A counter that increases with every recovery or restore. A cluster with a higher generation supersedes one with
+    /// a lower generation, regardless of their terms.
     #[serde(default)]
     pub generation: u64,
-    /// The IDs of the voters at the end of its log.
+    /// The IDs of the voters in the latest configuration in the member's log.
     #[serde(default)]
     pub voters: Vec<String>,
-    /// During a change of the voters: the previous ones. A quorum then needs a majority of both sets.
+    /// During joint consensus: the IDs of the outgoing voters. A quorum then needs a majority of both `voters` and
+    /// `outgoing`.
     #[serde(default)]
     pub outgoing: Vec<String>,
-    /// The ID of the new cluster; `None` if nothing was done.
+    /// The ID of the new cluster, or `None` after a dry run.
     pub new_cluster: Option<String>,
     /// The ID of the node in the new cluster.
     pub new_node: Option<String>,
 }
 
-/// The result of `balsa-node restore --json`. IDs are hexadecimal.
+/// The output of `balsa-node restore --json`. IDs are hexadecimal.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RestorationAnswer {
     /// The backup's header.
     pub backup: crate::backup::Header,
-    /// Its length, in bytes.
+    /// The length of the backup, in bytes.
     pub bytes: u64,
-    /// Whose tokens are valid again, one for each.
+    /// The owner's name for each token that the restore makes valid again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub token_owners: Vec<String>,
     /// The revision at which the new cluster begins.
     pub new_revision: u64,
-    /// The ID of the new cluster; `None` if nothing was done.
+    /// The ID of the new cluster, or `None` after a dry run.
     pub new_cluster: Option<String>,
-    /// The ID of its node.
+    /// The ID of the new cluster's only node.
     pub new_node: Option<String>,
 }

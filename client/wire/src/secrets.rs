@@ -1,44 +1,49 @@
-//! The form of a token, files with keys, certificates or a token as people save them, and messages that must not repeat a secret.
+//! Handling of secrets: the token format, reading tokens and PEM files, and masking secrets in messages.
 
 use crate::text::{BYTE_ORDER_MARK, decoded};
 
-/// What every token begins with, so that people and scanners for leaked secrets know it. An ID, `_` and the secret follow.
+/// The prefix of every token, which lets people and secret scanners recognize one. A token has the form
+/// `balsa_ID_SECRET`.
 pub const TOKEN_PREFIX: &str = "balsa_";
-/// How many characters the ID in a token has.
+/// The length of a token's ID, in characters.
 pub const ID_LENGTH: usize = 10;
 
-/// What stands for a secret.
+/// The text that replaces a secret in a message.
 const MASK: &str = "***";
-/// In PEM, what a private key follows, and what ends any part.
+/// The start of a PEM block's header line.
 const BEGIN: &str = "-----BEGIN ";
 const PRIVATE: &str = "PRIVATE KEY";
 const DASHES: &str = "-----";
-/// How many letters in a row after an ID count as its secret, even if that is incomplete.
+/// The minimum number of alphanumeric characters after a token ID that are masked as a secret. Truncated tokens are
+/// masked too.
 const SECRET_LENGTH_MIN: usize = 16;
 
-/// The ID of a token; `None`: this is none.
+/// Returns the ID part of a token, or `None` if the text does not have the form `balsa_ID_SECRET`.
 pub fn id_of(token: &str) -> Option<&str> {
     let (id, secret) = token.strip_prefix(TOKEN_PREFIX)?.split_once('_')?;
     (!id.is_empty() && !secret.is_empty()).then_some(id)
 }
 
-/// The text of such a file, without byte order marks: it may be several files joined. What counts in it is ASCII, so a comment in an
-/// unknown encoding does no harm.
+/// Decodes a file that holds a token, keys or certificates. Removes every byte order mark, because the file may be a
+/// concatenation of several files. Invalid UTF-8 is replaced instead of rejected, because only the ASCII content
+/// matters.
 pub fn text_of(file: &[u8]) -> String {
     let text = decoded(file.to_vec()).unwrap_or_else(|| String::from_utf8_lossy(file).into_owned());
     text.replace(BYTE_ORDER_MARK, "")
 }
 
-/// The token in a file or a variable. An error does not quote the text, which may be another secret.
+/// Extracts a token from the contents of a file or an environment variable. The error never quotes the input, which
+/// could be some other secret.
 pub fn token_in(file: &[u8]) -> Result<String, &'static str> {
     match text_of(file).trim() {
         "" => Err("it is empty"),
         token if token.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(token.to_owned()),
-        _ => Err("it is no token; `balsa token new` and `balsa-node admin-token` print one"),
+        _ => Err("it is not a token; `balsa token new` and `balsa-node admin-token` print one"),
     }
 }
 
-/// A message without the tokens and private keys in it. People give them by mistake where a path or an ID belongs, which messages quote.
+/// Masks the tokens and private keys in a message. Users sometimes pass a secret where a path or an ID is expected, and
+/// error messages quote those arguments.
 pub fn masked(message: &str) -> String {
     let parts = message.split(BEGIN).map(|part| match part.split_once(DASHES) {
         Some((kind, rest)) if kind.ends_with(PRIVATE) => {
@@ -59,14 +64,15 @@ fn without_tokens(message: &str) -> String {
     pieces.collect()
 }
 
-/// The end of a word that is secret: the last part of `balsa_ID_SECRET`, or the signature of a signed token.
+/// Returns the secret suffix of `word`: the last part of `balsa_ID_SECRET`, or the signature of a JWT. Returns an empty
+/// string if there is none.
 fn secret_in(word: &str) -> &str {
     let own =
         word.split_once(TOKEN_PREFIX).and_then(|(_, rest)| rest.split_once('_')).filter(|(id, secret)| {
             id.len() == ID_LENGTH
                 && secret.bytes().take_while(u8::is_ascii_alphanumeric).count() >= SECRET_LENGTH_MIN
         });
-    let signed = || word.split_once("eyJ")?.1.splitn(3, '.').nth(2); // `{"` in base64
+    let signed = || word.split_once("eyJ")?.1.splitn(3, '.').nth(2); // a JWT starts with `{"` in base64
     own.map(|(_, secret)| secret).or_else(signed).unwrap_or_default()
 }
 

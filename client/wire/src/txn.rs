@@ -1,4 +1,4 @@
-//! Transactions and ranges.
+//! Requests and responses for transactions and key ranges.
 
 use crate::kv::{Item, present};
 use serde::{Deserialize, Serialize};
@@ -9,46 +9,47 @@ use serde_json::value::RawValue;
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TxnRequest {
-    /// If all of these hold, `then` is run, otherwise `else`. Without conditions, `then` is run.
+    /// The conditions to check. If all of them hold, or there are none, the transaction runs `then`; otherwise it runs
+    /// `else`.
     #[serde(default, rename = "if", skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
     /// The operations to run if all conditions hold.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub then: Vec<Op>,
-    /// The operations to run otherwise.
+    /// The operations to run if any condition fails.
     #[serde(default, rename = "else", skip_serializing_if = "Vec::is_empty")]
     pub otherwise: Vec<Op>,
 }
 
-/// A condition on a key, with one of `revision`, `version`, `value`, `value_base64` and `exists`; or on a lock, with
-/// `token`.
+/// A condition of a transaction. It has either `key` and exactly one of `revision`, `version`, `value`, `value_base64`
+/// and `exists`, or `lock` and `token`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Condition {
-    /// The key.
+    /// The key to check.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The key has this revision; 0: it does not exist.
+    /// Holds if the key has this revision. 0 means that the key must not exist.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// The key has this version; 0: it does not exist.
+    /// Holds if the key has this version. 0 means that the key must not exist.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
-    /// The key has this JSON value, byte for byte.
+    /// Holds if the key has this JSON value, compared byte for byte.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = serde_json::Value))]
     pub value: Option<Box<RawValue>>,
-    /// The key has these raw bytes.
+    /// Holds if the key has this raw value, given in base64.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<String>,
-    /// The key exists, or does not.
+    /// Holds if the key exists (`true`) or does not exist (`false`).
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub exists: Option<bool>,
-    /// The lock.
+    /// The name of the lock to check.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub lock: Option<String>,
-    /// The lock is held under this token.
+    /// Holds if the lock's current holder has this fencing token.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub token: Option<u64>,
 }
@@ -88,13 +89,13 @@ pub struct PutOp {
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = serde_json::Value))]
     pub value: Option<Box<RawValue>>,
-    /// Raw bytes, in base64.
+    /// A raw value, in base64.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<String>,
-    /// The content type of the raw bytes.
+    /// The content type of the raw value.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
-    /// The lease with which the key ends.
+    /// The ID of the lease to attach the key to. The key is deleted when the lease expires.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub lease: Option<u64>,
 }
@@ -107,24 +108,24 @@ pub struct RangeOp {
     /// The prefix of the keys.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
-    /// The first key.
+    /// The inclusive start of the range.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub start: Option<String>,
-    /// The first key after the range.
+    /// The exclusive end of the range.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
-    /// The most items to return. Default: the maximum.
+    /// The maximum number of items to return. Defaults to the highest allowed limit.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub limit: Option<u32>,
 }
 
-/// The answer to `POST /v1/txn`.
+/// The response to `POST /v1/txn`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TxnAnswer {
     /// Whether all conditions held, so that `then` was run and not `else`.
     pub succeeded: bool,
-    /// The store's revision.
+    /// The store's revision after the transaction.
     pub revision: u64,
     /// One result for each operation that was run.
     pub results: Vec<OpResult>,
@@ -135,23 +136,23 @@ pub struct TxnAnswer {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum OpResult {
-    /// The key before the transaction; `null` if it did not exist.
+    /// The key's state before the transaction, or `null` if the key did not exist.
     Get(Option<Item>),
     /// The key was written.
     Put(KeyOp),
     /// The key was deleted, or did not exist.
     Delete(Deleted),
-    /// The range before the transaction.
+    /// The contents of the range before the transaction.
     Range(Items),
 }
 
-/// A key that was deleted.
+/// The result of a delete operation in a transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Deleted {
     /// The key.
     pub key: String,
-    /// Whether it existed.
+    /// Whether the key existed.
     pub deleted: bool,
 }
 
@@ -161,11 +162,11 @@ pub struct Deleted {
 pub struct Items {
     /// The items, in ascending order of their keys.
     pub items: Vec<Item>,
-    /// Whether there are more.
+    /// Whether the range has more keys than were returned.
     pub more: bool,
 }
 
-/// The answer to `GET /v1/kv`.
+/// The response to `GET /v1/kv`: one page of a range.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RangeAnswer {
@@ -175,41 +176,41 @@ pub struct RangeAnswer {
     /// With `count_only`: the number of keys in this page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub count: Option<u64>,
-    /// Whether there are more.
+    /// Whether more pages follow.
     pub more: bool,
-    /// If there are more: the `cursor` for the next page.
+    /// The `cursor` parameter for the next page, if more pages follow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// The revision that all pages show.
+    /// The revision at which the range was read. All pages use the same revision.
     pub revision: u64,
 }
 
-/// The answer to `GET /v1/kv` with `delimiter`: one level of a tree.
+/// The response to `GET /v1/kv` with `delimiter`: one level of the key hierarchy, like a directory listing.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LevelAnswer {
-    /// The keys on this level.
+    /// The keys that have no further delimiter after the prefix.
     pub items: Vec<RangeItem>,
-    /// The folders on this level.
+    /// The remaining keys, grouped by their prefix up to the next delimiter.
     #[serde(default)]
     pub folders: Vec<Folder>,
-    /// Whether there are more of either.
+    /// Whether more keys or folders follow.
     pub more: bool,
-    /// If there are more: the `cursor` for the next page.
+    /// The `cursor` parameter for the next page, if more pages follow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// The revision that all pages show.
+    /// The revision at which the range was read. All pages use the same revision.
     pub revision: u64,
 }
 
-/// Everything below a delimiter.
+/// A group of keys that share a prefix up to a delimiter, like a directory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Folder {
-    /// With what its keys begin, including the delimiter.
+    /// The common prefix of the folder's keys, including the delimiter.
     pub folder: String,
-    /// How many keys it has.
+    /// The number of keys in the folder. This is a lower bound if `more` is set.
     pub keys: u64,
-    /// It has more than those; they were not counted.
+    /// Whether counting stopped early, so that the folder has more keys than `keys` reports.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub more: bool,
 }
@@ -217,13 +218,13 @@ pub struct Folder {
 /// A key in a range: an [`Item`], without a value if only keys were requested.
 pub type RangeItem = Item;
 
-/// The answer to `DELETE /v1/kv`.
+/// The response to `DELETE /v1/kv`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RangeDeleteAnswer {
-    /// How many keys were deleted.
+    /// The number of keys that were deleted.
     pub deleted: u64,
-    /// The store's revision; not a new one if nothing was deleted.
+    /// The store's revision after the request. It is unchanged if nothing was deleted.
     pub revision: u64,
 }
 

@@ -1,7 +1,9 @@
-//! What a person wants to know first: does the cluster work, may a node fail, and what is to be done?
+//! Cluster health assessment: whether the cluster works, how many failures it can tolerate, and what an operator should
+//! do.
 //!
-//! Pure. A node says it in `GET /v1/cluster`, and only what it knows. The command line, the console and the plugin for kubectl
-//! show its words; the findings have the names of the alerts.
+//! The assessment is a pure function of one node's view of the cluster. The node includes it in `GET /v1/cluster`, and
+//! the CLI, the console and the kubectl plugin display it. Each finding is named after the corresponding Prometheus
+//! alert.
 
 use crate::address::host_and_port;
 use crate::cluster::{ClusterAnswer, Health, Member, MembershipKind, Phase};
@@ -9,101 +11,104 @@ use crate::duration::spoken;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-/// This many entries behind, a member that answers counts as lagging. The alert `BalsaMemberLags` has the same limit.
+/// The number of log entries by which a responsive member must trail to count as lagging. The alert `BalsaMemberLags`
+/// uses the same threshold.
 pub const LAG_MAX: u64 = 10_000;
-/// The code of a finding: if one more voter fails, writes stop.
+/// The code of the finding that one more voter failure would stop writes.
 pub const AT_RISK: &str = "BalsaQuorumAtRisk";
-/// A node that this one heard from within this time can be reached.
+/// A member counts as reachable if this node heard from it within this many milliseconds.
 const REACHED_MS: u64 = 3_000;
 /// Deleting keys cannot relieve a full disk if the store is smaller than this, in bytes.
 const SMALL_STORE_BYTES: u64 = 32 << 20;
 
-/// What `GET /v1/cluster` has besides the members of [`ClusterAnswer`].
+/// The health assessment and statistics that `GET /v1/cluster` returns next to the fields of [`ClusterAnswer`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Outlook {
-    /// The cluster's name, if its nodes were given one.
+    /// The cluster's name, if one is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The cluster's state in words.
+    /// A human-readable summary of the cluster's health.
     pub verdict: Verdict,
-    /// What is not as it should be, the worst first.
+    /// The problems that the responding node has detected, most severe first.
     pub findings: Vec<Finding>,
-    /// What the answering node knows of each member, by slot.
+    /// Each member's last contact, replication delay and free disk space, ordered by slot.
     pub standing: Vec<Standing>,
-    /// About how many keys there are.
+    /// The approximate number of keys in the store.
     pub keys: u64,
-    /// The oldest revision that can be read; 0: all can.
+    /// The oldest revision that can be read, or 0 if no history has been compacted.
     pub oldest_revision: u64,
 }
 
-/// The cluster's state in words.
+/// A human-readable summary of the cluster's health.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Verdict {
-    /// How urgent it is.
+    /// The severity of the cluster's state.
     pub tone: Tone,
-    /// Whether it works.
+    /// A headline that says whether the cluster works.
     pub title: String,
-    /// What may still fail, or what helps.
+    /// Further detail: how many failures the cluster can tolerate, or what to do next.
     pub text: String,
 }
 
-/// How urgent something is.
+/// The severity of a verdict or a finding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Tone {
-    /// Nothing is to be done.
+    /// The cluster is healthy, and no action is needed.
     Good,
-    /// The cluster works, but not everything is as it should be.
+    /// The cluster serves requests, but needs attention.
     Warning,
-    /// Requests fail, as far as the node knows.
+    /// Requests are failing, as far as the responding node can tell.
     Bad,
 }
 
-/// Something that is not as it should be.
+/// A detected problem, with steps to resolve it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Finding {
-    /// The alert that fires for it. The runbook has a section of this name.
+    /// The name of the corresponding Prometheus alert. The runbook has a section with this name.
     pub code: String,
-    /// How urgent it is.
+    /// The severity of the problem.
     pub tone: Tone,
-    /// The slots of the members that it is about.
+    /// The slots of the affected members.
     pub slots: Vec<u32>,
-    /// For how long the answering node has seen it, in milliseconds.
+    /// How long the responding node has observed the problem, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub for_ms: Option<u64>,
-    /// What it is.
+    /// A human-readable description of the problem.
     pub sentence: String,
-    /// What to do, in this order.
+    /// The suggested steps to resolve the problem, in order.
     pub steps: Vec<Step>,
 }
 
-/// Something to do.
+/// A suggested step to resolve a problem.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Step {
-    /// What it is for.
+    /// An explanation of the step.
     pub text: String,
-    /// A command to copy.
+    /// The shell command that performs the step.
     pub run: String,
 }
 
-/// What the answering node knows of a member, besides [`Member`].
+/// A member's last contact, replication delay and free disk space, as seen by the responding node. Complements
+/// [`Member`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Standing {
-    /// Its ID.
+    /// The member's node ID.
     pub id: String,
-    /// Its slot.
+    /// The member's slot.
     pub slot: u32,
-    /// How long ago it was last known to answer, or that the answering node began to look, in milliseconds; `None`: it has not yet.
+    /// The time since the member was last known to respond, in milliseconds. If it has never responded, the time since
+    /// the responding node began to track it. `None` before tracking begins.
     pub heard_ms_ago: Option<u64>,
-    /// How old the oldest write is that it may lack, in milliseconds; 0: it has every write.
+    /// The age of the oldest write that the member may be missing, in milliseconds. 0 if the member has every write.
     pub behind_ms: Option<u64>,
-    /// The free space on its disk, in bytes, as it last said.
+    /// The free space on the member's disk as last reported, in bytes.
     pub free_bytes: Option<u64>,
 }
 
@@ -114,7 +119,7 @@ pub struct Diagnostics {
     /// The faults of members that still respond.
     #[serde(default)]
     pub faults: Vec<MemberFault>,
-    /// The size of the answering node's store on disk, in bytes.
+    /// The size of the responding node's store on disk, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_bytes: Option<u64>,
 }
@@ -125,7 +130,7 @@ pub struct Diagnostics {
 pub struct MemberFault {
     /// The member's ID.
     pub id: String,
-    /// Its fault. With any fault except `disk_slow`, its health is `unreachable`.
+    /// The member's fault. With any fault except `disk_slow`, the member's health is `unreachable`.
     pub fault: Fault,
 }
 
@@ -135,15 +140,15 @@ pub struct MemberFault {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Fault {
-    /// Its disk has no space for log entries.
+    /// The member's disk has no space for log entries.
     DiskFull,
-    /// Its syncs fail, or take too long for an election to finish.
+    /// The member's disk syncs fail, or take too long for an election to finish.
     DiskStalled,
-    /// It has not acknowledged entries that the leader appended several seconds ago.
+    /// The member has not acknowledged entries that the leader appended several seconds ago.
     Behind,
-    /// It reaches the leader, but not every other voter.
+    /// The member can reach the leader, but not every other voter.
     Partitioned,
-    /// Its median sync takes at least 100 ms.
+    /// The member's median disk sync takes at least 100 ms.
     DiskSlow,
     /// A value that this build does not know.
     #[serde(other)]
@@ -156,7 +161,7 @@ impl Fault {
         match self {
             Fault::DiskFull => "has a full disk and acknowledges no writes",
             Fault::DiskStalled => "has a stalled disk and does not acknowledge writes in time",
-            Fault::Behind => "answers but lacks writes that are several seconds old",
+            Fault::Behind => "responds but lacks writes that are several seconds old",
             Fault::Partitioned => "reaches the leader but not every other voter",
             Fault::DiskSlow => "has a slow disk: most syncs take over 100 ms",
             Fault::Other => "has a fault that this version does not know",
@@ -170,17 +175,17 @@ impl Diagnostics {
     }
 }
 
-/// Where the nodes run, which decides what commands help.
+/// The platform on which the nodes run. It determines which commands the findings suggest.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Place {
-    /// On machines, as a service.
+    /// The nodes run directly on machines, typically as systemd services.
     #[default]
     Machines,
-    /// In a StatefulSet of Kubernetes.
+    /// The nodes run in a Kubernetes StatefulSet.
     Kubernetes {
-        /// Its namespace.
+        /// The StatefulSet's namespace.
         namespace: String,
-        /// Its name.
+        /// The StatefulSet's name.
         stateful_set: String,
     },
 }
@@ -191,7 +196,8 @@ impl Verdict {
     }
 }
 
-/// Like [`assess`], without diagnostics: a member that cannot be part of a quorum is described as silent.
+/// Derives the verdict and the findings like [`assess`], but without diagnostics. Every member that cannot be part of a
+/// quorum is therefore described as unreachable.
 pub fn judge(seen: &ClusterAnswer, standing: &[Standing], place: &Place) -> (Verdict, Vec<Finding>) {
     assess(seen, standing, &Diagnostics::default(), place)
 }
@@ -206,17 +212,17 @@ pub fn assess(
     place: &Place,
 ) -> (Verdict, Vec<Finding>) {
     let waits = seen.waiting_for.as_deref().unwrap_or("its peers");
-    let apart = match seen.phase {
+    let (title, text) = match seen.phase {
         Phase::Founding | Phase::Joining => {
-            ("This node belongs to no cluster yet.", format!("It waits for {waits}."))
+            ("This node is not in a cluster yet.", format!("It is waiting for {waits}."))
         }
         Phase::Removed => {
             let others = seen.members.iter().filter(|member| Some(&member.id) != seen.node.as_ref());
             let others: Vec<&str> = others.map(|member| member.client_address.as_str()).collect();
             let ask = if others.is_empty() { "another node".to_owned() } else { others.join(" or ") };
-            ("This node was removed from the cluster.", format!("Ask {ask} instead."))
+            ("This node was removed from the cluster.", format!("Send requests to {ask} instead."))
         }
-        Phase::Stopping => ("This node is stopping.", "Ask another one.".to_owned()),
+        Phase::Stopping => ("This node is stopping.", "Send requests to another node.".to_owned()),
         Phase::Running | Phase::Other => {
             let (verdict, mut findings) = match seen.leader {
                 Some(_) => with_leader(seen, standing, diagnostics, place),
@@ -226,10 +232,11 @@ pub fn assess(
             return (verdict, findings);
         }
     };
-    (Verdict::new(Tone::Bad, apart.0, apart.1), Vec::new())
+    (Verdict::new(Tone::Bad, title, text), Vec::new())
 }
 
-/// Predicts the verdict after the removal of a member. The leader rejects a removal for which its tone is [`Tone::Bad`].
+/// Predicts the verdict after the member `id` is removed. The leader rejects a removal whose predicted tone is
+/// [`Tone::Bad`].
 pub fn without_member(seen: &ClusterAnswer, id: &str) -> Verdict {
     // A lack of space does not prevent a removal.
     let mut rest = ClusterAnswer { storage_full: None, ..seen.clone() };
@@ -259,14 +266,14 @@ fn without_leader(
     if all == 0 || reached >= needed {
         let low: Vec<&Member> = voters(seen).filter(|member| member.disk_low).collect();
         if !low.is_empty() {
-            return without_room(&low, place);
+            return no_leader_for_lack_of_space(&low, place);
         }
-        let text = "An election takes about a second. Others may know a leader already.";
-        return (Verdict::new(Tone::Bad, "This node hears no leader.", text), findings);
+        let text = "An election takes about a second. Other nodes may already know a leader.";
+        return (Verdict::new(Tone::Bad, "This node knows no leader.", text), findings);
     }
     let silent: Vec<&Member> = voters(seen).filter(|member| !is_reached(member)).collect();
     let others: Vec<&str> = silent.iter().map(|member| member.client_address.as_str()).collect();
-    let mut steps = steps_for_silent(&silent, place, None);
+    let mut steps = steps_for_unreachable(&silent, place, None);
     steps.push(step_for_recovery(place));
     let finding = Finding {
         code: "BalsaNoLeader".to_owned(),
@@ -274,36 +281,42 @@ fn without_leader(
         slots: silent.iter().map(|member| member.slot).collect(),
         for_ms: silent.iter().filter_map(|member| heard_ago(standing, member)).min(),
         sentence: format!(
-            "Bring {} back.",
-            if needed - reached < silent.len() { "one of the silent nodes" } else { "the silent nodes" }
+            "Bring {} back online.",
+            if needed - reached < silent.len() {
+                "one of the unreachable nodes"
+            } else {
+                "the unreachable nodes"
+            }
         ),
         steps,
     };
     findings.insert(0, finding);
     let text = format!(
-        "Only {} of {} nodes answers this one, and {} are needed. If others have a leader, one of them says so: {}.",
+        "It reaches only {} of {} nodes, including itself, and a quorum needs {}. Check whether the others have a leader: {}.",
         words(reached),
         words(all),
         words(needed),
         others.join(", ")
     );
-    (Verdict::new(Tone::Bad, "Writes have stopped, as far as this node sees.", text), findings)
+    (Verdict::new(Tone::Bad, "Writes have stopped: this node cannot reach a quorum.", text), findings)
 }
 
-/// A node without room for its log acknowledges nothing, so it neither leads nor votes.
-fn without_room(low: &[&Member], place: &Place) -> (Verdict, Vec<Finding>) {
+/// Builds the verdict for a cluster that has no leader while the voters in `low` are short of disk space. A node that
+/// cannot write its log can neither lead nor vote.
+fn no_leader_for_lack_of_space(low: &[&Member], place: &Place) -> (Verdict, Vec<Finding>) {
     let are = if low.len() == 1 { "disk is" } else { "disks are" };
-    let text = format!("{}: the {are} nearly full. A node without room cannot lead.", slots(low));
+    let text =
+        format!("{}: the {are} nearly full. A node without free space cannot be the leader.", slots(low));
     let steps = steps_to_enlarge(low, place);
     let finding = Finding {
         code: "BalsaDiskFilling".to_owned(),
         tone: Tone::Bad,
         slots: low.iter().map(|member| member.slot).collect(),
         for_ms: None,
-        sentence: "Make room on the disk. The node goes on by itself.".to_owned(),
+        sentence: "Free space on the disk. The node then resumes automatically.".to_owned(),
         steps,
     };
-    (Verdict::new(Tone::Bad, "This node hears no leader.", text), vec![finding])
+    (Verdict::new(Tone::Bad, "This node knows no leader.", text), vec![finding])
 }
 
 fn heard_ago(standing: &[Standing], member: &Member) -> Option<u64> {
@@ -311,7 +324,7 @@ fn heard_ago(standing: &[Standing], member: &Member) -> Option<u64> {
 }
 
 /// Counts of voters, as seen by a node that knows a leader.
-struct Tally {
+struct VoterCounts {
     all: usize,
     /// The size of a quorum.
     needed: usize,
@@ -321,18 +334,18 @@ struct Tally {
     healthy: usize,
 }
 
-impl Tally {
-    fn of(seen: &ClusterAnswer, diagnostics: &Diagnostics) -> Tally {
+impl VoterCounts {
+    fn of(seen: &ClusterAnswer, diagnostics: &Diagnostics) -> VoterCounts {
         let all = voters(seen).count();
         let healthy = voters(seen).filter(|member| member.health == Health::Healthy).count();
         let is_partitioned = |member: &&Member| {
             member.health != Health::Healthy && diagnostics.fault_of(member) == Some(Fault::Partitioned)
         };
         let acknowledging = healthy + voters(seen).filter(is_partitioned).count();
-        Tally { all, needed: all / 2 + 1, acknowledging, healthy }
+        VoterCounts { all, needed: all / 2 + 1, acknowledging, healthy }
     }
 
-    /// Returns how many more voters may fail.
+    /// Returns how many more voter failures the cluster can tolerate.
     fn spare(&self) -> usize {
         self.healthy.saturating_sub(self.needed)
     }
@@ -346,13 +359,13 @@ fn with_leader(
 ) -> (Verdict, Vec<Finding>) {
     if voters(seen).any(|member| member.health == Health::Unknown) {
         let title = "This node has no recent report from the leader.";
-        let text = "It does not know whether a node may fail. Try again in a second.";
+        let text = "It cannot tell how many failures the cluster can tolerate. Try again in a second.";
         return (Verdict::new(Tone::Warning, title, text), Vec::new());
     }
-    let tally = Tally::of(seen, diagnostics);
-    let has_quorum = tally.acknowledging >= tally.needed;
+    let counts = VoterCounts::of(seen, diagnostics);
+    let has_quorum = counts.acknowledging >= counts.needed;
     let tone = if has_quorum { Tone::Warning } else { Tone::Bad };
-    let code = if tally.spare() == 0 { AT_RISK } else { "BalsaMemberDown" };
+    let code = if counts.spare() == 0 { AT_RISK } else { "BalsaMemberDown" };
     let is_silent =
         |member: &&Member| member.health == Health::Unreachable && diagnostics.fault_of(member).is_none();
     let silent: Vec<&Member> = voters(seen).filter(is_silent).collect();
@@ -364,15 +377,20 @@ fn with_leader(
             tone: Tone::Bad,
             slots: low.iter().map(|member| member.slot).collect(),
             for_ms: None,
-            sentence: format!("New data is refused: {why}."),
-            steps: steps_for_room(&low, diagnostics, place),
+            sentence: format!("New data is rejected: {why}."),
+            steps: steps_to_free_space(&low, diagnostics, place),
         });
     }
     if !silent.is_empty() {
         let for_ms = silent.iter().filter_map(|member| heard_ago(standing, member)).max();
-        let since = for_ms.map_or_else(String::new, |ms| format!(", for {}", spoken(ms)));
+        let state = match (for_ms, silent.len()) {
+            (Some(ms), 1) => format!("has been unreachable for {}", spoken(ms)),
+            (Some(ms), _) => format!("have been unreachable for {}", spoken(ms)),
+            (None, 1) => "is unreachable".to_owned(),
+            (None, _) => "are unreachable".to_owned(),
+        };
         let outlook = if has_quorum {
-            "The others carry on, and it catches up by itself once it runs."
+            "The other nodes keep serving. A node that comes back catches up automatically."
         } else {
             "Do not replace its disk: it may hold one of the last copies of recent writes."
         };
@@ -382,12 +400,8 @@ fn with_leader(
             tone,
             slots: silent.iter().map(|member| member.slot).collect(),
             for_ms,
-            sentence: format!(
-                "{} {} silent{since}. {outlook}",
-                slots(&silent),
-                if silent.len() == 1 { "is" } else { "are" }
-            ),
-            steps: steps_for_silent(&silent, place, healthy.filter(|_| tally.healthy >= tally.needed)),
+            sentence: format!("{} {state}. {outlook}", slots(&silent)),
+            steps: steps_for_unreachable(&silent, place, healthy.filter(|_| counts.healthy >= counts.needed)),
         });
     }
     findings.extend(fault_findings(seen, diagnostics, place, tone, code));
@@ -398,7 +412,7 @@ fn with_leader(
             slots: vec![member.slot],
             for_ms: heard_ago(standing, member),
             sentence: format!(
-                "The learner in slot {} is silent. Check that it runs, and that the others reach it at {}.",
+                "The learner in slot {} is unreachable. Check that it is running, and that the other nodes can connect to {}.",
                 member.slot, member.peer_address
             ),
             steps: Vec::new(),
@@ -412,7 +426,7 @@ fn with_leader(
                 slots: vec![member.slot],
                 for_ms: None,
                 sentence: format!("The disk of slot {} is nearly full.", member.slot),
-                steps: steps_for_room(&[member], diagnostics, place),
+                steps: steps_to_free_space(&[member], diagnostics, place),
             });
         }
     }
@@ -432,7 +446,7 @@ fn with_leader(
             steps: Vec::new(),
         });
     }
-    (verdict(seen, &tally, silent.len(), &findings), findings)
+    (verdict(seen, &counts, silent.len(), &findings), findings)
 }
 
 /// Returns a finding for each member that responds but has a fault. `tone` and `code` apply to voters that the fault takes out
@@ -452,7 +466,7 @@ fn fault_findings(
             _ => (code, tone),
         };
         let advice = match fault {
-            Fault::DiskFull => "It catches up by itself once there is space.",
+            Fault::DiskFull => "It catches up automatically once there is space.",
             Fault::DiskStalled | Fault::DiskSlow => "Check the device, and what else uses it.",
             Fault::Behind => "If it does not catch up, its disk or network is too slow.",
             Fault::Partitioned => "Check the network between the peer addresses.",
@@ -465,7 +479,7 @@ fn fault_findings(
             for_ms: None,
             sentence: format!("Slot {} {}. {advice}", member.slot, fault.describe()),
             steps: match fault {
-                Fault::DiskFull => steps_for_room(&[member], diagnostics, place),
+                Fault::DiskFull => steps_to_free_space(&[member], diagnostics, place),
                 _ => Vec::new(),
             },
         })
@@ -473,78 +487,95 @@ fn fault_findings(
     seen.members.iter().filter_map(finding).collect()
 }
 
-fn verdict(seen: &ClusterAnswer, tally: &Tally, silent: usize, findings: &[Finding]) -> Verdict {
-    let (all, spare) = (tally.all, tally.spare());
-    if tally.acknowledging < tally.needed {
+fn verdict(seen: &ClusterAnswer, counts: &VoterCounts, silent: usize, findings: &[Finding]) -> Verdict {
+    let (all, spare) = (counts.all, counts.spare());
+    if counts.acknowledging < counts.needed {
         let text = format!(
             "Only {} of {} nodes can acknowledge writes, and {} are needed.",
-            words(tally.acknowledging),
+            words(counts.acknowledging),
             words(all),
-            words(tally.needed)
+            words(counts.needed)
         );
         return Verdict::new(Tone::Bad, "Writes have stopped.", text);
     }
     if seen.storage_full.is_some() {
-        let text = "Reads and deletes work. Writes that need space get the answer 507.";
-        return Verdict::new(Tone::Bad, "New data is refused for lack of space.", text);
+        let text = "Reads and deletes work. Writes that need space fail with status 507.";
+        return Verdict::new(Tone::Bad, "New data is rejected for lack of space.", text);
     }
     let unhealthy: Vec<&Member> = voters(seen).filter(|member| member.health != Health::Healthy).collect();
     if !unhealthy.is_empty() {
-        let (number, are) =
-            (capital(&words(unhealthy.len())), if unhealthy.len() == 1 { "node is" } else { "nodes are" });
+        let number = capital(&words(unhealthy.len()));
+        let are = if unhealthy.len() == 1 { "node is" } else { "nodes are" };
         let (state, back) =
-            if silent == unhealthy.len() { ("silent", "back") } else { ("unhealthy", "healthy") };
+            if silent == unhealthy.len() { ("unreachable", "back") } else { ("unhealthy", "healthy") };
         let text = match spare {
             0 if unhealthy.len() == 1 => {
-                format!("Until {} is {back}, no other node may fail.", slots(&unhealthy).to_lowercase())
+                format!(
+                    "Until {} is {back}, the cluster cannot tolerate another failure.",
+                    slots(&unhealthy).to_lowercase()
+                )
             }
-            0 => format!("Until one of them is {back}, no other node may fail."),
-            1 => "One more may fail.".to_owned(),
-            more => format!("{} more may fail.", capital(&words(more))),
+            0 => format!("Until one of them is {back}, the cluster cannot tolerate another failure."),
+            1 => "The cluster can tolerate one more failure.".to_owned(),
+            more => format!("The cluster can tolerate {} more failures.", words(more)),
         };
-        return Verdict::new(Tone::Warning, format!("{number} {are} {state}. Writes go on."), text);
+        return Verdict::new(Tone::Warning, format!("{number} {are} {state}. Writes continue."), text);
     }
     let text = match (all, spare) {
         (1, _) => "One node holds every write. If its disk is lost, so is the data.".to_owned(),
-        (all, 0) => format!("{} nodes hold every write. None of them may fail.", capital(&words(all))),
-        (all, 1) => format!("{} nodes hold every write. Any one of them may fail.", capital(&words(all))),
+        (all, 0) => {
+            format!("{} nodes hold every write. The cluster cannot tolerate a failure.", capital(&words(all)))
+        }
+        (all, 1) => {
+            format!("{} nodes hold every write. The cluster can tolerate one failure.", capital(&words(all)))
+        }
         (all, spare) => {
-            format!("{} nodes hold every write. Any {} of them may fail.", capital(&words(all)), words(spare))
+            format!(
+                "{} nodes hold every write. The cluster can tolerate {} failures.",
+                capital(&words(all)),
+                words(spare)
+            )
         }
     };
     match findings.first() {
-        None => Verdict::new(Tone::Good, "All is well.", text),
+        None => Verdict::new(Tone::Good, "The cluster is healthy.", text),
         Some(finding) => {
             let title = finding.sentence.split_inclusive('.').next().unwrap_or_default();
-            Verdict::new(finding.tone, format!("{title} Writes go on."), text)
+            Verdict::new(finding.tone, format!("{title} Writes continue."), text)
         }
     }
 }
 
-/// What to do about members that do not answer. `answering`: one that does, if a majority is healthy without them.
-fn steps_for_silent(silent: &[&Member], place: &Place, answering: Option<&Member>) -> Vec<Step> {
+/// Returns the steps to diagnose and restore the first of the unreachable members in `silent`.
+///
+/// `answering` is a healthy voter through which a replacement node can join. It is `None` without a healthy majority,
+/// because replacing a disk could then lose data.
+fn steps_for_unreachable(silent: &[&Member], place: &Place, answering: Option<&Member>) -> Vec<Step> {
     let Some(first) = silent.first() else { return Vec::new() };
     let slot = first.slot;
     let step = |text: &str, run: String| Step { text: text.to_owned(), run };
-    let look = "If it runs, it cannot reach the others. If not, its last lines say why:";
+    let look = "If it is running, it cannot reach the other nodes. If not, the end of its log says why:";
     let mut steps = match place {
         Place::Kubernetes { namespace, stateful_set } => {
             let pod = format!("{stateful_set}-{slot}");
             vec![
-                step("Does it run?", format!("kubectl -n {namespace} get pod {pod} -o wide")),
+                step(
+                    "Check whether the Pod is running:",
+                    format!("kubectl -n {namespace} get pod {pod} -o wide"),
+                ),
                 step(look, format!("kubectl -n {namespace} logs {pod} --previous --tail=20")),
             ]
         }
         Place::Machines => match first.client_address.rsplit_once(':') {
             Some(("127.0.0.1" | "localhost" | "[::1]", _)) => vec![step(
-                "Does it run? It belongs to this machine:",
+                "Check whether the node is running on this machine:",
                 format!("pgrep -fa 'balsa-node serve .*--slot {slot}'"),
             )],
             machine => {
                 let machine = machine.map_or("", |(machine, _)| machine);
                 vec![
                     step(
-                        &format!("Does it run? On its machine, {machine}:"),
+                        &format!("Check whether the node is running on {machine}:"),
                         "systemctl status balsa".to_owned(),
                     ),
                     step(look, "journalctl -u balsa -n 20".to_owned()),
@@ -553,7 +584,7 @@ fn steps_for_silent(silent: &[&Member], place: &Place, answering: Option<&Member
         },
     };
     let Some(answering) = answering else {
-        let text = "Reads of old data still work:";
+        let text = "Stale reads still work:";
         steps.push(step(text, "curl 'localhost:3000/v1/kv/KEY?consistency=stale'".to_owned()));
         return steps;
     };
@@ -565,10 +596,10 @@ fn steps_for_silent(silent: &[&Member], place: &Place, answering: Option<&Member
             step(text, format!("{claim} && kubectl -n {namespace} delete pod {pod}"))
         }
         Place::Machines => {
-            let text = "If its disk is lost, start it on its machine with an empty one, and with its other settings, such \
+            let text = "If its disk is lost, start the node on its machine with an empty data directory and its other settings, such \
                         as the cluster key. This is safe, because a majority is healthy:";
             let run = format!(
-                "balsa-node serve --slot {slot} --data EMPTY-FOLDER {} {} --join http://{}",
+                "balsa-node serve --slot {slot} --data EMPTY-DIR {} {} --join http://{}",
                 address_flags("--", &first.client_address),
                 address_flags("--peer-", &first.peer_address),
                 answering.client_address
@@ -592,7 +623,7 @@ fn address_flags(prefix: &str, address: &str) -> String {
 }
 
 fn step_for_recovery(place: &Place) -> Step {
-    let lost = "Only if a majority of the disks is lost for good";
+    let lost = "Only if a majority of the disks is permanently lost";
     match place {
         Place::Kubernetes { namespace, stateful_set } => Step {
             text: format!("{lost}, see what can be recovered. This changes nothing yet:"),
@@ -607,15 +638,16 @@ fn step_for_recovery(place: &Place) -> Step {
     }
 }
 
-/// Returns the steps that free space. `low`: the members whose disks are low; none if only the quota is reached.
-fn steps_for_room(low: &[&Member], diagnostics: &Diagnostics, place: &Place) -> Vec<Step> {
+/// Returns the steps that free disk space. `low` lists the members whose disks are nearly full, and is empty if only
+/// the quota is reached.
+fn steps_to_free_space(low: &[&Member], diagnostics: &Diagnostics, place: &Place) -> Vec<Step> {
     let step = |text: &str, run: &str| Step { text: text.to_owned(), run: run.to_owned() };
     let mut steps = steps_to_enlarge(low, place);
     if low.is_empty() || diagnostics.store_bytes.is_none_or(|bytes| bytes >= SMALL_STORE_BYTES) {
         steps.extend([
-            step("Delete what you do not need:", "balsa delete-prefix OLD-FOLDER/"),
+            step("Delete keys that you no longer need:", "balsa delete-prefix OLD-PREFIX/"),
             step(
-                "Then discard the history that still holds the deleted values, up to the revision that this printed:",
+                "Then compact the history, which still holds the deleted values, up to the revision that the delete printed:",
                 "balsa compact REVISION",
             ),
         ]);
@@ -640,7 +672,7 @@ fn steps_to_enlarge(low: &[&Member], place: &Place) -> Vec<Step> {
     low.iter().map(step).collect()
 }
 
-/// `Slot 2`, or `Slots 1 and 2`.
+/// Formats the members' slots as `Slot 2` or `Slots 1 and 2`.
 fn slots(members: &[&Member]) -> String {
     let numbers: Vec<String> = members.iter().map(|member| member.slot.to_string()).collect();
     match &numbers[..] {
@@ -650,7 +682,7 @@ fn slots(members: &[&Member]) -> String {
     }
 }
 
-/// A number as text has it.
+/// Spells out a number below ten, and formats larger numbers as digits.
 fn words(number: usize) -> String {
     let small = ["no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
     small.get(number).map_or_else(|| number.to_string(), |word| (*word).to_owned())

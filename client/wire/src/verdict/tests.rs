@@ -3,7 +3,8 @@
 use super::*;
 use crate::cluster::{Role, StoreState};
 
-/// A cluster as a node sees it; for each member `+` healthy, `?` silent, `!` low on disk, `<` lagging.
+/// Builds a node's view of a cluster. `members` has one character per member: `+` healthy, `?` unreachable, `!` low on
+/// disk, `<` lagging.
 fn seen(members: &str, leader: bool) -> ClusterAnswer {
     let member = |(slot, mark): (usize, char)| Member {
         id: slot.to_string(),
@@ -60,61 +61,85 @@ fn verdicts() {
             "+",
             true,
             Tone::Good,
-            "All is well.",
+            "The cluster is healthy.",
             "One node holds every write. If its disk is lost, so is the data.",
         ),
-        ("++", true, Tone::Good, "All is well.", "Two nodes hold every write. None of them may fail."),
-        ("+++", true, Tone::Good, "All is well.", "Three nodes hold every write. Any one of them may fail."),
-        ("+++++", true, Tone::Good, "All is well.", "Five nodes hold every write. Any two of them may fail."),
+        (
+            "++",
+            true,
+            Tone::Good,
+            "The cluster is healthy.",
+            "Two nodes hold every write. The cluster cannot tolerate a failure.",
+        ),
+        (
+            "+++",
+            true,
+            Tone::Good,
+            "The cluster is healthy.",
+            "Three nodes hold every write. The cluster can tolerate one failure.",
+        ),
+        (
+            "+++++",
+            true,
+            Tone::Good,
+            "The cluster is healthy.",
+            "Five nodes hold every write. The cluster can tolerate two failures.",
+        ),
         (
             "++?",
             true,
             Tone::Warning,
-            "One node is silent. Writes go on.",
-            "Until slot 2 is back, no other node may fail.",
+            "One node is unreachable. Writes continue.",
+            "Until slot 2 is back, the cluster cannot tolerate another failure.",
         ),
-        ("++++?", true, Tone::Warning, "One node is silent. Writes go on.", "One more may fail."),
+        (
+            "++++?",
+            true,
+            Tone::Warning,
+            "One node is unreachable. Writes continue.",
+            "The cluster can tolerate one more failure.",
+        ),
         (
             "+++??",
             true,
             Tone::Warning,
-            "Two nodes are silent. Writes go on.",
-            "Until one of them is back, no other node may fail.",
+            "Two nodes are unreachable. Writes continue.",
+            "Until one of them is back, the cluster cannot tolerate another failure.",
         ),
         (
             "++!",
             true,
             Tone::Warning,
-            "The disk of slot 2 is nearly full. Writes go on.",
-            "Three nodes hold every write. Any one of them may fail.",
+            "The disk of slot 2 is nearly full. Writes continue.",
+            "Three nodes hold every write. The cluster can tolerate one failure.",
         ),
         (
             "++<",
             true,
             Tone::Warning,
-            "Slot 2 is 10000 writes behind. Writes go on.",
-            "Three nodes hold every write. Any one of them may fail.",
+            "Slot 2 is 10000 writes behind. Writes continue.",
+            "Three nodes hold every write. The cluster can tolerate one failure.",
         ),
         (
             "+++",
             false,
             Tone::Bad,
-            "This node hears no leader.",
-            "An election takes about a second. Others may know a leader already.",
+            "This node knows no leader.",
+            "An election takes about a second. Other nodes may already know a leader.",
         ),
         (
             "!",
             false,
             Tone::Bad,
-            "This node hears no leader.",
-            "Slot 0: the disk is nearly full. A node without room cannot lead.",
+            "This node knows no leader.",
+            "Slot 0: the disk is nearly full. A node without free space cannot be the leader.",
         ),
         (
             "+??",
             false,
             Tone::Bad,
-            "Writes have stopped, as far as this node sees.",
-            "Only one of three nodes answers this one, and two are needed. If others have a leader, one of them says so: \
+            "Writes have stopped: this node cannot reach a quorum.",
+            "It reaches only one of three nodes, including itself, and a quorum needs two. Check whether the others have a leader: \
                  10.0.0.1:3000, 10.0.0.2:3000.",
         ),
     ] {
@@ -135,7 +160,7 @@ fn with_fault(members: &str, fault: Fault) -> (Verdict, Vec<Finding>) {
 #[test]
 fn a_full_disk_under_a_small_store_needs_a_larger_volume() {
     let (verdict, findings) = with_fault("+?+", Fault::DiskFull);
-    assert_eq!(verdict.text, "Until slot 1 is healthy, no other node may fail.");
+    assert_eq!(verdict.text, "Until slot 1 is healthy, the cluster cannot tolerate another failure.");
     let [Finding { code, steps, .. }] = &findings[..] else { panic!("{findings:?}") };
     assert_eq!(code, AT_RISK);
     assert!(steps.len() == 1 && steps[0].text.contains("enlarge the volume"), "{steps:?}");
@@ -157,7 +182,7 @@ fn the_replacement_command_has_the_addresses_of_the_member() {
     let (_, findings) = judge(&cluster, &[], &Place::Machines);
     assert_eq!(
         findings[0].steps.last().unwrap().run,
-        "balsa-node serve --slot 2 --data EMPTY-FOLDER --listen 10.0.0.2:3000 --peer-listen 0.0.0.0:3300 \
+        "balsa-node serve --slot 2 --data EMPTY-DIR --listen 10.0.0.2:3000 --peer-listen 0.0.0.0:3300 \
              --peer-advertise kv-2:3300 --join http://10.0.0.0:3000"
     );
 }
@@ -176,7 +201,7 @@ fn a_member_of_unknown_health_is_not_counted() {
 }
 
 #[test]
-fn findings_have_the_names_of_alerts_and_commands_that_fit_the_place() {
+fn findings_are_named_after_alerts_and_suggest_commands_for_the_platform() {
     let place = Place::Kubernetes { namespace: "prod".into(), stateful_set: "shop".into() };
     let (_, findings) = judge(&seen("++?", true), &standing("++?"), &place);
     let [silent] = &findings[..] else { panic!("{findings:?}") };
@@ -184,7 +209,7 @@ fn findings_have_the_names_of_alerts_and_commands_that_fit_the_place() {
         (&*silent.code, &silent.slots[..], silent.for_ms),
         ("BalsaQuorumAtRisk", &[2][..], Some(360_000))
     );
-    assert!(silent.sentence.starts_with("Slot 2 is silent, for 6 min."), "{}", silent.sentence);
+    assert!(silent.sentence.starts_with("Slot 2 has been unreachable for 6 min."), "{}", silent.sentence);
     assert_eq!(silent.steps[0].run, "kubectl -n prod get pod shop-2 -o wide");
     let mut full = seen("+!!", true);
     full.storage_full = Some("the disks of 1, 2 are nearly full".into());
