@@ -1,4 +1,4 @@
-// The console as people use it, in a real browser, against real clusters. The contract's table of tests, row by row.
+// End-to-end tests of the console, in a real browser against real clusters.
 import assert from 'node:assert/strict';
 import { readFileSync, statfsSync } from 'node:fs';
 import { createRequire } from 'node:module';
@@ -22,7 +22,7 @@ before(async () => {
 });
 after(async () => { await browser?.close(); await Promise.all(Cluster.all.map(cluster => cluster.stop())); });
 
-/** Opens a page that fails the test at the first sign of a dialog, an error or a violation of the policy. */
+/** Opens a page that fails the test on any browser dialog, script error or violation of the Content Security Policy. */
 async function open(url, options = {}) {
   const context = await browser.newContext({ viewport: { width: 1280, height: 900 }, ...options });
   const page = await context.newPage();
@@ -39,7 +39,7 @@ async function close(page) {
   await page.context().close();
 }
 
-test('first picture', async () => {
+test('the first render is fast', async () => {
   const requests = [], page = await open('about:blank');
   page.on('request', request => request.url().endsWith('icon.svg') || requests.push(request.url()));
   const begun = performance.now();
@@ -52,14 +52,14 @@ test('first picture', async () => {
   await close(page);
 });
 
-test('text of users stays text', async () => {
+test('user data is never rendered as HTML', async () => {
   const held = await fetch(cluster.url(0, 'v1/locks/hostile'), { method: 'POST', headers: { 'Balsa-Owner': encodeURIComponent(HOSTILE) } });
   assert.equal(held.status, 200);
   const key = encodeURIComponent(`guest/${HOSTILE}`);
   for (const hash of [`#/keys/${key}`, `#/keys/${key}?tab=history`, `#/keys/${key}?tab=use`, '#/locks', `#/keys?search=${encodeURIComponent(HOSTILE)}`, `#/keys/x?at=999999`]) {
     const page = await open(cluster.url(0) + hash);
     await page.waitForSelector('main h1, main .tree');
-    await page.waitForTimeout(300); // for what comes after the first picture
+    await page.waitForTimeout(300); // let the requests after the first render finish
     assert.equal(await page.locator('main img, main script').count(), 0, hash);
     await close(page);
   }
@@ -76,7 +76,7 @@ test('a lock whose name has dot segments is released', async () => {
   await close(page);
 });
 
-test('one host, and all below its path', async () => {
+test('behind a proxy, all requests stay under its path prefix', async () => {
   const server = await proxy('/team-a/balsa/', cluster.url(0, ''));
   const root = `http://127.0.0.1:${server.address().port}/team-a/balsa/`, page = await open('about:blank'), asked = [];
   page.on('request', request => asked.push(request.url()));
@@ -97,7 +97,7 @@ test('two pages edit the same key', async () => {
   await edit(other, '{"limit": 3}');
   await one.keyboard.press('Control+s');
   await one.waitForSelector('.toast');
-  await other.waitForSelector('text=Somebody else changed this key meanwhile');
+  await other.waitForSelector('text=Another client has changed this key');
   assert.match(await other.textContent('.diff'), /- +"limit": 2.*\+ +"limit": 3/s);
   await other.click('text=Save mine');
   const value = async () => (await (await fetch(cluster.url(0, 'v1/kv/shop/config'))).json()).value.limit;
@@ -108,7 +108,7 @@ test('two pages edit the same key', async () => {
   await close(other);
 });
 
-test('nothing that was written is lost', async () => {
+test('drafts survive, and undo restores binary values', async () => {
   await cluster.put('draft', 'old');
   const page = await open(`${cluster.url(0)}#/keys/draft`), now = async () => (await (await fetch(cluster.url(0, 'v1/kv/draft'))).json()).value;
   await page.fill('textarea', 'mine');
@@ -116,7 +116,7 @@ test('nothing that was written is lost', async () => {
   await page.click('[role=tab]:has-text("Value")');
   assert.equal(await page.inputValue('textarea'), 'mine', 'other tabs keep it');
   await cluster.put('draft', 'theirs');
-  await page.waitForSelector('text=Somebody else changed this key meanwhile');
+  await page.waitForSelector('text=Another client has changed this key');
   await page.press('textarea', 'Control+s');
   await page.waitForTimeout(300); // for a save that must not come
   assert.equal(await now(), 'theirs');
@@ -133,14 +133,14 @@ test('nothing that was written is lost', async () => {
   await close(page);
 });
 
-test('the past can be seen and brought back', async () => {
+test('a past revision can be viewed and restored', async () => {
   const revision = async () => (await (await fetch(cluster.url(0, 'v1/kv/past'))).json()).revision;
   await cluster.put('past', 'first');
   const first = await revision();
   await cluster.put('past', 'second');
   const page = await open(`${cluster.url(0)}#/keys/past?at=${first}`);
   await until('the old value', async () => await page.inputValue('textarea') === 'first');
-  await page.click('text=Bring this back');
+  await page.click('text=Restore this value');
   await until('it is back', async () => (await (await fetch(cluster.url(0, 'v1/kv/past'))).json()).value === 'first');
   await close(page);
 });
@@ -157,19 +157,19 @@ test('numbers stay as they are written', async () => {
   await close(page);
 });
 
-test('a folder is deleted by its name, and brought back', async () => {
+test('a folder is deleted after confirmation, and restored', async () => {
   await cluster.put('old/a', 1);
   await cluster.put('old/b/c', 'two');
   const page = await open(cluster.url(0) + '#/keys/old/a');
   await page.waitForSelector('[role=treeitem][aria-selected=true]'); // the tree shows where the key is
   await page.click('text=Delete old/…');
-  assert.ok(await page.isDisabled('dialog button:has-text("Delete all of it")'));
+  assert.ok(await page.isDisabled('dialog button:has-text("Delete all keys")'));
   await page.fill('dialog input', 'old/');
-  await page.click('dialog button:has-text("Delete all of it")');
+  await page.click('dialog button:has-text("Delete all keys")');
   const keys = async () => (await (await fetch(cluster.url(0, 'v1/kv?prefix=old/'))).json()).items.length;
   await until('they are gone', async () => await keys() === 0);
   await cluster.put('old/a', 'new');
-  await page.click('text=Bring them back');
+  await page.click('text=Restore them');
   await until('they are back', async () => await keys() === 2);
   assert.match(await (await fetch(cluster.url(0, 'v1/kv/old/a'))).text(), /"new"/, 'what somebody wrote meanwhile stays');
   await close(page);
@@ -206,8 +206,8 @@ test('values of the etcd API keep their bytes and type', async () => {
   await holds('blue');
   await page.click('text=Delete etcd/…');
   await page.fill('dialog input', 'etcd/');
-  await page.click('dialog button:has-text("Delete all of it")');
-  await page.click('text=Bring them back');
+  await page.click('dialog button:has-text("Delete all keys")');
+  await page.click('text=Restore them');
   await holds('blue');
   await close(page);
 });
@@ -246,7 +246,7 @@ test('seven tabs', async () => {
   await context.close();
 });
 
-test('by keyboard only, on a phone, and for axe', async () => {
+test('accessibility: keyboard, narrow screens and axe', async () => {
   const page = await open(cluster.url(0));
   await page.waitForSelector('.raft');
   await page.keyboard.press('g');
@@ -320,27 +320,27 @@ test('a node is killed while a value is saved', async () => {
   await close(page);
 });
 
-test('what the page says in trouble, the command line says, too', async () => {
+test('the console and the CLI report the same verdict', async () => {
   const cluster = await Cluster.start(), page = await open(cluster.url(0));
   await until('all is well', async () => (await title(page)) === 'Your cluster is ready for its first key.');
   await cluster.put('first', 1);
-  await until('all is well', async () => (await title(page)) === 'All is well.');
+  await until('all is well', async () => (await title(page)) === 'The cluster is healthy.');
   cluster.signal(2, 'SIGKILL');
-  await until('one node is silent', async () => (await title(page)) === 'One node is silent. Writes go on.');
+  await until('one node is silent', async () => (await title(page)) === 'One node is unreachable. Writes continue.');
   assert.equal(await cluster.status(), await title(page));
   await page.waitForSelector('text=Slot 2 stopped answering.');
   cluster.signal(1, 'SIGSTOP');
-  await until('writes have stopped', async () => (await title(page)) === 'Writes have stopped, as far as this node sees.');
+  await until('writes have stopped', async () => (await title(page)) === 'Writes have stopped: this node cannot reach a quorum.');
   assert.equal(await cluster.status(), await title(page));
   cluster.signal(1, 'SIGCONT');
-  await until('writes go on', async () => (await title(page)).endsWith('Writes go on.'));
+  await until('writes go on', async () => (await title(page)).endsWith('Writes continue.'));
   cluster.signal(0, 'SIGKILL');
   await until('the page has lost its node', () => page.isVisible('.lost'));
-  assert.match(await title(page), /^(All was well|This is how it was) at /);
+  assert.match(await title(page), /^(The cluster was healthy|Last known state) at /);
   await close(page);
   // Below the headroom, and below its half.
   const { bavail, bsize } = statfsSync(tmpdir());
-  for (const [headroom, expected] of [[1.4, 'New data is refused for lack of space.'], [1_000, 'This node hears no leader.']]) {
+  for (const [headroom, expected] of [[1.4, 'New data is rejected for lack of space.'], [1_000, 'This node knows no leader.']]) {
     const full = await Cluster.start(1, ['--disk-headroom-bytes', String(Math.round(headroom * bavail * bsize))]);
     const other = await open(full.url(0));
     await until(expected, async () => (await title(other)) === expected && await other.isVisible('.todo'));

@@ -1,4 +1,4 @@
-// Draws the pictures in the documentation: node picture.mjs FOLDER, with the variables that the tests need.
+// Takes the screenshots for the documentation. Run `node picture.mjs DIR` with the same environment variables as the tests.
 import { join } from 'node:path';
 import { chromium } from 'playwright-core';
 import { Cluster, until } from './cluster.mjs';

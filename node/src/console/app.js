@@ -1,12 +1,12 @@
-/** The frame around the views: where we are, what the page asked last, and what to do when it loses its node. */
+/** The console's shell: navigation, keyboard shortcuts, the token prompt, and the banner for a lost connection. */
 import { html, render, useEffect, useState } from './preact.js';
 import { Cluster } from './cluster.js';
 import { Dialog, askPerson, clock, copy, go, hasToken, page, place, quoted, setPage, setToken, signOut, usePage } from './kit.js';
 
 const NAMES = /** @type {Record<string, string>} */ ({ cluster: 'Cluster', keys: 'Keys', locks: 'Locks' });
-/** Browsers may remember that a file could not be read, so it gets another name. @param {string} file @param {number} tries @returns {Promise<any>} */
+/** Imports a module. Each retry uses a new URL, because browsers may cache a failed import. @param {string} file @param {number} tries @returns {Promise<any>} */
 const load = (file, tries) => import(tries ? `${file}?again=${tries}` : file);
-/** Views that are read when they are first opened. @type {Record<string, (tries: number) => Promise<any>>} */
+/** Views that are loaded lazily, when they are first opened. @type {Record<string, (tries: number) => Promise<any>>} */
 const OTHERS = { keys: tries => load('./keys.js', tries).then(found => found.Keys), locks: tries => load('./locks.js', tries).then(found => found.Locks) };
 
 function toggleScheme() {
@@ -16,12 +16,12 @@ function toggleScheme() {
 }
 
 const keyboard = () => askPerson({
-  title: 'Keys on your keyboard',
-  text: html`<dl>${[['/', 'find a key'], ['g c, g k, g l', 'cluster, keys, locks'], ['arrows, Enter', 'walk through the tree'], ['Ctrl S', 'save the value'], ['?', 'this list']]
+  title: 'Keyboard shortcuts',
+  text: html`<dl>${[['/', 'find a key'], ['g c, g k, g l', 'cluster, keys, locks'], ['arrows, Enter', 'navigate the key tree'], ['Ctrl S', 'save the value'], ['?', 'this list']]
     .map(([keys, text]) => html`<dt><kbd>${keys}</kbd></dt><dd>${text}</dd>`)}</dl>`,
 });
 
-/** The last request as people type it. */
+/** Returns the page's last request as a curl command. */
 function command() {
   const url = new URL('../' + page.request, location.href).href;
   return `curl ${page.method === 'GET' ? '' : `-X ${page.method} `}${quoted(url)}`;
@@ -60,7 +60,7 @@ function App() {
     load();
     return () => clearTimeout(timer);
   }, [at.view]);
-  const askToken = () => askPerson({ title: 'Who are you?', text: `${needsToken} It stays in this tab only.`, field: { label: 'Token', isSecret: true }, action: 'Go on', onYes: typed => { setToken(typed); setTurn(turn + 1); } });
+  const askToken = () => askPerson({ title: 'Sign in', text: `${needsToken} The token is stored only in this browser tab.`, field: { label: 'Token', isSecret: true }, action: 'Continue', onYes: typed => { setToken(typed); setTurn(turn + 1); } });
   useEffect(() => { if (needsToken && !page.dialog) askToken(); }, [needsToken]);
   const View = views[at.view] ?? null;
   return html`
@@ -71,12 +71,12 @@ function App() {
       <div class="find"><input class="field" type="search" value=${at.search} placeholder="Find keys that start with…" aria-label="Find keys that start with"
         onInput=${(/** @type {any} */ event) => go({ view: 'keys', key: '', search: event.target.value }, at.view === 'keys' && at.search !== '')} /><kbd aria-hidden="true">/</kbd></div>
       ${hasToken() && html`<button class="button quiet" onClick=${signOut}>Sign out</button>`}
-      <button class="button quiet" aria-label="Light or dark" title="Light or dark" onClick=${toggleScheme}>◐</button>
+      <button class="button quiet" aria-label="Toggle dark mode" title="Toggle dark mode" onClick=${toggleScheme}>◐</button>
     </div></header>
-    ${lostAt ? html`<div class="lost" role="alert">No answer from this node since ${clock(lostAt)}. Trying again. If you use a port-forward, start it again.</div>` : null}
-    ${needsToken && !dialog ? html`<div class="lost" role="alert">${needsToken} <button class="button" onClick=${askToken}>Give a token</button></div>` : null}
+    ${lostAt ? html`<div class="lost" role="alert">No response from this node since ${clock(lostAt)}. Retrying. If you use a port-forward, restart it.</div>` : null}
+    ${needsToken && !dialog ? html`<div class="lost" role="alert">${needsToken} <button class="button" onClick=${askToken}>Enter a token</button></div>` : null}
     <main tabindex="-1">${View ? html`<${View} key=${turn} place=${at} onName=${setName} />` : null}</main>
-    <footer class="foot"><div><span>This page asked</span><code>${command()}</code><button class="button quiet" onClick=${() => copy(command())}>Copy</button><button class="button quiet push" onClick=${keyboard}>Keyboard</button></div></footer>
+    <footer class="foot"><div><span>Last request</span><code>${command()}</code><button class="button quiet" onClick=${() => copy(command())}>Copy</button><button class="button quiet push" onClick=${keyboard}>Keyboard</button></div></footer>
     ${toast && html`<div class="toast" role="status">${toast.text}${toast.action && html`<button onClick=${() => { setPage({ toast: null }); toast.act?.(); }}>${toast.action}</button>`}</div>`}
     <${Dialog} />`;
 }

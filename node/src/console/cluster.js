@@ -1,4 +1,4 @@
-/** The first view: does it work, may a node fail, what is to be done? The node says it; this draws it. */
+/** The Cluster view: health, replication progress, findings and charts. The node computes the verdict; this module only renders it. */
 import { html, useRef, useState } from './preact.js';
 import { Command, ask, clock, count, page, size, span, useTicking, visible } from './kit.js';
 
@@ -9,14 +9,14 @@ import { Command, ask, clock, count, page, size, span, useTicking, visible } fro
 /** @typedef {{ now_ms: number, at_ms: number[], events: { at_ms: number, text: string }[] } & Record<string, any[]>} Samples */
 
 const TONES = /** @type {Record<string, string>} */ ({ good: '', warning: 'warn', bad: 'bad' });
-/** As long as nodes keep samples. */
+/** The number of one-second samples to keep, which matches the nodes' retention. */
 const SAMPLES = 900;
 const SERIES = ['at_ms', 'revision', 'puts', 'gets', 'put_ms', 'slow_put_ms', 'slow_sync_ms'];
 
-/** Where a moment is on the scale, which ends now and is shorter the further it goes back. @param {number} seconds */
+/** Maps an age in seconds to a position in percent on a logarithmic time axis that ends at the present. @param {number} seconds */
 const along = seconds => Math.max(0, 100 * (1 - Math.log10(1 + seconds) / Math.log10(3601)));
 
-/** Each log reaches as far as its node has everything; the rope holds what a majority has. @param {{ seen: Seen, isOld: boolean }} props */
+/** Draws each member's replication progress as a bar. A vertical line, the rope, marks the progress of a majority. @param {{ seen: Seen, isOld: boolean }} props */
 function Raft({ seen, isOld }) {
   const nodes = seen.members.map(member => {
     const standing = seen.standing.find(one => one.id === member.id);
@@ -28,12 +28,12 @@ function Raft({ seen, isOld }) {
   const reached = nodes.map(node => node.behind / 1000).sort((a, b) => a - b)[Math.floor(nodes.length / 2)];
   const rope = along(reached);
   return html`<table class=${'raft' + (isOld ? ' stale' : '')}>
-    <thead><tr><th><span class="vh">Node</span></th><th>Each log reaches as far as its node has every write. The rope ties what a majority has: it is safe.</th><th class="num">Behind</th><th class="num hide-s">Free disk</th></tr></thead>
+    <thead><tr><th><span class="vh">Node</span></th><th>Each bar shows how up to date a node is. Writes left of the rope are on a majority of the nodes.</th><th class="num">Behind</th><th class="num hide-s">Free disk</th></tr></thead>
     <tbody>${nodes.map((node, index) => html`<tr class=${[index === 0 && 'first', index === nodes.length - 1 && 'last', node.behind / 1000 > reached && 'off'].filter(Boolean).join(' ')}>
-      <th scope="row"><b>Slot ${node.slot}</b> ${node.leader ? html`<span class="tag">leads</span>` : node.isSilent ? html`<span class="tag bad">silent</span>` : null} ${node.fault && html`<span class=${node.health === 'healthy' ? 'tag warn' : 'tag bad'}>${node.fault.replace('_', ' ')}</span>`}<div class="soft small">${node.client_address}</div></th>
+      <th scope="row"><b>Slot ${node.slot}</b> ${node.leader ? html`<span class="tag">leader</span>` : node.isSilent ? html`<span class="tag bad">unreachable</span>` : null} ${node.fault && html`<span class=${node.health === 'healthy' ? 'tag warn' : 'tag bad'}>${node.fault.replace('_', ' ')}</span>`}<div class="soft small">${node.client_address}</div></th>
       <td><div class="lane" aria-hidden="true"><div class=${'log' + (node.isSilent ? ' silent' : '')} style=${{ width: Math.max(along(node.behind / 1000), 6) + '%' }}></div><div class="rope" style=${{ left: `calc(${rope}% - 30px)` }}></div></div></td>
-      <td class="num">${node.behind < 1_500 ? 'nothing' : span(node.behind)}${node.lag && node.behind >= 1_500 ? html`<div class="soft small">${count(node.lag)} writes</div>` : null}</td>
-      <td class="num wide">${node.free === null ? 'unknown' : node.disk_low ? html`<span class="tag warn">${size(node.free)}</span>` : size(node.free)}${node.isSilent && node.free !== null ? ' then' : ''}</td></tr>`)}
+      <td class="num">${node.behind < 1_500 ? 'no lag' : span(node.behind)}${node.lag && node.behind >= 1_500 ? html`<div class="soft small">${count(node.lag)} writes</div>` : null}</td>
+      <td class="num wide">${node.free === null ? 'unknown' : node.disk_low ? html`<span class="tag warn">${size(node.free)}</span>` : size(node.free)}${node.isSilent && node.free !== null ? ' (last seen)' : ''}</td></tr>`)}
       <tr><td></td><td><div class="scale" aria-hidden="true">${[[600, '10 min'], [60, '1 min'], [10, '10 s'], [1, '1 s']].map(([seconds, text]) => html`<span style=${{ left: along(Number(seconds)) + '%' }}>${text}</span>`)}<span style=${{ left: '100%' }}>now</span></div></td></tr>
     </tbody></table>`;
 }
@@ -56,7 +56,7 @@ function Chart({ title, unit, digits, lines, times, at, onAt }) {
   return html`<figure class="chart"><h3>${title}</h3>
     <div class="now">${lines.map(line => html`<span><i style=${{ background: line.paint }}></i><b>${label(line.values[at ?? last])}</b> ${line.name}</span>`)}</div>
     <div class="plot" ref=${plot} tabindex="0" role="img" onPointerMove=${pointed} onPointerLeave=${() => onAt(null)} onBlur=${() => onAt(null)} onKeyDown=${typed}
-      aria-label=${`${title}, the last ${ago}. ${lines.map(line => `${line.name}: ${label(line.values[at ?? last])}`).join(', ')}. Arrow keys read older values.`}>
+      aria-label=${`${title}, the last ${ago}. ${lines.map(line => `${line.name}: ${label(line.values[at ?? last])}`).join(', ')}. Use the arrow keys to read older values.`}>
       <span class="top-mark">${label(most)}</span>
       <svg viewBox=${`0 0 ${range} 100`} preserveAspectRatio="none">${lines.map(line => html`<path stroke=${line.paint} d=${draw(line.values)} />`)}</svg>
       ${at !== null && html`<div class="hair" style=${{ left: (range - last + at) / range * 100 + '%' }}></div>`}
@@ -70,9 +70,9 @@ function Charts({ samples }) {
   const line = (/** @type {string} */ name, /** @type {string} */ series, /** @type {string} */ paint) => ({ name, values: samples[series], paint: `var(--${paint})` });
   const shared = { times: samples.at_ms, at, onAt: setAt };
   return html`<div class="charts">
-    <${Chart} ...${shared} title="Requests a second" unit="" digits=${0} lines=${[line('puts', 'puts', 'oak'), line('gets', 'gets', 'deep')]} />
-    <${Chart} ...${shared} title="Time for a put" unit=" ms" digits=${1} lines=${[line('typical', 'put_ms', 'deep'), line('slowest 1%', 'slow_put_ms', 'oak')]} />
-    <${Chart} ...${shared} title="Disk sync, slowest 1%" unit=" ms" digits=${1} lines=${[line('of the log', 'slow_sync_ms', 'deep')]} /></div>`;
+    <${Chart} ...${shared} title="Requests per second" unit="" digits=${0} lines=${[line('puts', 'puts', 'oak'), line('gets', 'gets', 'deep')]} />
+    <${Chart} ...${shared} title="Put latency" unit=" ms" digits=${1} lines=${[line('median', 'put_ms', 'deep'), line('p99', 'slow_put_ms', 'oak')]} />
+    <${Chart} ...${shared} title="Log sync latency" unit=" ms" digits=${1} lines=${[line('p99', 'slow_sync_ms', 'deep')]} /></div>`;
 }
 
 /** @param {{ finding: Finding }} props */
@@ -87,7 +87,7 @@ export function Cluster({ onName }) {
   const newest = useRef(0), [why, setWhy] = useState('');
   useTicking(async () => {
     const cluster = await ask('v1/cluster');
-    if (cluster.status !== 200) return setWhy(cluster.problem?.detail ?? `The node answered ${cluster.status}.`);
+    if (cluster.status !== 200) return setWhy(cluster.problem?.detail ?? `The node responded with status ${cluster.status}.`);
     setWhy('');
     const told = JSON.parse(cluster.text);
     onName(told.name ?? '');
@@ -98,19 +98,19 @@ export function Cluster({ onName }) {
     newest.current = news.at_ms.at(-1) ?? newest.current;
     setSamples(/** @param {any} had */ had => ({ ...news, ...Object.fromEntries(SERIES.map(name => [name, [...(had?.[name] ?? []), ...news[name]].slice(-SAMPLES)])) }));
   }, 1_000, []);
-  if (why) return html`<h1>This node does not tell.</h1><p class="soft">${visible(why)}</p>`;
+  if (why) return html`<h1>The cluster status is unavailable.</h1><p class="soft">${visible(why)}</p>`;
   if (!seen) return html`<h1 class="vh">Cluster</h1>`;
   const { cluster } = seen, { verdict } = cluster, isLost = page.lostAt > 0;
   const isNew = cluster.store.revision === 0 && verdict.tone === 'good';
-  const title = isLost ? `${verdict.tone === 'good' ? 'All was well' : 'This is how it was'} at ${clock(seen.at)}.` : isNew ? 'Your cluster is ready for its first key.' : verdict.title;
-  const text = isLost ? 'Since then, this page hears nothing from its node. That says nothing about the cluster.' : verdict.text;
+  const title = isLost ? `${verdict.tone === 'good' ? 'The cluster was healthy' : 'Last known state'} at ${clock(seen.at)}.` : isNew ? 'Your cluster is ready for its first key.' : verdict.title;
+  const text = isLost ? 'This page has since lost the connection to its node. The cluster itself may still be working.' : verdict.text;
   return html`
     <div class="verdict"><div><h1 class=${isLost ? '' : TONES[verdict.tone]}>${visible(title)}</h1><p>${visible(text)}</p></div>
-      <dl class="facts">${[[isNew ? 'Keys' : 'Keys, about', cluster.keys], ['Revision', cluster.store.revision]].map(([name, value]) => html`<div><dt>${name}</dt><dd>${count(Number(value))}</dd></div>`)}</dl></div>
+      <dl class="facts">${[[isNew ? 'Keys' : 'Keys (approx.)', cluster.keys], ['Revision', cluster.store.revision]].map(([name, value]) => html`<div><dt>${name}</dt><dd>${count(Number(value))}</dd></div>`)}</dl></div>
     ${cluster.members.length > 0 && html`<${Raft} seen=${cluster} isOld=${isLost} />`}
     ${!isLost && cluster.findings.map(finding => html`<${ToDo} finding=${finding} />`)}
-    ${isNew ? html`<section class="todo calm" aria-label="First steps"><h2>Write the first key</h2><p>From any machine that reaches a node, or here under Keys. This page shows it at once.</p>
+    ${isNew ? html`<section class="todo calm" aria-label="First steps"><h2>Write the first key</h2><p>Run one of these commands on any machine that can reach a node, or use the Keys view.</p>
         <${Command} run=${`curl -X PUT ${new URL('../v1/kv/hello', location.href)} -H 'Content-Type: application/json' -d '{"value":"world"}'`} /><${Command} run="balsa put hello world" /></section>`
-      : samples && samples.at_ms.length > 1 && html`<section class="section"><div class="row"><h2>Load and latency</h2><span class="soft">of slot ${cluster.slot}, which this page asks</span></div><${Charts} samples=${samples} /></section>`}
-    ${samples && html`<section class="section"><div class="row"><h2>What happened</h2></div><ul class="events">${samples.events.map(event => html`<li><time>${clock(event.at_ms)}</time><span>${visible(event.text)}</span></li>`)}</ul></section>`}`;
+      : samples && samples.at_ms.length > 1 && html`<section class="section"><div class="row"><h2>Load and latency</h2><span class="soft">of slot ${cluster.slot}, which serves this page</span></div><${Charts} samples=${samples} /></section>`}
+    ${samples && html`<section class="section"><div class="row"><h2>Recent events</h2></div><ul class="events">${samples.events.map(event => html`<li><time>${clock(event.at_ms)}</time><span>${visible(event.text)}</span></li>`)}</ul></section>`}`;
 }

@@ -1,4 +1,4 @@
-/** What a key was, and what each change did to it. */
+/** The History tab: a key's past revisions, with a diff for each change. */
 import { html, useEffect, useRef, useState } from './preact.js';
 import { Wrong, ask, clock, copy, count, setPage, toast, watch } from './kit.js';
 import { arranged, difference, fault, parts, unquoted } from './json.js';
@@ -7,12 +7,12 @@ import { item, putBack, read } from './store.js';
 /** @typedef {import('./store.js').Item} Item */
 /** @typedef {import('./store.js').Content} Content */
 /** @typedef {{ revision: number, item: Item | null, before: Item | null }} Change */
-/** `until`: all up to this revision are there; `oldest`: where the history begins, if that is not the key's beginning. @typedef {{ changes: Change[], until: number, oldest: number }} Past */
+/** A key's history, complete up to the revision `until`. `oldest` is the oldest readable revision if compaction cut the history short, and otherwise 0. @typedef {{ changes: Change[], until: number, oldest: number }} Past */
 
-/** How many changes are listed at once. */
+/** The number of changes per page. */
 const LISTED = 200;
 
-/** Shows what differs between two values. Strings are compared as text, unless that would hide the difference. @param {{ old: Content | null, now: Content | null }} props */
+/** Shows a line diff of two values. Strings are compared as text, unless that would hide the difference. @param {{ old: Content | null, now: Content | null }} props */
 export function Difference({ old, now }) {
   const sides = [old, now], strings = sides.map(side => (side?.text == null ? null : side.type === null ? unquoted(side.text) : side.text));
   const areStrings = strings[0] !== strings[1] && sides.every((side, at) => !side || strings[at] !== null);
@@ -20,7 +20,7 @@ export function Difference({ old, now }) {
   return html`<div class="diff" tabindex="0" role="region" aria-label="Difference">${difference(before, after).map(([kind, text]) => html`<div class=${kind}>${text}</div>`)}</div>`;
 }
 
-/** The changes of a key from a revision on, the newest first. @param {string} key @param {number} from @returns {Promise<Past>} */
+/** Fetches a key's changes from the revision `from` onwards, newest first. @param {string} key @param {number} from @returns {Promise<Past>} */
 async function changes(key, from) {
   const until = Number((await ask(`v1/kv?${new URLSearchParams({ start: key, end: key + '\0', keys_only: '' })}`, { quiet: true })).headers.get('balsa-revision'));
   for (let oldest = 0; from <= until;) {
@@ -59,22 +59,22 @@ export function History({ name, now, at, onSaved }) {
       setPast(had.current);
     }, () => setWhy('The history could not be read.'));
   }, [now?.revision]);
-  // The node remembers some minutes.
+  // Estimate a revision's time from the node's samples, which cover only the last 15 minutes.
   const when = (/** @type {number} */ revision) => { const place = samples.revision.findIndex(reached => reached >= revision); return place > 0 ? `about ${clock(samples.at_ms[place])}` : ''; };
   if (why) return html`<${Wrong} why=${why} />`;
   if (!past) return html`<p class="soft">Reading the history …</p>`;
   const change = past.changes.find(one => one.revision === chosen) ?? past.changes[0];
-  if (!change) return html`<p class="soft">Nothing is known about the past of this key.</p>`;
+  if (!change) return html`<p class="soft">No history is available for this key.</p>`;
   const then = change.item, isNow = at === '' && then?.revision === now?.revision;
   const back = async () => {
     // Server-sent events normalize line breaks in JSON, so the exact value has to be read.
     const answer = await read(name, String(change.revision)).then(exact => exact.item && putBack(name, exact.item)).catch(error => ({ status: 0, problem: { detail: error.message } }));
-    toast(answer?.status === 200 ? `Revision ${count(change.revision)} is back.` : answer?.problem?.detail ?? 'This did not work.');
+    toast(answer?.status === 200 ? `Restored revision ${count(change.revision)}.` : answer?.problem?.detail ?? 'The request failed.');
     onSaved();
   };
   const begins = past.changes.at(-1)?.item?.version === 1;
   return html`<div class="history"><ol aria-label="Revisions">${past.changes.slice(0, listed).map(one => html`<li key=${one.revision}><button aria-pressed=${String(one === change)} onClick=${() => setChosen(one.revision)}><span class="nums">${one.item ? (one.item.version === 1 ? 'Created' : 'Changed') : 'Deleted'} at ${count(one.revision)}</span><span class="soft small">${when(one.revision)}</span></button></li>`)}
       ${past.changes.length > listed ? html`<li><button onClick=${() => setListed(listed + LISTED)}>Show more</button></li>` : past.oldest > 0 && !begins && html`<li class="soft small">History begins at revision ${count(past.oldest)}.</li>`}</ol>
     <div><${Difference} old=${change.before} now=${then} />
-      <div class="row under">${then && !isNow && html`<button class="button main" onClick=${back}>Bring this back</button>`}${then?.text != null && html`<button class="button" onClick=${() => copy(then.text ?? '')}>Copy the value</button>`}</div></div></div>`;
+      <div class="row under">${then && !isNow && html`<button class="button main" onClick=${back}>Restore this value</button>`}${then?.text != null && html`<button class="button" onClick=${() => copy(then.text ?? '')}>Copy the value</button>`}</div></div></div>`;
 }

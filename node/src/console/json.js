@@ -1,4 +1,4 @@
-/** JSON as text: checked, coloured, arranged and cut up, but never parsed and written again, so that 64-bit numbers and 250.00 stay as they are. Pure. */
+/** JSON tokenizing, validation, formatting and diffing. It works on text and never re-serializes, so 64-bit numbers and forms such as 250.00 are preserved. */
 
 /** @typedef {{ at: number, text: string, kind: 'text' | 'num' | 'word' | 'sign' | 'space' | 'odd' }} Token */
 /** @typedef {{ at: number, why: string }} Fault */
@@ -20,7 +20,7 @@ export function tokens(text) {
 
 const solid = (/** @type {string} */ text) => tokens(text).filter(token => token.kind !== 'space');
 
-/** What is wrong with the text as JSON, or nothing. @param {string} text @returns {Fault | undefined} */
+/** Returns the first JSON syntax error in the text, or undefined if the text is valid. @param {string} text @returns {Fault | undefined} */
 export function fault(text) {
   const all = solid(text);
   let next = 0, depth = 0;
@@ -92,11 +92,11 @@ export function unquoted(text) {
   try { return text.startsWith('"') ? JSON.parse(text) : null; } catch { return null; }
 }
 
-/** Valid JSON on one line, without space between its parts. @param {string} text */
+/** Minifies valid JSON. @param {string} text */
 export const compact = text => solid(text).map(token => token.text).join('');
 
 /**
- * The parts of a valid object or array, each as it is written. Names are read.
+ * Splits a valid JSON object or array into pairs of a decoded field name and the exact text of the value.
  * @param {string} text @returns {[string, string][]}
  */
 export function parts(text) {
@@ -121,10 +121,10 @@ export function parts(text) {
   return found;
 }
 
-/** The lines of a difference. @param {string | null} old @param {string | null} now @returns {['' | 'add' | 'gone', string][]} */
+/** Computes a line diff from the longest common subsequence. @param {string | null} old @param {string | null} now @returns {['' | 'add' | 'gone', string][]} */
 export function difference(old, now) {
   const [a, b] = [old, now].map(text => (text === null ? [] : text.split('\n')));
-  if (a.length * b.length > 4_000_000) return [['', 'These are too large to be compared here.']];
+  if (a.length * b.length > 4_000_000) return [['', 'The values are too large to compare.']];
   const same = Array.from({ length: a.length + 1 }, () => new Uint16Array(b.length + 1));
   for (let i = a.length; i--;) for (let j = b.length; j--;) same[i][j] = a[i] === b[j] ? same[i + 1][j + 1] + 1 : Math.max(same[i + 1][j], same[i][j + 1]);
   /** @type {['' | 'add' | 'gone', string][]} */

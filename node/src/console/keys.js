@@ -1,4 +1,4 @@
-/** All keys as a tree, now or at any moment of the history, a level at a time. */
+/** The Keys view: a tree of all keys at the current or a past revision, loaded one level at a time. */
 import { html, useEffect, useRef, useState } from './preact.js';
 import { parts } from './json.js';
 import { bringBack, readKeys } from './store.js';
@@ -9,13 +9,13 @@ import { Wrong, ask, askPerson, count, go, plain, send, setPage, toast, useTicki
 /** @typedef {{ path: string, name: string, depth: number, kind: 'key' | 'folder' | 'more', keys?: string, isOpen?: boolean, ends?: boolean, value?: string }} Row */
 
 const PAGE = 200, ROW_PX = 32;
-/** Levels whose answers are larger are shown without values. */
+/** A tree level whose response exceeds this many bytes is shown without values. */
 const WITH_VALUES_MAX = 200 << 10;
-/** How much of a value is shown. */
+/** The number of characters in a value's preview. */
 const SHOWN = 80;
-/** Such levels. @type {Set<string>} */
+/** The prefixes of tree levels that are too large to be shown with values. @type {Set<string>} */
 const heavy = new Set();
-/** Folders that are open; they stay so while other views are seen. @type {Set<string>} */
+/** The expanded folders. They are module state, so that they survive switching views. @type {Set<string>} */
 const open = new Set();
 
 /** @param {string} prefix @param {string} at @param {string} [cursor] */
@@ -28,7 +28,7 @@ async function level(prefix, at, cursor) {
     const ending = new AbortController(), response = await send(target, { signal: ending.signal, headers: { 'Balsa-Timeout-Ms': '2000' } });
     if (response.ok && Number(response.headers.get('content-length')) <= WITH_VALUES_MAX) {
       const text = await response.text(), found = /** @type {Level} */ (JSON.parse(text));
-      // Values are shown as they are written.
+      // Take previews from the response text, because parsing would reformat numbers.
       parts(Object.fromEntries(parts(text)).items).forEach(([, one], index) => { found.items[index].shown = Object.fromEntries(parts(one)).value?.slice(0, SHOWN); });
       return found;
     }
@@ -37,11 +37,11 @@ async function level(prefix, at, cursor) {
     ending.abort();
   }
   const answer = hasMajority ? await readKeys(`${target}&keys_only`) : { ...(await ask(`${target}&keys_only&consistency=stale`)), isOld: true };
-  if (answer.status !== 200) throw Object.assign(new Error(answer.problem?.detail ?? `The node answered ${answer.status}.`), { status: answer.status });
+  if (answer.status !== 200) throw Object.assign(new Error(answer.problem?.detail ?? `The node responded with status ${answer.status}.`), { status: answer.status });
   return /** @type {Level} */ ({ ...JSON.parse(answer.text), isOld: answer.isOld });
 }
 
-/** The rows of a level and of the open folders in it. @param {Map<string, Level>} levels @param {string} prefix @param {number} depth @returns {Row[]} */
+/** Flattens a tree level and its expanded folders into rows. @param {Map<string, Level>} levels @param {string} prefix @param {number} depth @returns {Row[]} */
 function rows(levels, prefix, depth, above = prefix) {
   const shown = levels.get(prefix);
   if (!shown) return [];
@@ -73,16 +73,16 @@ export function Keys({ place }) {
       return new Map(had).set(prefix, before ? { ...found, items: [...before.items, ...found.items], folders: [...before.folders, ...found.folders] } : found);
     });
   };
-  // The tree shows where the key is.
+  // Expand the folders that contain the selected key.
   useEffect(() => {
     for (let end = key.indexOf('/', search.length) + 1; end; end = key.indexOf('/', end) + 1) {
       const folder = key.slice(0, end);
       if (!open.has(folder)) { open.add(folder); load(folder).catch(() => {}); }
     }
   }, [key]);
-  /** Whether no more than its first page is shown. @param {string} prefix */
+  /** Returns whether only the first page of a folder is loaded. @param {string} prefix */
   const isShort = prefix => (shown.current.get(prefix)?.items.length ?? 0) + (shown.current.get(prefix)?.folders.length ?? 0) <= PAGE;
-  // What is open is read again now and then.
+  // Refresh the expanded folders periodically.
   useTicking(async () => {
     try {
       const begin = roots.length && !search ? roots : [search];
@@ -90,10 +90,10 @@ export function Keys({ place }) {
       setWhy('');
     } catch (error) {
       if (/** @type {any} */ (error).status !== 403 || roots.length) { if (/** @type {any} */ (error).status) return setWhy(/** @type {Error} */ (error).message); throw error; }
-      // Who may read only some prefixes begins there.
+      // A caller that may read only some prefixes gets those prefixes as the roots of the tree.
       const whoami = JSON.parse((await ask('v1/whoami')).text);
       const allowed = whoami.allow.filter((/** @type {any} */ rule) => rule.can.includes('read')).map((/** @type {any} */ rule) => rule.prefix);
-      if (!allowed.length) return setWhy('You may not read any key here.');
+      if (!allowed.length) return setWhy('You do not have permission to read any keys.');
       setRoots(allowed);
     }
   }, at ? 3_600_000 : 5_000, [search, at, roots]);
@@ -128,36 +128,36 @@ export function Keys({ place }) {
   const choose = (/** @type {any} */ event) => {
     if (event.target.value !== 'revision') return go({ at: '' });
     event.target.value = at ? 'at' : '';
-    askPerson({ title: 'See all keys as they were', field: { label: 'At revision' }, action: 'Show them', onYes: typed => /^\d+$/.test(typed.replaceAll(',', '')) && go({ at: typed.replaceAll(',', '') }) });
+    askPerson({ title: 'Browse a past revision', field: { label: 'At revision' }, action: 'Show', onYes: typed => /^\d+$/.test(typed.replaceAll(',', '')) && go({ at: typed.replaceAll(',', '') }) });
   };
   const folder = key.includes('/') ? key.slice(0, key.lastIndexOf('/') + 1) : [...open].at(-1) ?? '';
   const changed = () => { for (const prefix of [search, key.slice(0, key.lastIndexOf('/') + 1)].filter(isShort)) load(prefix).catch(() => {}); };
   const clear = (/** @type {string} */ prefix) => askPerson({
-    title: `Delete ${plain(prefix)}?`, text: 'All keys whose names begin so are deleted. They can be brought back for as long as the history lasts. Type the name to go on.', field: { label: 'Folder' }, expect: prefix, action: 'Delete all of it',
+    title: `Delete ${plain(prefix)}?`, text: 'This deletes all keys with this prefix. They can be restored until the history is compacted. Type the prefix to confirm.', field: { label: 'Folder' }, expect: prefix, action: 'Delete all keys',
     onYes: async () => {
       const before = await ask(`v1/kv?${new URLSearchParams({ prefix, limit: '1' })}&keys_only`);
       toast('Deleting …');
       const done = await write(`v1/kv?${new URLSearchParams({ prefix })}`, { method: 'DELETE' }).catch(error => ({ status: 0, text: '', problem: { detail: error.message } }));
-      if (done.status !== 200) return setWhy(done.problem?.detail ?? 'This did not work.');
+      if (done.status !== 200) return setWhy(done.problem?.detail ?? 'The request failed.');
       const { deleted } = JSON.parse(done.text);
       go({ key: '' });
       load(search);
-      toast(`${count(deleted)} keys deleted.`, 'Bring them back', () => bringBack(prefix, JSON.parse(before.text).revision).then(number => { toast(`${count(number)} keys are back.`); load(search); }, error => setWhy(error.message)));
+      toast(`${count(deleted)} keys deleted.`, 'Restore them', () => bringBack(prefix, JSON.parse(before.text).revision).then(number => { toast(`${count(number)} keys restored.`); load(search); }, error => setWhy(error.message)));
     },
   });
   return html`<div class=${'keys' + (key ? ' has-key' : '')}>
-    <div class="tree"><div class="row"><label><span class="vh">Moment</span><select class="field" value=${at ? 'at' : ''} onChange=${choose}><option value="">Now, live</option>${at && html`<option value="at">At revision ${count(Number(at))}</option>`}<option value="revision">At a revision…</option></select></label>
+    <div class="tree"><div class="row"><label><span class="vh">Revision</span><select class="field" value=${at ? 'at' : ''} onChange=${choose}><option value="">Now, live</option>${at && html`<option value="at">At revision ${count(Number(at))}</option>`}<option value="revision">At a revision…</option></select></label>
         <button class="button push" disabled=${at !== ''} onClick=${() => askForKey(folder, name => go({ key: name, tab: 'value' }))}>New key</button></div>
-      ${levels.get(search)?.isOld && html`<p class="old">No majority answers. This is what the node has, and it may be old.</p>`}
-      ${at && html`<p class="old">You see revision ${count(Number(at))}. Nothing can be changed here, but brought back.</p>`}
+      ${levels.get(search)?.isOld && html`<p class="old">No quorum is available. This is the node's local data, which may be stale.</p>`}
+      ${at && html`<p class="old">You are viewing revision ${count(Number(at))}. It is read-only, but you can restore values from it.</p>`}
       <${Wrong} why=${why} />
       ${all.length ? html`<div class="rows" ref=${box} style=${{ height: height + 'px' }} onScroll=${(/** @type {any} */ event) => setTop(event.target.scrollTop)}>
         <ul role="tree" aria-label="Keys" style=${{ height: all.length * ROW_PX + 'px' }} onKeyDown=${typed}>${seen.map((row, index) => html`<li key=${row.path + row.kind} role="treeitem" tabindex=${from + index === focused ? 0 : -1} aria-level=${row.depth + 1} aria-expanded=${row.kind === 'folder' ? String(row.isOpen) : undefined} aria-selected=${String(row.path === key && row.kind === 'key')}
           style=${{ '--depth': row.depth, top: (from + index) * ROW_PX + 'px' }} onClick=${() => { setFocus(row.path + row.kind); pick(row); }}>
           <span class="twist" aria-hidden="true">${row.kind === 'folder' ? (row.isOpen ? '▼' : '▶') : ''}</span><span class="name">${row.kind === 'more' ? row.name : row.name ? visible(row.name) : html`<i>the folder's own key</i>`}</span>
-          ${row.ends && html`<span class="tag">ends by itself</span>`}<span class="more nums">${row.keys ?? (row.value && visible(row.value))}</span></li>`)}</ul></div>`
-      : !why && levels.has(search) && html`<p class="none soft">${search ? html`No key starts with ${visible(search)}. Search finds beginnings only, such as shop/fl.` : 'There are no keys yet.'}</p>`}
+          ${row.ends && html`<span class="tag">expires</span>`}<span class="more nums">${row.keys ?? (row.value && visible(row.value))}</span></li>`)}</ul></div>`
+      : !why && levels.has(search) && html`<p class="none soft">${search ? html`No key starts with ${visible(search)}. Search matches prefixes only, such as shop/fl.` : 'There are no keys yet.'}</p>`}
       ${folder && !at && html`<div class="row below"><button class="button quiet" onClick=${() => clear(folder)}>Delete ${visible(folder)}…</button></div>`}</div>
     ${key ? html`<${Key} key=${`${key}\n${at}`} name=${key} tab=${tab} at=${at} onTab=${(/** @type {string} */ tab) => go({ tab })} onBack=${() => go({ key: '' })} onChange=${changed} />`
-      : html`<div class="item soft aside"><h1 class="vh">Keys</h1>Choose a key, or press / and type how it begins.</div>`}</div>`;
+      : html`<div class="item soft aside"><h1 class="vh">Keys</h1>Select a key, or press / and type its prefix.</div>`}</div>`;
 }

@@ -1,4 +1,4 @@
-/** What all views share: how they ask the node, and how they show text of users. Nothing here or elsewhere parses HTML. */
+/** Helpers for all views: requests, routing, formatting and dialogs. The console never parses strings as HTML, which prevents XSS. */
 import { html, useEffect, useRef, useState } from './preact.js';
 
 /** @typedef {{ detail: string, code: string, status: number, outcome?: string, current_revision?: number, oldest_revision?: number }} Problem */
@@ -8,15 +8,15 @@ import { html, useEffect, useRef, useState } from './preact.js';
 /** @typedef {{ view: string, key: string, tab: string, search: string, at: string }} Place */
 
 const TOKEN = 'balsa-token';
-/** How long a write whose outcome is unknown is repeated. */
+/** How long to retry a write whose outcome is unknown. */
 const WRITE_TRIES_MS = 60_000;
 
-/** What people type may have a percent sign of its own. @param {string} text */
+/** Percent-decodes text, or returns it unchanged if it is malformed, because a typed URL may contain a literal `%`. @param {string} text */
 function decoded(text) {
   try { return decodeURIComponent(text); } catch { return text; }
 }
 
-/** `#/keys/shop/config?tab=history` @returns {Place} */
+/** Parses the current route from the URL fragment, such as `#/keys/shop/config?tab=history`. @returns {Place} */
 export function place() {
   const [path, query] = location.hash.slice(2).split('?');
   const [view, ...key] = path.split('/');
@@ -24,7 +24,7 @@ export function place() {
   return { view: ['keys', 'locks'].includes(view) ? view : 'cluster', key: decoded(key.join('/')), tab: more.tab ?? 'value', search: more.search ?? '', at: more.at ?? '' };
 }
 
-/** Goes on from the present place. @param {Partial<Place>} change @param {boolean} [isSmall] going back leaves it out */
+/** Navigates to the current route with `change` applied. @param {Partial<Place>} change @param {boolean} [isSmall] replaces the browser's history entry instead of adding one */
 export function go(change, isSmall = false) {
   const { view, key, tab, search, at } = { ...place(), ...change };
   const query = new URLSearchParams();
@@ -38,7 +38,7 @@ export function go(change, isSmall = false) {
   } else location.hash = hash;
 }
 
-/** What concerns the whole page. */
+/** State that all views share. */
 export const page = { request: 'v1/cluster', method: 'GET', lostAt: 0, needsToken: '', toast: /** @type {Toast | null} */ (null), dialog: /** @type {any} */ (null) };
 /** @typedef {{ text: string, action?: string, act?: () => void }} Toast */
 /** @type {Set<() => void>} */
@@ -50,7 +50,7 @@ export function setPage(part) {
   for (const listener of listeners) listener();
 }
 
-/** Draws the component again when something that concerns the whole page changes. */
+/** Returns the shared page state, and re-renders the component whenever it changes. */
 export function usePage() {
   const [, again] = useState(0);
   useEffect(() => {
@@ -63,7 +63,7 @@ export function usePage() {
 
 /** @param {string} typed */
 export function setToken(typed) {
-  const token = typed.replace(/[^\x21-\x7e]/g, ''); // chats add what nobody sees
+  const token = typed.replace(/[^\x21-\x7e]/g, ''); // tokens pasted from chat tools may contain invisible characters
   if (token) sessionStorage.setItem(TOKEN, token);
   else sessionStorage.removeItem(TOKEN);
   setPage({ needsToken: '' });
@@ -89,15 +89,15 @@ export async function send(target, { method = 'GET', headers = {}, body, signal 
   const response = await fetch(`../${target}`, { method, headers: all, body, signal, cache: 'no-store' });
   if (response.status === 401) {
     const why = await response.clone().json().then(problem => problem.detail, () => '');
-    setPage({ needsToken: why || 'The cluster has to know who asks.' });
+    setPage({ needsToken: why || 'The cluster requires authentication.' });
   }
   return response;
 }
 
 /**
- * Sends a request and reads its whole answer.
+ * Sends a request and reads the whole response.
  * @param {string} target
- * @param {Asking & { quiet?: boolean }} [asking] `quiet`: it is not shown at the foot of the page
+ * @param {Asking & { quiet?: boolean }} [asking] `quiet` keeps the request out of the page's footer
  * @returns {Promise<Answer>}
  */
 export async function ask(target, asking = {}) {
@@ -109,7 +109,7 @@ export async function ask(target, asking = {}) {
 }
 
 /**
- * Writes, again and again with the same Idempotency-Key until the outcome is known.
+ * Sends a write, and retries it with the same Idempotency-Key until its outcome is known or `WRITE_TRIES_MS` has passed.
  * @param {string} target
  * @param {Asking} asking
  * @returns {Promise<Answer>}
@@ -118,20 +118,20 @@ export async function write(target, asking) {
   const bytes = crypto.getRandomValues(new Uint8Array(16));
   const key = Array.from(bytes, byte => byte.toString(16).padStart(2, '0')).join('');
   const begun = Date.now();
-  let isDoubtful = false; // an earlier attempt may have been applied, whatever a later one says of itself
+  let isDoubtful = false; // an earlier attempt may have been applied, even if a later one reports `not_applied`
   for (let wait = 300; ; wait = Math.min(2 * wait, 5_000)) {
     const answer = await ask(target, { ...asking, headers: { ...asking.headers, 'Idempotency-Key': key } }).catch(() => null);
     const isKnown = answer && (answer.status < 500 || answer.status === 507 || !isDoubtful && Date.now() - begun > 10_000 && answer.problem?.outcome === 'not_applied');
     if (answer && isKnown) return answer;
     isDoubtful ||= answer?.problem?.outcome !== 'not_applied';
-    if (Date.now() - begun > WRITE_TRIES_MS) throw new Error('Nobody knows yet whether this was saved: no node answers. Look at the value before you try again.');
+    if (Date.now() - begun > WRITE_TRIES_MS) throw new Error('The node is not responding, so it is unknown whether this was saved. Check the value before you try again.');
     await new Promise(resolve => setTimeout(resolve, wait));
   }
 }
 
 /** @param {string} key */
 export const path = key => key.split('/').map(encodeURIComponent).join('/');
-/** Browsers change such names in URLs, however they are written. @param {string} key */
+/** Returns whether a key has `.` or `..` segments, which browsers resolve in URLs even if they are percent-encoded. @param {string} key */
 export const isChangedByBrowsers = key => key.split('/').some(part => part === '.' || part === '..');
 
 /** @param {number} number */
@@ -149,11 +149,11 @@ export const clock = ms => new Date(ms).toLocaleTimeString('en-GB');
 const HIDDEN = /([\u0000-\u001f\u007f-\u009f\u200e\u200f\u202a-\u202e\u2066-\u2069])/;
 /** @param {string} sign */
 const escaped = sign => ({ '\n': '\\n', '\t': '\\t' })[sign] ?? `\\u${sign.charCodeAt(0).toString(16).padStart(4, '0')}`;
-/** Control characters and marks that turn text around are shown, not obeyed. @param {string} text */
+/** Renders text with control characters and bidirectional marks as visible escapes. @param {string} text */
 export const visible = text => text.split(HIDDEN).map((part, index) => (index % 2 ? html`<i class="sign">${escaped(part)}</i>` : part));
-/** The same as plain text. @param {string} text */
+/** Escapes control characters and bidirectional marks like `visible`, but returns a string. @param {string} text */
 export const plain = text => text.split(HIDDEN).map((part, index) => (index % 2 ? escaped(part) : part)).join('');
-/** As a shell takes it. @param {string} text */
+/** Quotes text for a POSIX shell. @param {string} text */
 export const quoted = text => `'${text.replaceAll("'", "'\\''")}'`;
 
 /** @param {string} text @param {string} [action] @param {() => void} [act] */
@@ -167,7 +167,7 @@ export function toast(text, action, act) {
 export function copy(text) {
   const done = () => toast('Copied.');
   if (navigator.clipboard) return void navigator.clipboard.writeText(text).then(done);
-  // Without TLS, browsers have no clipboard but this.
+  // The Clipboard API requires a secure context, so fall back to `execCommand` over plain HTTP.
   const field = Object.assign(document.createElement('textarea'), { value: text });
   document.body.append(field);
   field.select();
@@ -175,14 +175,14 @@ export function copy(text) {
   field.remove();
 }
 
-/** A command to copy. @param {{ run: string }} props */
+/** Shows a shell command with a Copy button. @param {{ run: string }} props */
 export const Command = ({ run }) => html`<div class="cmd"><code tabindex="0">${plain(run)}</code>
   <button class="button quiet" aria-label="Copy the command" onClick=${() => copy(run)}>Copy</button></div>`;
 
-/** What went wrong, at the place where it happened. @param {{ why: string }} props */
+/** Shows an inline error message. @param {{ why: string }} props */
 export const Wrong = ({ why }) => why ? html`<p class="wrong-box" role="alert">${visible(why)}</p>` : null;
 
-/** Asks something. `onYes` is called with what was typed. @param {{ title: string, text?: any, action?: string, expect?: string, field?: { label: string, value?: string, isSecret?: boolean }, onYes?: (typed: string) => void }} question */
+/** Opens a modal dialog. When the user confirms, `onYes` receives the typed text. @param {{ title: string, text?: any, action?: string, expect?: string, field?: { label: string, value?: string, isSecret?: boolean }, onYes?: (typed: string) => void }} question */
 export const askPerson = question => setPage({ dialog: question });
 
 export function Dialog() {
@@ -209,7 +209,7 @@ export function Dialog() {
 }
 
 /**
- * Calls `work` now and then while the page is seen, and says when the node is lost.
+ * Calls `work` every `ms` milliseconds while the page is visible. If `work` throws, marks the node as lost and retries with backoff.
  * @param {() => Promise<void>} work
  * @param {number} ms
  * @param {any[]} inputs
@@ -237,7 +237,7 @@ export function useTicking(work, ms, inputs) {
 }
 
 /**
- * The events of a watch that ends. Data stays text, so that no number in it changes.
+ * Yields the events of a bounded watch. Event data is not parsed, so that numbers keep their precision.
  * @param {string} query
  * @returns {AsyncGenerator<{ kind: string, data: string }>}
  */

@@ -1,11 +1,11 @@
-/** Who holds which lock, and what ends by itself. */
+/** The Locks view: held locks and active leases. */
 import { html, useState } from './preact.js';
 import { Command, Wrong, ask, askPerson, count, isChangedByBrowsers, path, span, toast, useTicking, visible, write } from './kit.js';
 
 /** @typedef {{ name: string, token: number, owner?: string, held_ms?: number, remaining_ms?: number, waiting: number }} Lock */
 /** @typedef {{ lease: number, ttl_ms: number, remaining_ms: number }} Lease */
 
-/** How many leases are shown. */
+/** The maximum number of leases to show. */
 const LEASES = 100;
 
 /** @param {{ left: number, whole?: number }} props */
@@ -15,21 +15,21 @@ export function Locks() {
   const [seen, setSeen] = useState(/** @type {{ locks: Lock[], leases: Lease[], more: boolean } | null} */ (null)), [why, setWhy] = useState('');
   useTicking(async () => {
     const [locks, leases] = [await ask('v1/locks'), await ask('v1/leases', { quiet: true })];
-    if (locks.status !== 200) return setWhy(locks.problem?.detail ?? `The node answered ${locks.status}.`);
+    if (locks.status !== 200) return setWhy(locks.problem?.detail ?? `The node responded with status ${locks.status}.`);
     const held = JSON.parse(leases.text);
     setWhy('');
     setSeen({ locks: JSON.parse(locks.text).locks, leases: held.leases ?? [], more: held.more ?? false });
   }, 2_000, []);
   const release = (/** @type {Lock} */ lock) => askPerson({
     title: `Release ${lock.name}?`, action: 'Release the lock', expect: '',
-    text: `Its holder${lock.owner ? `, ${lock.owner},` : ''} still renews it and may be working. ${lock.waiting ? `The next of ${lock.waiting} waiting clients gets the lock at once. ` : ''}Writes that check the fencing token stay safe.`,
+    text: `Its holder${lock.owner ? `, ${lock.owner},` : ''} is still renewing it and may still be working. ${lock.waiting ? `The next of ${lock.waiting} waiting clients gets the lock immediately. ` : ''}Writes that check the fencing token stay safe.`,
     onYes: async () => {
       try {
         if (lock.name === '.' || lock.name === '..') throw new Error('Browsers cannot send this name. Use balsa unlock for this lock.');
         // Browsers resolve . and .. between slashes, so such a name is sent as one segment.
         const name = isChangedByBrowsers(lock.name) ? encodeURIComponent(lock.name) : path(lock.name);
         const done = await write(`v1/locks/${name}?token=${lock.token}`, { method: 'DELETE' });
-        if (done.status !== 200) return setWhy(done.problem?.detail ?? 'This did not work.');
+        if (done.status !== 200) return setWhy(done.problem?.detail ?? 'The request failed.');
         toast(JSON.parse(done.text).released ? 'Released.' : 'Nothing was released: the lock is no longer held with this token.');
       } catch (error) { setWhy(/** @type {Error} */ (error).message); }
     },
@@ -37,10 +37,10 @@ export function Locks() {
   if (!seen) return html`<h1 class="vh">Locks</h1><${Wrong} why=${why} />`;
   const { locks, leases } = seen;
   return html`<h1 class="spaced">${locks.length === 0 ? 'No lock is held.' : locks.length === 1 ? 'One lock is held.' : `${count(locks.length)} locks are held.`}</h1><${Wrong} why=${why} />
-    ${locks.length === 0 ? html`<p class="soft">A lock lets one of many programs work at a time. Take one for as long as a command runs:</p><${Command} run="balsa lock nightly --wait 30s -- ./nightly.sh" />`
-      : html`<table class="list"><thead><tr>${['Lock', 'Held by', 'Waiting', 'Ends unless renewed'].map(text => html`<th>${text}</th>`)}<th><span class="vh">Action</span></th></tr></thead><tbody>${locks.map(lock => html`<tr key=${lock.name}><td class="mono">${visible(lock.name)}</td>
-        <td data-label="Held by">${visible(lock.owner ?? 'somebody')}${lock.held_ms === undefined ? '' : `, for ${span(lock.held_ms)}`}</td><td class="nums" data-label="Waiting">${lock.waiting || 'nobody'}</td><td data-label="Ends unless renewed">${lock.remaining_ms === undefined ? '' : html`<${Left} left=${lock.remaining_ms} />`}</td>
+    ${locks.length === 0 ? html`<p class="soft">A lock ensures that only one process works at a time. To hold a lock while a command runs:</p><${Command} run="balsa lock nightly --wait 30s -- ./nightly.sh" />`
+      : html`<table class="list"><thead><tr>${['Lock', 'Held by', 'Waiting', 'Expires in'].map(text => html`<th>${text}</th>`)}<th><span class="vh">Action</span></th></tr></thead><tbody>${locks.map(lock => html`<tr key=${lock.name}><td class="mono">${visible(lock.name)}</td>
+        <td data-label="Held by">${visible(lock.owner ?? 'unknown')}${lock.held_ms === undefined ? '' : `, for ${span(lock.held_ms)}`}</td><td class="nums" data-label="Waiting">${lock.waiting || 'none'}</td><td data-label="Expires in">${lock.remaining_ms === undefined ? '' : html`<${Left} left=${lock.remaining_ms} />`}</td>
         <td><button class="button danger" onClick=${() => release(lock)}>Release…</button></td></tr>`)}</tbody></table>`}
-    ${leases.length > 0 && html`<section class="section"><div class="row"><h2>Leases</h2><span class="soft">${count(leases.length)}${seen.more ? ' and more' : ''}; what they keep ends with them</span></div>
-      <table class="list"><thead><tr><th>Lease</th><th>Ends unless renewed</th></tr></thead><tbody>${leases.slice(0, LEASES).map(lease => html`<tr key=${lease.lease}><td class="nums">${lease.lease}</td><td><${Left} left=${lease.remaining_ms} whole=${lease.ttl_ms} /></td></tr>`)}</tbody></table></section>`}`;
+    ${leases.length > 0 && html`<section class="section"><div class="row"><h2>Leases</h2><span class="soft">${count(leases.length)}${seen.more ? ' and more' : ''}; when a lease expires, its keys are deleted and its locks released</span></div>
+      <table class="list"><thead><tr><th>Lease</th><th>Expires in</th></tr></thead><tbody>${leases.slice(0, LEASES).map(lease => html`<tr key=${lease.lease}><td class="nums">${lease.lease}</td><td><${Left} left=${lease.remaining_ms} whole=${lease.ttl_ms} /></td></tr>`)}</tbody></table></section>`}`;
 }

@@ -1,19 +1,19 @@
-/** Keys as the node has them: how they are read, written and brought back. Nothing here is drawn. */
+/** The console's data layer: reading, writing and restoring keys. */
 import { ask, isChangedByBrowsers, path, write } from './kit.js';
 import { parts } from './json.js';
 
 /** @typedef {import('./kit.js').Answer} Answer */
-/** A key as it was at a moment. `type`: null for JSON, empty for a value written through the etcd API; `text`: JSON, or text of this type; `base64`: bytes that are no text.
+/** A key's state at one revision. `type`: null for JSON, empty for a value written through the etcd API; `text`: JSON, or text of this type; `base64`: a value that is not UTF-8.
  * @typedef {{ revision: number, version: number, text: string | null, base64: string | null, type: string | null, bytes: number, lease?: string, ttl_ms?: number }} Item */
-/** What a key is to hold. @typedef {{ text: string | null, base64?: string | null, type: string | null }} Content */
+/** A value to write. @typedef {{ text: string | null, base64?: string | null, type: string | null }} Content */
 
-/** How long a node may look for a majority before it is asked for what it has itself. */
-const PATIENCE_MS = 2_000;
+/** The timeout for a linearizable read, after which the console falls back to a stale read. */
+const READ_TIMEOUT_MS = 2_000;
 
 /** @param {Answer} answer */
-const failed = answer => Object.assign(new Error(answer.problem?.detail ?? `The node answered ${answer.status}.`), { status: answer.status });
+const failed = answer => Object.assign(new Error(answer.problem?.detail ?? `The node responded with status ${answer.status}.`), { status: answer.status });
 
-/** Cuts an item out of an answer, with its value as it is written. @param {string} json @returns {Item} */
+/** Parses an item of a response, and keeps the exact text of its value. @param {string} json @returns {Item} */
 export function item(json) {
   const members = Object.fromEntries(parts(json));
   const type = members.content_type ? JSON.parse(members.content_type) : null;
@@ -24,20 +24,20 @@ export function item(json) {
 }
 
 /**
- * Reads keys. If no majority answers, it reads what this node has, and says so.
+ * Reads keys. Without a quorum, falls back to a stale read and sets `isOld`.
  * @param {string} target with parameters
  * @param {{ quiet?: boolean }} [asking]
  * @returns {Promise<Answer & { isOld: boolean }>}
  */
 export async function readKeys(target, asking) {
-  const answer = await ask(target, { ...asking, headers: { 'Balsa-Timeout-Ms': String(PATIENCE_MS) } });
+  const answer = await ask(target, { ...asking, headers: { 'Balsa-Timeout-Ms': String(READ_TIMEOUT_MS) } });
   if (answer.status !== 503) return { ...answer, isOld: false };
   const old = await ask(`${target}&consistency=stale`, { ...asking, quiet: true });
   return old.status === 200 ? { ...old, isOld: true } : { ...answer, isOld: false };
 }
 
 /**
- * Reads a key, but not its value once more if that is `known`.
+ * Reads a key. Skips the value if the key's revision still matches `known`.
  * @param {string} key @param {string} at a revision; empty: now @param {Item | null} [known]
  * @returns {Promise<{ item: Item | null, isOld: boolean }>}
  */
@@ -57,7 +57,7 @@ export async function read(key, at, known) {
   return { item: found, isOld: answer.isOld };
 }
 
-/** The bytes of a value, as a browser sends or saves them. @param {Content} content */
+/** Returns a value's bytes as a Blob, for upload or download. @param {Content} content */
 export const blob = ({ text, base64 }) => new Blob([base64 ? Uint8Array.from(atob(base64), sign => sign.charCodeAt(0)) : text ?? '']);
 
 /** Content types that a PUT would reject or interpret. Only a transaction can store them. */
@@ -81,11 +81,11 @@ async function setByTransaction(key, content, revision) {
 }
 
 /**
- * Sets a key, or deletes it, if it has this revision; 0: if it does not exist.
+ * Writes a key with compare-and-swap on `revision`, where 0 means that the key must not exist. A null `content` deletes the key.
  * @param {string} key @param {Content | null} content @param {number} revision @returns {Promise<Answer>}
  */
 export async function set(key, content, revision) {
-  if (isChangedByBrowsers(key)) throw new Error('Browsers change names with . or .. as a part. Use balsa put or balsa delete for this key.');
+  if (isChangedByBrowsers(key)) throw new Error('Browsers cannot send keys that have . or .. as a path segment. Use balsa put or balsa delete for this key.');
   /** @type {Record<string, string>} */
   const headers = revision ? { 'If-Match': `"${revision}"` } : { 'If-None-Match': '*' };
   if (!content) return write(`v1/kv/${path(key)}`, { method: 'DELETE', headers });
@@ -95,10 +95,10 @@ export async function set(key, content, revision) {
   return write(`v1/kv/${path(key)}${revision ? '?lease=keep' : ''}`, { method: 'PUT', headers, body });
 }
 
-/** Sets a key to what it was once, whatever it is now. @param {string} key @param {Content} content */
+/** Restores an earlier value of a key, overwriting the current value. @param {string} key @param {Content} content */
 export const putBack = async (key, content) => set(key, content, (await read(key, '')).item?.revision ?? 0);
 
-/** Creates keys, but none that somebody else has created meanwhile. What is too large for one transaction, or meets such a key, is halved.
+/** Creates those of `keys` that do not exist, and returns their number. A batch that is too large or hits an existing key is split in half and retried.
  * @param {{ key: string, put: string }[]} keys @returns {Promise<number>} */
 async function create(keys) {
   const conditions = keys.map(({ key }) => `{"key":${key},"exists":false}`), then = keys.map(({ put }) => put);
@@ -109,7 +109,7 @@ async function create(keys) {
   throw failed(done);
 }
 
-/** Brings back the keys that a folder had at a revision, except those that ended with a lease. @param {string} prefix @param {number} revision */
+/** Restores the keys that a folder had at a revision, except those that were attached to a lease. @param {string} prefix @param {number} revision */
 export async function bringBack(prefix, revision) {
   let cursor = '', number = 0;
   do {
@@ -118,7 +118,7 @@ export async function bringBack(prefix, revision) {
     const members = Object.fromEntries(parts(answer.text));
     const keys = parts(members.items).flatMap(([, one]) => {
       const { key, key_base64, lease } = Object.fromEntries(parts(one));
-      if (key_base64) throw new Error(`The key ${key} is not UTF-8, so the console cannot bring it back. Use etcdctl for it.`);
+      if (key_base64) throw new Error(`The key ${key} is not UTF-8, so the console cannot restore it. Use etcdctl for it.`);
       return lease ? [] : [{ key, put: putOperation(JSON.parse(key), item(one)) }];
     });
     if (keys.length) number += await create(keys);

@@ -1,4 +1,4 @@
-/** A key: its value, its history, and how to use it. */
+/** The detail pane for one key: the value editor, the history, and usage examples. */
 import { html, useEffect, useMemo, useRef, useState } from './preact.js';
 import { Command, Wrong, askPerson, count, path, quoted, size, span, toast, useTicking, visible } from './kit.js';
 import { arranged, compact, fault, tokens, unquoted } from './json.js';
@@ -8,14 +8,14 @@ import { blob, putBack, read, set } from './store.js';
 /** @typedef {import('./store.js').Item} Item */
 /** @typedef {import('./store.js').Content} Content */
 
-/** Texts with more coloured parts have no colours; longer ones are not arranged; and still longer ones can only be saved to a file. */
+/** Limits for large values: the most tokens to highlight, the most bytes to pretty-print, and the most bytes to display. A larger value can only be downloaded. */
 const COLOURED_MAX = 1_200, ARRANGED_MAX = 256 << 10, SHOWN_MAX = 1 << 20;
 
-/** What is written and not saved yet, while other keys and views are looked at. @type {Map<string, { text: string, base: Item | null, asJson: boolean }>} */
+/** Unsaved edits by key, kept while the user visits other keys and views. @type {Map<string, { text: string, base: Item | null, asJson: boolean }>} */
 const drafts = new Map();
 addEventListener('beforeunload', event => { if (drafts.size) event.preventDefault(); });
 
-/** The text with its colours. @param {string} text @param {boolean} isJson @param {number | undefined} wrongAt */
+/** Returns the text with JSON syntax highlighting. @param {string} text @param {boolean} isJson @param {number | undefined} wrongAt */
 function coloured(text, isJson, wrongAt) {
   const all = isJson ? tokens(text) : [], isPlain = (/** @type {string} */ kind) => kind === 'space' || kind === 'sign';
   if (all.length === 0 || all.filter(token => !isPlain(token.kind)).length > COLOURED_MAX) return text;
@@ -32,7 +32,7 @@ function Editor({ text, isJson, isFixed, wrongAt, onText }) {
     <textarea value=${text} spellcheck=${false} autocomplete="off" readonly=${isFixed} aria-label=${isJson ? 'Value as JSON' : 'Value as text'} aria-describedby="standing" onInput=${(/** @type {any} */ event) => onText(event.target.value)}></textarea></div>`;
 }
 
-/** What was stored on one line is arranged to be read, and goes on to be stored so. @param {Item | null} item */
+/** Returns whether a value is single-line JSON, which the editor pretty-prints and compacts again when saving. @param {Item | null} item */
 const isArranged = item => Boolean(item?.text) && item?.type === null && !item.text?.includes('\n') && item.bytes <= ARRANGED_MAX;
 /** Returns the text of a raw value or the contents of a JSON string, and null for any other JSON. @param {Content | null} content */
 const textOf = content => (content?.text == null ? null : content.type === null ? unquoted(content.text) : content.text);
@@ -41,7 +41,7 @@ function isEditableString(item) {
   const text = item?.type === null ? textOf(item) : null;
   return text !== null && !(text.includes('\r') && /[\r\n]/.test(text.replaceAll('\r\n', '')));
 }
-/** Returns the text for the editor, with the only kind of line break that browsers know. @param {Item | null} item @param {boolean} asJson shows a string in its JSON form */
+/** Returns the text for the editor, with LF line breaks, because a text area supports no others. @param {Item | null} item @param {boolean} asJson shows a string in its JSON form */
 const editorText = (item, asJson) => ((!asJson && isEditableString(item) ? textOf(item) : isArranged(item) ? arranged(item?.text ?? '') : item?.text) ?? '').replaceAll('\r\n', '\n');
 
 /** @param {{ name: string, now: Item | null, at: string, onSaved: () => void }} props */
@@ -49,10 +49,10 @@ function Value({ name, now, at, onSaved }) {
   const isOld = at !== '', draft = isOld ? undefined : drafts.get(name);
   const [asJson, setAsJson] = useState(draft?.asJson ?? false), offered = (/** @type {Item | null} */ item) => editorText(item, asJson), saved = offered(now);
   const [text, setText] = useState(draft?.text ?? saved), [base, setBase] = useState(draft ? draft.base : now), [why, setWhy] = useState(''), [isBusy, setBusy] = useState(false);
-  // The text is in the form of the value that it started from, whatever the key holds now.
+  // The editor keeps the format of the value that the edit started from, even if the key has changed since.
   const type = base?.type ?? null, isString = !asJson && isEditableString(base), isJson = type === null && !isString;
   const isChanged = text !== offered(base);
-  // A change by others is taken over, unless something else is being written here.
+  // Show another client's change, unless the editor has different unsaved text.
   useEffect(() => { if (!isChanged || text === saved) { setBase(now); setText(saved); } }, [now?.revision]);
   useEffect(() => { if (isChanged) drafts.set(name, { text, base, asJson }); else if (!isOld) drafts.delete(name); }, [text, base]);
   const conflict = isChanged && (now?.revision ?? 0) !== (base?.revision ?? 0);
@@ -66,17 +66,17 @@ function Value({ name, now, at, onSaved }) {
       const sent = text, before = now, answer = await set(name, content, revision);
       if (answer.status !== 200) {
         onSaved();
-        return setWhy(answer.status === 412 ? 'Somebody else changed this key meanwhile. Nothing was saved.' : answer.problem?.detail ?? `The node answered ${answer.status}.`);
+        return setWhy(answer.status === 412 ? 'Another client has changed this key. Nothing was saved.' : answer.problem?.detail ?? `The node responded with status ${answer.status}.`);
       }
       const { revision: reached } = JSON.parse(answer.text);
       const next = content && { version: 0, bytes: 0, base64: null, ...now, ...content, revision: reached };
       setBase(next);
       setAsJson(isJson);
-      setText(/** @param {string} present */ present => (present === sent ? editorText(next, isJson) : present)); // more may have been written meanwhile
+      setText(/** @param {string} present */ present => (present === sent ? editorText(next, isJson) : present)); // the user may have typed more during the save
       const undo = async () => {
         const undone = await set(name, before, content ? reached : 0).catch(error => ({ status: 0, problem: { detail: error.message } }));
-        const stays = !content && before?.lease ? ' It no longer ends by itself.' : '';
-        toast(undone.status === 200 ? `Taken back.${stays}` : undone.status === 412 ? 'This could not be taken back, because the key has changed again.' : undone.problem?.detail ?? 'This could not be taken back.');
+        const stays = !content && before?.lease ? ' The key no longer expires.' : '';
+        toast(undone.status === 200 ? `Undone.${stays}` : undone.status === 412 ? 'Cannot undo, because the key has changed again.' : undone.problem?.detail ?? 'The undo failed.');
         onSaved();
       };
       toast(`${said} at revision ${count(reached)}.`, 'Undo', undo);
@@ -95,7 +95,7 @@ function Value({ name, now, at, onSaved }) {
   const remove = () => now && store(null, now.revision, 'Deleted');
   const back = async () => {
     const answer = now && await putBack(name, now).catch(error => ({ status: 0, problem: { detail: error.message } }));
-    toast(answer?.status === 200 ? 'It is like that again.' : answer?.problem?.detail ?? 'This did not work.');
+    toast(answer?.status === 200 ? 'Restored.' : answer?.problem?.detail ?? 'The request failed.');
     onSaved();
   };
   const download = () => {
@@ -103,7 +103,7 @@ function Value({ name, now, at, onSaved }) {
     link.click();
     URL.revokeObjectURL(link.href);
   };
-  const bringBack = isOld && now && html`<button class="button main" onClick=${back}>Bring this back</button>`;
+  const bringBack = isOld && now && html`<button class="button main" onClick=${back}>Restore this value</button>`;
   if (now && (now.text === null || now.bytes > SHOWN_MAX)) {
     return html`<div class="box"><p>${size(now.bytes)}${now.type ? ` of type ${now.type}` : ''}.</p><div class="row under">${bringBack}<button class="button" onClick=${download}>Save to a file</button>${!isOld && html`<button class="button danger push" onClick=${remove}>Delete</button>`}</div><${Wrong} why=${why} /></div>`;
   }
@@ -112,14 +112,14 @@ function Value({ name, now, at, onSaved }) {
     if ((event.ctrlKey || event.metaKey) && event.key === 's') { event.preventDefault(); if (isReady) save(base); }
   };
   const isMissing = !now && !text, line = problem && text.slice(0, problem.at).split('\n').length;
-  const standing = isOld ? (now ? `As it was at revision ${count(Number(at))}.` : `There was no such key at revision ${count(Number(at))}.`) : isMissing ? 'There is no such key yet.'
+  const standing = isOld ? (now ? `The value at revision ${count(Number(at))}.` : `There was no such key at revision ${count(Number(at))}.`) : isMissing ? 'There is no such key yet.'
     : problem ? `Line ${line}: ${problem.why}.` : isChanged ? 'Not saved yet.' : isJson ? 'JSON, as saved.' : `${type || 'Text'}, as saved.`;
   return html`<div onKeyDown=${typed}>
-    ${conflict && html`<section class="todo" aria-label="Changed meanwhile"><h2>Somebody else changed this key meanwhile</h2><p>This is what they have (−), and what you wrote (+).</p>
+    ${conflict && html`<section class="todo" aria-label="Edit conflict"><h2>Another client has changed this key</h2><p>The diff shows their version (−) and yours (+).</p>
       <${Difference} old=${now} now=${{ text: written(), type }} /><div class="row under"><button class="button" onClick=${() => { setBase(now); setText(saved); }}>Take theirs</button><button class="button" disabled=${isBusy || Boolean(problem)} onClick=${() => save(now)}>Save mine</button></div></section>`}
     <${Editor} text=${text} isJson=${isJson} isFixed=${isOld} wrongAt=${problem?.at} onText=${setText} />
     <div class="row under">${bringBack}${!isOld && html`<button class="button main" disabled=${!isReady} onClick=${() => save(base)}>Save</button>
-      ${isJson && html`<button class="button" disabled=${Boolean(problem)} onClick=${() => setText(arranged(text))}>Arrange</button>`}`}
+      ${isJson && html`<button class="button" disabled=${Boolean(problem)} onClick=${() => setText(arranged(text))}>Format</button>`}`}
       ${isEditableString(base) && html`<button class="button" disabled=${isChanged} onClick=${switchForm}>${asJson ? 'Show as text' : 'Show as JSON'}</button>`}
       <span id="standing" role="status" class=${problem && !isMissing && !isOld ? 'bad-text' : 'soft'}>${standing}</span>
       ${!isOld && now && html`<button class="button danger push" disabled=${isBusy} onClick=${remove}>Delete</button>`}</div>
@@ -133,7 +133,7 @@ const Use = ({ name }) => [['With curl', `curl ${quoted(new URL(`../v1/kv/${path
 /** @param {{ name: string, tab: string, at: string, onTab: (tab: string) => void, onBack: () => void, onChange: () => void }} props */
 export function Key({ name, tab, at, onTab, onBack, onChange }) {
   const [found, setFound] = useState(/** @type {{ item: Item | null, isOld: boolean } | null} */ (null)), had = useRef(found), [why, setWhy] = useState(''), [turn, setTurn] = useState(0);
-  // Not a watch: browsers allow six connections to a host, and a seventh tab would hang.
+  // Poll instead of watching: browsers allow six connections per host, so with watches a seventh tab would hang.
   useTicking(async () => {
     try {
       const before = had.current, next = await read(name, at, before?.item);
@@ -146,13 +146,13 @@ export function Key({ name, tab, at, onTab, onBack, onChange }) {
     }
   }, at ? 3_600_000 : 1_500, [turn]);
   const saved = () => { setTurn(/** @param {number} turns */ turns => turns + 1); onChange(); };
-  const now = found?.item, tabs = { value: 'Value', history: 'History', use: 'Use it' };
+  const now = found?.item, tabs = { value: 'Value', history: 'History', use: 'Usage' };
   return html`<article class="item"><button class="button quiet back" onClick=${onBack}>‹ All keys</button><h1>${visible(name)}</h1>
-    ${now && html`<div class="row meta nums"><span>Revision ${count(now.revision)}</span><span>${now.version === 1 ? 'written once' : `written ${count(now.version)} times`}</span><span>${size(now.bytes)}</span>${now.lease && html`<span class="tag">ends by itself${now.ttl_ms === undefined ? '' : `, in ${span(now.ttl_ms)}`}</span>`}</div>`}
+    ${now && html`<div class="row meta nums"><span>Revision ${count(now.revision)}</span><span>${now.version === 1 ? 'written once' : `written ${count(now.version)} times`}</span><span>${size(now.bytes)}</span>${now.lease && html`<span class="tag">expires${now.ttl_ms === undefined ? '' : ` in ${span(now.ttl_ms)}`}</span>`}</div>`}
     <div class="tabs" role="tablist">${Object.entries(tabs).map(([id, text]) => html`<button role="tab" aria-selected=${String(tab === id)} onClick=${() => onTab(id)}>${text}</button>`)}</div>
-    <${Wrong} why=${why} />${found?.isOld && html`<p class="old">No majority answers. This is what the node has, and it may be old.</p>`}
+    <${Wrong} why=${why} />${found?.isOld && html`<p class="old">No quorum is available. This is the node's local data, which may be stale.</p>`}
     ${now === undefined ? null : tab === 'history' ? html`<${History} name=${name} now=${now} at=${at} onSaved=${saved} />` : tab === 'use' ? html`<${Use} name=${name} />` : html`<${Value} name=${name} now=${now} at=${at} onSaved=${saved} />`}</article>`;
 }
 
-/** Asks for the name of a new key. @param {string} prefix @param {(key: string) => void} onKey */
-export const askForKey = (prefix, onKey) => askPerson({ title: 'New key', field: { label: 'Its name; slashes make folders', value: prefix }, action: 'Go on', onYes: name => name && onKey(name) });
+/** Prompts for the name of a new key. @param {string} prefix @param {(key: string) => void} onKey */
+export const askForKey = (prefix, onKey) => askPerson({ title: 'New key', field: { label: 'Key name (slashes separate folders)', value: prefix }, action: 'Continue', onYes: name => name && onKey(name) });

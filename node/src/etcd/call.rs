@@ -6,7 +6,7 @@ use crate::service::{
     AccessError, Authorization, Caller, Consistency, Credentials, RequestContext, RequestSummary,
 };
 use balsa_store::View;
-use balsa_store::command::{Answer, Operation, Steps};
+use balsa_store::command::{CommandResult, EtcdTxn, Operation};
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -82,8 +82,8 @@ impl Call {
     /// Makes sure that the store has a revision, because etcd's clients take 0 for "unknown".
     pub(super) async fn ensure_revision(&self) -> Result<(), EtcdError> {
         if self.context.view().revision() == 0 {
-            let first = Steps { revision_min: 1, ..Steps::default() };
-            Box::pin(self.context.write(None, Operation::Steps(first))).await?;
+            let first = EtcdTxn { revision_min: 1, ..EtcdTxn::default() };
+            Box::pin(self.context.write(None, Operation::EtcdTxn(first))).await?;
             Box::pin(self.context.confirm_read()).await?;
         }
         Ok(())
@@ -109,7 +109,7 @@ impl Call {
     }
 
     /// Admits and executes a write whose request has `size` bytes.
-    pub(super) async fn apply(&self, operation: Operation, size: usize) -> Result<Answer, EtcdError> {
+    pub(super) async fn apply(&self, operation: Operation, size: usize) -> Result<CommandResult, EtcdError> {
         self.ensure_revision().await?;
         let _permit = self.context.admit(size)?;
         self.has_written.store(true, Ordering::Relaxed);

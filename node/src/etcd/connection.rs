@@ -89,7 +89,7 @@ struct EtcdApi {
 }
 
 impl ConnectionHandler for EtcdApi {
-    const PROTOCOLS: Protocols = Protocols::Http2Too;
+    const PROTOCOLS: Protocols = Protocols::Http1AndHttp2;
 
     async fn serve(&self, connection: Connection) {
         let Connection { stream, mut state } = connection;

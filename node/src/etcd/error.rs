@@ -3,8 +3,8 @@
 use crate::metrics::Rejected;
 use crate::service::{AccessError, Error, ErrorReport};
 use balsa_engine::request::{AdminError, ReadError, Unavailable, WriteError};
-use balsa_store::StepsError;
-use balsa_store::command::{Answer, Unfit};
+use balsa_store::EtcdTxnError;
+use balsa_store::command::{CommandResult, RejectReason};
 use hyper::StatusCode;
 use serde::Serialize;
 use tonic::{Code, Status};
@@ -70,7 +70,10 @@ impl EtcdError {
 
     /// Creates the error for an etcd feature that Balsa offers through `command` instead.
     pub(super) fn unimplemented(what: &str, command: &str) -> EtcdError {
-        EtcdError::plain(Code::Unimplemented, format!("Balsa has no {what} by this API: use `{command}`"))
+        EtcdError::plain(
+            Code::Unimplemented,
+            format!("Balsa does not support {what} through the etcd API: use `{command}`"),
+        )
     }
 
     /// Creates the error for a reply from the store that does not match the call.
@@ -79,11 +82,11 @@ impl EtcdError {
     }
 
     /// Converts the result of a command that the store rejected.
-    pub(super) fn from_reply(answer: Answer) -> EtcdError {
+    pub(super) fn from_reply(answer: CommandResult) -> EtcdError {
         match answer {
-            Answer::NoLease(_) => EtcdError::no_lease(),
-            Answer::Refused(rejected) => rejected.why().into(),
-            Answer::LimitMet(ref met) => {
+            CommandResult::NoLease(_) => EtcdError::no_lease(),
+            CommandResult::Rejection(rejected) => rejected.why().into(),
+            CommandResult::LimitReached(ref met) => {
                 let message = format!("the cluster has reached its limit ({:?})", met.limit());
                 let report = Box::new(Error::from_reply(answer, false).report());
                 EtcdError { report, ..EtcdError::plain(Code::ResourceExhausted, message) }
@@ -93,31 +96,33 @@ impl EtcdError {
     }
 }
 
-impl From<Unfit> for EtcdError {
-    fn from(why: Unfit) -> EtcdError {
+impl From<RejectReason> for EtcdError {
+    fn from(why: RejectReason) -> EtcdError {
         match why {
-            Unfit::NoKey => EtcdError::invalid("key not found"),
-            Unfit::Compacted => {
+            RejectReason::NoKey => EtcdError::invalid("key not found"),
+            RejectReason::Compacted => {
                 EtcdError::new(Code::OutOfRange, "mvcc: required revision has been compacted")
             }
-            Unfit::Future => EtcdError::new(Code::OutOfRange, "mvcc: required revision is a future revision"),
-            Unfit::TooLarge => EtcdError::plain(
+            RejectReason::Future => {
+                EtcdError::new(Code::OutOfRange, "mvcc: required revision is a future revision")
+            }
+            RejectReason::TooLarge => EtcdError::plain(
                 Code::ResourceExhausted,
                 "too many or too large keys for one call: read page by page with a limit; delete smaller ranges, without previous values, or \
                  with `balsa delete-prefix`",
             ),
-            Unfit::LeaseExists => EtcdError::new(Code::FailedPrecondition, "lease already exists"),
-            Unfit::Twice => EtcdError::invalid("duplicate key given in txn request"),
+            RejectReason::LeaseExists => EtcdError::new(Code::FailedPrecondition, "lease already exists"),
+            RejectReason::Twice => EtcdError::invalid("duplicate key given in txn request"),
         }
     }
 }
 
-impl From<StepsError> for EtcdError {
-    fn from(error: StepsError) -> EtcdError {
+impl From<EtcdTxnError> for EtcdError {
+    fn from(error: EtcdTxnError) -> EtcdError {
         match error {
-            StepsError::Unfit(why) => why.into(),
-            StepsError::NoLease(_) => EtcdError::no_lease(),
-            StepsError::Store(error) => Error::Store(error.to_string()).into(),
+            EtcdTxnError::RejectReason(why) => why.into(),
+            EtcdTxnError::NoLease(_) => EtcdError::no_lease(),
+            EtcdTxnError::Store(error) => Error::Store(error.to_string()).into(),
         }
     }
 }

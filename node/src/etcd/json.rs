@@ -67,7 +67,7 @@ impl<T: FromStr> Digits<T> {
         match self {
             Digits::Number(number) => Ok(number),
             Digits::Text(text) => {
-                text.parse().map_err(|_| E::custom(format!("{text:?} is no whole number of 64 bits")))
+                text.parse().map_err(|_| E::custom(format!("{text:?} is not a 64-bit integer")))
             }
         }
     }
@@ -195,7 +195,7 @@ fn number_of<E: serde::de::Error>(value: EnumValue, names: &[&str]) -> Result<i3
         EnumValue::Number(number) => Ok(number),
         EnumValue::Name(name) => match names.iter().position(|known| *known == name) {
             Some(at) => Ok(at as i32),
-            None => Err(E::custom(format!("{name} is none of {}", names.join(", ")))),
+            None => Err(E::custom(format!("{name} is not one of {}", names.join(", ")))),
         },
     }
 }

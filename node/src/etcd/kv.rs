@@ -1,4 +1,4 @@
-//! The KV service. Reads, writes and transactions are all translated into the store's [`Steps`].
+//! The KV service. Reads, writes and transactions are all translated into the store's [`EtcdTxn`].
 
 use super::call::Call;
 use super::error::EtcdError;
@@ -10,9 +10,9 @@ use super::txn_size;
 use crate::service::{Consistency, Error};
 use balsa_store::access::ALL;
 use balsa_store::command::{
-    Answer, Can, Choice, Chosen, Compact, Comparison, Given, Operation, Relation, Select, SortBy, SortOrder,
-    Span, StepDelete, StepKind, StepPut, StepResult, StepResultKind, Steps, StepsDone, TxnItem, Unfit, Value,
-    lease_id, lease_of_id,
+    CommandResult, Compact, CompareTarget, Comparison, Conditional, ConditionalDone, EtcdDelete, EtcdOpKind,
+    EtcdOpResult, EtcdOpResultKind, EtcdPut, EtcdTxn, EtcdTxnDone, Operation, Permission, RejectReason,
+    Relation, Select, SortBy, SortOrder, Span, TxnItem, Value, lease_id, lease_of_id,
 };
 use bytes::Bytes;
 use prost::Message;
@@ -24,10 +24,10 @@ const REQUEST_BYTES_MAX: usize = 1536 * 1024;
 
 /// Reads keys.
 pub(super) async fn range(call: Arc<Call>, request: RangeRequest) -> Result<RangeResponse, EtcdError> {
-    let steps = Steps::of([StepKind::Read(select(&request)?)]);
+    let steps = EtcdTxn::of([EtcdOpKind::Read(select(&request)?)]);
     let (revision, result) = read(&call, steps, request.serializable).await?;
     match result {
-        StepResultKind::Read(selected) => Ok(RangeResponse {
+        EtcdOpResultKind::Read(selected) => Ok(RangeResponse {
             header: call.header(revision),
             kvs: selected.items.into_iter().map(key_value).collect(),
             more: selected.more,
@@ -37,8 +37,8 @@ pub(super) async fn range(call: Arc<Call>, request: RangeRequest) -> Result<Rang
     }
 }
 
-/// Runs a step that only reads.
-async fn read(call: &Call, steps: Steps, is_stale: bool) -> Result<(u64, StepResultKind), EtcdError> {
+/// Runs an operation that only reads.
+async fn read(call: &Call, steps: EtcdTxn, is_stale: bool) -> Result<(u64, EtcdOpResultKind), EtcdError> {
     let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
     let view = call.read_view(consistency, |caller| caller.check_steps(&steps)).await?;
     let is_quick = steps.few_keys().is_some();
@@ -51,8 +51,8 @@ async fn read(call: &Call, steps: Steps, is_stale: bool) -> Result<(u64, StepRes
     }?)
 }
 
-/// Returns the revision and the result of the only step.
-fn single_result(done: StepsDone) -> Result<(u64, StepResultKind), EtcdError> {
+/// Returns the revision and the result of the only operation.
+fn single_result(done: EtcdTxnDone) -> Result<(u64, EtcdOpResultKind), EtcdError> {
     let result = done.results.into_iter().next().and_then(|result| result.kind);
     Ok((done.revision, result.ok_or_else(EtcdError::unexpected_reply)?))
 }
@@ -60,15 +60,15 @@ fn single_result(done: StepsDone) -> Result<(u64, StepResultKind), EtcdError> {
 /// Sets a key.
 pub(super) async fn put(call: Arc<Call>, request: PutRequest) -> Result<PutResponse, EtcdError> {
     let (size, lease) = (request.encoded_len(), lease_of_id(request.lease));
-    let put = write(&call, Steps::of([StepKind::Put(step_put(request)?)]), size).await;
+    let put = write(&call, EtcdTxn::of([EtcdOpKind::Put(step_put(request)?)]), size).await;
     // Outside of transactions, etcd checks the lease before the key.
     let lacks_lease = |error: &EtcdError| {
-        *error == Unfit::NoKey.into() && lease != 0 && call.context.view().lease(lease).is_none()
+        *error == RejectReason::NoKey.into() && lease != 0 && call.context.view().lease(lease).is_none()
     };
     let (revision, result) =
         put.map_err(|error| if lacks_lease(&error) { EtcdError::no_lease() } else { error })?;
     match result {
-        StepResultKind::Put(done) => {
+        EtcdOpResultKind::Put(done) => {
             Ok(PutResponse { header: call.header(revision), prev_kv: done.previous.map(key_value) })
         }
         _ => Err(EtcdError::unexpected_reply()),
@@ -81,10 +81,10 @@ pub(super) async fn delete(
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, EtcdError> {
     let size = request.encoded_len();
-    let steps = Steps::of([StepKind::Delete(step_delete(request)?)]);
+    let steps = EtcdTxn::of([EtcdOpKind::Delete(step_delete(request)?)]);
     let (revision, result) = write(&call, steps, size).await?;
     match result {
-        StepResultKind::Delete(done) => Ok(DeleteRangeResponse {
+        EtcdOpResultKind::Delete(done) => Ok(DeleteRangeResponse {
             header: call.header(revision),
             deleted: done.deleted.cast_signed(),
             prev_kvs: done.previous.into_iter().map(key_value).collect(),
@@ -102,11 +102,11 @@ pub(super) async fn txn(call: Arc<Call>, request: TxnRequest) -> Result<TxnRespo
     for branch in [&choice.then, &choice.otherwise] {
         check_duplicates(branch)?;
     }
-    let steps = Steps::of([StepKind::Choose(choice)]);
+    let steps = EtcdTxn::of([EtcdOpKind::Choose(choice)]);
     let (revision, result) =
         if steps.changes() { write(&call, steps, size).await? } else { read(&call, steps, is_stale).await? };
     match result {
-        StepResultKind::Choose(chosen) => {
+        EtcdOpResultKind::Choose(chosen) => {
             Ok(TxnResponse { header: call.header(revision), ..txn_response(chosen) })
         }
         _ => Err(EtcdError::unexpected_reply()),
@@ -115,27 +115,27 @@ pub(super) async fn txn(call: Arc<Call>, request: TxnRequest) -> Result<TxnRespo
 
 /// Discards the history before a revision.
 pub(super) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Result<Done, EtcdError> {
-    let view = call.linearizable_view(|caller| caller.check(Can::Admin, ALL)).await?;
+    let view = call.linearizable_view(|caller| caller.check(Permission::Admin, ALL)).await?;
     call.context.audit();
     let (wanted, newest) = (request.revision, view.revision());
     if wanted > newest.cast_signed() {
-        return Err(Unfit::Future.into());
+        return Err(RejectReason::Future.into());
     }
     // etcd keeps the compaction revision readable and watchable, so the store must discard one revision less.
     let kept = wanted.checked_sub(1).and_then(|kept| u64::try_from(kept).ok());
-    let revision = kept.ok_or(EtcdError::from(Unfit::Compacted))?;
+    let revision = kept.ok_or(EtcdError::from(RejectReason::Compacted))?;
     // The command is sent even if it is late: it postpones automatic compaction, so that the client's next one is in
     // time.
     let is_late = view.compacted_revision() >= revision.max(1);
     match call.apply(Operation::Compact(Compact { revision, is_regular: true }), 0).await? {
-        Answer::Compacted(_) if is_late => Err(Unfit::Compacted.into()),
-        Answer::Compacted(_) => Ok(Done { header: call.header(newest) }),
+        CommandResult::Compacted(_) if is_late => Err(RejectReason::Compacted.into()),
+        CommandResult::Compacted(_) => Ok(Done { header: call.header(newest) }),
         other => Err(EtcdError::from_reply(other)),
     }
 }
 
-/// Runs a step that may change keys. `size`: of the request, in bytes.
-async fn write(call: &Call, steps: Steps, size: usize) -> Result<(u64, StepResultKind), EtcdError> {
+/// Runs an operation that may change keys. `size` is the size of the request in bytes.
+async fn write(call: &Call, steps: EtcdTxn, size: usize) -> Result<(u64, EtcdOpResultKind), EtcdError> {
     if size > REQUEST_BYTES_MAX
         || largest_put(&steps, |put| put.value.len()) > call.context.limits().untyped_value_bytes()
     {
@@ -150,27 +150,27 @@ async fn write(call: &Call, steps: Steps, size: usize) -> Result<(u64, StepResul
         call.context.service.check_response_budget()?;
     }
     steps.each(&mut |step| match &step.kind {
-        Some(StepKind::Delete(delete)) if delete.span.end.as_ref().is_some_and(Bytes::is_empty) => {
+        Some(EtcdOpKind::Delete(delete)) if delete.span.end.as_ref().is_some_and(Bytes::is_empty) => {
             call.context.audit()
         }
         _ => {}
     });
-    match call.apply(Operation::Steps(steps), size).await? {
-        Answer::Steps(done) => single_result(done),
+    match call.apply(Operation::EtcdTxn(steps), size).await? {
+        CommandResult::EtcdTxn(done) => single_result(done),
         other => Err(EtcdError::from_reply(other)),
     }
 }
 
 /// Returns whether the response to a transaction may contain values.
-fn returns_values(steps: &Steps) -> bool {
+fn returns_values(steps: &EtcdTxn) -> bool {
     let mut returns = false;
     steps.each(&mut |step| {
         returns |= matches!(
             step.kind,
             Some(
-                StepKind::Read(_)
-                    | StepKind::Put(StepPut { want_previous: true, .. })
-                    | StepKind::Delete(StepDelete { want_previous: true, .. })
+                EtcdOpKind::Read(_)
+                    | EtcdOpKind::Put(EtcdPut { want_previous: true, .. })
+                    | EtcdOpKind::Delete(EtcdDelete { want_previous: true, .. })
             )
         );
     });
@@ -178,10 +178,10 @@ fn returns_values(steps: &Steps) -> bool {
 }
 
 /// Returns the largest `size` among the puts in all branches, or 0 if there are none.
-fn largest_put(steps: &Steps, size: impl Fn(&StepPut) -> usize) -> usize {
+fn largest_put(steps: &EtcdTxn, size: impl Fn(&EtcdPut) -> usize) -> usize {
     let mut largest = 0;
     steps.each(&mut |step| {
-        if let Some(StepKind::Put(put)) = &step.kind {
+        if let Some(EtcdOpKind::Put(put)) = &step.kind {
             largest = largest.max(size(put));
         }
     });
@@ -219,7 +219,7 @@ fn select(request: &RangeRequest) -> Result<Select, EtcdError> {
     })
 }
 
-fn step_put(request: PutRequest) -> Result<StepPut, EtcdError> {
+fn step_put(request: PutRequest) -> Result<EtcdPut, EtcdError> {
     if request.key.is_empty() {
         return Err(EtcdError::invalid("key is not provided"));
     }
@@ -229,7 +229,7 @@ fn step_put(request: PutRequest) -> Result<StepPut, EtcdError> {
     if request.ignore_lease && request.lease != 0 {
         return Err(EtcdError::invalid("lease is provided"));
     }
-    Ok(StepPut {
+    Ok(EtcdPut {
         key: request.key,
         value: request.value,
         lease: lease_of_id(request.lease),
@@ -239,8 +239,8 @@ fn step_put(request: PutRequest) -> Result<StepPut, EtcdError> {
     })
 }
 
-fn step_delete(request: DeleteRangeRequest) -> Result<StepDelete, EtcdError> {
-    Ok(StepDelete { span: span(&request.key, &request.range_end)?, want_previous: request.prev_kv })
+fn step_delete(request: DeleteRangeRequest) -> Result<EtcdDelete, EtcdError> {
+    Ok(EtcdDelete { span: span(&request.key, &request.range_end)?, want_previous: request.prev_kv })
 }
 
 /// Returns whether a transaction has operations, and all are serializable reads.
@@ -249,23 +249,23 @@ fn reads_only_stale(txn: &TxnRequest) -> bool {
     ops.peek().is_some() && ops.all(|op| op.request_range.as_ref().is_some_and(|range| range.serializable))
 }
 
-fn choice(txn: TxnRequest) -> Result<Choice, EtcdError> {
+fn choice(txn: TxnRequest) -> Result<Conditional, EtcdError> {
     let branch = |ops: Vec<RequestOp>| {
         ops.into_iter().map(|op| Ok(step(op)?.into())).collect::<Result<Vec<_>, EtcdError>>()
     };
-    Ok(Choice {
+    Ok(Conditional {
         comparisons: txn.compare.into_iter().map(comparison).collect::<Result<_, _>>()?,
         then: branch(txn.success)?,
         otherwise: branch(txn.failure)?,
     })
 }
 
-fn step(op: RequestOp) -> Result<StepKind, EtcdError> {
+fn step(op: RequestOp) -> Result<EtcdOpKind, EtcdError> {
     Ok(match op {
-        RequestOp { request_txn: Some(txn), .. } => StepKind::Choose(choice(txn)?),
-        RequestOp { request_delete_range: Some(delete), .. } => StepKind::Delete(step_delete(delete)?),
-        RequestOp { request_put: Some(put), .. } => StepKind::Put(step_put(put)?),
-        RequestOp { request_range: Some(range), .. } => StepKind::Read(select(&range)?),
+        RequestOp { request_txn: Some(txn), .. } => EtcdOpKind::Choose(choice(txn)?),
+        RequestOp { request_delete_range: Some(delete), .. } => EtcdOpKind::Delete(step_delete(delete)?),
+        RequestOp { request_put: Some(put), .. } => EtcdOpKind::Put(step_put(put)?),
+        RequestOp { request_range: Some(range), .. } => EtcdOpKind::Read(select(&range)?),
         _ => return Err(EtcdError::invalid("key not found")), // etcd's error for an empty operation
     })
 }
@@ -273,11 +273,11 @@ fn step(op: RequestOp) -> Result<StepKind, EtcdError> {
 fn comparison(compare: Compare) -> Result<Comparison, EtcdError> {
     let span = span(&compare.key, &compare.range_end)?;
     let given = match compare.target {
-        0 => Given::Version(compare.version.unwrap_or_default()),
-        1 => Given::Created(compare.create_revision.unwrap_or_default()),
-        2 => Given::Revision(compare.mod_revision.unwrap_or_default()),
-        3 => Given::Value(compare.value.unwrap_or_default()),
-        4 => Given::Lease(compare.lease.unwrap_or_default()),
+        0 => CompareTarget::Version(compare.version.unwrap_or_default()),
+        1 => CompareTarget::Created(compare.create_revision.unwrap_or_default()),
+        2 => CompareTarget::Revision(compare.mod_revision.unwrap_or_default()),
+        3 => CompareTarget::Value(compare.value.unwrap_or_default()),
+        4 => CompareTarget::Lease(compare.lease.unwrap_or_default()),
         _ => return Err(EtcdError::invalid("invalid comparison target")),
     };
     let relation =
@@ -290,16 +290,16 @@ fn comparison(compare: Compare) -> Result<Comparison, EtcdError> {
 fn check_duplicates(
     steps: &[balsa_store::command::Step],
 ) -> Result<(BTreeSet<&Bytes>, Vec<&Span>), EtcdError> {
-    let twice = || EtcdError::from(Unfit::Twice);
+    let twice = || EtcdError::from(RejectReason::Twice);
     let kinds = || steps.iter().filter_map(|step| step.kind.as_ref());
     let (mut puts, mut deletes) = (BTreeSet::<&Bytes>::new(), Vec::new());
     deletes.extend(kinds().filter_map(|kind| match kind {
-        StepKind::Delete(delete) => Some(&delete.span),
+        EtcdOpKind::Delete(delete) => Some(&delete.span),
         _ => None,
     }));
     let is_deleted = |deletes: &[&Span], key: &Bytes| deletes.iter().any(|span| span.contains(key));
     for kind in kinds() {
-        let StepKind::Choose(choice) = kind else { continue };
+        let EtcdOpKind::Choose(choice) = kind else { continue };
         let (then, otherwise) = (check_duplicates(&choice.then)?, check_duplicates(&choice.otherwise)?);
         let later_deletes: Vec<&Span> = then.1.into_iter().chain(otherwise.1).collect();
         let here: BTreeSet<&Bytes> = then.0.into_iter().chain(otherwise.0).collect();
@@ -312,7 +312,7 @@ fn check_duplicates(
         deletes.extend(later_deletes);
     }
     for kind in kinds() {
-        if let StepKind::Put(put) = kind
+        if let EtcdOpKind::Put(put) = kind
             && (is_deleted(&deletes, &put.key) || !puts.insert(&put.key))
         {
             return Err(twice());
@@ -339,17 +339,17 @@ pub(super) fn key_and_value(key: Bytes, value: &Value) -> KeyValue {
     }
 }
 
-fn txn_response(chosen: Chosen) -> TxnResponse {
+fn txn_response(chosen: ConditionalDone) -> TxnResponse {
     let responses = chosen.results.into_iter().map(response_op).collect();
     TxnResponse { header: Some(ResponseHeader::default()), succeeded: chosen.held, responses }
 }
 
 /// Converts the result of an operation in a transaction. Its header has only the revision.
-fn response_op(result: StepResult) -> ResponseOp {
+fn response_op(result: EtcdOpResult) -> ResponseOp {
     let header =
         Some(ResponseHeader { revision: result.revision.cast_signed(), ..ResponseHeader::default() });
     match result.kind {
-        Some(StepResultKind::Read(selected)) => ResponseOp {
+        Some(EtcdOpResultKind::Read(selected)) => ResponseOp {
             response_range: Some(RangeResponse {
                 header,
                 kvs: selected.items.into_iter().map(key_value).collect(),
@@ -358,11 +358,11 @@ fn response_op(result: StepResult) -> ResponseOp {
             }),
             ..ResponseOp::default()
         },
-        Some(StepResultKind::Put(done)) => ResponseOp {
+        Some(EtcdOpResultKind::Put(done)) => ResponseOp {
             response_put: Some(PutResponse { header, prev_kv: done.previous.map(key_value) }),
             ..ResponseOp::default()
         },
-        Some(StepResultKind::Delete(done)) => ResponseOp {
+        Some(EtcdOpResultKind::Delete(done)) => ResponseOp {
             response_delete_range: Some(DeleteRangeResponse {
                 header,
                 deleted: done.deleted.cast_signed(),
@@ -370,7 +370,7 @@ fn response_op(result: StepResult) -> ResponseOp {
             }),
             ..ResponseOp::default()
         },
-        Some(StepResultKind::Choose(chosen)) => {
+        Some(EtcdOpResultKind::Choose(chosen)) => {
             ResponseOp { response_txn: Some(txn_response(chosen)), ..ResponseOp::default() }
         }
         None => ResponseOp::default(),

@@ -9,9 +9,10 @@ use super::messages::{
 use super::protocol::Messages;
 use crate::service::Error;
 use balsa_engine::request::{Unavailable, WriteError};
-use balsa_store::access::{ALL, Over};
+use balsa_store::access::{ALL, Scope};
 use balsa_store::command::{
-    Answer, Can, GrantLease, KeepLease, Operation, RevokeLease, lease_id, lease_of_id, may_be_chosen,
+    CommandResult, GrantLease, KeepLease, Operation, Permission, RevokeLease, is_client_lease_id, lease_id,
+    lease_of_id,
 };
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
@@ -44,12 +45,12 @@ pub(super) async fn grant(
         0 => random_number()?,
         id => lease_of_id(id),
     };
-    if !may_be_chosen(number) {
+    if !is_client_lease_id(number) {
         return Err(EtcdError::new(Code::FailedPrecondition, "lease already exists")); // reserved for IDs that the store assigns
     }
     let grant = GrantLease { ttl_ms: seconds.unsigned_abs() * 1_000, number };
     match call.apply(Operation::GrantLease(grant), 0).await? {
-        Answer::LeaseLasts(lasts) => Ok(LeaseGrantResponse {
+        CommandResult::LeaseActive(lasts) => Ok(LeaseGrantResponse {
             header: call.header(call.context.view().revision()),
             ID: lease_id(lasts.lease),
             TTL: seconds,
@@ -69,7 +70,7 @@ fn random_number() -> Result<u64, EtcdError> {
 pub(super) async fn revoke(call: Arc<Call>, request: LeaseRequest) -> Result<Done, EtcdError> {
     let revoke = RevokeLease { lease: lease_of_id(request.ID), keys_max: REVOKE_KEYS_MAX };
     match call.apply(Operation::RevokeLease(revoke), 0).await? {
-        Answer::LeaseEnded(ended) => Ok(Done { header: call.header(ended.revision) }),
+        CommandResult::LeaseRevoked(ended) => Ok(Done { header: call.header(ended.revision) }),
         other => Err(EtcdError::from_reply(other)),
     }
 }
@@ -108,8 +109,8 @@ async fn keep_one(
     }
     call.ensure_revision().await?;
     let ttl_ms = match renew(call, lease_of_id(request.ID)).await? {
-        Answer::LeaseLasts(lasts) => lasts.ttl_ms,
-        Answer::NoLease(_) => 0,
+        CommandResult::LeaseActive(lasts) => lasts.ttl_ms,
+        CommandResult::NoLease(_) => 0,
         other => return Err(EtcdError::from_reply(other)),
     };
     let header = call.header(call.context.view().revision());
@@ -118,7 +119,7 @@ async fn keep_one(
 
 /// Renews a lease. An error ends the stream for all its leases, so a keep-alive bypasses admission control and is
 /// retried until its deadline. It is idempotent, so this is safe even if it may have been applied.
-async fn renew(call: &Call, lease: u64) -> Result<Answer, Error> {
+async fn renew(call: &Call, lease: u64) -> Result<CommandResult, Error> {
     loop {
         match call.context.write(None, Operation::KeepLease(KeepLease { lease })).await {
             Err(Error::Write(
@@ -141,12 +142,12 @@ pub(super) async fn time_to_live(
     call: Arc<Call>,
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, EtcdError> {
-    let view = call.linearizable_view(|caller| caller.check(Can::Anything, Over::Any)).await?;
+    let view = call.linearizable_view(|caller| caller.check(Permission::Anything, Scope::Any)).await?;
     let header = call.header(view.revision());
     let number = lease_of_id(request.ID);
     let caller = call.context.caller.reauthorized(&view);
     let is_own = view.owner_of_lease(number).is_none_or(|owner| owner == caller.name());
-    let may_see = is_own || caller.check(Can::Read, ALL).is_ok();
+    let may_see = is_own || caller.check(Permission::Read, ALL).is_ok();
     let Some(lease) = view.lease(number).filter(|_| may_see) else {
         return Ok(LeaseTimeToLiveResponse {
             header,
@@ -161,7 +162,8 @@ pub(super) async fn time_to_live(
     } else {
         Vec::new()
     };
-    let keys = keys.into_iter().filter(|key| caller.check(Can::Read, Over::One(key)).is_ok()).collect();
+    let keys =
+        keys.into_iter().filter(|key| caller.check(Permission::Read, Scope::One(key)).is_ok()).collect();
     Ok(LeaseTimeToLiveResponse {
         header,
         ID: request.ID,
@@ -173,7 +175,7 @@ pub(super) async fn time_to_live(
 
 /// Lists all leases.
 pub(super) async fn list(call: Arc<Call>, _: Empty) -> Result<LeaseLeasesResponse, EtcdError> {
-    let view = call.linearizable_view(|caller| caller.check(Can::Read, ALL)).await?;
+    let view = call.linearizable_view(|caller| caller.check(Permission::Read, ALL)).await?;
     let leases = view.leases_above(0, usize::MAX);
     let leases = leases.iter().map(|lease| LeaseStatus { ID: lease_id(lease.number) }).collect();
     Ok(LeaseLeasesResponse { header: call.header(view.revision()), leases })

@@ -12,7 +12,7 @@ use balsa_engine::request::AdminRequest;
 use balsa_engine::status::Role;
 use balsa_raft::NodeId;
 use balsa_store::access::{ALL, ANONYMOUS};
-use balsa_store::command::Can;
+use balsa_store::command::Permission;
 use balsa_wire::address::host_and_port;
 use std::sync::Arc;
 use tonic::Code;
@@ -79,7 +79,7 @@ pub(super) async fn alarm(call: Arc<Call>, request: AlarmRequest) -> Result<Alar
     if request.action == ACTIVATE {
         return Err(EtcdError::plain(
             Code::Unimplemented,
-            "alarms cannot be raised by hand: they come and go with the free space",
+            "alarms cannot be raised manually: they are set and cleared according to the free space",
         ));
     }
     call.ensure_revision().await?;
@@ -102,7 +102,7 @@ pub(super) async fn defragment(_: Arc<Call>, _: Empty) -> Result<Empty, EtcdErro
 /// `Hash` and `HashKV`: the digest of the current state. Members that have applied the same entries have the same
 /// digest.
 pub(super) async fn hash(call: Arc<Call>, request: HashKVRequest) -> Result<HashKVResponse, EtcdError> {
-    let view = call.linearizable_view(|caller| caller.check(Can::Read, ALL)).await?;
+    let view = call.linearizable_view(|caller| caller.check(Permission::Read, ALL)).await?;
     let newest = view.revision();
     view.check_revision(u64::try_from(request.revision).unwrap_or_default())?;
     Ok(HashKVResponse {

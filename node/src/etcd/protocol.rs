@@ -87,7 +87,7 @@ impl Protocol {
                 Q::decode(bytes.slice(PREFIX_BYTES..)).map_err(unreadable)
             }
             Some(([1, ..], _)) => Err(EtcdError::plain(Code::Unimplemented, "requests cannot be compressed")),
-            _ => Err(unreadable("the request is not a single message of gRPC")),
+            _ => Err(unreadable("the request is not a single gRPC message")),
         }
     }
 

@@ -9,8 +9,8 @@ use crate::service::{ConnectionInfo, Error, RequestContext, RequestTrace, SERVER
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use balsa_store::access::Over;
-use balsa_store::command::Can;
+use balsa_store::access::Scope;
+use balsa_store::command::Permission;
 use futures_util::future::{BoxFuture, Either, FutureExt};
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, HeaderMap};
@@ -31,9 +31,9 @@ const REQUEST_BYTES_MAX: usize = 4 << 20;
 #[rustfmt::skip]
 const UNIMPLEMENTED: [([&str; 2], &str, &str); 8] = [
     (["/etcdserverpb.Maintenance/Snapshot", "/v3/maintenance/snapshot"], "snapshots", "balsa backup"),
-    (["/etcdserverpb.Cluster/MemberAdd", "/v3/cluster/member/add"], "changes of members", "balsa-node serve --join"),
-    (["/etcdserverpb.Cluster/", "/v3/cluster/"], "changes of members", "balsa members"),
-    (["/etcdserverpb.Auth/AuthEnable", "/v3/auth/enable"], "switch for authentication", "balsa-node serve --cluster-key"),
+    (["/etcdserverpb.Cluster/MemberAdd", "/v3/cluster/member/add"], "membership changes", "balsa-node serve --join"),
+    (["/etcdserverpb.Cluster/", "/v3/cluster/"], "membership changes", "balsa members"),
+    (["/etcdserverpb.Auth/AuthEnable", "/v3/auth/enable"], "enabling authentication", "balsa-node serve --cluster-key"),
     (["/etcdserverpb.Auth/User", "/v3/auth/user/"], "users", "balsa token"),
     (["/etcdserverpb.Auth/", "/v3/auth/"], "roles", "balsa role"),
     (["/v3lockpb.", "/v3/lock/"], "locks", "balsa lock"),
@@ -144,9 +144,7 @@ async fn unknown(uri: Uri) -> Response {
             }
             None => EtcdError::plain(
                 Code::NotFound,
-                format!(
-                    "etcd's v3 API has no {path:?}; Balsa's own API and /metrics are at the port for clients"
-                ),
+                format!("etcd's v3 API has no {path:?}; Balsa's own API and /metrics are on the client port"),
             ),
         };
     Protocol::of(path).error_response(error)
@@ -284,7 +282,7 @@ impl Route {
         context.authenticate(&credentials).await?;
         if self.needs_permission {
             context.count_if_anonymous();
-            context.authorize(Can::Anything, Over::Any).await?;
+            context.authorize(Permission::Anything, Scope::Any).await?;
         }
         let call = Arc::new(Call::new(context, self.port_offset, needs_leader(headers)));
         (self.handler)(self.protocol, call, body).await

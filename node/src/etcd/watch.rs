@@ -15,10 +15,10 @@ use super::messages::{Event, KeyValue, WatchCreateRequest, WatchRequest, WatchRe
 use super::protocol::Messages;
 use crate::service::Error;
 use crate::watch::hub::STOPPING;
-use crate::watch::{self, Cursor, Filter, Head, Keys, Multiplex, News, RegisterError, Step, What};
-use balsa_store::PastError;
+use crate::watch::{self, Cursor, EventKind, Filter, Head, Keys, Multiplex, News, RegisterError, Step};
+use balsa_store::HistoryError;
 use balsa_store::access::end_of_prefix;
-use balsa_store::command::{Can, Span, Unfit};
+use balsa_store::command::{Permission, RejectReason, Span};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt};
@@ -148,7 +148,7 @@ impl Session {
         self.multiplex.wake_all();
         if head.proofs > before.proofs {
             let asking = self.watches.iter().filter(|(_, watch)| watch.with_progress);
-            asking.for_each(|(id, _)| self.multiplex.ask_one(*id));
+            asking.for_each(|(id, _)| self.multiplex.request_progress(*id));
         }
         self.refresh_before_compaction(head.newest.1);
     }
@@ -158,9 +158,9 @@ impl Session {
         let limits = self.call.context.limits();
         if limits.history_age.is_some_and(|age| self.refreshed.elapsed() >= age / 2) {
             self.refreshed = Instant::now();
-            self.multiplex.ask_behind(newest);
+            self.multiplex.request_progress_if_behind(newest);
         } else {
-            self.multiplex.ask_behind(newest.saturating_sub(limits.history_revisions / 2));
+            self.multiplex.request_progress_if_behind(newest.saturating_sub(limits.history_revisions / 2));
         }
     }
 
@@ -171,7 +171,7 @@ impl Session {
         }
         self.ending.iter_mut().for_each(|ending| ending.has_last_round_begun = true);
         let head = self.head.borrow().newest;
-        self.multiplex.ask_behind(head.1);
+        self.multiplex.request_progress_if_behind(head.1);
         self.multiplex.begin_round(head);
         self.reauthorize()
     }
@@ -183,7 +183,7 @@ impl Session {
         } else if let Some(cancel) = request.cancel_request {
             self.cancel(cancel.watch_id, 0, "");
         } else if request.progress_request.is_some() && !self.watches.is_empty() {
-            self.multiplex.ask_all(self.call.context.view().revision());
+            self.multiplex.request_stream_progress(self.call.context.view().revision());
         }
         Ok(())
     }
@@ -208,7 +208,7 @@ impl Session {
         };
         // A client that has just to_etcd_event a key and then watches from now on must not receive that write.
         let call = self.call.next_request();
-        let view = call.linearizable_view(|caller| caller.check(Can::Read, (&span).into())).await;
+        let view = call.linearizable_view(|caller| caller.check(Permission::Read, (&span).into())).await;
         call.finish("/etcdserverpb.Watch/Watch", view.as_ref().err());
         let newest = match view {
             Ok(view) => view.revision(),
@@ -248,7 +248,7 @@ impl Session {
         }
         self.call = Arc::new(self.call.next_request());
         let is_refused =
-            |watch: &Watch| self.call.context.caller.check(Can::Read, (&watch.span).into()).is_err();
+            |watch: &Watch| self.call.context.caller.check(Permission::Read, (&watch.span).into()).is_err();
         let rejected: Vec<i64> =
             self.watches.iter().filter(|(_, watch)| is_refused(watch)).map(|(id, _)| *id).collect();
         for id in rejected {
@@ -268,7 +268,7 @@ impl Session {
             self.call.context.service.read_for_watcher(move || (cursor.read_history(&view), cursor)).await?;
         match read {
             Ok(()) => self.reauthorize()?,
-            Err(PastError::Compacted { .. }) => self.cancel(id, first, ""),
+            Err(HistoryError::Compacted { .. }) => self.cancel(id, first, ""),
             Err(error) => {
                 tracing::error!(%error, "cannot read history; ending a watch");
                 return Err(EtcdError::stopped());
@@ -325,7 +325,7 @@ fn parse_create(create: &WatchCreateRequest) -> Result<(Span, Filter), EtcdError
     let key = Bytes::copy_from_slice(if create.key.is_empty() { &[0] } else { &create.key });
     let span = span(&key, &Bytes::copy_from_slice(&create.range_end))?;
     if create.start_revision < 0 {
-        return Err(Unfit::Compacted.into());
+        return Err(RejectReason::Compacted.into());
     }
     let keys = match span.end.clone() {
         None => Keys::One(key),
@@ -345,8 +345,10 @@ fn to_etcd_event(event: &watch::Event, with_prev: bool) -> Event {
     let prev = event.prev.as_ref().and_then(Option::as_ref).filter(|_| with_prev);
     let prev_kv = prev.map(|value| key_and_value(event.key.clone(), value));
     match &event.what {
-        What::Put(value) => Event { r#type: 0, kv: Some(key_and_value(event.key.clone(), value)), prev_kv },
-        What::Delete => {
+        EventKind::Put(value) => {
+            Event { r#type: 0, kv: Some(key_and_value(event.key.clone(), value)), prev_kv }
+        }
+        EventKind::Delete => {
             let mod_revision = event.revision.cast_signed();
             let gone = KeyValue { key: event.key.clone(), mod_revision, ..KeyValue::default() };
             Event { r#type: 1, kv: Some(gone), prev_kv }

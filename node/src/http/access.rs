@@ -15,7 +15,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use balsa_store::View;
 use balsa_store::access::{ADMINISTRATORS, ALL, ANONYMOUS};
-use balsa_store::command::{AddToken, Answer, Can, Operation, PutRole, RevokeTokens, Role};
+use balsa_store::command::{AddToken, CommandResult, Operation, Permission, PutRole, RevokeTokens, Role};
 use balsa_tls::token::{self, NewToken};
 use balsa_wire::{access as wire, secrets};
 use bytes::Bytes;
@@ -37,8 +37,8 @@ pub(super) async fn whoami(context: RequestContext, head: RequestHead) -> Result
 /// `GET /v1/roles`.
 pub(super) async fn list_roles(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     head.query(&[])?;
-    context.prepare_read(Consistency::Linearizable, Can::Admin, ALL).await?;
-    let view = context.view_for(Can::Admin, ALL)?;
+    context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
+    let view = context.view_for(Permission::Admin, ALL)?;
     let roles = view.access().roles().iter().map(|(name, role)| roles::write(name, role)).collect();
     Ok(Json(wire::Roles { roles }).into_response())
 }
@@ -47,8 +47,8 @@ pub(super) async fn list_roles(context: RequestContext, head: RequestHead) -> Re
 pub(super) async fn get_role(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let name = &*head.name()?;
     head.query(&[])?;
-    context.prepare_read(Consistency::Linearizable, Can::Admin, ALL).await?;
-    let view = context.view_for(Can::Admin, ALL)?;
+    context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
+    let view = context.view_for(Permission::Admin, ALL)?;
     match view.access().roles().get(name) {
         Some(role) => Ok(Json(roles::write(name, role)).into_response()),
         None => Err(HttpError::NoSuchRoute("there is no such role; GET /v1/roles lists them")),
@@ -74,7 +74,9 @@ pub(super) async fn put_role(
     let put = PutRole { name: name.clone(), role: Some(role.clone()) };
     let before = state_before_change(&context).await?;
     let (applied, replayed) = context.write(request_id, Operation::PutRole(put)).await?;
-    let Answer::AccessChanged(_) = applied else { return Err(Error::from_reply(applied, replayed).into()) };
+    let CommandResult::AccessChanged(_) = applied else {
+        return Err(Error::from_reply(applied, replayed).into());
+    };
     log_role_change(&context, &before, &name, Some(&role));
     Ok((Replayed(replayed), Json(roles::write(&name, &role))).into_response())
 }
@@ -90,12 +92,12 @@ pub(super) async fn delete_role(
     head.reject_conditions()?;
     context.service.check_role_is_editable(&name)?;
     if roles::check_name("", &name).is_err() {
-        return Err(HttpError::Parameters("no role can have this name; GET /v1/roles lists them"));
+        return Err(HttpError::Parameters("invalid role name; GET /v1/roles lists the roles"));
     }
     let operation = Operation::PutRole(PutRole { name: name.clone(), role: None });
     let before = state_before_change(&context).await?;
     let (applied, replayed) = receive::write_without_body(&context, &head, body, operation).await?;
-    let Answer::AccessChanged(changed) = applied else {
+    let CommandResult::AccessChanged(changed) = applied else {
         return Err(Error::from_reply(applied, replayed).into());
     };
     if changed.existed > 0 {
@@ -108,7 +110,7 @@ pub(super) async fn delete_role(
 /// Returns the committed state, against which the audit log describes a change.
 async fn state_before_change(context: &RequestContext) -> Result<View, Error> {
     context.confirm_read().await?;
-    context.view_for(Can::Admin, ALL)
+    context.view_for(Permission::Admin, ALL)
 }
 
 fn log_role_change(context: &RequestContext, before: &View, name: &str, after: Option<&Role>) {
@@ -119,8 +121,8 @@ fn log_role_change(context: &RequestContext, before: &View, name: &str, after: O
 /// `GET /v1/tokens`.
 pub(super) async fn list_tokens(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     head.query(&[])?;
-    context.prepare_read(Consistency::Linearizable, Can::Admin, ALL).await?;
-    let view = context.view_for(Can::Admin, ALL)?;
+    context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
+    let view = context.view_for(Permission::Admin, ALL)?;
     let now_ms = context.status().cluster_time_ms;
     let state = |(id, token): (&String, &balsa_store::Token)| wire::Token {
         id: id.clone(),
@@ -154,7 +156,9 @@ pub(super) async fn new_token(
     let digest = Bytes::copy_from_slice(token::digest_of(&text).as_ref());
     let add = AddToken { id: id.clone(), name: name.clone(), digest, ttl_ms: ttl_ms.unwrap_or_default() };
     let (applied, replayed) = context.write(None, Operation::AddToken(add)).await?;
-    let Answer::AccessChanged(_) = applied else { return Err(Error::from_reply(applied, replayed).into()) };
+    let CommandResult::AccessChanged(_) = applied else {
+        return Err(Error::from_reply(applied, replayed).into());
+    };
     let ttl = request.ttl.as_deref().unwrap_or("none");
     context.audit_change(format!("created token {id} for {name}; ttl: {ttl}"));
     Ok(Json(wire::TokenMade { token: text, id, name, ttl_ms }).into_response())
@@ -197,7 +201,7 @@ async fn revoke(
     let matching: Vec<String> = matching.map(|(id, token)| format!("{id} of {}", token.name)).collect();
     let (applied, replayed) =
         receive::write_without_body(&context, head, body, Operation::RevokeTokens(revoke)).await?;
-    let Answer::AccessChanged(changed) = applied else {
+    let CommandResult::AccessChanged(changed) = applied else {
         return Err(Error::from_reply(applied, replayed).into());
     };
     context.audit_change(format!("revoked tokens ({}): {}", changed.existed, matching.join(", ")));

@@ -54,7 +54,7 @@ pub(super) enum BodyError {
     /// A form.
     #[error(
         "forms are not accepted as values. curl -d sends one, without line breaks, unless you set the type: curl -X PUT -H \
-         'Content-Type: application/json' -d '{{\"value\": \"text\"}}' http://HOST/v1/kv/KEY. This stores a file as it is: {UPLOAD}"
+         'Content-Type: application/json' -d '{{\"value\": \"text\"}}' http://HOST/v1/kv/KEY. To store a file unchanged, use: {UPLOAD}"
     )]
     Form,
     /// A content encoding.
@@ -185,9 +185,10 @@ struct Envelope<'a> {
 fn envelope(body: &[u8]) -> Result<&RawValue, BodyError> {
     let parsed: Result<Envelope<'_>, BodyError> = object(body, "{\"value\": JSON}");
     parsed.map(|envelope| envelope.value).map_err(|error| match error {
-        BodyError::Json { expected, why } if is_text(body) => {
-            BodyError::Json { expected, why: format!("{why}; this stores text or a file as it is: {UPLOAD}") }
-        }
+        BodyError::Json { expected, why } if is_text(body) => BodyError::Json {
+            expected,
+            why: format!("{why}; to store text or a file unchanged, use: {UPLOAD}"),
+        },
         error => error,
     })
 }
@@ -223,7 +224,7 @@ fn common_mistake(body: &[u8]) -> Option<&'static str> {
             Some("it is in UTF-16; save or send it as UTF-8")
         }
         [b'\'', ..] => Some(
-            "it begins with a single quote, which the shell of Windows does not remove; put double quotes around it, and write \\\" \
+            "it begins with a single quote, which the Windows shell does not remove; put double quotes around it, and write \\\" \
              inside",
         ),
         [b'{', b'a'..=b'z' | b'A'..=b'Z', ..] => {

@@ -15,8 +15,8 @@ use balsa_engine::request::{AdminReply, AdminRequest};
 use balsa_raft::NodeId;
 use balsa_status::{describe, diagnostics, membership};
 use balsa_store::View;
-use balsa_store::access::{ALL, Over};
-use balsa_store::command::Can;
+use balsa_store::access::{ALL, Scope};
+use balsa_store::command::Permission;
 use balsa_tls::{ClientTls, PeerTls};
 use balsa_wire::access::{Anonymous, Peers, Security};
 use balsa_wire::address::host_and_port;
@@ -32,7 +32,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let status = context.status();
     let view = context.view();
     // The digest is an unkeyed hash, so it would let a caller confirm a guess about a value that it may not read.
-    let may_read_all = context.caller.reauthorized(&view).check(Can::Read, ALL).is_ok();
+    let may_read_all = context.caller.reauthorized(&view).check(Permission::Read, ALL).is_ok();
     let store = StoreState {
         applied_index: view.applied_index(),
         revision: view.revision(),
@@ -86,7 +86,7 @@ fn security(context: &RequestContext, view: &View) -> Security {
             Some(peers) if peers.is_closed() => Peers::Tls,
             Some(_) => Peers::Mixed,
         },
-        anonymous: match anonymous.check(Can::Anything, Over::Any) {
+        anonymous: match anonymous.check(Permission::Anything, Scope::Any) {
             Err(_) => Anonymous::Nothing,
             Ok(()) if anonymous.is_admin() => Anonymous::Everything,
             Ok(()) => Anonymous::Some,

@@ -106,7 +106,7 @@ pub(super) fn check_without_etag(headers: &HeaderMap) -> Result<(), ConditionErr
     let is_any = headers.get_all(IF_NONE_MATCH).iter().any(|value| value.as_bytes().trim_ascii() == b"*");
     for (header, is_rejected) in [(IF_MATCH, headers.contains_key(IF_MATCH)), (IF_NONE_MATCH, is_any)] {
         if is_rejected {
-            return Err(ConditionError::Unsupported { header, on: "this call", instead: ONLY_KEYS });
+            return Err(ConditionError::Unsupported { header, on: "this endpoint", instead: ONLY_KEYS });
         }
     }
     Ok(())
@@ -116,7 +116,7 @@ pub(super) fn check_without_etag(headers: &HeaderMap) -> Result<(), ConditionErr
 pub(super) fn reject(headers: &HeaderMap) -> Result<(), ConditionError> {
     for header in [IF_MATCH, IF_NONE_MATCH, IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE] {
         if headers.contains_key(&header) {
-            return Err(ConditionError::Unsupported { header, on: "this call", instead: ONLY_KEYS });
+            return Err(ConditionError::Unsupported { header, on: "this endpoint", instead: ONLY_KEYS });
         }
     }
     Ok(())

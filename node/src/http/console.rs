@@ -79,10 +79,10 @@ pub(super) async fn file(context: RequestContext, head: RequestHead) -> Result<R
         None => ICON, // at /favicon.ico, where browsers look by themselves
     };
     if !context.service.console.is_on {
-        return Err(HttpError::NoSuchRoute("the console is off; --console on serves it"));
+        return Err(HttpError::NoSuchRoute("the console is disabled; enable it with --console on"));
     }
     let file = FILES.iter().find(|file| file.name == name);
-    let file = file.ok_or(HttpError::NoSuchRoute("the console has no such file; it begins at /ui/"))?;
+    let file = file.ok_or(HttpError::NoSuchRoute("the console has no such file; open /ui/"))?;
     let is_cached = head.headers.get(IF_NONE_MATCH).is_some_and(|etag| etag.as_bytes() == BUILD.as_bytes());
     let headers = [
         (CACHE_CONTROL, "no-cache"),

@@ -37,7 +37,7 @@ pub(super) enum HttpError {
     #[error("the request's path or query contains a `#`; write it as %23")]
     Fragment,
     /// The name is not available as a key at the root.
-    #[error("`{name}` is a reserved name at the root; /v1/kv/{{key}} takes any key: use /v1/kv/{name}")]
+    #[error("`{name}` is a reserved name at the root; /v1/kv/{{key}} accepts any key: use /v1/kv/{name}")]
     ReservedName { name: &'static str },
     /// The query is invalid.
     #[error(transparent)]
@@ -81,7 +81,7 @@ pub(super) enum HttpError {
     #[error("Balsa-Timeout-Ms must be a number of milliseconds from {TIMEOUT_MS_MIN} to {TIMEOUT_MS_MAX}")]
     Timeout,
     /// The head of a request was not complete in time.
-    #[error("the head of the request did not arrive in time")]
+    #[error("the request headers did not arrive in time")]
     Head,
     /// The metrics could not be written.
     #[error("cannot write the metrics: {0}")]

@@ -9,8 +9,8 @@ use crate::service::{Credentials, Error, RequestContext, RequestTrace, Service};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, Method, Uri};
-use balsa_store::access::Over;
-use balsa_store::command::Can;
+use balsa_store::access::Scope;
+use balsa_store::command::Permission;
 use balsa_wire::{header, percent};
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -49,7 +49,7 @@ impl FromRequestParts<RouteState> for RequestContext {
             context.count_if_anonymous();
         }
         if route.access() == Access::AnyPermission {
-            context.authorize(Can::Anything, Over::Any).await?;
+            context.authorize(Permission::Anything, Scope::Any).await?;
         }
         if is_audited(*route, &parts.method, parts.uri.query()) {
             context.audit();

@@ -7,7 +7,7 @@ use super::item::Item;
 use super::page::{PAGE_BYTES_MAX, PageEnd};
 use balsa_store::access::end_of_prefix;
 use balsa_store::command::Value;
-use balsa_store::{PastError, Scan, Values, View};
+use balsa_store::{HistoryError, Scan, Values, View};
 use bytes::Bytes;
 use serde::Serialize;
 use std::borrow::Cow;
@@ -57,7 +57,7 @@ pub(super) fn list(
     scan: Scan<'_>,
     level: &Level,
     limit: usize,
-) -> Result<Listing, PastError> {
+) -> Result<Listing, HistoryError> {
     let mut listing = Listing::default();
     let mut from = scan.start.map(Bytes::copy_from_slice);
     let (mut step, mut bytes, mut counted) = (1, 0, 0);

@@ -17,7 +17,7 @@ pub(super) async fn root(context: RequestContext, head: RequestHead) -> Result<R
         return Ok(redirect);
     }
     context.service.check_ready()?;
-    let text = "This is a node of Balsa, and it is ready. Keys are at /v1/kv/{key}, the cluster's state is at /v1/cluster, and \
+    let text = "This Balsa node is ready. Keys are at /v1/kv/{key}, the cluster's state is at /v1/cluster, and \
                 /openapi.json describes all calls.\n";
     Ok(text.into_response())
 }

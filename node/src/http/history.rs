@@ -10,7 +10,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use balsa_store::access::ALL;
-use balsa_store::command::{Answer, Can, Compact, Operation};
+use balsa_store::command::{CommandResult, Compact, Operation, Permission};
 use balsa_wire::history::{CompactAnswer, CompactRequest};
 
 /// `POST /v1/compact`: discards the history before a revision.
@@ -26,12 +26,12 @@ pub(super) async fn compact(
     let CompactRequest { revision } = body::parse(&body, "{\"revision\": N}")?;
     // A revision in the future would discard all history, and is most likely a mistake.
     context.confirm_read().await?;
-    let newest = context.view_for(Can::Admin, ALL)?.revision();
+    let newest = context.view_for(Permission::Admin, ALL)?.revision();
     if revision > newest {
         return Err(Error::FutureRevision { wanted: revision, newest }.into());
     }
     let (applied, replayed) = context.write(request_id, Operation::Compact(Compact::at(revision))).await?;
-    let Answer::Compacted(done) = applied else {
+    let CommandResult::Compacted(done) = applied else {
         return Err(Error::from_reply(applied, replayed).into());
     };
     Ok((Replayed(replayed), Json(CompactAnswer { oldest_revision: done.revision })).into_response())

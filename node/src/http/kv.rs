@@ -14,8 +14,8 @@ use crate::service::{Error, RequestContext};
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use balsa_store::access::Over;
-use balsa_store::command::{Answer, Can, Clear, Delete, Operation, Put, Value};
+use balsa_store::access::Scope;
+use balsa_store::command::{Clear, CommandResult, Delete, Operation, Permission, Put, Value};
 use balsa_wire::kv::ClearAnswer;
 use bytes::Bytes;
 use hyper::header::{
@@ -46,11 +46,11 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     context.check_key(key)?;
     let query = head.query(query::KEY_GET)?;
     let conditions = conditions::for_read(&head.headers)?;
-    let over = Over::One(key.as_bytes());
-    let age_ms = context.prepare_read(query.consistency, Can::Read, over).await?;
+    let over = Scope::One(key.as_bytes());
+    let age_ms = context.prepare_read(query.consistency, Permission::Read, over).await?;
     let (view, found) = match query.revision {
         None => {
-            let view = context.view_for(Can::Read, over)?;
+            let view = context.view_for(Permission::Read, over)?;
             let found = context.read_key(&view, key).await?;
             (view, found)
         }
@@ -134,7 +134,7 @@ pub(super) async fn put(
         keep_lease: query.keep_lease,
     };
     let (applied, replayed) = context.write(request_id, Operation::Put(put)).await?;
-    let Answer::Put(done) = applied else {
+    let CommandResult::Put(done) = applied else {
         return Err(Error::from_reply(applied, replayed).into());
     };
     let prev = item::previous(query.prev, key.as_bytes(), done.previous.as_ref());
@@ -155,7 +155,7 @@ pub(super) async fn delete(
     let delete = Delete { key: Bytes::copy_from_slice(key.as_bytes()), condition, want_previous: query.prev };
     let (applied, replayed) =
         receive::write_without_body(&context, &head, body, Operation::Delete(delete)).await?;
-    let Answer::Delete(done) = applied else {
+    let CommandResult::Delete(done) = applied else {
         return Err(Error::from_reply(applied, replayed).into());
     };
     let prev = item::previous(query.prev, key.as_bytes(), done.previous.as_ref());
@@ -173,7 +173,7 @@ pub(super) async fn clear(
     head.reject_conditions()?;
     let (applied, replayed) =
         receive::write_without_body(&context, &head, body, Operation::Clear(Clear {})).await?;
-    let Answer::Clear(done) = applied else {
+    let CommandResult::Clear(done) = applied else {
         return Err(Error::from_reply(applied, replayed).into());
     };
     let response = ClearAnswer { deleted: done.deleted, revision: done.revision };

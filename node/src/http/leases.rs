@@ -10,8 +10,8 @@ use crate::service::{Error, RequestContext};
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use balsa_store::access::{ALL, Over};
-use balsa_store::command::{Answer, Can, GrantLease, KeepLease, Operation, RevokeLease};
+use balsa_store::access::{ALL, Scope};
+use balsa_store::command::{CommandResult, GrantLease, KeepLease, Operation, Permission, RevokeLease};
 use balsa_store::{LeaseInfo, View};
 use balsa_wire::duration;
 use balsa_wire::leases::{GrantLease as Grant, LeaseAnswer, LeaseState, LeasesAnswer, RevokeAnswer};
@@ -65,8 +65,8 @@ pub(super) async fn keep_alive(
     lease_response(applied, replayed)
 }
 
-fn lease_response(applied: Answer, replayed: bool) -> Result<Response, HttpError> {
-    let Answer::LeaseLasts(lasts) = applied else {
+fn lease_response(applied: CommandResult, replayed: bool) -> Result<Response, HttpError> {
+    let CommandResult::LeaseActive(lasts) = applied else {
         return Err(Error::from_reply(applied, replayed).into());
     };
     Ok((Replayed(replayed), Json(LeaseAnswer { lease: lasts.lease, ttl_ms: lasts.ttl_ms })).into_response())
@@ -83,7 +83,7 @@ pub(super) async fn revoke(
     let operation =
         Operation::RevokeLease(RevokeLease { lease: number(head.path_parameter())?, keys_max: KEYS_MAX });
     let (applied, replayed) = receive::write_without_body(&context, &head, body, operation).await?;
-    let Answer::LeaseEnded(ended) = applied else {
+    let CommandResult::LeaseRevoked(ended) = applied else {
         return Err(Error::from_reply(applied, replayed).into());
     };
     context.wait_for_lease_cleanup(ended.lease, ended.revision).await;
@@ -99,8 +99,8 @@ pub(super) async fn revoke(
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::LEASE_GET)?;
     let lease = number(head.path_parameter())?;
-    let age_ms = context.prepare_read(query.consistency, Can::Anything, Over::Any).await?;
-    let view = context.view_for(Can::Anything, Over::Any)?;
+    let age_ms = context.prepare_read(query.consistency, Permission::Anything, Scope::Any).await?;
+    let view = context.view_for(Permission::Anything, Scope::Any)?;
     let no_lease = || Error::NoLease { lease, path: None };
     let caller = context.caller.reauthorized(&view);
     let rights = caller.rights();
@@ -109,7 +109,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let found = found.ok_or_else(no_lease)?;
     // This may be slow after very many keys were cleared, because each is passed over.
     let mut keys = context.read_history(move || Ok(view.keys_of_lease(lease, LIST_MAX + 1))).await?;
-    let may_read = |key: &Bytes| rights.check(Can::Read, Over::One(key)).is_ok();
+    let may_read = |key: &Bytes| rights.check(Permission::Read, Scope::One(key)).is_ok();
     if is_own.is_none() && !keys.iter().all(may_read) {
         return Err(no_lease().into()); // the lease has no owner, and has keys that the caller may not read
     }
@@ -127,8 +127,8 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<R
         None => 0,
         Some(text) => number(text)?,
     };
-    let age_ms = context.prepare_read(query.consistency, Can::Read, ALL).await?;
-    let mut found = context.view_for(Can::Read, ALL)?.leases_above(above, LIST_MAX + 1);
+    let age_ms = context.prepare_read(query.consistency, Permission::Read, ALL).await?;
+    let mut found = context.view_for(Permission::Read, ALL)?.leases_above(above, LIST_MAX + 1);
     let more = found.len() > LIST_MAX;
     found.truncate(LIST_MAX);
     let leases = found.iter().map(|lease| state(&context, lease)).collect();

@@ -12,8 +12,8 @@ use crate::service::{Error, LockWaiter, RequestContext};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use balsa_store::access::{ALL, Over};
-use balsa_store::command::{AcquireLock, Answer, Can, LockPlace, Operation, ReleaseLock};
+use balsa_store::access::{ALL, Scope};
+use balsa_store::command::{AcquireLock, CommandResult, LockQueued, Operation, Permission, ReleaseLock};
 use balsa_store::{LockInfo, View};
 use balsa_wire::leases::{
     AcquireLock as Acquire, Detailed, DetailedLockState, DetailedLocksAnswer, HeldLock, HolderDetails,
@@ -56,7 +56,7 @@ pub(super) async fn acquire(
     let (applied, replayed) = context.write(request_id, Operation::AcquireLock(command)).await?;
     // Waiting requests are limited by the size of the lock queues, not by write admission.
     drop((permit, request, body));
-    let Answer::LockPlace(entry) = applied else {
+    let CommandResult::LockQueued(entry) = applied else {
         return Err(Error::from_reply(applied, replayed).into());
     };
     let waiter = LockWaiter {
@@ -71,7 +71,7 @@ pub(super) async fn acquire(
     let client = connection
         .map_or_else(|| Arc::new(Activity::new(context.trace.connection)), |Extension(activity)| activity);
     waiter.acquire(&*client).await?;
-    let LockPlace { token, lease, ttl_ms, .. } = entry;
+    let LockQueued { token, lease, ttl_ms, .. } = entry;
     Ok((Replayed(replayed), Json(LockAnswer { name: name.to_owned(), token, lease, ttl_ms })).into_response())
 }
 
@@ -144,7 +144,7 @@ pub(super) async fn release(
     let release = ReleaseLock { name: Bytes::copy_from_slice(name.as_bytes()), token };
     let (applied, replayed) =
         receive::write_without_body(&context, &head, body, Operation::ReleaseLock(release)).await?;
-    let Answer::LockReleased(done) = applied else {
+    let CommandResult::LockReleased(done) = applied else {
         return Err(Error::from_reply(applied, replayed).into());
     };
     let (released, revision) = (done.released, done.revision);
@@ -164,10 +164,11 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let name = &*head.name()?;
     let query = head.query(query::LOCK_GET)?;
     context.check_key(name)?;
-    let age_ms = context.prepare_read(query.consistency, Can::Lock, Over::One(name.as_bytes())).await?;
-    let view = context.view_for(Can::Lock, Over::One(name.as_bytes()))?;
+    let age_ms =
+        context.prepare_read(query.consistency, Permission::Lock, Scope::One(name.as_bytes())).await?;
+    let view = context.view_for(Permission::Lock, Scope::One(name.as_bytes()))?;
     let caller = context.caller.reauthorized(&view);
-    let is_shown = |key: &Bytes| !key.is_empty() && caller.check(Can::Read, Over::One(key)).is_ok();
+    let is_shown = |key: &Bytes| !key.is_empty() && caller.check(Permission::Read, Scope::One(key)).is_ok();
     let holder = view.lock(name.as_bytes()).next().map(|entry| Detailed {
         details: details(&context, &view, &entry),
         known: LockHolder {
@@ -194,9 +195,9 @@ fn details(context: &RequestContext, view: &View, entry: &LockInfo) -> HolderDet
 /// GET of the list.
 pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::LOCK_LIST)?;
-    let age_ms = context.prepare_read(query.consistency, Can::Read, ALL).await?;
+    let age_ms = context.prepare_read(query.consistency, Permission::Read, ALL).await?;
     let above = query.after.unwrap_or_default();
-    let view = context.view_for(Can::Read, ALL)?;
+    let view = context.view_for(Permission::Read, ALL)?;
     let mut found = view.locks_above(above.as_bytes(), LIST_MAX + 1);
     let more = found.len() > LIST_MAX;
     found.truncate(LIST_MAX);

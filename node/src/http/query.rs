@@ -354,10 +354,10 @@ fn order(value: &str) -> Result<Order, QueryError> {
 
 fn known(allowed: &[Param]) -> String {
     if allowed.is_empty() {
-        return "this call has no parameters".to_owned();
+        return "this endpoint has no parameters".to_owned();
     }
     let names: Vec<&str> = allowed.iter().map(|param| param.name()).collect();
-    format!("this call knows: {}", names.join(", "))
+    format!("supported parameters: {}", names.join(", "))
 }
 
 #[cfg(test)]
@@ -391,7 +391,7 @@ mod tests {
     #[test]
     fn invalid_queries() {
         for (query, says) in [
-            ("foo=1", "unknown query parameter `foo`; this call knows: raw, consistency, revision"),
+            ("foo=1", "unknown query parameter `foo`; supported parameters: raw, consistency, revision"),
             ("prev", "unknown query parameter `prev`"),
             ("Raw", "unknown query parameter `Raw`"),
             ("a+b=1", "unknown query parameter `a b`"),
@@ -408,7 +408,7 @@ mod tests {
             let error = parse(Some(query), READ).unwrap_err().to_string();
             assert!(error.contains(says), "{query}: {error}");
         }
-        assert!(parse(Some("x"), &[]).unwrap_err().to_string().contains("this call has no parameters"));
+        assert!(parse(Some("x"), &[]).unwrap_err().to_string().contains("this endpoint has no parameters"));
     }
 
     #[test]

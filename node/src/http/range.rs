@@ -19,8 +19,8 @@ use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use balsa_engine::request::WriteError;
-use balsa_store::access::{Over, end_of_prefix};
-use balsa_store::command::{Answer, Can, DeleteRange, IdempotencyKey, Operation, RequestId};
+use balsa_store::access::{Scope, end_of_prefix};
+use balsa_store::command::{CommandResult, DeleteRange, IdempotencyKey, Operation, Permission, RequestId};
 use balsa_store::{Order, Page, Scan, Values};
 use balsa_wire::kv::ClearAnswer;
 use bytes::Bytes;
@@ -117,11 +117,11 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
             "`cursor` belongs to another range; repeat the parameters of the previous page",
         ));
     }
-    let over = Over::Range(&span.start, span.end.as_deref());
-    let age_ms = context.prepare_read(query.consistency, Can::Read, over).await?;
+    let over = Scope::Range(&span.start, span.end.as_deref());
+    let age_ms = context.prepare_read(query.consistency, Permission::Read, over).await?;
     let view = match at {
         Some(revision) => context.view_at_least(revision, over).await?,
-        None => context.view_for(Can::Read, over)?,
+        None => context.view_for(Permission::Read, over)?,
     };
     let revision = at.unwrap_or_else(|| view.revision());
     let mut after = Bound::Included(span.start.clone());
@@ -215,7 +215,7 @@ pub(super) async fn delete(
         let range = DeleteRange { start: rest.start.clone(), end: rest.end.clone(), limit: BATCH_KEYS };
         let id = request_id.as_ref().map(|request| batch_request_id(request, batch));
         let (done, replayed) = match context.write(id, Operation::DeleteRange(range)).await {
-            Ok((Answer::RangeDeleted(done), replayed)) => (done, replayed),
+            Ok((CommandResult::RangeDeleted(done), replayed)) => (done, replayed),
             Ok((other, replayed)) if batch == 0 => return Err(Error::from_reply(other, replayed).into()),
             Err(error) if batch == 0 => return Err(error.into()),
             _ => {
@@ -238,10 +238,10 @@ pub(super) async fn delete(
 /// Moves the start of the range to its first existing key if that took long to find, because many keys before it were
 /// deleted. Otherwise applying the deletion would repeat the search, and all writes would wait for it.
 async fn skip_tombstones(context: &RequestContext, span: Span) -> Result<Span, Error> {
-    let over = Over::Range(&span.start, span.end.as_deref());
-    context.authorize(Can::Write, over).await?;
+    let over = Scope::Range(&span.start, span.end.as_deref());
+    context.authorize(Permission::Write, over).await?;
     context.confirm_read().await?;
-    let view = context.view_for(Can::Write, over)?;
+    let view = context.view_for(Permission::Write, over)?;
     let find = move || {
         let end = span.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
         let start = Bound::Included(&span.start[..]);

@@ -9,7 +9,7 @@ use super::request_id;
 use crate::service::{Error, RequestContext, WritePermit};
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
-use balsa_store::command::{Answer, Operation, RequestId};
+use balsa_store::command::{CommandResult, Operation, RequestId};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::{Frame, SizeHint};
@@ -56,7 +56,7 @@ pub(super) async fn write_without_body(
     head: &RequestHead,
     body: Body,
     operation: Operation,
-) -> Result<(Answer, bool), HttpError> {
+) -> Result<(CommandResult, bool), HttpError> {
     let AdmittedWrite { body, request_id, permit: _permit } =
         read_write(context, head, body, SMALL_BYTES).await?;
     parse::<Empty>(&body, "empty")?;

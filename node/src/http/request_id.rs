@@ -32,7 +32,7 @@ pub(super) enum RequestIdError {
     #[error("send only one of Idempotency-Key and Balsa-Session, and only once")]
     MoreThanOne,
     /// This call does not support the header.
-    #[error("this call does not support {header}, because its answer is not recorded")]
+    #[error("this endpoint does not support {header}, because its response is not recorded")]
     Unsupported {
         /// The header.
         header: HeaderName,

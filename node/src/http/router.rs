@@ -161,9 +161,9 @@ async fn not_found(_: RequestContext, head: RequestHead) -> HttpError {
     reserved_name(&head).unwrap_or(HttpError::NoSuchRoute(if key.is_empty() {
         "there is nothing at this path; for keys, use /{key} or /v1/kv/{key}, for the cluster /v1/cluster"
     } else if key.starts_with("v1/") && key.ends_with('/') {
-        "there is nothing at this path: a name or number is missing after the last slash, or the slash is one too many"
+        "there is nothing at this path: add the name or ID after the last slash, or remove the slash"
     } else if key.starts_with("v1/") || !key.contains('/') {
-        "there is nothing at this path; /openapi.json has them all"
+        "there is nothing at this path; /openapi.json lists all paths"
     } else {
         "keys at the root cannot contain slashes; use /v1/kv/{key}"
     }))

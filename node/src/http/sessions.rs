@@ -8,7 +8,7 @@ use crate::service::{Error, RequestContext};
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use balsa_store::command::{Answer, OpenSession, Operation};
+use balsa_store::command::{CommandResult, OpenSession, Operation};
 use balsa_wire::kv::SessionAnswer;
 
 /// POST.
@@ -21,7 +21,7 @@ pub(super) async fn open(
     head.reject_conditions()?;
     let (applied, replayed) =
         receive::write_without_body(&context, &head, body, Operation::OpenSession(OpenSession {})).await?;
-    let Answer::SessionOpened(opened) = applied else {
+    let CommandResult::SessionOpened(opened) = applied else {
         return Err(Error::from_reply(applied, replayed).into());
     };
     Ok((Replayed(replayed), Json(SessionAnswer { session: opened.session })).into_response())

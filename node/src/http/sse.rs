@@ -4,7 +4,7 @@
 //! Clients join them with line feeds, which means the same in JSON.
 
 use super::item::{self, Item, Key, Previous};
-use crate::watch::{Event, Revision, What};
+use crate::watch::{Event, EventKind, Revision};
 use balsa_wire::history::{CompactedEvent, ProgressEvent};
 use bytes::Bytes;
 use serde::Serialize;
@@ -84,8 +84,12 @@ fn write(event: &Event, with_prev: bool) -> Bytes {
     let (key, revision) = (&event.key, event.revision);
     let prev = item::previous(with_prev, key, event.prev.as_ref().and_then(Option::as_ref));
     match &event.what {
-        What::Put(value) => encode(Some(revision), "put", &PutEvent { item: Item::new(key, value), prev }),
-        What::Delete => encode(Some(revision), "delete", &DeleteEvent { key: Key::new(key), revision, prev }),
+        EventKind::Put(value) => {
+            encode(Some(revision), "put", &PutEvent { item: Item::new(key, value), prev })
+        }
+        EventKind::Delete => {
+            encode(Some(revision), "delete", &DeleteEvent { key: Key::new(key), revision, prev })
+        }
     }
 }
 
@@ -127,7 +131,7 @@ mod tests {
             version: 2,
             lease: 0,
         };
-        Arc::new(Event::new(revision, Bytes::from_static(b"a\"b"), What::Put(value), prev))
+        Arc::new(Event::new(revision, Bytes::from_static(b"a\"b"), EventKind::Put(value), prev))
     }
 
     fn text(events: Vec<Arc<Event>>, is_last: bool, with_prev: bool) -> String {
@@ -143,7 +147,7 @@ mod tests {
             "id: 7\nevent: put\ndata: {\"key\":\"a\\\"b\",\"value\":{\"x\":1},\"revision\":7,\"create_revision\":1,\"version\":2}\n\n"
         );
         assert!(text(vec![put], true, true).ends_with("\"version\":2,\"prev\":null}\n\n"));
-        let delete = Arc::new(Event::new(8, Bytes::from_static(b"k"), What::Delete, None));
+        let delete = Arc::new(Event::new(8, Bytes::from_static(b"k"), EventKind::Delete, None));
         assert_eq!(
             text(vec![delete], true, false),
             "id: 8\nevent: delete\ndata: {\"key\":\"k\",\"revision\":8}\n\n"

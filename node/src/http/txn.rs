@@ -16,8 +16,8 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use balsa_log::RECORD_BYTES_MAX;
 use balsa_store::command::{
-    Answer, Operation, TXN_RANGE_ITEMS_MAX, Txn, TxnCondition, TxnItem, TxnOp, TxnOpKind, TxnPut, TxnRange,
-    TxnRefused, TxnResult, TxnResultKind, TxnTest, TxnValue,
+    CommandResult, Operation, TXN_RANGE_ITEMS_MAX, Txn, TxnCondition, TxnItem, TxnOp, TxnOpKind, TxnPut,
+    TxnRange, TxnRejected, TxnResult, TxnResultKind, TxnTest, TxnValue,
 };
 use balsa_wire::base64;
 use balsa_wire::txn::{Condition, KeyOp, Op, PutOp, RangeOp};
@@ -79,7 +79,7 @@ pub(super) async fn post(
     let only_reads = !txn.changes();
     let request_id = request_id.filter(|_| !only_reads);
     let (applied, replayed) = context.write(request_id, Operation::Txn(txn)).await?;
-    let Answer::Txn(done) = applied else {
+    let CommandResult::Txn(done) = applied else {
         return Err(Error::from_reply(applied, replayed).into());
     };
     let branch = if done.succeeded { &ops.0 } else { &ops.1 };
@@ -113,7 +113,7 @@ fn check_values(txn: &Txn, limits: &Limits) -> Result<(), BodyError> {
 
 /// Limits the ranges of each branch: their results are recorded, and must fit into a message between nodes, including what
 /// each item has besides its key and value.
-fn check_ranges(txn: &Txn) -> Result<(), TxnRefused> {
+fn check_ranges(txn: &Txn) -> Result<(), TxnRejected> {
     for (branch, ops) in [("then", &txn.then), ("else", &txn.otherwise)] {
         let mut items = 0;
         for (at, op) in ops.iter().enumerate() {
@@ -123,14 +123,14 @@ fn check_ranges(txn: &Txn) -> Result<(), TxnRefused> {
             if items > RANGE_ITEMS_MAX {
                 let why =
                     format!("the limits of this branch's ranges add up to more than {RANGE_ITEMS_MAX} keys");
-                return Err(TxnRefused { path: format!("/{branch}/{at}"), why });
+                return Err(TxnRejected { path: format!("/{branch}/{at}"), why });
             }
         }
     }
     Ok(())
 }
 
-fn rejected(TxnRefused { path, why }: TxnRefused) -> HttpError {
+fn rejected(TxnRejected { path, why }: TxnRejected) -> HttpError {
     Error::Txn { path, why }.into()
 }
 

@@ -16,9 +16,9 @@ use crate::watch::{Cursor, Filter, Keys, Next, Registration};
 use axum::Extension;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use balsa_store::PastError;
-use balsa_store::access::{Over, end_of_prefix};
-use balsa_store::command::Can;
+use balsa_store::HistoryError;
+use balsa_store::access::{Scope, end_of_prefix};
+use balsa_store::command::Permission;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::unfold;
@@ -48,13 +48,13 @@ async fn open(context: &RequestContext, head: &RequestHead) -> Result<Response, 
     conditions::check_without_etag(&head.headers)?;
     let filter = filter(context, &query)?;
     let span = span(&filter.keys);
-    context.authorize(Can::Read, over(&span)).await?;
+    context.authorize(Permission::Read, over(&span)).await?;
     let last_id = last_event_id(&head.headers)?;
     let hub = context.service.hub.clone();
     let registration = hub.register(filter).map_err(Error::from)?;
     // The first progress event must be true, so a quorum has to confirm it.
     context.confirm_read().await?;
-    let view = context.view_for(Can::Read, over(&span))?;
+    let view = context.view_for(Permission::Read, over(&span))?;
     let newest = view.revision();
     let after = match (query.from.map(|from| from - 1), last_id) {
         (None, None) => newest,
@@ -164,8 +164,8 @@ fn span(keys: &Keys) -> Span {
     }
 }
 
-fn over((start, end): &Span) -> Over<'_> {
-    Over::Range(start, end.as_deref())
+fn over((start, end): &Span) -> Scope<'_> {
+    Scope::Range(start, end.as_deref())
 }
 
 impl EventStream {
@@ -175,7 +175,7 @@ impl EventStream {
         if !self.caller.is_authorized_at(self.service.access_changed_at()) {
             self.caller = self.caller.reauthorized(&self.service.view());
         }
-        !self.caller.has_expired() && self.caller.check(Can::Read, over(&self.span)).is_ok()
+        !self.caller.has_expired() && self.caller.check(Permission::Read, over(&self.span)).is_ok()
     }
 
     /// The next bytes to send; `None` at the end.
@@ -208,7 +208,10 @@ impl EventStream {
             match next {
                 Next::Revision(_) | Next::Wait if !self.is_still_authorized() => {
                     self.has_ended = true;
-                    return Some((sse::comment("the right to watch these keys has ended"), self));
+                    return Some((
+                        sse::comment("the permission to watch these keys was revoked or has expired"),
+                        self,
+                    ));
                 }
                 Next::Revision(revision) => {
                     if revision.is_last {
@@ -224,7 +227,7 @@ impl EventStream {
                     self.cursor = cursor;
                     match read {
                         Ok(()) => {}
-                        Err(PastError::Compacted { oldest }) => {
+                        Err(HistoryError::Compacted { oldest }) => {
                             self.has_ended = true;
                             return Some((sse::compacted(oldest), self));
                         }
@@ -259,7 +262,7 @@ impl EventStream {
 async fn read_history(
     service: &Service,
     mut cursor: Cursor,
-) -> Result<(Cursor, Result<(), PastError>), Error> {
+) -> Result<(Cursor, Result<(), HistoryError>), Error> {
     let view = service.view();
     let read = move || {
         let result = cursor.read_history(&view);

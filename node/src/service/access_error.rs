@@ -2,7 +2,7 @@
 
 use super::service_accounts::ServiceAccounts;
 use balsa_store::access::{ANONYMOUS, end_of_prefix};
-use balsa_store::command::{Can, Forbidden};
+use balsa_store::command::{Forbidden, Permission};
 use balsa_wire::access::{Needs, Right};
 
 /// The reason why a caller is rejected.
@@ -10,7 +10,7 @@ use balsa_wire::access::{Needs, Right};
 pub(crate) enum AccessError {
     /// The request needs credentials and has none.
     #[error(
-        "this cluster has to know who asks{what}. Send a token: `curl -u :TOKEN …`. An administrator makes one with `balsa token \
+        "this cluster requires authentication{what}. Send a token: `curl -u :TOKEN …`. An administrator can create one with `balsa token \
          new NAME`{hint}"
     )]
     Unauthenticated {
@@ -25,11 +25,11 @@ pub(crate) enum AccessError {
     #[error("{0}")]
     InvalidCredentials(String),
     /// The token is not in this node's store.
-    #[error("token {0} is not known here: it was revoked, or belongs to another cluster")]
+    #[error("token {0} is unknown: it was revoked, or belongs to another cluster")]
     UnknownToken(String),
     /// A token came over the network without TLS.
     #[error(
-        "token {id} came over the network in the clear, so it was not looked up: use https://, and replace the token, because others may \
+        "token {id} was sent over the network without TLS, so it was not checked: use https://, and replace the token, because others may \
          have read it"
     )]
     PlaintextToken {
@@ -37,7 +37,7 @@ pub(crate) enum AccessError {
         id: String,
     },
     /// A service account token cannot be verified yet, because the signing keys are unknown.
-    #[error("the keys of the Kubernetes cluster {0}, so this token cannot be checked")]
+    #[error("the signing keys of the Kubernetes cluster {0}, so this token cannot be verified")]
     Unverifiable(String),
     /// The caller is authenticated but lacks a permission.
     #[error("`{name}` may not {what}; {may}")]
@@ -52,7 +52,7 @@ pub(crate) enum AccessError {
         missing: Box<Forbidden>,
     },
     /// The permission was revoked while the write was pending.
-    #[error("the right to {what} was taken from `{name}` while this write waited")]
+    #[error("`{name}` lost the permission to {what} while this write was pending")]
     Revoked {
         /// Its name.
         name: String,
@@ -91,13 +91,13 @@ impl AccessError {
     }
 }
 
-pub(super) fn verb(can: Can) -> &'static str {
+pub(super) fn verb(can: Permission) -> &'static str {
     match can {
-        Can::Read => "read",
-        Can::Write => "write",
-        Can::Lock => "lock",
-        Can::Admin => "administer",
-        Can::Anything => "use",
+        Permission::Read => "read",
+        Permission::Write => "write",
+        Permission::Lock => "lock",
+        Permission::Admin => "administer",
+        Permission::Anything => "use",
     }
 }
 
@@ -106,17 +106,17 @@ pub(super) fn describe(missing: &Forbidden) -> String {
     let start = String::from_utf8_lossy(&missing.start);
     let (can, verb) = (missing.can(), verb(missing.can()));
     match &missing.end {
-        _ if can == Can::Admin => "administer it".to_owned(),
-        _ if can == Can::Anything => "use this cluster".to_owned(),
-        _ if missing.is_undisclosed() && can == Can::Lock => {
-            "release all locks that end with this lease".to_owned()
+        _ if can == Permission::Admin => "administer this cluster".to_owned(),
+        _ if can == Permission::Anything => "use this cluster".to_owned(),
+        _ if missing.is_undisclosed() && can == Permission::Lock => {
+            "release all locks attached to this lease".to_owned()
         }
-        _ if missing.is_undisclosed() => "delete all keys that end with this lease or lock".to_owned(),
+        _ if missing.is_undisclosed() => "delete all keys attached to this lease or lock".to_owned(),
         None if start.is_empty() => format!("{verb} everything"),
         None => format!("{verb} everything from `{start}` on"),
         Some(end) if *end == [&missing.start, &b"\0"[..]].concat() => format!("{verb} `{start}`"),
         Some(end) if end_of_prefix(&missing.start).as_ref() == Some(end) => {
-            format!("{verb} what begins with `{start}`")
+            format!("{verb} the prefix `{start}`")
         }
         Some(end) => format!("{verb} from `{start}` to `{}`", String::from_utf8_lossy(end)),
     }
@@ -126,11 +126,11 @@ pub(super) fn describe(missing: &Forbidden) -> String {
 pub(crate) fn required_permission(missing: &Forbidden) -> Option<Needs> {
     let can = match missing.can() {
         _ if missing.is_undisclosed() => return None,
-        Can::Read => Right::Read,
-        Can::Write => Right::Write,
-        Can::Lock => Right::Lock,
-        Can::Admin => Right::Admin,
-        Can::Anything => return None,
+        Permission::Read => Right::Read,
+        Permission::Write => Right::Write,
+        Permission::Lock => Right::Lock,
+        Permission::Admin => Right::Admin,
+        Permission::Anything => return None,
     };
     let start = &missing.start;
     let is_prefix = missing.end.as_ref().is_some_and(|end| {
@@ -168,12 +168,12 @@ mod tests {
     fn a_missing_permission_is_reported_as_a_rule() {
         let text = |text: &str| Bytes::copy_from_slice(text.as_bytes());
         for (can, start, end, words, prefix) in [
-            (Can::Read, "a/b", Some("a/b\0"), "read `a/b`", Some("a/b")),
-            (Can::Write, "a/", Some("a0"), "write what begins with `a/`", Some("a/")),
-            (Can::Read, "", None, "read everything", Some("")),
-            (Can::Read, "shop/a", Some("shop/c"), "read from `shop/a` to `shop/c`", Some("shop/")),
-            (Can::Admin, "", None, "administer it", Some("")),
-            (Can::Anything, "", None, "use this cluster", None),
+            (Permission::Read, "a/b", Some("a/b\0"), "read `a/b`", Some("a/b")),
+            (Permission::Write, "a/", Some("a0"), "write the prefix `a/`", Some("a/")),
+            (Permission::Read, "", None, "read everything", Some("")),
+            (Permission::Read, "shop/a", Some("shop/c"), "read from `shop/a` to `shop/c`", Some("shop/")),
+            (Permission::Admin, "", None, "administer this cluster", Some("")),
+            (Permission::Anything, "", None, "use this cluster", None),
         ] {
             let missing = Forbidden { can: can as i32, start: text(start), end: end.map(text) };
             assert_eq!(describe(&missing), words);

@@ -12,7 +12,7 @@ use crate::metrics::Metrics;
 use crate::pace::Pace;
 use balsa_store::SnapshotSource;
 use balsa_store::access::ALL;
-use balsa_store::command::Can;
+use balsa_store::command::Permission;
 use balsa_wire::backup::{Header, Writer};
 use bytes::Bytes;
 use futures_util::Stream;
@@ -33,11 +33,11 @@ impl RequestContext {
     /// Starts a backup that contains every write acknowledged so far. Returns its header and its bytes.
     pub(crate) async fn start_backup(&self) -> Result<(Header, BackupStream), Error> {
         let service = &self.service;
-        self.authorize(Can::Read, ALL).await?;
+        self.authorize(Permission::Read, ALL).await?;
         let permit =
             Arc::clone(&service.backups.permits).try_acquire_owned().map_err(|_| Error::TooManyBackups)?;
         self.confirm_read().await?;
-        self.view_for(Can::Read, ALL)?;
+        self.view_for(Permission::Read, ALL)?;
         let flushed = tokio::time::timeout(FLUSH_TIMEOUT, service.handle.begin_backup()).await;
         let source = flushed.map_err(|_| Error::BackupTimeout)??;
         let header = describe(self, &source);
@@ -147,7 +147,7 @@ impl BackupReader {
     }
 
     fn run(mut self, mut writer: Writer, first: Bytes, parts: &mpsc::Sender<Part>) -> Result<(), String> {
-        balsa_background::give_way();
+        balsa_background::lower_thread_priority();
         let send = |part| parts.blocking_send(part).map_err(|_| "the client disconnected".to_owned());
         send(Part::More(first))?;
         let mut rate = ReadRate::begin(Instant::now());

@@ -11,10 +11,10 @@ use super::local_access::Suspension;
 use super::service_accounts::{ServiceAccounts, VerifyError};
 use super::state::Service;
 use balsa_engine::request::{ReadError, Unavailable};
-use balsa_store::access::{ADMINISTRATORS, ANONYMOUS, KUBERNETES, Over};
-use balsa_store::command::{self, Can, Forbidden, Operation, RequestId, Steps};
+use balsa_store::access::{ADMINISTRATORS, ANONYMOUS, KUBERNETES, Scope};
+use balsa_store::command::{self, EtcdTxn, Forbidden, Operation, Permission, RequestId};
 use balsa_store::{Rights, View};
-use balsa_tls::jwt::{NotProven, Proven};
+use balsa_tls::jwt::{TokenError, VerifiedToken};
 use balsa_tls::{HeldKey, jwt, token};
 use balsa_wire::secrets;
 use std::sync::{Arc, LazyLock};
@@ -188,23 +188,23 @@ impl Caller {
     }
 
     /// Checks one permission.
-    pub(crate) fn check(&self, can: Can, over: Over<'_>) -> Result<(), AccessError> {
+    pub(crate) fn check(&self, can: Permission, over: Scope<'_>) -> Result<(), AccessError> {
         self.rights.check(can, over).map_err(|missing| self.denied(missing))
     }
 
     /// Checks the permissions for all steps of a transaction.
-    pub(crate) fn check_steps(&self, steps: &Steps) -> Result<(), AccessError> {
-        self.rights.judge_steps(steps).map_err(|missing| self.denied(missing))
+    pub(crate) fn check_steps(&self, steps: &EtcdTxn) -> Result<(), AccessError> {
+        self.rights.authorize_etcd_txn(steps).map_err(|missing| self.denied(missing))
     }
 
     /// Checks the permissions for an operation.
     pub(crate) fn check_operation(&self, operation: &Operation) -> Result<(), AccessError> {
-        self.rights.judge(operation).map_err(|missing| self.denied(missing))
+        self.rights.authorize(operation).map_err(|missing| self.denied(missing))
     }
 
     /// Returns whether it already lacked this permission when its request arrived.
     pub(super) fn lacks(&self, missing: &Forbidden) -> bool {
-        missing.is_undisclosed() || self.rights.check(missing.can(), Over::One(&missing.start)).is_err()
+        missing.is_undisclosed() || self.rights.check(missing.can(), Scope::One(&missing.start)).is_err()
     }
 
     /// Describes a missing permission.
@@ -212,7 +212,11 @@ impl Caller {
         let (what, missing) = (describe(&missing), Box::new(missing));
         let error = match &self.principal {
             None => AccessError::Unauthenticated {
-                what: if missing.can() == Can::Anything { String::new() } else { format!(" to {what}") },
+                what: if missing.can() == Permission::Anything {
+                    String::new()
+                } else {
+                    format!(" to {what}")
+                },
                 hint: self.suspension.map(|why| format!(". {why}")).unwrap_or_default(),
                 missing,
             },
@@ -230,18 +234,18 @@ impl Caller {
     }
 
     /// Lists the prefixes on which the caller has a permission.
-    fn describe_permissions(&self, can: Can) -> String {
+    fn describe_permissions(&self, can: Permission) -> String {
         let allows = |rule: &&command::Rule| rule.can.contains(&(can as i32));
         let prefixes: Vec<String> =
             self.rights.rules().iter().filter(allows).map(|rule| format!("`{}`", rule.prefix)).collect();
         let verb = verb(can);
         match prefixes.len() {
-            0 if self.rights.roles().is_empty() => "no role lists it".to_owned(),
+            0 if self.rights.roles().is_empty() => "it is not a member of any role".to_owned(),
             0 => {
                 format!("none of its roles ({}) allows it to {verb} anything", self.rights.roles().join(", "))
             }
-            1..=LISTED_MAX => format!("it may {verb} what begins with {}", prefixes.join(", ")),
-            more => format!("it may {verb} what begins with {} and {} others", prefixes[0], more - 1),
+            1..=LISTED_MAX => format!("it may {verb} the prefix {}", prefixes.join(" or ")),
+            more => format!("it may {verb} the prefix {} and {} others", prefixes[0], more - 1),
         }
     }
 
@@ -305,10 +309,10 @@ fn authenticate_token(
         return Err(AccessError::InvalidCredentials(format!("token {id} is incomplete or mistyped")));
     }
     let now_ms = service.handle.status().cluster_time_ms;
-    if token.has_ended(now_ms) {
+    if token.has_expired(now_ms) {
         let ago = (now_ms - token.ends_ms) / 1_000;
         return Err(AccessError::InvalidCredentials(format!(
-            "token {id} of `{}` has ended {ago} s ago, by the cluster's clock",
+            "token {id} of `{}` expired {ago} s ago, according to the cluster's clock",
             token.name
         )));
     }
@@ -323,16 +327,17 @@ fn foreign_credentials(view: &View) -> Result<Option<Principal>, AccessError> {
         Ok(None)
     } else {
         Err(AccessError::InvalidCredentials(
-            "the Authorization header has no token of this cluster: use `Bearer TOKEN`, or Basic with the token as password".to_owned(),
+            "the Authorization header does not contain a token for this cluster: use `Bearer TOKEN`, or Basic with the token as password".to_owned(),
         ))
     }
 }
 
 fn authenticate_jwt(service: &Service, secret: &str) -> Result<Principal, AccessError> {
-    let invalid = |why: NotProven| AccessError::InvalidCredentials(format!("this is no valid token: {why}"));
-    let expires = |proven: &Proven| Some(Instant::now() + proven.left());
-    let account =
-        |proven: Proven| Principal::without_token(&format!("{KUBERNETES}{}", proven.name), expires(&proven));
+    let invalid = |why: TokenError| AccessError::InvalidCredentials(format!("invalid token: {why}"));
+    let expires = |proven: &VerifiedToken| Some(Instant::now() + proven.left());
+    let account = |proven: VerifiedToken| {
+        Principal::without_token(&format!("{KUBERNETES}{}", proven.name), expires(&proven))
+    };
     // Try the cache first, because it avoids parsing the token.
     if let Some(proven) = service.service_accounts.as_ref().and_then(|accounts| accounts.remembered(secret)) {
         return Ok(account(proven));
@@ -345,7 +350,9 @@ fn authenticate_jwt(service: &Service, secret: &str) -> Result<Principal, Access
         return Ok(Principal::root(tls.held(id), proven.name, expires));
     }
     let Some(accounts) = &service.service_accounts else {
-        return Err(AccessError::InvalidCredentials("nobody here checks tokens of this issuer".to_owned()));
+        return Err(AccessError::InvalidCredentials(
+            "this node does not accept tokens from this issuer".to_owned(),
+        ));
     };
     accounts.check(secret).map(account).map_err(|unproven| match unproven {
         VerifyError::Invalid(why) => invalid(why),

@@ -59,18 +59,18 @@ impl ClientStream {
         let opened = timeout(limit, tls.accept(stream, protocols)).await.ok()?;
         let opened = opened.inspect_err(|error| match error.kind() {
             io::ErrorKind::PermissionDenied if may_warn() => {
-                tracing::warn!(from, %error, "a node that wants to join was refused")
+                tracing::warn!(from, %error, "rejected a node that tried to join")
             }
             _ if is_about_certificate(error) && may_warn() => tracing::warn!(
                 from, %error,
-                "a client's certificate was refused: it must be X.509 version 3, valid now, issued by an authority in \
+                "rejected a client certificate: it must be X.509 version 3, valid now, issued by an authority in \
                  `etcd_client_ca` and not be one itself (CA:TRUE), allow clientAuth, and use neither SHA-1, P-521 nor RSA below 2048 bits"
             ),
             _ if fallback_reason(error).is_some() && may_warn() => tracing::warn!(
                 from, %error, why = fallback_reason(error),
                 "a client rejected the cluster key's certificate, which it was sent instead of the one in `tls`"
             ),
-            _ => tracing::debug!(from, %error, "a client's TLS failed"),
+            _ => tracing::debug!(from, %error, "TLS handshake with a client failed"),
         });
         opened.ok().map(|opened| ClientStream::Tls(Box::new(opened.stream), opened.node_key))
     }

@@ -11,9 +11,9 @@ use super::trace::{RequestTrace, Stage};
 use crate::shell::WriteProgress;
 use balsa_engine::request::{AdminReply, AdminRequest, ReadError, Unavailable, WriteError};
 use balsa_engine::status::{Phase, Status};
-use balsa_store::access::{ALL, ANONYMOUS, Over};
-use balsa_store::command::{self, Can, Command, Operation, Reply, RequestId, Value};
-use balsa_store::{EFFECTS_LEVEL, PastError, View};
+use balsa_store::access::{ALL, ANONYMOUS, Scope};
+use balsa_store::command::{self, Command, Operation, Permission, Reply, RequestId, Value};
+use balsa_store::{EFFECTS_LEVEL, HistoryError, View};
 use std::pin::pin;
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
@@ -100,7 +100,7 @@ impl RequestContext {
     }
 
     /// Checks a permission. Before it rejects the request, this node catches up: the permission may just have been granted.
-    pub(crate) async fn authorize(&self, can: Can, over: Over<'_>) -> Result<(), Error> {
+    pub(crate) async fn authorize(&self, can: Permission, over: Scope<'_>) -> Result<(), Error> {
         self.authorize_if(|caller| caller.check(can, over)).await
     }
 
@@ -166,8 +166,8 @@ impl RequestContext {
     pub(crate) async fn prepare_read(
         &self,
         consistency: Consistency,
-        can: Can,
-        over: Over<'_>,
+        can: Permission,
+        over: Scope<'_>,
     ) -> Result<Option<u64>, Error> {
         self.prepare_read_if(consistency, |caller| caller.check(can, over)).await
     }
@@ -189,13 +189,13 @@ impl RequestContext {
     }
 
     /// Waits until the store has reached `revision`, and returns its state if the caller may read `over`.
-    pub(crate) async fn view_at_least(&self, revision: u64, over: Over<'_>) -> Result<View, Error> {
+    pub(crate) async fn view_at_least(&self, revision: u64, over: Scope<'_>) -> Result<View, Error> {
         let published = self.service.hub.published().listen();
         let reached = |view: View| (view.revision() >= revision).then_some(());
         if self.wait_for(self.deadline(), || published.next(), reached).await.is_none() {
             return Err(Error::FutureRevision { wanted: revision, newest: self.view().revision() });
         }
-        self.view_for(Can::Read, over)
+        self.view_for(Permission::Read, over)
     }
 
     /// Waits until all keys of a lease that ended at `revision` are gone, so that later reads do not find them. If the deadline
@@ -233,7 +233,7 @@ impl RequestContext {
 
     /// Returns this node's published state if its roles give the caller this permission. They may have changed since
     /// the request arrived.
-    pub(crate) fn view_for(&self, can: Can, over: Over<'_>) -> Result<View, Error> {
+    pub(crate) fn view_for(&self, can: Permission, over: Scope<'_>) -> Result<View, Error> {
         self.view_if(|caller| caller.check(can, over))
     }
 
@@ -306,7 +306,7 @@ impl RequestContext {
     /// Like [`RequestContext::read_large`], for a read at a revision that may have been compacted.
     pub(crate) async fn read_history<T: Send + 'static>(
         &self,
-        read: impl FnOnce() -> Result<T, PastError> + Send + 'static,
+        read: impl FnOnce() -> Result<T, HistoryError> + Send + 'static,
     ) -> Result<T, Error> {
         Ok(self.read_large(read).await??)
     }
@@ -321,7 +321,7 @@ impl RequestContext {
         &self,
         request: Option<RequestId>,
         operation: Operation,
-    ) -> Result<(command::Answer, bool), Error> {
+    ) -> Result<(command::CommandResult, bool), Error> {
         let mut caller = self.caller.for_log();
         if self.must_authorize_effects(&operation) {
             caller = Box::pin(self.authorize_effects(&operation)).await?;
@@ -337,7 +337,7 @@ impl RequestContext {
         loop {
             let reply = self.propose(&command).await?;
             let missing = match reply.answer.ok_or(Error::UnexpectedReply)? {
-                command::Answer::Forbidden(missing) => missing,
+                command::CommandResult::Forbidden(missing) => missing,
                 answer => return Ok((answer, reply.replayed)),
             };
             match &command.operation {
@@ -376,7 +376,7 @@ impl RequestContext {
         let is_relevant = match operation {
             Operation::RevokeLease(_) | Operation::ReleaseLock(_) => !self.caller.is_builtin_admin(),
             Operation::AcquireLock(asked) => asked.wait_ms > 0,
-            Operation::GrantLease(_) => self.caller.rights().check(Can::Write, Over::Any).is_err(),
+            Operation::GrantLease(_) => self.caller.rights().check(Permission::Write, Scope::Any).is_err(),
             Operation::OpenSession(_) | Operation::AddToken(_) => true,
             _ => false,
         };
@@ -419,10 +419,10 @@ impl RequestContext {
     pub(crate) async fn admin(&self, request: AdminRequest) -> Result<AdminReply, Error> {
         // The store does not authorize these changes again, so the roles must be up to date.
         if self.service.tls.is_some() && !self.caller.is_builtin_admin() {
-            self.authorize(Can::Admin, ALL).await?;
+            self.authorize(Permission::Admin, ALL).await?;
             self.confirm_read().await?;
         }
-        self.view_for(Can::Admin, ALL)?;
+        self.view_for(Permission::Admin, ALL)?;
         Ok(within_grace(self.deadline(), self.service.handle.admin(request, self.deadline())).await??)
     }
 }

@@ -5,8 +5,8 @@ use super::origin::OriginError;
 use crate::metrics::Rejected;
 use crate::watch::RegisterError;
 use balsa_engine::request::{AdminError, ReadError, Unavailable, WriteError};
-use balsa_store::PastError;
-use balsa_store::command::{self, Answer as Applied};
+use balsa_store::HistoryError;
+use balsa_store::command::{self, CommandResult};
 use balsa_wire::cluster::Check;
 
 /// The reasons why a well-formed request can fail.
@@ -36,12 +36,12 @@ pub(crate) enum Error {
     Access(#[from] AccessError),
     /// Roles and tokens need a cluster key.
     #[error(
-        "roles and tokens need a cluster key, and not all nodes have one; docs/operating/security.md has the way there"
+        "roles and tokens need a cluster key, and not all nodes have one; docs/operating/security.md explains how to add it"
     )]
     ClusterKeyRequired,
     /// The settings declare this role.
     #[error(
-        "this role is declared in the nodes' settings (`roles`), and the leader keeps it as it is there: change it there"
+        "this role is declared in the nodes' settings (`roles`), and the leader would undo any change; edit that setting instead"
     )]
     DeclaredRole,
     /// The requested revision has been compacted.
@@ -65,7 +65,7 @@ pub(crate) enum Error {
     #[error("this node is busy with other reads, which wait for its disk; try again")]
     ReadsOverloaded,
     /// Too many backups.
-    #[error("this node is already sending as many backups as it can; try again later, or another node")]
+    #[error("this node has reached its limit of concurrent backups; try again later, or use another node")]
     TooManyBackups,
     /// The store did not flush its state in time for a backup.
     #[error("the store did not write its state to disk in time for the backup; try again")]
@@ -88,7 +88,7 @@ pub(crate) enum Error {
     },
     /// There is no such lease.
     #[error(
-        "lease {lease} cannot be used: it has ended, or never existed, or belongs to a single key (`?ttl=`)"
+        "lease {lease} cannot be used: it has expired, was revoked, never existed, or belongs to a single key (`?ttl=`)"
     )]
     NoLease {
         /// Its number.
@@ -144,13 +144,13 @@ pub(crate) enum Error {
     #[error(transparent)]
     Admin(#[from] AdminError),
     /// The engine did not reply, even after the deadline.
-    #[error("the node did not answer in time")]
+    #[error("the node did not respond in time")]
     EngineTimeout,
     /// The node has reached its limit of client connections.
     #[error("this node has reached its limit of client connections; try another node")]
     TooManyConnections,
     /// The liveness check failed.
-    #[error("the node's event loop hangs")]
+    #[error("the node's event loop is stalled")]
     NotAlive,
     /// The readiness check failed.
     #[error("{}", describe_checks(.0))]
@@ -159,7 +159,7 @@ pub(crate) enum Error {
     #[error("cannot read the store: {0}")]
     Store(String),
     /// The engine's reply does not match the request.
-    #[error("internal error: the engine's answer does not match the request")]
+    #[error("internal error: the engine's response does not match the request")]
     UnexpectedReply,
 }
 
@@ -176,45 +176,45 @@ pub(crate) struct ErrorReport {
 
 impl Error {
     /// Converts the result of a command that the store rejected. `replayed` is set if it is a recorded result.
-    pub(crate) fn from_reply(applied: Applied, replayed: bool) -> Error {
+    pub(crate) fn from_reply(applied: CommandResult, replayed: bool) -> Error {
         match applied {
-            Applied::PreconditionFailed(command::PreconditionFailed { current_revision }) => {
+            CommandResult::PreconditionFailed(command::PreconditionFailed { current_revision }) => {
                 Error::PreconditionFailed { current_revision, replayed }
             }
-            Applied::SessionExpired(_) => Error::SessionExpired,
-            Applied::RequestMismatch(_) => Error::RequestMismatch,
-            Applied::ReplyTableFull(_) => Error::ReplyTableFull,
-            Applied::TxnRefused(command::TxnRefused { path, why }) => Error::Txn { path, why },
-            Applied::Forbidden(missing) => AccessError::revoked("", missing).into(), // see `RequestContext::write`
-            Applied::NoLease(command::NoLease { lease, path }) => {
+            CommandResult::SessionExpired(_) => Error::SessionExpired,
+            CommandResult::RequestMismatch(_) => Error::RequestMismatch,
+            CommandResult::ReplyTableFull(_) => Error::ReplyTableFull,
+            CommandResult::TxnRejected(command::TxnRejected { path, why }) => Error::Txn { path, why },
+            CommandResult::Forbidden(missing) => AccessError::revoked("", missing).into(), // see `RequestContext::write`
+            CommandResult::NoLease(command::NoLease { lease, path }) => {
                 Error::NoLease { lease, path: (!path.is_empty()).then_some(path) }
             }
-            Applied::LockBusy(_) => Error::LockBusy { advice: "; set `wait` to wait for it" },
-            Applied::LimitMet(met) => Error::TableFull {
+            CommandResult::LockBusy(_) => Error::LockBusy { advice: "; set `wait` to wait for it" },
+            CommandResult::LimitReached(met) => Error::TableFull {
                 what: match met.limit() {
                     command::Limit::Leases => "leases",
                     command::Limit::LeasedKeys => "keys with leases",
-                    command::Limit::Locks => "places in lock queues",
+                    command::Limit::Locks => "lock queue entries",
                     command::Limit::Roles => "roles",
                     command::Limit::Tokens => "tokens",
                 },
             },
-            Applied::Txn(_)
-            | Applied::RangeDeleted(_)
-            | Applied::LeaseLasts(_)
-            | Applied::LeaseEnded(_)
-            | Applied::Expired(_)
-            | Applied::LockPlace(_)
-            | Applied::LockReleased(_)
-            | Applied::Put(_)
-            | Applied::Delete(_)
-            | Applied::Clear(_)
-            | Applied::SessionOpened(_)
-            | Applied::AccessChanged(_)
-            | Applied::Steps(_)
-            | Applied::Refused(_)
-            | Applied::Compacted(_)
-            | Applied::FeatureLevel(_) => Error::UnexpectedReply,
+            CommandResult::Txn(_)
+            | CommandResult::RangeDeleted(_)
+            | CommandResult::LeaseActive(_)
+            | CommandResult::LeaseRevoked(_)
+            | CommandResult::Expired(_)
+            | CommandResult::LockQueued(_)
+            | CommandResult::LockReleased(_)
+            | CommandResult::Put(_)
+            | CommandResult::Delete(_)
+            | CommandResult::Clear(_)
+            | CommandResult::SessionOpened(_)
+            | CommandResult::AccessChanged(_)
+            | CommandResult::EtcdTxn(_)
+            | CommandResult::Rejection(_)
+            | CommandResult::Compacted(_)
+            | CommandResult::FeatureLevel(_) => Error::UnexpectedReply,
         }
     }
 
@@ -249,12 +249,12 @@ impl Error {
     }
 }
 
-impl From<PastError> for Error {
-    fn from(error: PastError) -> Error {
+impl From<HistoryError> for Error {
+    fn from(error: HistoryError) -> Error {
         match error {
-            PastError::Compacted { oldest } => Error::Compacted { oldest },
-            PastError::Future { newest } => Error::FutureRevision { wanted: newest + 1, newest },
-            PastError::Store(error) => Error::Store(error.to_string()),
+            HistoryError::Compacted { oldest } => Error::Compacted { oldest },
+            HistoryError::Future { newest } => Error::FutureRevision { wanted: newest + 1, newest },
+            HistoryError::Store(error) => Error::Store(error.to_string()),
         }
     }
 }
@@ -268,10 +268,10 @@ fn describe_current(current_revision: u64) -> String {
 
 fn describe_lost(replayed: bool) -> &'static str {
     if replayed {
-        "an earlier attempt of this request took a place in the lock's queue, which is gone: it was released, or its lease or \
-         its waiting time ended; it may have held the lock"
+        "an earlier attempt of this request joined the lock's queue, but its entry is gone: it was released, its lease \
+         expired, or its wait timed out; it may have held the lock"
     } else {
-        "the request's place in the lock's queue is gone: it was released, or its lease or its waiting time ended"
+        "the request is no longer in the lock's queue: its entry was released, its lease expired, or its wait timed out"
     }
 }
 

@@ -27,11 +27,14 @@ fn checks(status: &Status, flush_waits: bool) -> Vec<Check> {
     let check = |name: &str, ok: bool, detail: String| Check { name: name.to_owned(), ok, detail };
     let waiting = status.waiting_for.clone();
     let phase = match status.phase {
-        Phase::Founding => waiting.unwrap_or_else(|| "waits for its peers to found a cluster".to_owned()),
-        Phase::Joining => waiting.unwrap_or_else(|| "waits to join a cluster".to_owned()),
-        Phase::Removed => {
-            format!("waits for {}", waiting.unwrap_or_else(|| "its end, because it was removed".to_owned()))
+        Phase::Founding => {
+            waiting.unwrap_or_else(|| "is waiting for its peers to bootstrap a cluster".to_owned())
         }
+        Phase::Joining => waiting.unwrap_or_else(|| "is waiting to join a cluster".to_owned()),
+        Phase::Removed => waiting.map_or_else(
+            || "was removed from the cluster".to_owned(),
+            |what| format!("is waiting for {what}"),
+        ),
         Phase::Stopping => "is stopping".to_owned(),
         Phase::Running => "is a member".to_owned(),
     };
@@ -50,7 +53,7 @@ fn checks(status: &Status, flush_waits: bool) -> Vec<Check> {
     let vote = if awaits_vote { "is not a voter yet" } else { "is not waiting to become a voter" };
     let own = status.members.iter().find(|member| Some(member.id) == status.node);
     let disk_fault = match own.and_then(|member| member.impairment) {
-        _ if flush_waits => Some("the store waits for disk space"),
+        _ if flush_waits => Some("the store is waiting for disk space"),
         Some(Impairment::DiskFull) => Some("the disk is full"),
         Some(Impairment::DiskStalled) => Some("writes to the disk stall or fail"),
         _ => None,

@@ -9,9 +9,9 @@ use super::context::RequestContext;
 use super::error::Error;
 use super::state::Service;
 use balsa_engine::request::{Unavailable, WriteError};
-use balsa_store::access::Over;
-use balsa_store::command::{Caller, Can, Command, LockPlace, Operation, ReleaseLock};
-use balsa_store::{LockStanding, View};
+use balsa_store::access::Scope;
+use balsa_store::command::{Caller, Command, LockQueued, Operation, Permission, ReleaseLock};
+use balsa_store::{LockStatus, View};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,18 +23,18 @@ const CLOCK_SKEW: Duration = Duration::from_secs(1);
 /// later.
 const CONTACT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The waiting time is over, but this node has not seen the entry end.
-const WAIT_EXPIRED: &str = "the time to wait for the lock is over, but this node cannot see what became of the request's place in the \
-                          queue: it will end by itself, but may hold the lock for a while first";
+const WAIT_EXPIRED: &str = "the wait for the lock timed out, but this node cannot confirm that the request \
+                          left the queue: its entry will expire, but may hold the lock until then";
 /// The state of the entry could not be confirmed.
 const UNCONFIRMED: &str =
-    "the request has taken a place in the lock's queue, but this node could not confirm what became of it";
+    "the request joined the lock's queue, but this node could not confirm whether it acquired the lock";
 /// The client has disconnected. It can read this message if it has only half-closed the connection.
-const DISCONNECTED: &str = "the client closed its side of the connection while it waited for the lock, and so gives up its place in the queue";
+const DISCONNECTED: &str = "the client closed its side of the connection while it waited for the lock, so the request leaves the queue";
 /// The node is stopping, and the request cannot be resumed.
-const STOPPING_RELEASED: &str = "this node is stopping, and gives up the request's place in the lock's queue; send the request again to another \
+const STOPPING_RELEASED: &str = "this node is stopping, and removes the request from the lock's queue; send the request again to another \
                               node";
 /// The node is stopping, and the request can be resumed on another node.
-const STOPPING_KEPT: &str = "this node is stopping; the request's place in the lock's queue remains: send the request again to another node \
+const STOPPING_KEPT: &str = "this node is stopping; the request stays in the lock's queue: send the request again to another node \
                           to keep waiting";
 /// How long this node tries to release an entry, since the cluster may have no leader for a while. After that, the
 /// entry expires with its waiting time or its lease.
@@ -57,7 +57,7 @@ pub(crate) struct LockWaiter<'a> {
     pub(crate) context: &'a RequestContext,
     pub(crate) name: Bytes,
     /// The store's reply to the acquire command.
-    pub(crate) entry: &'a LockPlace,
+    pub(crate) entry: &'a LockQueued,
     /// How long the client is willing to wait.
     pub(crate) wait: Duration,
     /// Whether the request has a request ID, so that a retry finds the same entry.
@@ -125,10 +125,10 @@ impl LockWaiter<'_> {
             }
         };
         let check = |view: View| match view.lock_standing(&self.name, token) {
-            LockStanding::Held => Some(Ok(())),
+            LockStatus::Held => Some(Ok(())),
             // Without this condition, the entry might not have been applied here yet.
-            LockStanding::Gone if view.applied_index() >= token => Some(Err(gone())),
-            LockStanding::Waits | LockStanding::Gone => {
+            LockStatus::Gone if view.applied_index() >= token => Some(Err(gone())),
+            LockStatus::Waits | LockStatus::Gone => {
                 context.service.is_stopping().then_some(Err(WriteError::Unknown { why: if_stopping }.into()))
             }
         };
@@ -156,7 +156,10 @@ impl LockWaiter<'_> {
         let caller = &self.context.caller;
         let has_token = caller.for_log().is_some_and(|caller| !caller.token.is_empty());
         if !has_token
-            || caller.reauthorized(&self.context.view()).check(Can::Lock, Over::One(&self.name)).is_ok()
+            || caller
+                .reauthorized(&self.context.view())
+                .check(Permission::Lock, Scope::One(&self.name))
+                .is_ok()
         {
             return false;
         }

@@ -106,7 +106,7 @@ impl Reads {
             self.note(begun, self.epoch.elapsed(), || false);
             return found;
         }
-        let (found, has_waited) = balsa_background::noting_waits(read);
+        let (found, has_waited) = balsa_background::detect_blocking(read);
         self.note(begun, self.epoch.elapsed(), has_waited);
         found
     }
@@ -219,7 +219,7 @@ mod tests {
         let reads = Reads::default();
         (0..10).any(|_| {
             reads.timed(reads.epoch.elapsed(), || {
-                balsa_background::may_wait();
+                balsa_background::may_block();
                 read(WAITED_MAX);
             });
             reads.is_offloading(reads.epoch.elapsed())

@@ -4,7 +4,7 @@
 //! [`crate::kubernetes`] fetches the keys, and fetches them again when a token is signed with an unknown key.
 
 use arc_swap::ArcSwapOption;
-use balsa_tls::jwt::{NotProven, Proven, ServiceAccountKeys};
+use balsa_tls::jwt::{ServiceAccountKeys, TokenError, VerifiedToken};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -30,7 +30,7 @@ struct Known {
 /// The reason why a token was not accepted.
 pub(super) enum VerifyError {
     /// It is not valid.
-    Invalid(NotProven),
+    Invalid(TokenError),
     /// The token cannot be verified until the signing keys are fetched again. Contains the reason why they are unknown.
     Unverifiable(String),
 }
@@ -69,18 +69,18 @@ impl ServiceAccounts {
     }
 
     /// Returns the cached result for a token that was verified recently.
-    pub(super) fn remembered(&self, token: &str) -> Option<Proven> {
+    pub(super) fn remembered(&self, token: &str) -> Option<VerifiedToken> {
         self.known.load().as_ref()?.keys.remembered(token)
     }
 
     /// Checks a token.
-    pub(super) fn check(&self, token: &str) -> Result<Proven, VerifyError> {
+    pub(super) fn check(&self, token: &str) -> Result<VerifiedToken, VerifyError> {
         let known = self.known.load();
         let checked = known.as_ref().map(|known| known.keys.check(token));
         let is_complete = known.as_ref().and_then(|known| known.fetched);
         match checked {
             Some(Ok(proven)) => Ok(proven),
-            Some(Err(NotProven::UnknownKey)) | None
+            Some(Err(TokenError::UnknownKey)) | None
                 if is_complete.is_none_or(|fetched| fetched.elapsed() > COMPLETE_FOR) =>
             {
                 self.wanted.notify_one();

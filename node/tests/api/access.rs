@@ -1,22 +1,22 @@
-//! Who may do what: roles, tokens, and what callers learn who may not.
+//! Tests of authentication and authorization: roles, tokens, and what a rejected caller can learn.
 
-use crate::client::Answered;
-use crate::server::{Mood, Server, Setup, start, start_with};
+use crate::client::TestResponse;
+use crate::server::{EngineMode, Server, Setup, start, start_with};
 use balsa_store::StoreConfig;
-use balsa_store::command::{AccessChanged, Answer, Operation, Reply, SetFeatureLevel};
+use balsa_store::command::{AccessChanged, CommandResult, Operation, Reply, SetFeatureLevel};
 use balsa_tls::{ClientTls, ClusterKeys, PeerTls, jwt, new_key};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A server of a cluster with a key, and an administrator's header.
-pub(crate) struct Closed {
+/// A server with authentication enabled, and the `Authorization` header of an administrator.
+pub(crate) struct SecureServer {
     pub(crate) server: Server,
     admin: String,
 }
 
-/// A node that has been a member for a while.
+/// Starts a server that has a cluster key and has already applied its first log entries.
 pub(crate) async fn with_key(keys: &ClusterKeys) -> Server {
     with_key_and_store(keys, StoreConfig::default()).await
 }
@@ -30,25 +30,25 @@ async fn with_key_and_store(keys: &ClusterKeys, store: StoreConfig) -> Server {
     server
 }
 
-impl Closed {
-    /// A cluster in which only roles count.
-    pub(crate) async fn start() -> Closed {
-        Closed::with_store(StoreConfig::default()).await
+impl SecureServer {
+    /// Starts a server on which unauthenticated callers have no permissions.
+    pub(crate) async fn start() -> SecureServer {
+        SecureServer::with_store(StoreConfig::default()).await
     }
 
-    async fn with_store(store: StoreConfig) -> Closed {
+    async fn with_store(store: StoreConfig) -> SecureServer {
         let keys = ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap();
         let admin = format!("authorization: Bearer {}", jwt::admin_token(&keys, "alice").unwrap());
-        let closed = Closed { server: with_key_and_store(&keys, store).await, admin };
+        let closed = SecureServer { server: with_key_and_store(&keys, store).await, admin };
         assert_eq!(closed.as_admin("DELETE", "/v1/roles/anonymous", "").await.status, 200);
         closed
     }
 
-    pub(crate) async fn as_admin(&self, method: &str, target: &str, body: &str) -> Answered {
+    pub(crate) async fn as_admin(&self, method: &str, target: &str, body: &str) -> TestResponse {
         self.server.send(method, target, &[&self.admin], body.to_owned()).await
     }
 
-    /// The header of a new caller with this role's rights.
+    /// Creates a caller with a role that has the rules `allow`, and returns its `Authorization` header.
     pub(crate) async fn caller(&self, name: &str, allow: Value) -> String {
         let role = json!({ "allow": allow, "members": [name] }).to_string();
         assert_eq!(self.as_admin("PUT", &format!("/v1/roles/of-{name}"), &role).await.status, 200);
@@ -60,7 +60,7 @@ impl Closed {
         format!("authorization: Bearer {}", made.json::<Value>()["token"].as_str().unwrap())
     }
 
-    /// The status, and the code if it is a problem.
+    /// Sends a request as `caller`. Returns the status and the error code, which is empty on success.
     async fn ask(&self, caller: &str, method: &str, target: &str, body: &str) -> (u16, String) {
         let answer = self.server.send(method, target, &[caller], body.to_owned()).await;
         let problem = answer.header("content-type") == Some("application/problem+json") && method != "HEAD";
@@ -75,8 +75,8 @@ fn shop() -> Value {
 }
 
 #[tokio::test]
-async fn strangers_learn_how_to_become_known_and_nothing_else() {
-    let closed = Closed::start().await;
+async fn unauthenticated_callers_learn_only_how_to_authenticate() {
+    let closed = SecureServer::start().await;
     closed.as_admin("PUT", "/a", r#"{"value":"secret"}"#).await;
     for (method, target) in [
         ("GET", "/a"),
@@ -106,8 +106,8 @@ async fn strangers_learn_how_to_become_known_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_token_is_taken_as_password_and_as_bearer_until_it_is_revoked_or_ends() {
-    let closed = Closed::start().await;
+async fn a_token_works_as_basic_or_bearer_until_it_is_revoked_or_expires() {
+    let closed = SecureServer::start().await;
     let caller = closed.caller("web", shop()).await;
     let token = caller.rsplit(' ').next().unwrap();
     let basic =
@@ -130,16 +130,16 @@ async fn a_token_is_taken_as_password_and_as_bearer_until_it_is_revoked_or_ends(
     assert_eq!(closed.ask(&short, "GET", "/v1/kv/a/1", "").await.0, 200);
     closed.server.set_status(|status| status.cluster_time_ms = 10_000);
     let ended = closed.server.send("GET", "/v1/kv/a/1", &[&short], "").await;
-    assert!(ended.status == 401 && ended.text().contains("has ended"), "{ended:?}");
+    assert!(ended.status == 401 && ended.text().contains("expired"), "{ended:?}");
 
     assert_eq!(closed.as_admin("DELETE", "/v1/tokens?name=web", "").await.json::<Value>()["revoked"], 2);
     assert_eq!(closed.ask(&caller, "GET", "/v1/kv/a/1", "").await, (401, "credentials_invalid".into()));
 }
 
-/// The same whether the key exists or not, so that nobody learns that.
+/// The error is the same whether or not the key exists, so that it does not reveal the key's existence.
 #[tokio::test]
-async fn whatever_touches_other_keys_is_forbidden() {
-    let closed = Closed::start().await;
+async fn requests_outside_the_callers_prefix_are_forbidden() {
+    let closed = SecureServer::start().await;
     let web = closed.caller("web", shop()).await;
     let other = closed.caller("other", json!([{ "prefix": "b/", "can": ["write"] }])).await;
     let lease = closed.server.send("POST", "/v1/leases", &[&other], r#"{"ttl":"1m"}"#).await.json::<Value>();
@@ -190,7 +190,7 @@ async fn whatever_touches_other_keys_is_forbidden() {
         assert_eq!(status, 403, "{method} {target} {body}: {code}");
         assert!(code == "forbidden" || method == "HEAD", "{method} {target} {body}: {code}");
     }
-    // Leases of others look as if they did not exist.
+    // Another caller's lease is indistinguishable from a lease that does not exist.
     for lease in [lease.to_string(), "999".to_owned()] {
         for (method, target) in [
             ("GET", format!("/v1/leases/{lease}")),
@@ -203,11 +203,11 @@ async fn whatever_touches_other_keys_is_forbidden() {
             assert_eq!(found, (404, "lease_not_found".into()), "{method} {target}");
         }
     }
-    // Who may write need not read, and sees no previous values.
+    // A caller with only `write` can write, but cannot get previous values.
     assert_eq!(closed.ask(&other, "PUT", "/v1/kv/b/there", r#"{"value":2}"#).await.0, 200);
     assert_eq!(closed.ask(&other, "PUT", "/v1/kv/b/there?prev", r#"{"value":2}"#).await.0, 403);
     assert_eq!(closed.ask(&other, "DELETE", "/v1/kv/b/there?prev", "").await.0, 403);
-    // What is one's own works.
+    // Requests within the caller's own prefix succeed.
     for (method, target, body) in [
         ("PUT", "/v1/kv/a/1?prev", r#"{"value":1}"#),
         ("GET", "/v1/kv?prefix=a/", ""),
@@ -222,20 +222,20 @@ async fn whatever_touches_other_keys_is_forbidden() {
 }
 
 #[tokio::test]
-async fn an_error_names_the_right_that_is_missing_and_what_there_is() {
-    let closed = Closed::start().await;
+async fn an_error_names_the_missing_and_the_granted_permissions() {
+    let closed = SecureServer::start().await;
     let web = closed.caller("web", shop()).await;
     let problem: Value = closed.server.send("GET", "/v1/kv/b/1", &[&web], "").await.json();
     assert_eq!(problem["needs"], json!({ "can": "read", "prefix": "b/1" }));
-    assert_eq!(problem["detail"], "`web` may not read `b/1`; it may read what begins with `a/`");
+    assert_eq!(problem["detail"], "`web` may not read `b/1`; it may read the prefix `a/`");
     let nobody = closed.token("nobody").await;
     let problem: Value = closed.server.send("GET", "/v1/kv/b/1", &[&nobody], "").await.json();
     assert_eq!(problem["code"], "forbidden");
 }
 
 #[tokio::test]
-async fn names_do_not_get_in_each_others_way() {
-    let closed = Closed::start().await;
+async fn request_ids_are_scoped_to_the_caller() {
+    let closed = SecureServer::start().await;
     let all = json!([{ "prefix": "", "can": ["read", "write"] }]);
     let (one, two) = (closed.caller("one", all.clone()).await, closed.caller("two", all).await);
     let put = async |caller: &str, value: &str, header: &str| {
@@ -255,7 +255,7 @@ async fn names_do_not_get_in_each_others_way() {
 
 #[tokio::test]
 async fn a_watch_ends_before_the_first_event_that_its_caller_may_not_see() {
-    let closed = Closed::start().await;
+    let closed = SecureServer::start().await;
     let web = closed.caller("web", shop()).await;
     let mut watch = TcpStream::connect(closed.server.address).await.unwrap();
     let request = format!("GET /v1/watch?prefix=a/ HTTP/1.1\r\nhost: a\r\n{web}\r\n\r\n");
@@ -273,20 +273,20 @@ async fn a_watch_ends_before_the_first_event_that_its_caller_may_not_see() {
     read(&mut watch, &mut seen, "event: progress").await;
     closed.as_admin("PUT", "/v1/kv/a/1", r#"{"value":"before"}"#).await;
     read(&mut watch, &mut seen, "before").await;
-    // Another role changes, and this one: only the second matters.
+    // A change to an unrelated role does not end the watch, but deleting the watcher's role does.
     closed.caller("other", shop()).await;
     closed.as_admin("PUT", "/v1/kv/a/1", r#"{"value":"between"}"#).await;
     read(&mut watch, &mut seen, "between").await;
     closed.as_admin("DELETE", "/v1/roles/of-web", "").await;
     closed.as_admin("PUT", "/v1/kv/a/1", r#"{"value":"after"}"#).await;
-    read(&mut watch, &mut seen, "has ended").await;
+    read(&mut watch, &mut seen, "has expired").await;
     watch.read_to_string(&mut seen).await.unwrap();
     assert!(!seen.contains("after"), "{seen}");
 }
 
 #[tokio::test]
-async fn a_write_that_waited_while_its_right_was_revoked_is_not_applied() {
-    let closed = Closed::start().await;
+async fn a_pending_write_is_not_applied_after_its_permission_is_revoked() {
+    let closed = SecureServer::start().await;
     let web = closed.caller("web", shop()).await;
     let put = async |value: &str| {
         let body = format!("{{\"value\":{value}}}");
@@ -302,7 +302,7 @@ async fn a_write_that_waited_while_its_right_was_revoked_is_not_applied() {
 }
 
 #[tokio::test]
-async fn until_it_has_its_first_entries_a_node_with_a_key_serves_nobody_without_a_name() {
+async fn a_node_with_a_key_rejects_anonymous_callers_until_it_has_applied_entries() {
     let keys = ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap();
     let tls = ClientTls::new(&keys, PeerTls::new(&keys, true).unwrap()).unwrap();
     let server = start_with(Setup { tls: Some(tls), ..Setup::default() }).await;
@@ -315,7 +315,7 @@ async fn until_it_has_its_first_entries_a_node_with_a_key_serves_nobody_without_
 }
 
 #[tokio::test]
-async fn without_a_key_nothing_is_different() {
+async fn without_a_cluster_key_credentials_are_ignored() {
     let server = start().await;
     for header in ["authorization: Bearer balsa_a_b", "authorization: Basic Og==", "authorization: Digest x"]
     {
@@ -329,11 +329,11 @@ async fn without_a_key_nothing_is_different() {
 }
 
 #[tokio::test]
-async fn roles_that_always_exist_only_lose_what_was_given_to_them() {
-    let closed = Closed::start().await;
+async fn deleting_a_built_in_role_only_resets_it() {
+    let closed = SecureServer::start().await;
     let role: Value = closed.as_admin("GET", "/v1/roles/anonymous", "").await.json();
     assert_eq!(role, json!({ "role": "anonymous", "allow": [], "members": [] }));
-    // As `balsa role put admin --member ops` does it.
+    // Read, modify and write the role, as `balsa role put admin --member ops` does.
     let read: Value = closed.as_admin("GET", "/v1/roles/admin", "").await.json();
     let changed = json!({ "allow": read["allow"], "members": ["ops"] }).to_string();
     assert_eq!(closed.as_admin("PUT", "/v1/roles/admin", &changed).await.status, 200);
@@ -357,7 +357,7 @@ async fn roles_that_always_exist_only_lose_what_was_given_to_them() {
     assert_eq!(closed.as_admin("DELETE", "/v1/roles/a%20b", "").await.status, 400);
     assert_eq!(closed.as_admin("DELETE", "/v1/roles/admin", "").await.status, 200);
     assert_eq!(closed.ask(&ops, "GET", "/v1/roles", "").await.0, 403);
-    // And open again.
+    // Disable authentication again.
     closed.as_admin("PUT", "/v1/roles/anonymous", r#"{"allow":[{"prefix":"","can":["admin"]}]}"#).await;
     assert_eq!(closed.server.put("/a", "1").await.status, 200);
 }
@@ -372,15 +372,15 @@ async fn a_node_that_lags_catches_up_before_it_denies_a_permission() {
         ("POST", "/v1/leases", r#"{"ttl":"1m"}"#),
         ("GET", "/v1/cluster", ""),
     ] {
-        let closed = Closed::start().await;
+        let closed = SecureServer::start().await;
         let web = closed.token("web").await;
-        let answer = Some(Answer::AccessChanged(AccessChanged { existed: 0 }));
-        closed.server.set_mood(Mood::Lags(Reply { answer, replayed: false }));
+        let answer = Some(CommandResult::AccessChanged(AccessChanged { existed: 0 }));
+        closed.server.set_mode(EngineMode::Lags(Reply { answer, replayed: false }));
         let role = json!({ "allow": shop(), "members": ["web"] }).to_string();
         assert_eq!(closed.as_admin("PUT", "/v1/roles/shop", &role).await.status, 200);
         let mut request = std::pin::pin!(closed.ask(&web, method, target, body));
         let early = tokio::time::timeout(Duration::from_millis(200), &mut request).await;
-        closed.server.set_mood(Mood::Works);
+        closed.server.set_mode(EngineMode::Works);
         assert!(early.is_err(), "{method} {target} was answered by the old roles: {early:?}");
         assert_eq!(request.await.0, 200, "{method} {target}");
     }
@@ -388,7 +388,7 @@ async fn a_node_that_lags_catches_up_before_it_denies_a_permission() {
 
 #[tokio::test]
 async fn a_caller_gets_half_of_the_free_sessions_and_loses_them_with_its_last_token() {
-    let closed = Closed::with_store(StoreConfig { session_limit: 16, ..StoreConfig::default() }).await;
+    let closed = SecureServer::with_store(StoreConfig { session_limit: 16, ..StoreConfig::default() }).await;
     let open_all = async |caller: &str| {
         let mut opened = 0;
         while closed.ask(caller, "POST", "/v1/sessions", "").await.0 == 200 {
@@ -407,7 +407,7 @@ async fn a_caller_gets_half_of_the_free_sessions_and_loses_them_with_its_last_to
 
 #[tokio::test]
 async fn a_lock_is_not_released_by_a_caller_that_may_not_delete_its_key() {
-    let closed = Closed::start().await;
+    let closed = SecureServer::start().await;
     let web = closed.caller("web", shop()).await;
     let locker = closed.caller("locker", json!([{ "prefix": "a/", "can": ["lock"] }])).await;
     let acquire = async |name: &str, body: &'static str| {
@@ -424,7 +424,8 @@ async fn a_lock_is_not_released_by_a_caller_that_may_not_delete_its_key() {
             denied.text().contains("may not delete all keys") && !denied.text().contains("hidden"),
             "{denied:?}"
         );
-        // Only the store can rule out that a key is attached before the release is applied, so this raises the level.
+        // Only the store can rule out that a key is attached before the release is applied, so this request raises the
+        // feature level.
         assert_eq!(closed.ask(&locker, "DELETE", &without, "").await.0, 200);
     }
     assert_eq!(closed.ask(&web, "GET", "/v1/kv/a/hidden", "").await.0, 200);
@@ -432,7 +433,7 @@ async fn a_lock_is_not_released_by_a_caller_that_may_not_delete_its_key() {
 
 #[tokio::test]
 async fn the_digest_is_only_for_callers_that_may_read_all_keys() {
-    let closed = Closed::start().await;
+    let closed = SecureServer::start().await;
     let web = closed.caller("web", shop()).await;
     let backup = closed.caller("backup", json!([{ "prefix": "", "can": ["read"] }])).await;
     for (caller, digits, hash_status) in [(&web, 0, 403), (&backup, 32, 200)] {
@@ -446,7 +447,7 @@ async fn the_digest_is_only_for_callers_that_may_read_all_keys() {
 
 #[tokio::test]
 async fn an_etcd_client_authenticates_before_authentication_is_enabled() {
-    let closed = Closed::start().await;
+    let closed = SecureServer::start().await;
     let web = closed.caller("web", shop()).await;
     let token = web.rsplit(' ').next().unwrap();
     closed.as_admin("PUT", "/v1/roles/anonymous", r#"{"allow":[{"prefix":"","can":["admin"]}]}"#).await;

@@ -1,7 +1,7 @@
-//! `GET /v1/backup`: a complete stream with checksums, no older than the request, and only a few at once.
+//! Tests of `GET /v1/backup`: completeness, checksums, freshness, and the limit on concurrent backups.
 
-use super::client::Answered;
-use super::server::{self, Mood, Server};
+use super::client::TestResponse;
+use super::server::{self, EngineMode, Server};
 use balsa_engine::request::{ReadError, Unavailable};
 use balsa_node::service::Limits;
 use balsa_store::{SUCCESSION_STEP, SnapshotSink};
@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Parses a backup, which must be valid.
-fn take_apart(bytes: &[u8]) -> (Header, SnapshotSink) {
+fn parse_backup(bytes: &[u8]) -> (Header, SnapshotSink) {
     let (mut reader, mut sink, mut header) = (Reader::default(), SnapshotSink::checking(), None);
     let mut input = bytes;
     while let Some(piece) = reader.take(&mut input).unwrap() {
@@ -36,7 +36,7 @@ async fn until(holds: impl Fn() -> bool) {
     }
 }
 
-async fn backup(server: &Server) -> Answered {
+async fn backup(server: &Server) -> TestResponse {
     let answered = server.get("/v1/backup").await;
     assert_eq!(answered.status, 200, "{}", answered.text());
     answered
@@ -49,7 +49,7 @@ async fn a_backup_contains_and_describes_everything_written_before_it() {
         server.put(&format!("/key-{}", value % 7), &value.to_string()).await;
     }
     let answered = backup(&server).await;
-    let (header, sink) = take_apart(&answered.body);
+    let (header, sink) = parse_backup(&answered.body);
     assert_eq!((header.revision, header.keys, header.feature_level), (20, 7, 1));
     assert_eq!((header.cluster.as_str(), header.node.as_str()), ("00000000000000c1", "1"));
     assert_eq!(answered.header("balsa-backup-revision"), Some("20"));
@@ -66,7 +66,7 @@ async fn a_backup_contains_and_describes_everything_written_before_it() {
 }
 
 #[tokio::test]
-async fn unsupported_headers_and_methods_are_refused() {
+async fn unsupported_headers_and_methods_are_rejected() {
     let server = server::start().await;
     assert_eq!(server.get("/v1/backup?prefix=a").await.problem().code, Code::UnknownParameter);
     for header in ["If-Match: *", "Idempotency-Key: k"] {
@@ -76,11 +76,12 @@ async fn unsupported_headers_and_methods_are_refused() {
         let answered = server.send(method, "/v1/backup", &[], "").await;
         assert_eq!((answered.status, answered.header("allow")), (405, Some("GET")), "{method}");
     }
-    *server.engine.mood.lock().unwrap() = Mood::FailsReads(ReadError::Unavailable(Unavailable::NoLeader));
+    *server.engine.mode.lock().unwrap() =
+        EngineMode::FailsReads(ReadError::Unavailable(Unavailable::NoLeader));
     assert_eq!(server.get("/v1/backup").await.problem().code, Code::NoLeader);
 }
 
-/// Requests a backup and reads only the head.
+/// Requests a backup and reads only the start of the response, so that the backup stalls.
 async fn stalled(server: &Server) -> TcpStream {
     let mut stream = TcpStream::connect(server.address).await.unwrap();
     stream.write_all(b"GET /v1/backup HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
@@ -91,8 +92,8 @@ async fn stalled(server: &Server) -> TcpStream {
 }
 
 #[tokio::test]
-async fn a_third_concurrent_backup_is_refused_until_one_ends() {
-    // So slow that none ends by itself.
+async fn a_third_concurrent_backup_is_rejected_until_one_ends() {
+    // Throttle backups so much that none finishes during the test.
     let limits = Limits { backup_bytes_per_second: 1_000, ..Limits::default() };
     let server = server::start_with(server::Setup { limits, ..server::Setup::default() }).await;
     let value = format!("\"{}\"", "x".repeat(400_000));
@@ -108,9 +109,9 @@ async fn a_third_concurrent_backup_is_refused_until_one_ends() {
     drop((first, second));
 }
 
-/// The next chunk shows that the client has disconnected, and its place becomes free.
+/// The node notices the disconnect when it sends the next chunk, and then releases the backup's permit.
 #[tokio::test]
-async fn a_disconnected_client_frees_its_place() {
+async fn a_disconnected_client_releases_its_backup_permit() {
     let server = server::start().await;
     let value = format!("\"{}\"", "x".repeat(1_000_000));
     for number in 0..40 {
@@ -119,5 +120,5 @@ async fn a_disconnected_client_frees_its_place() {
     drop((stalled(&server).await, stalled(&server).await));
     until(|| server.metrics.backups_in_progress.get() == 0).await;
     assert_eq!(server.metrics.backups_failed.get(), 2);
-    take_apart(&backup(&server).await.body);
+    parse_backup(&backup(&server).await.body);
 }

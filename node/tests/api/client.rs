@@ -1,4 +1,4 @@
-//! A client that sends paths byte for byte, with a new connection for each request.
+//! A minimal HTTP client for tests. It sends paths byte for byte, and opens a new connection for each request.
 
 use balsa_wire::problem::Problem;
 use bytes::Bytes;
@@ -12,15 +12,15 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A response.
+/// A fully read HTTP response.
 #[derive(Debug)]
-pub(crate) struct Answered {
+pub(crate) struct TestResponse {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
 }
 
-impl Answered {
+impl TestResponse {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).map(|value| value.to_str().unwrap())
     }
@@ -33,7 +33,7 @@ impl Answered {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
-    /// The problem document. Checks that it is one and matches the status.
+    /// Parses the body as a problem document, and asserts that the document matches the HTTP status.
     pub(crate) fn problem(&self) -> Problem {
         assert_eq!(self.header("content-type"), Some("application/problem+json"), "{self:?}");
         let problem: Problem = self.json();
@@ -53,7 +53,7 @@ pub(crate) async fn send(
     target: &str,
     headers: &[&str],
     body: impl Into<Bytes>,
-) -> Answered {
+) -> TestResponse {
     let stream = TcpStream::connect(address).await.unwrap();
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection);
@@ -66,13 +66,13 @@ pub(crate) async fn send(
     read(sender.send_request(request).await.unwrap()).await
 }
 
-async fn read(response: Response<Incoming>) -> Answered {
+async fn read(response: Response<Incoming>) -> TestResponse {
     let (parts, body) = response.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     if parts.status == StatusCode::NOT_MODIFIED {
         assert!(body.is_empty());
     }
-    Answered { status: parts.status.as_u16(), headers: parts.headers, body }
+    TestResponse { status: parts.status.as_u16(), headers: parts.headers, body }
 }
 
 /// Sends bytes unchanged and reads until the server closes the connection.

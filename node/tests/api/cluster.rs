@@ -1,7 +1,7 @@
-//! What a node reports about itself and its cluster, and changes of members.
+//! Tests of cluster status, health checks, metrics and membership changes.
 
 use super::client::send_bytes;
-use super::server::{Mood, start};
+use super::server::{EngineMode, start};
 use balsa_engine::request::{AdminRequest, ReadError, Unavailable};
 use balsa_engine::status::{Phase, Role};
 use balsa_raft::NodeId;
@@ -11,7 +11,7 @@ use balsa_wire::problem::{Code, Outcome};
 use std::sync::atomic::Ordering;
 
 #[tokio::test]
-async fn every_answer_has_the_headers_of_its_node() {
+async fn every_response_has_the_node_status_headers() {
     let server = start().await;
     server.put("/a", "1").await;
     for (method, target) in [
@@ -100,12 +100,12 @@ async fn the_cluster_is_described_without_a_leader_and_before_there_is_one() {
     let answer: ClusterAnswer = answered.json();
     assert_eq!((answer.cluster, answer.node), (None, None));
     assert_eq!(answer.waiting_for.as_deref(), Some("2 of 3 peers"));
-    // The empty store of a blank node is no cluster's state.
+    // A node that has not joined a cluster must not serve stale reads from its empty store.
     assert_eq!(server.get("/a?consistency=stale").await.problem().code, Code::NoLeader);
 }
 
 #[tokio::test]
-async fn stale_reads_tell_their_age() {
+async fn stale_reads_report_their_age() {
     let server = start().await;
     server.put("/a?ttl=1m", "1").await;
     server.engine.age_ms.store(1234, Ordering::Relaxed);
@@ -128,10 +128,10 @@ async fn stale_reads_tell_their_age() {
 }
 
 #[tokio::test]
-async fn a_removed_node_answers_no_stale_reads() {
+async fn a_removed_node_serves_no_stale_reads() {
     let server = start().await;
     server.put("/a", "1").await;
-    server.set_mood(Mood::FailsReads(ReadError::Unavailable(Unavailable::Removed {
+    server.set_mode(EngineMode::FailsReads(ReadError::Unavailable(Unavailable::Removed {
         ask: "another:3000".into(),
     })));
     assert_eq!(server.get("/a?consistency=stale").await.status, 200);
@@ -140,19 +140,19 @@ async fn a_removed_node_answers_no_stale_reads() {
     assert!(removed.code == Code::Removed && removed.detail.contains("another:3000"), "{removed:?}");
 }
 
-/// The state on its disk may be much older than the node's absence.
+/// The data on a restarted node's disk may be much older than the node's downtime.
 #[tokio::test]
-async fn a_node_that_has_just_started_first_asks_the_others_even_for_a_stale_read() {
+async fn a_restarted_node_tries_to_catch_up_before_a_stale_read() {
     let server = start().await;
     server.set_status(|status| status.caught_up = false);
     assert_eq!(server.get("/a?consistency=stale").await.status, 404);
     assert_eq!(server.taken(), 1);
-    server.set_mood(Mood::FailsReads(ReadError::Unavailable(Unavailable::NoLeader)));
+    server.set_mode(EngineMode::FailsReads(ReadError::Unavailable(Unavailable::NoLeader)));
     assert_eq!(server.get("/a?consistency=stale").await.status, 404, "it answers all the same");
 }
 
 #[tokio::test]
-async fn changes_reach_the_engine() {
+async fn membership_changes_reach_the_engine() {
     let server = start().await;
     let add = r#"{"id":"00ab","slot":2,"peer_address":"peer-2:3300","client_address":"client-2:3000"}"#;
     let added = server.send("POST", "/v1/cluster/members", &["content-type: application/json"], add).await;
@@ -187,7 +187,7 @@ async fn changes_reach_the_engine() {
 }
 
 #[tokio::test]
-async fn invalid_changes_are_refused() {
+async fn invalid_changes_are_rejected() {
     let server = start().await;
     let add = |id: &str, peer: &str, more: &str| {
         format!(r#"{{"id":"{id}","peer_address":"{peer}","client_address":"c:1"{more}}}"#)
@@ -226,7 +226,7 @@ async fn invalid_changes_are_refused() {
 }
 
 #[tokio::test]
-async fn health_checks_work_however_they_ask() {
+async fn health_checks_accept_common_probe_requests() {
     let server = start().await;
     for (method, target) in [
         ("GET", "/livez?verbose"),
@@ -246,13 +246,13 @@ async fn health_checks_work_however_they_ask() {
         let answered = send_bytes(server.address, format!("{line} HTTP/1.0\r\n\r\n").as_bytes()).await;
         assert!(answered.starts_with("HTTP/1.0 200 OK\r\n"), "{line}: {answered}");
     }
-    // What balancers ask for by default is whether to send requests here.
+    // Load balancers probe `/` by default, so it reports readiness.
     server.set_status(|status| status.leader = None);
     assert_eq!(server.get("/").await.problem().code, Code::NotReady);
 }
 
 #[tokio::test]
-async fn a_node_is_alive_while_its_engine_turns() {
+async fn a_node_is_alive_while_its_event_loop_runs() {
     let server = start().await;
     for target in ["/livez", "/healthz"] {
         assert_eq!((server.get(target).await.status, server.get(target).await.text()), (200, "alive\n"));

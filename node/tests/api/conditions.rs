@@ -1,13 +1,13 @@
-//! Conditions on writes and reads.
+//! Tests of conditional requests: `If-Match`, `If-None-Match` and ETags.
 
 use super::server::start;
 use balsa_wire::kv::Item;
 use balsa_wire::problem::{Code, Outcome};
 
 #[tokio::test]
-async fn writes_under_conditions() {
+async fn conditional_writes() {
     let server = start().await;
-    // Each line: method, condition, status, and the current revision in a 412.
+    // Each step has a method, a condition, the expected status, and the current revision that a 412 reports.
     let steps: &[(&str, &str, u16, Option<u64>)] = &[
         ("PUT", "if-match: *", 412, Some(0)),
         ("PUT", "if-match: \"1\"", 412, Some(0)),
@@ -37,7 +37,7 @@ async fn writes_under_conditions() {
 }
 
 #[tokio::test]
-async fn conditions_that_are_not_supported_are_refused() {
+async fn conditions_that_are_not_supported_are_rejected() {
     let server = start().await;
     server.put("/a", "1").await;
     let taken = server.taken();
@@ -97,20 +97,20 @@ async fn reads_accept_the_conditions_of_browsers_and_proxies() {
         }
         assert_eq!(server.send("GET", "/absent", &[condition], "").await.status, 404, "{condition}");
     }
-    // An old revision has the ETag of that time.
+    // A read at a past revision returns the key's ETag at that revision.
     let old = "/v1/kv/a?revision=1";
     assert_eq!(server.send("GET", old, &["if-none-match: \"1\""], "").await.status, 304);
     assert_eq!(server.send("GET", old, &["if-none-match: \"2\""], "").await.status, 200);
     let failed = server.send("GET", "/a", &["if-match: \"1\""], "").await.problem();
     assert_eq!((failed.code, failed.current_revision), (Code::PreconditionFailed, Some(2)));
-    // Ranges have no ETag, so what the client has is not this.
+    // Ranges have no ETag, so a conditional range read always returns the full response.
     for condition in ["if-none-match: \"1\"", "if-modified-since: Sat, 29 Oct 1994 19:43:31 GMT"] {
         assert_eq!(server.send("GET", "/v1/kv?prefix=a", &[condition], "").await.status, 200);
     }
 }
 
 #[tokio::test]
-async fn an_etag_names_the_state_whatever_the_representation() {
+async fn the_etag_is_the_same_for_every_representation() {
     let server = start().await;
     let put = server.put("/v1/kv/a", "1").await;
     assert_eq!(put.header("etag"), Some("\"1\""));

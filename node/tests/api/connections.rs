@@ -1,7 +1,7 @@
-//! Connections: how many, for how long, and how they end.
+//! Tests of client connections: limits, timeouts and graceful shutdown.
 
 use super::client::{read_to_end, send_bytes};
-use super::server::{Mood, Setup, eventually, start, start_with};
+use super::server::{EngineMode, Setup, eventually, start, start_with};
 use balsa_node::service::ConnectionLimits;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -13,7 +13,7 @@ fn limits(change: impl FnOnce(&mut ConnectionLimits)) -> Setup {
     Setup { connections, ..Setup::default() }
 }
 
-/// Reads the head and body of an answer from a connection that stays open.
+/// Reads one response from a connection that stays open.
 async fn read_answer(stream: &mut TcpStream) -> String {
     let mut text = Vec::new();
     loop {
@@ -36,7 +36,7 @@ async fn a_connection_is_kept_for_the_next_request() {
         stream.write_all(b"GET /a HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
         assert!(read_answer(&mut stream).await.starts_with("HTTP/1.1 404 "));
     }
-    // Two requests sent at once are answered in order.
+    // Two pipelined requests get their responses in order.
     let two = b"GET /a HTTP/1.1\r\nhost: h\r\n\r\nGET /livez HTTP/1.1\r\nhost: h\r\n\r\n";
     stream.write_all(two).await.unwrap();
     assert!(read_answer(&mut stream).await.starts_with("HTTP/1.1 404 "));
@@ -71,7 +71,7 @@ async fn an_excess_connection_gets_a_503() {
 }
 
 #[tokio::test]
-async fn a_head_that_does_not_end_is_answered_and_closed() {
+async fn incomplete_headers_time_out_and_close_the_connection() {
     let server = start_with(limits(|limits| limits.head_timeout = Duration::from_secs(1))).await;
     for half in ["G", "GET /a HTTP/1.1\r\nhost: h\r\n"] {
         let answered = send_bytes(server.address, half.as_bytes()).await;
@@ -81,7 +81,7 @@ async fn a_head_that_does_not_end_is_answered_and_closed() {
             assert!(answered.contains(header), "{header} is not in {answered}");
         }
     }
-    // The same for the second request on a connection.
+    // The header timeout also applies to the second request on a connection.
     let mut stream = TcpStream::connect(server.address).await.unwrap();
     stream.write_all(b"GET /a HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
     assert!(read_answer(&mut stream).await.starts_with("HTTP/1.1 404 "));
@@ -90,7 +90,7 @@ async fn a_head_that_does_not_end_is_answered_and_closed() {
 }
 
 #[tokio::test]
-async fn a_body_that_does_not_end_is_answered() {
+async fn an_incomplete_body_gets_an_error_response() {
     let mut setup = Setup::default();
     setup.limits.request_timeout = Duration::from_secs(1);
     let server = start_with(setup).await;
@@ -98,7 +98,7 @@ async fn a_body_that_does_not_end_is_answered() {
     let answered = send_bytes(server.address, half).await;
     assert!(answered.starts_with("HTTP/1.1 408 "), "{answered}");
     assert!(answered.contains("\"outcome\":\"not_applied\""), "{answered}");
-    // A body that is cut off instead.
+    // A truncated body also gets an error response.
     let mut stream = TcpStream::connect(server.address).await.unwrap();
     stream.write_all(half).await.unwrap();
     stream.shutdown().await.unwrap();
@@ -127,7 +127,7 @@ async fn slow_senders_do_not_hold_up_others() {
 }
 
 #[tokio::test]
-async fn an_idle_connection_ends() {
+async fn an_idle_connection_is_closed() {
     let server = start_with(limits(|limits| limits.idle_timeout = Duration::from_secs(1))).await;
     let mut never_used = TcpStream::connect(server.address).await.unwrap();
     let mut used = TcpStream::connect(server.address).await.unwrap();
@@ -139,7 +139,7 @@ async fn an_idle_connection_ends() {
 }
 
 #[tokio::test]
-async fn a_client_that_closes_its_sending_side_gets_its_answer() {
+async fn a_half_closed_connection_gets_its_response() {
     let server = start().await;
     let mut stream = TcpStream::connect(server.address).await.unwrap();
     stream.write_all(b"PUT /a HTTP/1.1\r\nhost: h\r\ncontent-length: 11\r\n\r\n{\"value\":1}").await.unwrap();
@@ -156,7 +156,7 @@ async fn a_stopping_server_finishes_requests_in_flight_and_begins_none() {
     setup.limits.request_timeout = Duration::from_millis(300);
     let mut server = start_with(setup).await;
     let mut idle = TcpStream::connect(server.address).await.unwrap();
-    server.set_mood(Mood::Holds);
+    server.set_mode(EngineMode::Holds);
     let mut busy = TcpStream::connect(server.address).await.unwrap();
     busy.write_all(b"GET /a HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
     eventually("one is in flight", || server.taken() == 1).await;
@@ -175,7 +175,8 @@ async fn a_stopping_server_announces_the_end_of_connections() {
     kept.write_all(request).await.unwrap();
     assert!(!read_answer(&mut kept).await.contains("connection: close"));
     server.stop();
-    // Connections are kept until the server notices that it is to stop. From then on, each answer closes its connection.
+    // The server keeps connections alive until it notices the shutdown. After that, each response closes its
+    // connection.
     loop {
         kept.write_all(request).await.unwrap();
         if read_answer(&mut kept).await.contains("connection: close\r\n") {
@@ -189,7 +190,7 @@ async fn a_stopping_server_announces_the_end_of_connections() {
 #[tokio::test]
 async fn stopping_does_not_wait_forever() {
     let mut server = start_with(limits(|limits| limits.drain_timeout = Duration::from_millis(100))).await;
-    server.set_mood(Mood::Holds);
+    server.set_mode(EngineMode::Holds);
     let mut busy = TcpStream::connect(server.address).await.unwrap();
     busy.write_all(b"GET /a HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
     eventually("one is in flight", || server.taken() == 1).await;
@@ -199,7 +200,7 @@ async fn stopping_does_not_wait_forever() {
 }
 
 #[tokio::test]
-async fn a_client_that_expects_100_continue_gets_its_answer_before_it_sends_the_body() {
+async fn expect_100_continue_gets_a_response_before_the_body_is_sent() {
     let server = start().await;
     for (target, status) in [("/clear", "400"), ("/a?x", "400"), ("/v1/kv/a", "413")] {
         let mut stream = TcpStream::connect(server.address).await.unwrap();
@@ -221,7 +222,7 @@ async fn a_client_that_expects_100_continue_gets_its_answer_before_it_sends_the_
 }
 
 #[tokio::test]
-async fn a_client_that_expects_100_continue_but_sends_at_once_can_read_a_refusal() {
+async fn a_client_that_does_not_wait_for_100_continue_can_read_the_error() {
     let mut setup = Setup::default();
     setup.limits.value_bytes = 1_000;
     let server = start_with(setup).await;
@@ -238,7 +239,7 @@ async fn a_client_that_expects_100_continue_but_sends_at_once_can_read_a_refusal
             body.clone()
         };
         let socket = TcpSocket::new_v4().unwrap();
-        socket.set_send_buffer_size(64 << 10).unwrap(); // so that it is still sending when the answer comes
+        socket.set_send_buffer_size(64 << 10).unwrap(); // the client must still be sending when the response arrives
         let mut stream = socket.connect(server.address).await.unwrap();
         stream.write_all(format!("{head}{body}").as_bytes()).await.unwrap();
         stream.shutdown().await.unwrap();
@@ -248,9 +249,9 @@ async fn a_client_that_expects_100_continue_but_sends_at_once_can_read_a_refusal
     }
 }
 
-/// The HTTP library drops everything from the `#`, which would change the key.
+/// The HTTP library drops everything from the `#` onwards, which would silently address a different key.
 #[tokio::test]
-async fn a_target_with_a_fragment_is_refused() {
+async fn a_target_with_a_fragment_is_rejected() {
     let server = start().await;
     let put = b"PUT /v1/kv/ticket#42 HTTP/1.1\r\nhost: h\r\ncontent-type: application/json\r\ncontent-length: 11\r\n\r\n{\"value\":1}";
     let mut stream = TcpStream::connect(server.address).await.unwrap();

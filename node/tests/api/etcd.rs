@@ -1,12 +1,12 @@
-//! etcd's API: by gRPC and as JSON, on the same keys and roles as the rest.
+//! Tests of the etcd API over gRPC and its JSON gateway. It shares keys and roles with the HTTP API.
 
 mod grpc;
 mod leases;
 mod watches;
 
-use crate::access::Closed;
-use crate::client::{self, Answered};
-use crate::server::{Mood, Server, Setup, start, start_with};
+use crate::access::SecureServer;
+use crate::client::{self, TestResponse};
+use crate::server::{EngineMode, Server, Setup, start, start_with};
 use balsa_engine::request::{ReadError, Unavailable, WriteError};
 use balsa_node::service::{ConnectionLimits, Limits};
 use balsa_wire::base64;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-async fn ask(server: &Server, headers: &[&str], path: &str, body: Value) -> Answered {
+async fn ask(server: &Server, headers: &[&str], path: &str, body: Value) -> TestResponse {
     let headers = [headers, &["content-type: application/json"]].concat();
     client::send(server.etcd, "POST", &format!("/v3/{path}"), &headers, body.to_string()).await
 }
@@ -44,7 +44,8 @@ async fn one_store_is_behind_both_apis() {
     assert_eq!(found["kvs"][1]["value"], text("{\"a\":1}"));
 }
 
-/// Clients take the revision 0 for "unknown", so the first write must not get the first revision that they see.
+/// etcd clients treat revision 0 as "unknown", so an empty store reports revision 1, and the first write must get a
+/// later one.
 #[tokio::test]
 async fn an_empty_store_has_a_revision_before_the_first_write() {
     let server = start().await;
@@ -57,7 +58,7 @@ async fn an_empty_store_has_a_revision_before_the_first_write() {
 }
 
 #[tokio::test]
-async fn failures_are_in_the_words_that_clients_look_for() {
+async fn errors_use_the_messages_of_etcd() {
     let server = start().await;
     server.put("/a", "1").await;
     let put = || json!({"key": text("a"), "value": text("b")});
@@ -69,11 +70,11 @@ async fn failures_are_in_the_words_that_clients_look_for() {
         (full, 429, "etcdserver: mvcc: database space exceeded"),
         (WriteError::Unknown { why: "a test" }, 503, "etcdserver: request timed out"),
     ] {
-        server.set_mood(Mood::FailsWrites(error));
+        server.set_mode(EngineMode::FailsWrites(error));
         let refused = ask(&server, &[], "kv/put", put()).await;
         assert_eq!((refused.status, refused.json::<Value>()["message"].as_str()), (status, Some(message)));
     }
-    server.set_mood(Mood::FailsReads(ReadError::NotConfirmed));
+    server.set_mode(EngineMode::FailsReads(ReadError::NotConfirmed));
     assert_eq!(ask(&server, &[], "kv/range", json!({"key": text("a")})).await.status, 503);
     let stale = ask(&server, &[], "kv/range", json!({"key": text("a"), "serializable": true})).await;
     assert_eq!(stale.status, 200);
@@ -81,17 +82,17 @@ async fn failures_are_in_the_words_that_clients_look_for() {
     for txn in [json!({"success": [{"request_txn": comparing}]}), comparing] {
         assert_eq!(ask(&server, &[], "kv/txn", txn).await.status, 503, "nobody has asked for a stale answer");
     }
-    server.set_mood(Mood::Works);
+    server.set_mode(EngineMode::Works);
     for (path, body, message) in [
         ("kv/put", json!({"key": text("a"), "value": "?"}), "keys and values must be base64"),
-        ("lease/grant", json!({"TTL": "60s"}), "\"60s\" is no whole number of 64 bits"),
+        ("lease/grant", json!({"TTL": "60s"}), "\"60s\" is not a 64-bit integer"),
         (
             "kv/put",
             json!({"key": text("a"), "value": text(&"x".repeat(1_600_000))}),
             "etcdserver: request is too large",
         ),
         ("kv/put", json!({"key": text(&"k".repeat(5_000))}), "the key has 5000 bytes; the limit is 4096"),
-        ("kv/range", json!({"key": text("a"), "sort_order": "UP"}), "UP is none of NONE, ASCEND, DESCEND"),
+        ("kv/range", json!({"key": text("a"), "sort_order": "UP"}), "UP is not one of NONE, ASCEND, DESCEND"),
         ("lease/grant", json!({"ID": i64::MIN + 7, "TTL": 9}), "etcdserver: lease already exists"),
     ] {
         let refused = ask(&server, &[], path, body).await;
@@ -99,7 +100,7 @@ async fn failures_are_in_the_words_that_clients_look_for() {
     }
 }
 
-/// Clients read further pages at the revision of the first, also from a store that was just restored.
+/// Clients read later pages at the revision of the first page, even from a store that was just restored.
 #[tokio::test]
 async fn the_newest_revision_is_readable_however_far_history_is_compacted() {
     let server = start().await;
@@ -113,9 +114,10 @@ async fn the_newest_revision_is_readable_however_far_history_is_compacted() {
     }
 }
 
-/// On a busy cluster, compaction by count has always passed the revision that Kubernetes asks for.
+/// On a busy cluster, automatic compaction has always passed the revision that Kubernetes requests. The failed request
+/// must still hand control of compaction to the client.
 #[tokio::test]
-async fn a_compaction_that_comes_too_late_still_leaves_the_next_one_to_its_client() {
+async fn a_late_compaction_still_hands_compaction_over_to_the_client() {
     let server = start().await;
     for value in ["1", "2", "3"] {
         server.put("/a", value).await;
@@ -127,7 +129,7 @@ async fn a_compaction_that_comes_too_late_still_leaves_the_next_one_to_its_clien
 
 #[tokio::test]
 async fn a_token_is_a_users_password() {
-    let closed = Closed::start().await;
+    let closed = SecureServer::start().await;
     let caller = closed.caller("web", json!([{"prefix": "a/", "can": ["read", "write"]}])).await;
     let token = caller.rsplit(' ').next().unwrap();
     let (server, put) = (&closed.server, |key: &str| json!({"key": text(key), "value": text("1")}));
@@ -139,7 +141,7 @@ async fn a_token_is_a_users_password() {
     let ended = format!("token: balsa_abcdefghij_{}", "a".repeat(32));
     let again = ask(server, &[&ended], "auth/authenticate", json!({"name": "web", "password": token})).await;
     assert_eq!(again.status, 200, "{}", again.text());
-    // As the gateway's clients and those of gRPC show it.
+    // Gateway clients send the token in `authorization`, and gRPC clients send it in `token`.
     for header in [format!("authorization: {token}"), format!("token: {token}")] {
         assert_eq!(ask(server, &[&header], "kv/put", put("a/1")).await.status, 200);
         let refused = ask(server, &[&header], "kv/put", put("b/1")).await;
@@ -150,8 +152,8 @@ async fn a_token_is_a_users_password() {
 }
 
 #[tokio::test]
-async fn strangers_get_nothing_but_the_way_in() {
-    let closed = Closed::start().await;
+async fn unauthenticated_clients_cannot_access_data() {
+    let closed = SecureServer::start().await;
     let a = json!({"key": text("a")});
     let txn = json!({"success": [{"request_range": a}]});
     for (path, body) in [
@@ -179,7 +181,7 @@ async fn strangers_get_nothing_but_the_way_in() {
 }
 
 #[tokio::test]
-async fn a_call_by_grpc_has_a_status_at_its_end() {
+async fn a_grpc_call_ends_with_a_status() {
     let server = start().await;
     let mut sender = connect(&server).await;
     for (key, status) in [("a", "0"), ("", "3")] {
@@ -193,7 +195,7 @@ async fn a_call_by_grpc_has_a_status_at_its_end() {
 }
 
 #[tokio::test]
-async fn probes_ask_for_a_quorum_and_for_room_unless_they_leave_these_out() {
+async fn health_checks_require_a_quorum_and_free_space_unless_excluded() {
     let server = start().await;
     let statuses = async || {
         let mut all = Vec::new();
@@ -207,14 +209,14 @@ async fn probes_ask_for_a_quorum_and_for_room_unless_they_leave_these_out() {
     assert_eq!(statuses().await, [200; 4]);
     server.set_status(|status| status.storage_full = Some("a disk".into()));
     assert_eq!(statuses().await, [200, 503, 200, 200]);
-    server.set_mood(Mood::FailsReads(ReadError::NotConfirmed));
+    server.set_mode(EngineMode::FailsReads(ReadError::NotConfirmed));
     assert_eq!(statuses().await, [503, 503, 503, 200]);
     let metrics = client::send(server.etcd, "GET", "/metrics", &[], "").await;
-    assert!(metrics.status == 404 && metrics.text().contains("port for clients"), "{}", metrics.text());
+    assert!(metrics.status == 404 && metrics.text().contains("client port"), "{}", metrics.text());
 }
 
 #[tokio::test]
-async fn a_connection_to_the_gateway_may_rest_as_long_as_any_other() {
+async fn gateway_connections_use_the_normal_idle_timeout() {
     let (head_timeout, idle_timeout) = (Duration::from_secs(1), Duration::from_secs(3));
     let connections = ConnectionLimits { head_timeout, idle_timeout, ..ConnectionLimits::default() };
     let server = start_with(Setup { connections, ..Setup::default() }).await;
@@ -226,7 +228,7 @@ async fn a_connection_to_the_gateway_may_rest_as_long_as_any_other() {
 }
 
 #[tokio::test]
-async fn pages_of_other_origins_change_nothing() {
+async fn cross_origin_requests_change_nothing() {
     let server = start().await;
     server.put("/a", "1").await;
     let refused =
@@ -235,7 +237,7 @@ async fn pages_of_other_origins_change_nothing() {
 }
 
 #[tokio::test]
-async fn large_answers_to_reads_are_refused_while_others_are_not_read() {
+async fn large_reads_are_rejected_while_earlier_responses_are_unread() {
     let limits = Limits { response_bytes: 4 << 20, ..Limits::default() };
     let server = start_with(Setup { limits, ..Setup::default() }).await;
     server.put("/a", &format!("\"{}\"", "x".repeat(900_000))).await;
@@ -262,7 +264,7 @@ struct Swap {
 }
 
 #[tokio::test]
-async fn small_answers_to_writes_do_not_pile_up_on_a_connection_that_is_not_read() {
+async fn unread_write_responses_apply_backpressure() {
     let limits = Limits { response_bytes: 1 << 20, ..Limits::default() };
     let server = start_with(Setup { limits, ..Setup::default() }).await;
     let swap = framed(&Swap { key: "a".into(), value: "x".repeat(50_000), prev_kv: true });
@@ -322,9 +324,9 @@ async fn a_folder_with_keys_that_are_not_text_is_listed_once() {
     );
 }
 
-/// An entry that cannot be decoded stops every node, and again at each start.
+/// A log entry that is nested too deeply to decode would stop every node, and again after each restart.
 #[tokio::test]
-async fn a_transaction_of_any_depth_is_applied_or_refused() {
+async fn a_transaction_of_any_depth_is_applied_or_rejected() {
     let member = |tag: u32, content: Vec<u8>| {
         let mut bytes = Vec::new();
         prost::encoding::bytes::encode(tag, &content, &mut bytes);
@@ -344,7 +346,7 @@ async fn a_transaction_of_any_depth_is_applied_or_refused() {
 }
 
 #[tokio::test]
-async fn a_range_that_is_larger_than_any_answer_can_be_read_in_parts() {
+async fn a_range_larger_than_the_response_limit_can_be_paged() {
     let limits = Limits { response_bytes: 8 << 20, ..Limits::default() };
     let server = start_with(Setup { limits, ..Setup::default() }).await;
     for key in 1..=6 {
@@ -373,11 +375,11 @@ async fn a_range_that_is_larger_than_any_answer_can_be_read_in_parts() {
 }
 
 #[tokio::test]
-async fn a_ping_is_answered_on_a_connection_that_has_nothing_else_to_say() {
+async fn an_idle_http2_connection_acknowledges_pings() {
     let server = start().await;
     let mut stream = TcpStream::connect(server.etcd).await.unwrap();
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
-    // The first answer may travel with the settings.
+    // Ping several times, because the first ack may be flushed together with the SETTINGS frame.
     for number in 0..3 {
         let ping = |flags| [&[0, 0, 8, 6, flags, 0, 0, 0, 0][..], &[number; 8]].concat();
         stream.write_all(&ping(0)).await.unwrap();
@@ -388,13 +390,13 @@ async fn a_ping_is_answered_on_a_connection_that_has_nothing_else_to_say() {
     }
 }
 
-/// Its data is frozen.
+/// A removed node no longer receives writes, so its data becomes arbitrarily stale.
 #[tokio::test]
 async fn a_removed_node_serves_no_serializable_reads() {
     let server = start().await;
     server.put("/a", "1").await;
     server.set_status(|status| status.phase = balsa_engine::status::Phase::Removed);
-    server.set_mood(Mood::FailsReads(Unavailable::Removed { ask: String::new() }.into()));
+    server.set_mode(EngineMode::FailsReads(Unavailable::Removed { ask: String::new() }.into()));
     let range = json!({"key": text("a"), "serializable": true});
     assert_eq!(ask(&server, &[], "kv/txn", json!({"success": [{"request_range": range}]})).await.status, 503);
     assert_eq!(ask(&server, &[], "kv/range", range).await.status, 503);

@@ -1,6 +1,6 @@
-//! Idempotency keys and sessions.
+//! Tests of request deduplication with idempotency keys and sessions.
 
-use super::server::{Mood, Setup, start, start_with};
+use super::server::{EngineMode, Setup, start, start_with};
 use balsa_engine::request::{ReadError, Unavailable};
 use balsa_wire::kv::{Item, SessionAnswer};
 use balsa_wire::leases::LockAnswer;
@@ -8,7 +8,7 @@ use balsa_wire::problem::{Code, Outcome};
 use std::sync::atomic::Ordering;
 
 #[tokio::test]
-async fn a_retry_gets_the_first_answer_again() {
+async fn a_retry_replays_the_first_response() {
     let server = start().await;
     let writes: &[(&str, &str, &[&str], &str)] = &[
         ("PUT", "/v1/kv/a?prev", &["content-type: application/json"], "{\"value\":1}"),
@@ -43,10 +43,10 @@ async fn a_retry_returns_the_lock_only_while_it_is_still_held() {
     let server = start().await;
     let retry = || server.send("POST", "/v1/locks/a", &["idempotency-key: k"], "");
     let first: LockAnswer = retry().await.json();
-    server.set_mood(Mood::FailsReads(ReadError::Unavailable(Unavailable::NoLeader)));
+    server.set_mode(EngineMode::FailsReads(ReadError::Unavailable(Unavailable::NoLeader)));
     let unseen = retry().await;
     assert_eq!((unseen.status, unseen.problem().outcome), (504, Some(Outcome::Unknown)));
-    server.set_mood(Mood::Works);
+    server.set_mode(EngineMode::Works);
     assert_eq!(retry().await.json::<LockAnswer>(), first);
     server.delete(&format!("/v1/leases/{}", first.lease)).await;
     assert_eq!(server.send("POST", "/v1/locks/a", &[], "").await.status, 200, "another has it");
@@ -57,7 +57,7 @@ async fn a_retry_returns_the_lock_only_while_it_is_still_held() {
 }
 
 #[tokio::test]
-async fn the_same_key_with_another_request_is_refused() {
+async fn the_same_key_with_another_request_is_rejected() {
     let server = start().await;
     let send = async |method: &'static str, target: &'static str, more: &[&str], body: &'static str| {
         let headers = [&["idempotency-key: k"], more].concat();
@@ -81,7 +81,7 @@ async fn the_same_key_with_another_request_is_refused() {
 }
 
 #[tokio::test]
-async fn invalid_idempotency_keys_and_sessions_are_refused() {
+async fn invalid_idempotency_keys_and_sessions_are_rejected() {
     let server = start().await;
     let long = format!("idempotency-key: {}", "k".repeat(256));
     for headers in [
@@ -103,7 +103,7 @@ async fn invalid_idempotency_keys_and_sessions_are_refused() {
             assert_eq!((answered.status, answered.problem().code), (400, Code::InvalidHeader), "{headers:?}");
         }
     }
-    // Writes whose answers are not recorded refuse the header, and reads ignore it.
+    // Writes whose responses are not recorded reject the header, and reads ignore it.
     let transfer = server.send("POST", "/v1/cluster/transfer-leadership", &["idempotency-key: a"], "").await;
     assert_eq!(transfer.problem().code, Code::InvalidHeader);
     assert_eq!(server.send("GET", "/livez", &["idempotency-key: a"], "").await.status, 200);
@@ -111,7 +111,7 @@ async fn invalid_idempotency_keys_and_sessions_are_refused() {
 }
 
 #[tokio::test]
-async fn a_full_reply_table_refuses_writes_and_forgets_nothing() {
+async fn a_full_reply_table_rejects_writes_and_evicts_nothing() {
     let mut setup = Setup::default();
     setup.store.reply_limit = 1;
     let server = start_with(setup).await;
@@ -126,7 +126,7 @@ async fn a_full_reply_table_refuses_writes_and_forgets_nothing() {
 }
 
 #[tokio::test]
-async fn a_session_answers_retries_until_it_expires() {
+async fn a_session_deduplicates_retries_until_it_expires() {
     let server = start().await;
     let opened: SessionAnswer = server.send("POST", "/v1/sessions", &[], "{}").await.json();
     let put = async |place: &str, value: &str| {
@@ -140,7 +140,7 @@ async fn a_session_answers_retries_until_it_expires() {
     assert_eq!(again.body, first.body);
     assert_eq!(put("1:1", "2").await.status, 422);
     assert_eq!(put("2:2", "2").await.status, 200);
-    // The client has said that the first request is finished. So its answer is forgotten, and it must not be applied again.
+    // The client has declared the first request finished. The store discards its response, but must not apply it again.
     let forgotten = put("1:1", "1").await.problem();
     server.engine.time_ms.store(10_000_000, Ordering::Relaxed);
     let expired = put("3:3", "3").await.problem();

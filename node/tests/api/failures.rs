@@ -1,14 +1,14 @@
-//! What happens when the engine refuses requests, or does not answer.
+//! Tests of the responses when the engine rejects a request, drops it or hangs.
 
-use super::server::{Mood, Setup, eventually, start, start_with};
+use super::server::{EngineMode, Setup, eventually, start, start_with};
 use balsa_engine::request::{AdminError, ReadError, Unavailable, WriteError};
 use balsa_raft::NodeId;
-use balsa_store::command::{Answer, Reply, SessionOpened};
+use balsa_store::command::{CommandResult, Reply, SessionOpened};
 use balsa_wire::problem::{Code, Outcome};
 use std::time::Duration;
 
 #[tokio::test]
-async fn every_failure_of_a_write_says_what_became_of_it() {
+async fn every_write_error_reports_the_outcome() {
     let server = start().await;
     for (error, status, code, outcome) in [
         (WriteError::Unavailable(Unavailable::NoLeader), 503, Code::NoLeader, Outcome::NotApplied),
@@ -22,7 +22,7 @@ async fn every_failure_of_a_write_says_what_became_of_it() {
         (WriteError::Unavailable(Unavailable::Stopping), 503, Code::Stopping, Outcome::NotApplied),
         (WriteError::Unknown { why: "deposed" }, 504, Code::OutcomeUnknown, Outcome::Unknown),
     ] {
-        server.set_mood(Mood::FailsWrites(error));
+        server.set_mode(EngineMode::FailsWrites(error));
         for (method, target, body) in [
             ("PUT", "/a", "{\"value\":1}"),
             ("DELETE", "/v1/kv/a", ""),
@@ -46,7 +46,7 @@ async fn every_failure_of_a_read_is_a_503_without_an_outcome() {
         (ReadError::Unavailable(Unavailable::Overloaded { what: "reads" }), Code::Overloaded),
         (ReadError::Unavailable(Unavailable::Stopping), Code::Stopping),
     ] {
-        server.set_mood(Mood::FailsReads(error));
+        server.set_mode(EngineMode::FailsReads(error));
         for path in [
             "/a",
             "/v1/kv/a",
@@ -60,7 +60,7 @@ async fn every_failure_of_a_read_is_a_503_without_an_outcome() {
             let answered = server.get(path).await;
             let problem = answered.problem();
             assert_eq!((answered.status, problem.code, problem.outcome), (503, code, None), "{path}");
-            // A stale read does not ask the engine.
+            // A stale read does not go through the engine.
             let join = if path.contains('?') { '&' } else { '?' };
             let stale = server.get(&format!("{path}{join}consistency=stale")).await;
             assert!(matches!(stale.status, 200 | 404), "{path}: {}", stale.status);
@@ -69,7 +69,7 @@ async fn every_failure_of_a_read_is_a_503_without_an_outcome() {
 }
 
 #[tokio::test]
-async fn every_failure_of_a_change() {
+async fn every_membership_error_is_reported() {
     let server = start().await;
     for (error, status, code, outcome) in [
         (AdminError::Refused("quorum".into()), 409, Code::ChangeRefused, Outcome::NotApplied),
@@ -85,7 +85,7 @@ async fn every_failure_of_a_change() {
         (AdminError::Unavailable(Unavailable::Stopping), 503, Code::Stopping, Outcome::NotApplied),
         (AdminError::Unknown { why: "deposed" }, 504, Code::OutcomeUnknown, Outcome::Unknown),
     ] {
-        server.set_mood(Mood::FailsChanges(error));
+        server.set_mode(EngineMode::FailsChanges(error));
         let answered = server.delete("/v1/cluster/members/9").await;
         let problem = answered.problem();
         assert_eq!((answered.status, problem.code, problem.outcome), (status, code, Some(outcome)));
@@ -95,7 +95,7 @@ async fn every_failure_of_a_change() {
 #[tokio::test]
 async fn an_engine_that_drops_a_request_leaves_a_write_unknown() {
     let server = start().await;
-    server.set_mood(Mood::Drops);
+    server.set_mode(EngineMode::Drops);
     let put = server.put("/a", "1").await;
     assert_eq!((put.status, put.problem().outcome), (504, Some(Outcome::Unknown)));
     assert_eq!(server.get("/a").await.status, 503);
@@ -107,36 +107,36 @@ async fn requests_are_answered_even_if_the_engine_hangs() {
     let mut setup = Setup::default();
     setup.limits.request_timeout = Duration::from_millis(50);
     let server = start_with(setup).await;
-    server.set_mood(Mood::Holds);
+    server.set_mode(EngineMode::Holds);
     let (put, got) = tokio::join!(server.put("/a", "1"), server.get("/a"));
     assert_eq!((put.status, put.problem().outcome), (504, Some(Outcome::Unknown)));
     assert_eq!((got.status, got.problem().code), (503, Code::NotConfirmed));
 }
 
 #[tokio::test]
-async fn an_answer_that_does_not_fit_leaves_a_write_unknown() {
+async fn a_mismatched_engine_reply_makes_the_outcome_unknown() {
     let server = start().await;
-    let answer = Some(Answer::SessionOpened(SessionOpened { session: 1 }));
-    server.set_mood(Mood::Lags(Reply { replayed: false, answer }));
+    let answer = Some(CommandResult::SessionOpened(SessionOpened { session: 1 }));
+    server.set_mode(EngineMode::Lags(Reply { replayed: false, answer }));
     let put = server.put("/a", "1").await;
-    server.set_mood(Mood::Works);
+    server.set_mode(EngineMode::Works);
     let problem = put.problem();
     assert_eq!((put.status, problem.code, problem.outcome), (500, Code::Internal, Some(Outcome::Unknown)));
 }
 
 #[tokio::test]
-async fn a_client_can_ask_for_an_earlier_answer() {
+async fn a_client_can_shorten_the_request_timeout() {
     let mut setup = Setup::default();
     setup.limits.request_timeout = Duration::from_secs(600);
     let server = start_with(setup).await;
-    server.set_mood(Mood::Holds);
+    server.set_mode(EngineMode::Holds);
     let asked = server.send("GET", "/a", &["balsa-timeout-ms: 1000"], "");
     let answered = tokio::time::timeout(Duration::from_secs(60), asked).await;
     assert_eq!(answered.expect("an answer long before the node's own timeout").status, 503);
 }
 
 #[tokio::test]
-async fn too_many_writes_are_refused_at_once() {
+async fn too_many_writes_are_rejected_at_once() {
     let writes = [
         ("PUT", "/a", "{\"value\":1}"),
         ("DELETE", "/a", ""),
@@ -150,7 +150,7 @@ async fn too_many_writes_are_refused_at_once() {
     setup.limits.writes_in_flight = writes.len();
     setup.limits.request_timeout = Duration::from_secs(20);
     let server = start_with(setup).await;
-    server.set_mood(Mood::Busy);
+    server.set_mode(EngineMode::Busy);
     let held = writes.map(|(method, target, body)| {
         tokio::spawn(super::client::send(server.address, method, target, &[], body))
     });
@@ -160,9 +160,9 @@ async fn too_many_writes_are_refused_at_once() {
         assert_eq!((refused.status, problem.code), (503, Code::Overloaded));
         assert_eq!(problem.outcome, Some(Outcome::NotApplied));
     }
-    // Reads do not count.
+    // Reads do not count towards the limit on writes in flight.
     assert_eq!(server.get("/b?consistency=stale").await.status, 404);
-    server.set_mood(Mood::Works);
+    server.set_mode(EngineMode::Works);
     for held in held {
         assert_eq!(held.await.unwrap().status, 200);
     }
@@ -175,7 +175,7 @@ async fn too_many_writes_are_refused_at_once() {
 }
 
 #[tokio::test]
-async fn too_many_bytes_are_refused_before_they_are_read() {
+async fn too_many_bytes_are_rejected_before_they_are_read() {
     let mut setup = Setup::default();
     setup.limits.write_bytes_in_flight = 100;
     let server = start_with(setup).await;
@@ -194,7 +194,7 @@ async fn too_many_bytes_are_refused_before_they_are_read() {
 #[tokio::test]
 async fn a_full_queue_means_overloaded() {
     let server = start_with(Setup { queue: 1, ..Setup::default() }).await;
-    server.set_mood(Mood::Busy);
+    server.set_mode(EngineMode::Busy);
     let first = tokio::spawn(super::client::send(server.address, "GET", "/a", &[], ""));
     eventually("the engine has taken one", || server.taken() == 1).await;
     // Of two further requests, one waits in the queue, and the other finds it full.
@@ -205,7 +205,7 @@ async fn a_full_queue_means_overloaded() {
         refused = &mut third => (refused.unwrap(), second),
     };
     assert_eq!((refused.status, refused.problem().code), (503, Code::Overloaded));
-    server.set_mood(Mood::Works);
+    server.set_mode(EngineMode::Works);
     assert_eq!((first.await.unwrap().status, waits.await.unwrap().status), (404, 404));
 }
 
@@ -214,9 +214,9 @@ async fn a_full_queue_means_overloaded() {
 async fn a_range_is_not_deleted_based_on_an_unconfirmed_read() {
     let server = start().await;
     assert_eq!(server.put("/v1/kv/a", "1").await.status, 200);
-    server.set_mood(Mood::FailsReads(ReadError::NotConfirmed));
+    server.set_mode(EngineMode::FailsReads(ReadError::NotConfirmed));
     assert_eq!(server.delete("/v1/kv?prefix=a").await.status, 503);
-    server.set_mood(Mood::Works);
+    server.set_mode(EngineMode::Works);
     assert_eq!(server.get("/v1/kv/a").await.status, 200);
 }
 

@@ -1,4 +1,4 @@
-//! Keys as a tree: one level at a time.
+//! Tests of listing keys one level at a time with `delimiter`.
 
 use super::server::{Server, start};
 use balsa_wire::percent::encode_segment;
@@ -8,7 +8,7 @@ use proptest::test_runner::TestRunner;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// All pages of a level: its keys, and its folders with the number of their keys.
+/// Reads all pages of one level. Returns its keys, and the key count of each folder.
 async fn level(server: &Server, prefix: &str, limit: usize) -> (Vec<String>, BTreeMap<String, u64>) {
     let (mut keys, mut folders, mut cursor) = (Vec::new(), BTreeMap::new(), String::new());
     let first = format!("/v1/kv?prefix={}&delimiter=/&keys_only&limit={limit}", encode_segment(prefix));
@@ -29,7 +29,7 @@ async fn level(server: &Server, prefix: &str, limit: usize) -> (Vec<String>, BTr
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_level_has_the_keys_and_folders_that_one_would_find_by_reading_all_keys() {
+async fn a_level_matches_a_full_scan() {
     let server = start().await;
     let runtime = tokio::runtime::Handle::current();
     let run = tokio::task::spawn_blocking(move || {
@@ -58,7 +58,7 @@ async fn a_level_has_the_keys_and_folders_that_one_would_find_by_reading_all_key
 }
 
 #[tokio::test]
-async fn a_level_can_be_read_as_it_was() {
+async fn a_level_can_be_read_at_a_past_revision() {
     let server = start().await;
     server.put("/v1/kv/a/1", "1").await;
     server.put("/v1/kv/a/2", "2").await;
@@ -73,7 +73,7 @@ async fn a_level_can_be_read_as_it_was() {
 }
 
 #[tokio::test]
-async fn what_makes_no_sense_with_a_delimiter_is_refused() {
+async fn parameters_that_conflict_with_a_delimiter_are_rejected() {
     let server = start().await;
     for query in ["delimiter=/&count_only", "delimiter=/&order=desc"] {
         let problem = server.get(&format!("/v1/kv?prefix=a&{query}")).await.problem();

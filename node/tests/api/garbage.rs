@@ -1,4 +1,4 @@
-//! Broken requests of any kind: each connection ends, and the server keeps running.
+//! A property test with randomly corrupted HTTP requests: each connection must end, and the server must keep running.
 
 use super::server::{Setup, start_with};
 use proptest::prelude::*;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A request in which bytes were changed, removed or inserted, and which may be cut off anywhere.
+/// Generates a request with changed, removed or inserted bytes, which may be truncated anywhere.
 fn broken() -> impl Strategy<Value = Vec<u8>> {
     let whole = prop_oneof![
         Just(
@@ -41,7 +41,7 @@ fn broken() -> impl Strategy<Value = Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn broken_requests_end() {
+async fn corrupted_requests_do_not_hang_the_server() {
     let mut setup = Setup::default();
     setup.limits.request_timeout = Duration::from_millis(200);
     setup.connections.head_timeout = Duration::from_millis(200);

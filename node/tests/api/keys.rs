@@ -1,4 +1,4 @@
-//! Keys: the root shorthand, `/v1/kv`, and clear.
+//! Tests of single keys at `/{key}` and `/v1/kv/{key}`, and of `POST /clear`.
 
 use super::server::{Setup, start, start_with};
 use balsa_wire::kv::{ClearAnswer, DeleteAnswer, Item, PutAnswer};
@@ -44,7 +44,7 @@ async fn the_root_ignores_the_form_type_that_curl_sends() {
 }
 
 #[tokio::test]
-async fn revisions_and_versions_count_as_the_contract_says() {
+async fn revisions_and_versions_increase_as_documented() {
     let server = start().await;
     for (value, revision, version) in [("1", 1, 1), ("1", 2, 2), ("2", 3, 3)] {
         let put: PutAnswer = server.put("/v1/kv/a", value).await.json();
@@ -69,7 +69,7 @@ async fn nothing_in_a_path_is_normalised() {
         assert_eq!(item.key, key);
         assert_eq!(item.value.unwrap().get(), format!("\"{key}\""));
     }
-    // Percent-encoded or not, it is the same key, at the root too.
+    // An encoded and a literal slash address the same key. At the root, only the encoded form works.
     assert_eq!(server.get("/v1/kv/a/b").await.json::<Item>().value.unwrap().get(), "\"a%2Fb\"");
     assert_eq!(server.get("/a%2Fb").await.json::<Item>().key, "a/b");
     assert_eq!(server.get("/a%2F%2Fb").await.json::<Item>().key, "a//b");
@@ -78,7 +78,7 @@ async fn nothing_in_a_path_is_normalised() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_key_survives() {
+async fn any_key_round_trips() {
     let server = Arc::new(start().await);
     let runtime = tokio::runtime::Handle::current();
     let run = tokio::task::spawn_blocking(move || {
@@ -102,7 +102,7 @@ async fn any_key_survives() {
 }
 
 #[tokio::test]
-async fn prev_tells_what_was_there() {
+async fn prev_returns_the_previous_value() {
     let server = start().await;
     assert_eq!(server.put("/v1/kv/a?prev", "1").await.text(), r#"{"key":"a","revision":1,"prev":null}"#);
     let put = server.put("/a?prev=true", "2").await;
@@ -126,7 +126,7 @@ async fn keys_have_a_limit() {
         assert_eq!((put.status, problem.code, problem.limit_bytes), (400, Code::KeyTooLong, Some(4096)));
         assert!(problem.detail.contains("4097 bytes"), "{problem:?}");
     }
-    // Bytes of UTF-8, not characters, and not the bytes of the path.
+    // The limit counts the decoded UTF-8 bytes, not characters or percent-encoded bytes.
     assert_eq!(server.put(&format!("/v1/kv/{}", "%D0%BA".repeat(2048)), "1").await.status, 200);
     assert_eq!(server.put(&format!("/v1/kv/{}", "%D0%BA".repeat(2049)), "1").await.status, 400);
     for target in ["/v1/kv/", "/v1/kv/%", "/v1/kv/%FF", "/%zz"] {
@@ -183,7 +183,7 @@ async fn head_is_get_without_the_body() {
 }
 
 #[tokio::test]
-async fn an_edit_may_leave_the_time_to_live_as_it_is() {
+async fn a_put_can_keep_the_existing_ttl() {
     let server = start().await;
     server.put("/v1/kv/a?ttl=1h", "1").await;
     let lease = server.get("/v1/kv/a").await.json::<Item>().lease;

@@ -1,6 +1,6 @@
-//! What becomes of a request for a lock whose client hangs up.
+//! Tests of requests that wait for a lock, especially when the client disconnects.
 
-use super::server::{Mood, Server, Setup, eventually, start, start_with};
+use super::server::{EngineMode, Server, Setup, eventually, start, start_with};
 use balsa_store::command::{Operation, ReleaseLock};
 use balsa_wire::leases::{LockAnswer, LockState};
 use balsa_wire::problem::{Code, Outcome};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-/// Sends a request for the lock `a`, without waiting for the answer.
+/// Sends a request for the lock `a`, without waiting for the response.
 async fn ask(server: &Server, headers: &str, body: &str) -> TcpStream {
     let mut stream = TcpStream::connect(server.address).await.unwrap();
     let length = body.len();
@@ -22,7 +22,7 @@ async fn acquire(server: &Server) -> LockAnswer {
     server.send("POST", "/v1/locks/a", &[], "").await.json()
 }
 
-/// Waits until the lock is held or free, with so many others in its queue.
+/// Waits until the lock `a` is held or free according to `is_held`, and has `waiting` waiters.
 async fn until(server: &Server, is_held: bool, waiting: u64) {
     let reached = async {
         loop {
@@ -37,7 +37,7 @@ async fn until(server: &Server, is_held: bool, waiting: u64) {
 }
 
 #[tokio::test]
-async fn a_client_that_hangs_up_loses_its_place() {
+async fn a_disconnected_waiter_leaves_the_queue() {
     let server = start().await;
     acquire(&server).await;
     let waiting = ask(&server, "", r#"{"wait":"10m"}"#).await;
@@ -47,37 +47,37 @@ async fn a_client_that_hangs_up_loses_its_place() {
 }
 
 #[tokio::test]
-async fn a_lock_that_passes_to_a_client_that_has_just_hung_up_passes_on() {
+async fn a_lock_granted_to_a_disconnected_waiter_is_released() {
     let server = start().await;
     let token = acquire(&server).await.token;
     let waiting = ask(&server, "", r#"{"wait":"10m","ttl":"1h"}"#).await;
     until(&server, true, 1).await;
     drop(waiting);
-    // Before the server can notice that.
+    // Release the lock before the server can notice the disconnect.
     server.apply_meanwhile(Operation::ReleaseLock(ReleaseLock { name: "a".into(), token }));
     until(&server, false, 0).await;
 }
 
 #[tokio::test]
-async fn a_client_that_gives_up_before_there_is_an_answer_does_not_get_the_lock() {
+async fn a_client_that_disconnects_before_the_response_does_not_keep_the_lock() {
     let mut setup = Setup::default();
     setup.limits.request_timeout = Duration::from_secs(2);
     let server = start_with(setup).await;
-    server.set_mood(Mood::Busy);
+    server.set_mode(EngineMode::Busy);
     let (asked, began) = (ask(&server, "", r#"{"ttl":"1h"}"#).await, Instant::now());
     eventually("the engine is busy with it, and the client loses patience", || {
         server.taken() == 1 && began.elapsed() > Duration::from_millis(500)
     })
     .await;
     drop(asked);
-    server.set_mood(Mood::Works);
+    server.set_mode(EngineMode::Works);
     eventually("the lock is released", || server.taken() == 2).await;
     until(&server, false, 0).await;
 }
 
-/// Whoever can send the request again as the same one may come back for the place.
+/// A client that sent an idempotency key can retry the same request and resume its position in the queue.
 #[tokio::test]
-async fn a_request_that_can_be_recognised_keeps_its_place() {
+async fn a_waiter_with_an_idempotency_key_stays_in_the_queue() {
     let server = start().await;
     let first = acquire(&server).await;
     let (key, wait) = ("idempotency-key: k", r#"{"wait":"10m"}"#);
@@ -94,7 +94,7 @@ async fn a_request_that_can_be_recognised_keeps_its_place() {
 }
 
 #[tokio::test]
-async fn a_stopping_node_gives_up_the_places_of_its_clients() {
+async fn a_stopping_node_removes_its_waiters_from_the_queue() {
     let mut server = start().await;
     acquire(&server).await;
     let waiting = ask(&server, "", r#"{"wait":"10m"}"#).await;
@@ -106,12 +106,13 @@ async fn a_stopping_node_gives_up_the_places_of_its_clients() {
     drop(waiting);
 }
 
-/// The clocks of node and cluster may differ by up to a second.
+/// The node's clock and the cluster's clock may differ by up to a second, so a wait that ends slightly early still
+/// counts as a timeout.
 #[tokio::test]
-async fn a_place_that_ends_shortly_before_its_time_found_the_lock_held() {
+async fn a_wait_that_ends_slightly_early_reports_lock_busy() {
     let server = start().await;
     acquire(&server).await;
-    // The token is the number of the log's entry.
+    // A fencing token is the index of the request's log entry.
     for (wait, token, code) in [("900ms", 2, Code::LockBusy), ("5m", 4, Code::LockLost)] {
         let body = format!(r#"{{"wait":"{wait}"}}"#);
         let ending = async {
@@ -125,7 +126,7 @@ async fn a_place_that_ends_shortly_before_its_time_found_the_lock_held() {
 }
 
 #[tokio::test]
-async fn an_owner_may_be_written_with_or_without_codes() {
+async fn the_owner_header_may_be_percent_encoded_or_plain() {
     let server = start().await;
     for (name, sent, owner) in [("a", "ci%207", "ci 7"), ("b", "50% done", "50% done")] {
         let header = format!("balsa-owner: {sent}");

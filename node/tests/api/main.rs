@@ -1,4 +1,4 @@
-//! The HTTP API over real sockets: every route and every error, with an engine that applies commands immediately.
+//! Integration tests of the HTTP and etcd APIs over real sockets, with a fake engine that applies commands immediately.
 
 mod access;
 mod backup;

@@ -1,8 +1,9 @@
-//! One table of node states, checked through both APIs: they must agree on what fails, and count it in the same way.
+//! A table-driven test of both APIs in each node state. The APIs must agree on which requests fail, and count the
+//! failures in the same way.
 
-use crate::access::Closed;
-use crate::client::{self, Answered};
-use crate::server::{Mood, Server, Setup, eventually, start_with};
+use crate::access::SecureServer;
+use crate::client::{self, TestResponse};
+use crate::server::{EngineMode, Server, Setup, eventually, start_with};
 use balsa_engine::request::{Unavailable, WriteError};
 use balsa_engine::status::Phase;
 use balsa_node::service::ConnectionLimits;
@@ -68,7 +69,7 @@ struct Node {
 
 async fn node_in(state: State) -> Node {
     if let State::RevokedToken = state {
-        let closed = Closed::start().await;
+        let closed = SecureServer::start().await;
         let token = closed.caller("web", json!([{ "prefix": "", "can": ["read", "write"] }])).await;
         assert_eq!(closed.as_admin("PUT", "/a", r#"{"value":1}"#).await.status, 200);
         assert_eq!(closed.as_admin("DELETE", "/v1/tokens?name=web", "").await.status, 200);
@@ -93,19 +94,19 @@ async fn node_in(state: State) -> Node {
             server.set_status(|status| {
                 (status.phase, status.cluster, status.leader) = (Phase::Joining, None, None)
             });
-            server.set_mood(Mood::Unavailable(Unavailable::NoLeader));
+            server.set_mode(EngineMode::Unavailable(Unavailable::NoLeader));
         }
         State::Removed => {
             server.set_status(|status| status.phase = Phase::Removed);
-            server.set_mood(Mood::Unavailable(Unavailable::Removed { ask: "client-1:3000".into() }));
+            server.set_mode(EngineMode::Unavailable(Unavailable::Removed { ask: "client-1:3000".into() }));
         }
         State::NoLeader => {
             server.set_status(|status| status.leader = None);
-            server.set_mood(Mood::Unavailable(Unavailable::NoLeader));
+            server.set_mode(EngineMode::Unavailable(Unavailable::NoLeader));
         }
         State::FullDisk => {
             server.metrics.flush_waits.set(1);
-            server.set_mood(Mood::FailsWrites(WriteError::StorageFull { why: "a disk".into() }));
+            server.set_mode(EngineMode::FailsWrites(WriteError::StorageFull { why: "a disk".into() }));
         }
         State::ConnectionLimit => {
             // One connection on one port exhausts the limit of both.
@@ -130,7 +131,7 @@ impl Node {
         path: &str,
         body: &str,
         reason: Option<&str>,
-    ) -> (Answered, u64) {
+    ) -> (TestResponse, u64) {
         let series = format!("balsa_rejected_total{{reason=\"{}", reason.unwrap_or_default());
         let rejected = || -> u64 {
             let text = String::from_utf8(self.server.metrics.render().unwrap()).unwrap();

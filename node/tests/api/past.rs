@@ -1,4 +1,4 @@
-//! History: reads at a revision, and compaction.
+//! Tests of MVCC history: reads at a past or future revision, and compaction.
 
 use super::server::{Setup, start, start_with};
 use balsa_node::service::Limits;
@@ -8,7 +8,7 @@ use balsa_wire::problem::{Code, Outcome};
 use std::time::Duration;
 
 #[tokio::test]
-async fn a_key_as_it_was() {
+async fn a_key_can_be_read_at_a_past_revision() {
     let server = start().await;
     server.put("/v1/kv/a", "1").await;
     server.put("/v1/kv/b", "2").await;
@@ -52,7 +52,7 @@ async fn a_future_revision_that_is_not_reached_has_its_own_404() {
 }
 
 #[tokio::test]
-async fn compaction_forgets_what_is_older() {
+async fn compaction_discards_older_revisions() {
     let server = start().await;
     for value in ["1", "2", "3"] {
         server.put("/v1/kv/a", value).await;

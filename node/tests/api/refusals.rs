@@ -1,4 +1,5 @@
-//! What is refused before the engine is asked: routes, methods, names, parameters, origins.
+//! Tests of requests that are rejected before they reach the engine: bad routes, methods, names, parameters and
+//! origins.
 
 use super::client::send_bytes;
 use super::server::start;
@@ -79,7 +80,7 @@ async fn unknown_parameters_are_named() {
 }
 
 #[tokio::test]
-async fn unexpected_members_in_bodies_are_refused() {
+async fn unknown_fields_in_bodies_are_rejected() {
     let server = start().await;
     for (method, target) in [("DELETE", "/a"), ("POST", "/clear"), ("POST", "/v1/sessions")] {
         let answered = server.send(method, target, &[], "{\"prefix\":\"a\"}").await;
@@ -92,7 +93,7 @@ async fn unexpected_members_in_bodies_are_refused() {
 }
 
 #[tokio::test]
-async fn a_client_that_is_still_sending_can_read_a_refusal() {
+async fn a_client_that_is_still_sending_can_read_the_error() {
     let server = start().await;
     let large = format!("{{\"value\":\"{}\"}}", "v".repeat(4_000_000));
     for (method, target, status) in [
@@ -109,7 +110,7 @@ async fn a_client_that_is_still_sending_can_read_a_refusal() {
 }
 
 #[tokio::test]
-async fn there_is_nothing_at_other_paths() {
+async fn unknown_paths_get_a_404() {
     let server = start().await;
     for target in [
         "//",
@@ -131,7 +132,7 @@ async fn there_is_nothing_at_other_paths() {
 }
 
 #[tokio::test]
-async fn slashes_around_a_route_mean_nothing() {
+async fn extra_slashes_around_a_route_are_ignored() {
     let server = start().await;
     server.put("//v1/kv/a/b", "1").await;
     for target in [
@@ -144,14 +145,14 @@ async fn slashes_around_a_route_mean_nothing() {
     ] {
         assert_eq!(server.get(target).await.status, 200, "{target}");
     }
-    // Every slash of a key counts.
+    // Every slash in a key is significant.
     for target in ["/v1/kv//a/b", "/v1/kv/a/b/", "/v1/kv/a//b"] {
         assert_eq!(server.get(target).await.problem().code, Code::KeyNotFound, "{target}");
     }
     assert_eq!(server.delete("/v1/kv/?prefix=a/").await.text(), r#"{"deleted":1,"revision":2}"#);
 }
 
-/// As after a variable without a value: an error, never something else that exists at such a path.
+/// An unset shell variable leaves the name in a path empty. Such a request must fail instead of reaching another route.
 #[tokio::test]
 async fn a_missing_name_is_an_error() {
     let server = start().await;
@@ -162,8 +163,8 @@ async fn a_missing_name_is_an_error() {
         ("DELETE", "/v1/kv/", "1 to 4096 bytes"),
         ("DELETE", "/v1/kv/?prefix=", "add all=true"),
         ("GET", "/v1/locks/", "/v1/locks"),
-        ("GET", "/v1/leases/", "a name or number is missing"),
-        ("DELETE", "/v1/cluster/members/", "a name or number is missing"),
+        ("GET", "/v1/leases/", "add the name or ID after the last slash"),
+        ("DELETE", "/v1/cluster/members/", "add the name or ID after the last slash"),
         ("PUT", "/", "/v1/kv/{key}"),
     ] {
         let answered = server.send(method, target, &[], "").await;
@@ -174,7 +175,7 @@ async fn a_missing_name_is_an_error() {
 }
 
 #[tokio::test]
-async fn a_health_check_of_another_system_is_told_the_path() {
+async fn a_wrong_health_check_path_gets_a_hint() {
     let server = start().await;
     assert!(server.get("/health").await.problem().detail.contains("/livez and /readyz"));
     assert!(!server.get("/v1/kv/health").await.problem().detail.contains("/livez"));
@@ -183,7 +184,7 @@ async fn a_health_check_of_another_system_is_told_the_path() {
 }
 
 #[tokio::test]
-async fn other_web_pages_are_refused() {
+async fn cross_origin_requests_are_rejected() {
     let server = start().await;
     let own = format!("origin: http://{}", server.address);
     let elsewhere = [
@@ -232,7 +233,7 @@ async fn malformed_http_is_answered_and_closed() {
     assert_eq!(server.get("/livez").await.status, 200);
 }
 
-/// White space counts as an empty body, so only its size is wrong.
+/// A body of whitespace is otherwise valid here, so only its size can cause the error.
 #[tokio::test]
 async fn a_body_without_a_length_is_limited_too() {
     let server = start().await;
@@ -243,7 +244,7 @@ async fn a_body_without_a_length_is_limited_too() {
 }
 
 #[tokio::test]
-async fn invalid_timeouts_are_refused() {
+async fn invalid_timeouts_are_rejected() {
     let server = start().await;
     for asked in ["", "0", "999", "1e4", "-5000", "10000000", "5s"] {
         let header = format!("balsa-timeout-ms: {asked}");

@@ -1,10 +1,11 @@
-//! A server on port 0, with an engine that immediately applies commands to the real store and can be told to fail.
+//! A test server on ephemeral ports. Its fake engine applies commands to a real store immediately, and can be told to
+//! fail.
 
-use super::client::{self, Answered};
+use super::client::{self, TestResponse};
 use arc_swap::ArcSwap;
 use balsa_engine::Event;
 use balsa_engine::request::{
-    AdminError, AdminReply, AdminRequest, MemberSeat, ReadError, Unavailable, WriteError,
+    AdminError, AdminReply, AdminRequest, MemberSummary, ReadError, Unavailable, WriteError,
 };
 use balsa_engine::status::{ClusterId, MemberStatus, Phase, Role, Status};
 use balsa_node::metrics::{Metrics, WriteStage};
@@ -25,35 +26,36 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 
-/// How the engine treats the next requests.
+/// How the fake engine handles requests.
 #[derive(Clone, Debug, Default)]
-pub(crate) enum Mood {
-    /// Apply them.
+pub(crate) enum EngineMode {
+    /// Applies every request.
     #[default]
     Works,
-    /// Reject reads and writes.
+    /// Rejects reads and writes as unavailable.
     Unavailable(Unavailable),
-    /// Give writes this answer.
+    /// Fails writes with this error.
     FailsWrites(WriteError),
-    /// Apply the next write, and give further ones this answer.
+    /// Applies the next write, and fails later writes with this error.
     FailsLaterWrites(WriteError),
-    /// Give reads this answer.
+    /// Fails reads with this error.
     FailsReads(ReadError),
-    /// Give changes of members this answer.
+    /// Fails membership changes with this error.
     FailsChanges(AdminError),
-    /// Give the next write this answer, and apply it only once the mood changes, like a follower that lags.
+    /// Returns this reply for the next write, but applies the write only when the mode changes, like a lagging
+    /// follower.
     Lags(Reply),
-    /// Accept requests without answering them.
+    /// Accepts requests but does not respond to them.
     Holds,
-    /// Be busy with the last request, and accept no other until the mood changes.
+    /// Blocks on the current request, and accepts no other until the mode changes.
     Busy,
-    /// Drop them.
+    /// Drops requests without a response.
     Drops,
 }
 
 /// The state that the test and the engine's thread share.
 pub(crate) struct Engine {
-    pub(crate) mood: Mutex<Mood>,
+    pub(crate) mode: Mutex<EngineMode>,
     pub(crate) status: Arc<ArcSwap<Status>>,
     pub(crate) changes: Mutex<Vec<AdminRequest>>,
     pub(crate) alive: AtomicBool,
@@ -66,7 +68,7 @@ pub(crate) struct Engine {
 
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
-    /// Where it serves etcd's API.
+    /// The address of the etcd API.
     pub(crate) etcd: SocketAddr,
     pub(crate) engine: Arc<Engine>,
     pub(crate) metrics: Arc<Metrics>,
@@ -76,7 +78,7 @@ pub(crate) struct Server {
     pub(crate) served: tokio::task::JoinHandle<()>,
 }
 
-/// What a test can configure.
+/// The settings of a test server.
 pub(crate) struct Setup {
     pub(crate) limits: Limits,
     pub(crate) connections: ConnectionLimits,
@@ -146,7 +148,7 @@ pub(crate) async fn start() -> Server {
 
 pub(crate) async fn start_with(setup: Setup) -> Server {
     let engine = Arc::new(Engine {
-        mood: Mutex::new(Mood::Works),
+        mode: Mutex::new(EngineMode::Works),
         status: Arc::new(ArcSwap::from_pointee(status())),
         changes: Mutex::new(Vec::new()),
         alive: AtomicBool::new(true),
@@ -198,54 +200,54 @@ pub(crate) async fn start_with(setup: Setup) -> Server {
     Server { address, etcd, engine, metrics, store: own_reader, handle, stop, served }
 }
 
-/// The engine's thread, which applies proposals immediately.
+/// Runs the fake engine's thread, which applies proposals immediately.
 fn turn(engine: &Engine, mut store: Store, mut requests: mpsc::Receiver<Arrival>, published: &Signal) {
     let mut held = Vec::new();
     while let Some(request) = requests.blocking_recv() {
         engine.taken.fetch_add(1, Ordering::SeqCst);
-        while matches!(*engine.mood.lock().unwrap(), Mood::Busy) {
+        while matches!(*engine.mode.lock().unwrap(), EngineMode::Busy) {
             std::thread::yield_now();
         }
         if let Arrival::Event(Event::Write { ticket, .. }) = &request {
             ticket.finish_stage(WriteStage::Queue);
         }
-        let mood = engine.mood.lock().unwrap().clone();
-        match (mood, request) {
-            (Mood::Holds, request) => held.push(request),
-            (Mood::Drops, request) => drop(request),
-            (Mood::Unavailable(why), Arrival::Event(Event::Write { ticket, .. })) => {
+        let mode = engine.mode.lock().unwrap().clone();
+        match (mode, request) {
+            (EngineMode::Holds, request) => held.push(request),
+            (EngineMode::Drops, request) => drop(request),
+            (EngineMode::Unavailable(why), Arrival::Event(Event::Write { ticket, .. })) => {
                 ticket.send(Err(why.into()))
             }
-            (Mood::Unavailable(why), Arrival::Event(Event::Read { ticket, .. })) => {
+            (EngineMode::Unavailable(why), Arrival::Event(Event::Read { ticket, .. })) => {
                 let _ = ticket.send(Err(why.into()));
             }
-            (Mood::FailsWrites(error), Arrival::Event(Event::Write { ticket, .. })) => {
+            (EngineMode::FailsWrites(error), Arrival::Event(Event::Write { ticket, .. })) => {
                 ticket.send(Err(error))
             }
-            (Mood::FailsReads(error), Arrival::Event(Event::Read { ticket, .. })) => {
+            (EngineMode::FailsReads(error), Arrival::Event(Event::Read { ticket, .. })) => {
                 let _ = ticket.send(Err(error));
             }
-            (Mood::FailsChanges(error), Arrival::Event(Event::Admin { ticket, .. })) => {
+            (EngineMode::FailsChanges(error), Arrival::Event(Event::Admin { ticket, .. })) => {
                 let _ = ticket.send(Err(error));
             }
-            (Mood::Lags(reply), Arrival::Event(Event::Write { command, ticket, .. })) => {
+            (EngineMode::Lags(reply), Arrival::Event(Event::Write { command, ticket, .. })) => {
                 ticket.send(Ok(reply));
-                while matches!(*engine.mood.lock().unwrap(), Mood::Lags(_)) {
+                while matches!(*engine.mode.lock().unwrap(), EngineMode::Lags(_)) {
                     std::thread::yield_now();
                 }
                 store.apply(store.applied_index() + 1, &stamp(command, 1)).unwrap();
                 store.publish();
-                published.published(&store.take_moved_places());
+                published.published(&store.take_changed_lock_requests());
             }
-            (mood, Arrival::Event(Event::Write { command, ticket, .. })) => {
-                if let Mood::FailsLaterWrites(error) = mood {
-                    *engine.mood.lock().unwrap() = Mood::FailsWrites(error);
+            (mode, Arrival::Event(Event::Write { command, ticket, .. })) => {
+                if let EngineMode::FailsLaterWrites(error) = mode {
+                    *engine.mode.lock().unwrap() = EngineMode::FailsWrites(error);
                 }
                 ticket.finish_stage(WriteStage::Commit);
                 let entry = stamp(command, engine.time_ms.load(Ordering::Relaxed));
                 let reply = store.apply(store.applied_index() + 1, &entry).unwrap();
                 store.publish();
-                published.published(&store.take_moved_places());
+                published.published(&store.take_changed_lock_requests());
                 ticket.send(Ok(reply));
             }
             (_, Arrival::Event(Event::Read { ticket, .. })) => {
@@ -257,7 +259,7 @@ fn turn(engine: &Engine, mut store: Store, mut requests: mpsc::Receiver<Arrival>
             }
             (_, Arrival::Event(Event::Admin { request, ticket, .. })) => {
                 engine.changes.lock().unwrap().push(request);
-                let members = vec![MemberSeat {
+                let members = vec![MemberSummary {
                     id: NodeId(0xAB),
                     slot: 2,
                     peer_address: "peer-2:3300".into(),
@@ -278,25 +280,25 @@ impl Server {
         target: &str,
         headers: &[&str],
         body: impl Into<Bytes>,
-    ) -> Answered {
+    ) -> TestResponse {
         client::send(self.address, method, target, headers, body).await
     }
 
-    pub(crate) async fn get(&self, target: &str) -> Answered {
+    pub(crate) async fn get(&self, target: &str) -> TestResponse {
         self.send("GET", target, &[], "").await
     }
 
     /// PUTs JSON at the root or below `/v1/kv`.
-    pub(crate) async fn put(&self, target: &str, value: &str) -> Answered {
+    pub(crate) async fn put(&self, target: &str, value: &str) -> TestResponse {
         let body = format!("{{\"value\":{value}}}");
         self.send("PUT", target, &["content-type: application/json"], body).await
     }
 
-    pub(crate) async fn delete(&self, target: &str) -> Answered {
+    pub(crate) async fn delete(&self, target: &str) -> TestResponse {
         self.send("DELETE", target, &[], "").await
     }
 
-    /// Lets cluster time pass during `work`, no faster than real time, and ends leases that are due.
+    /// Runs `work` while the cluster's clock advances, no faster than real time, and expires the leases that are due.
     pub(crate) async fn in_time<T>(&self, work: impl Future<Output = T>) -> T {
         let expire = Command::of(Operation::Expire(Expire { limit: 128 }));
         let began = Instant::now();
@@ -320,7 +322,8 @@ impl Server {
         self.handle.write(&command, Instant::now() + Duration::from_secs(5)).await.unwrap();
     }
 
-    /// Applies an operation while the server's thread, which is the test's, does nothing else.
+    /// Applies an operation while blocking the test's thread. The server runs on the same thread, so it cannot react in
+    /// between.
     pub(crate) fn apply_meanwhile(&self, operation: Operation) {
         let handle = self.handle.clone();
         let command = Command::of(operation);
@@ -331,8 +334,8 @@ impl Server {
         applying.join().unwrap().unwrap();
     }
 
-    pub(crate) fn set_mood(&self, mood: Mood) {
-        *self.engine.mood.lock().unwrap() = mood;
+    pub(crate) fn set_mode(&self, mode: EngineMode) {
+        *self.engine.mode.lock().unwrap() = mode;
     }
 
     pub(crate) fn set_status(&self, change: impl FnOnce(&mut Status)) {
@@ -341,7 +344,7 @@ impl Server {
         self.engine.status.store(Arc::new(status));
     }
 
-    /// Asks the server to stop.
+    /// Starts a graceful shutdown of the server.
     pub(crate) fn stop(&mut self) {
         self.stop.send_replace(true);
     }

@@ -1,12 +1,12 @@
-//! Where settings come from, as a process sees it: its variables, its arguments and a file. Most cases end in an error before the
-//! node starts, and the error shows which value was taken.
+//! Tests of how `balsa-node` merges settings from flags, environment variables and a file. Most cases fail before the
+//! node starts, and the error message shows which value was used.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
-/// What `balsa-node` says and its exit code, with these variables only.
+/// Runs `balsa-node` with only these environment variables, and returns its output and exit code.
 fn run(variables: &[(&str, &str)], arguments: &[&str]) -> (String, Option<i32>) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_balsa-node"));
     let ran = command.env_clear().envs(variables.iter().copied()).args(arguments).output().unwrap();
@@ -14,7 +14,7 @@ fn run(variables: &[(&str, &str)], arguments: &[&str]) -> (String, Option<i32>) 
 }
 
 #[test]
-fn a_flag_goes_before_a_variable_and_a_variable_before_the_file() {
+fn flags_override_variables_and_variables_override_the_file() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("settings.json");
     std::fs::write(&file, "{\"tick_ms\": 3001, \"initial_peers\": \"0=a:1\"}").unwrap();
@@ -48,22 +48,25 @@ fn any_variable_may_be_empty() {
 }
 
 #[test]
-fn an_empty_flag_is_refused() {
+fn an_empty_flag_is_rejected() {
     let (said, code) = run(&[], &["serve", "--data", ""]);
     assert!(said.contains("--data <DIR>") && code == Some(2), "{said}");
 }
 
 #[test]
-fn a_variable_that_means_nothing_may_be_why_another_is_missing() {
+fn an_unknown_variable_is_reported_before_a_missing_setting() {
     let (said, _) = run(&[("BALSA_PEERS", "0=a:1"), ("BALSA_SERVICE_HOST", "10.0.0.1")], &["serve"]);
     let mut lines = said.lines();
     let first = lines.next().unwrap();
-    assert_eq!(first, "balsa-node: no setting has this name: BALSA_PEERS (is it BALSA_INITIAL_PEERS?)");
+    assert_eq!(
+        first,
+        "balsa-node: unknown environment variables: BALSA_PEERS (did you mean BALSA_INITIAL_PEERS?)"
+    );
     assert!(lines.next().unwrap().starts_with("balsa-node: initial_peers is not set"), "{said}");
 }
 
 #[test]
-fn a_cluster_on_this_machine_ignores_what_describes_a_single_node() {
+fn a_dev_cluster_ignores_per_node_variables() {
     let folder = tempfile::tempdir().unwrap();
     // The peer port is 300 above the client port. Both are below the ephemeral range, so no outgoing connection takes them.
     let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
@@ -76,7 +79,7 @@ fn a_cluster_on_this_machine_ignores_what_describes_a_single_node() {
     let mut lines = BufReader::new(dev.stdout.take().unwrap()).lines().map_while(Result::ok);
     let about_node = lines.find(|line| line.contains("slot 0 "));
     let about_etcd = lines.find(|line| line.starts_with("etcd's"));
-    let _ = kill_process(Pid::from_child(&dev), Signal::TERM); // it has ended if its node did
+    let _ = kill_process(Pid::from_child(&dev), Signal::TERM); // fails if the process has already exited with its node
     lines.for_each(drop);
     dev.wait().unwrap();
     assert!(about_node.as_ref().is_some_and(|line| line.ends_with("(leader)")), "{about_node:?}");

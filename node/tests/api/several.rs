@@ -1,9 +1,9 @@
-//! Ranges, transactions, leases and locks.
+//! Tests of ranges, transactions, leases and locks.
 
-use super::server::{Mood, Server, Setup, eventually, start, start_with};
+use super::server::{EngineMode, Server, Setup, eventually, start, start_with};
 use balsa_engine::request::{Unavailable, WriteError};
 use balsa_node::service::Limits;
-use balsa_store::command::{AcquireLock, Answer, GrantLease, LockPlace, Operation, Put, Reply};
+use balsa_store::command::{AcquireLock, CommandResult, GrantLease, LockQueued, Operation, Put, Reply};
 use balsa_wire::base64;
 use balsa_wire::kv::SessionAnswer;
 use balsa_wire::leases::{
@@ -62,7 +62,7 @@ async fn ranges_in_both_orders_page_by_page_at_one_revision() {
         loop {
             let page = page(&server, &format!("order={order}&limit=2{cursor}")).await;
             found.extend(keys(&page).into_iter().map(str::to_owned));
-            // Writes between pages have a later revision.
+            // A write between pages has a later revision, so it must not appear in later pages.
             server.put(&format!("/v1/kv/a/{order}-{}", found.len()), "2").await;
             match page.cursor {
                 Some(text) => cursor = format!("&cursor={text}"),
@@ -89,7 +89,7 @@ async fn a_page_is_bounded_in_bytes() {
 }
 
 #[tokio::test]
-async fn invalid_ranges_are_refused() {
+async fn invalid_ranges_are_rejected() {
     let server = start().await;
     fill(&server).await;
     for query in [
@@ -119,7 +119,7 @@ async fn invalid_ranges_are_refused() {
 }
 
 #[tokio::test]
-async fn a_range_is_deleted_in_batches_and_a_retry_goes_through_them_again() {
+async fn a_range_is_deleted_in_batches_and_a_retry_replays_them() {
     let server = start().await;
     fill_many(&server, 2_100).await;
     server.put("/v1/kv/other", "1").await;
@@ -138,19 +138,19 @@ async fn a_range_is_deleted_in_batches_and_a_retry_goes_through_them_again() {
 async fn a_deletion_that_fails_between_batches_has_an_unknown_outcome() {
     let server = start().await;
     fill_many(&server, 1_100).await;
-    server.set_mood(Mood::FailsLaterWrites(WriteError::Unavailable(Unavailable::NoLeader)));
+    server.set_mode(EngineMode::FailsLaterWrites(WriteError::Unavailable(Unavailable::NoLeader)));
     let broken = server.delete("/v1/kv?prefix=many/").await;
     assert_eq!((broken.status, broken.problem().outcome), (504, Some(Outcome::Unknown)));
 }
 
 #[tokio::test]
-async fn a_retried_deletion_that_had_only_begun_is_not_called_a_recorded_answer() {
+async fn a_retry_that_finishes_a_partial_deletion_is_not_marked_as_replayed() {
     let server = start().await;
     fill_many(&server, 1_100).await;
     let delete = || server.send("DELETE", "/v1/kv?prefix=many/", &["idempotency-key: k"], "");
-    server.set_mood(Mood::FailsLaterWrites(WriteError::Unavailable(Unavailable::NoLeader)));
+    server.set_mode(EngineMode::FailsLaterWrites(WriteError::Unavailable(Unavailable::NoLeader)));
     assert_eq!(delete().await.status, 504);
-    server.set_mood(Mood::Works);
+    server.set_mode(EngineMode::Works);
     let done = delete().await;
     assert_eq!(
         (done.json::<RangeDeleteAnswer>().deleted, done.header("idempotency-replayed")),
@@ -249,7 +249,7 @@ async fn the_limit_of_a_transactions_values_counts_decoded_bytes() {
 }
 
 #[tokio::test]
-async fn unread_answers_are_limited_unless_they_report_a_change() {
+async fn unread_responses_are_limited_unless_they_report_a_change() {
     let limits = Limits { response_bytes: 80_000, ..Limits::default() };
     let server = start_with(Setup { limits, ..Setup::default() }).await;
     assert_eq!(server.put("/v1/kv/large", &format!("\"{}\"", "x".repeat(100_000))).await.status, 200);
@@ -265,9 +265,9 @@ async fn unread_answers_are_limited_unless_they_report_a_change() {
     assert_eq!(done.results.len(), 2);
 }
 
-/// It would stop every node that received it.
+/// An oversized log record would stop every node that received it.
 #[tokio::test]
-async fn a_transaction_too_large_for_a_log_record_is_refused() {
+async fn a_transaction_too_large_for_a_log_record_is_rejected() {
     let mut setup = Setup::default();
     setup.limits.value_bytes = 3 << 20;
     let server = start_with(setup).await;
@@ -329,7 +329,7 @@ async fn errors_in_a_transaction_name_the_path_of_the_invalid_part() {
 }
 
 #[tokio::test]
-async fn leases_are_granted_kept_shown_and_revoked() {
+async fn leases_are_granted_renewed_listed_and_revoked() {
     let server = start().await;
     let granted: LeaseAnswer = server.send("POST", "/v1/leases", &[], r#"{"ttl":"10s"}"#).await.json();
     let (lease, ttl_ms) = (granted.lease, granted.ttl_ms);
@@ -363,7 +363,7 @@ async fn leases_are_granted_kept_shown_and_revoked() {
 }
 
 #[tokio::test]
-async fn lists_of_leases_of_their_keys_and_of_locks_have_pages() {
+async fn leases_lease_keys_and_locks_are_paginated() {
     let server = start().await;
     let full = 1_000;
     for n in 0..=full {
@@ -386,7 +386,7 @@ async fn lists_of_leases_of_their_keys_and_of_locks_have_pages() {
     assert_eq!((last.locks[0].name.as_str(), last.more), ("1000", false));
 }
 
-/// The store deletes the keys of a large lease step by step.
+/// The store deletes the keys of a large lease in several batches.
 #[tokio::test]
 async fn a_lock_is_released_when_all_keys_of_its_lease_are_gone() {
     let server = start().await;
@@ -460,24 +460,27 @@ async fn locks_are_acquired_waited_for_and_released() {
 }
 
 #[tokio::test]
-async fn a_place_that_this_node_has_not_applied_yet_does_not_count_as_lost() {
+async fn a_queue_entry_that_is_not_applied_locally_does_not_count_as_lost() {
     let server = start().await;
     let acquire = |body: &'static str| server.send("POST", "/v1/locks/a", &[], body);
     let first: LockAnswer = acquire("").await.json();
     let token = first.token + 1;
-    let place = LockPlace { token, lease: token, ttl_ms: 10_000, ahead: 1, revision: 0 };
-    server.set_mood(Mood::Lags(Reply { replayed: false, answer: Some(Answer::LockPlace(place)) }));
+    let place = LockQueued { token, lease: token, ttl_ms: 10_000, ahead: 1, revision: 0 };
+    server.set_mode(EngineMode::Lags(Reply {
+        replayed: false,
+        answer: Some(CommandResult::LockQueued(place)),
+    }));
     let mut waiting = std::pin::pin!(acquire(r#"{"wait":"20s"}"#));
     let early = tokio::time::timeout(Duration::from_millis(100), &mut waiting).await;
     assert!(early.is_err(), "{early:?}");
-    server.set_mood(Mood::Works);
+    server.set_mode(EngineMode::Works);
     server.delete(&format!("/v1/locks/a?token={}", first.token)).await;
     assert_eq!(waiting.await.status, 200);
 }
 
-/// Without a leader, nothing ends the place.
+/// Without a leader, nothing expires the request's entry in the lock's queue.
 #[tokio::test]
-async fn a_wait_for_a_lock_without_a_visible_end_has_an_unknown_outcome() {
+async fn a_lock_wait_whose_end_is_unconfirmed_has_an_unknown_outcome() {
     let mut setup = Setup::default();
     setup.limits.request_timeout = Duration::from_secs(1);
     let server = start_with(setup).await;

@@ -1,7 +1,8 @@
-//! The slow-request log and the `Server-Timing` header. `tests/tests/disk_faults.rs` checks a slow disk on a real node.
+//! Tests of the slow-request log and the `Server-Timing` header. `tests/tests/system/disk_faults.rs` checks a slow disk
+//! on a real node.
 
-use crate::client::{self, Answered};
-use crate::server::{Mood, Server, Setup, eventually, start_with};
+use crate::client::{self, TestResponse};
+use crate::server::{EngineMode, Server, Setup, eventually, start_with};
 use balsa_node::service::Limits;
 use balsa_raft::NodeId;
 use std::cell::RefCell;
@@ -11,7 +12,7 @@ use std::time::Duration;
 const SLOW: Duration = Duration::from_millis(200);
 
 thread_local! {
-    /// The log of the test on this thread, which also runs its server.
+    /// Captures log output per thread. Each test runs its server on its own thread.
     static LOG: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -50,7 +51,7 @@ fn take_lines() -> Vec<String> {
     log.lines().filter(|line| line.contains("slow request")).map(str::to_owned).collect()
 }
 
-async fn put(server: &Server, through_etcd: bool) -> Answered {
+async fn put(server: &Server, through_etcd: bool) -> TestResponse {
     if through_etcd {
         client::send(server.etcd, "POST", "/v3/kv/put", &[], r#"{"key":"YQ=="}"#).await
     } else {
@@ -59,7 +60,7 @@ async fn put(server: &Server, through_etcd: bool) -> Answered {
 }
 
 /// Returns the milliseconds that a response's `Server-Timing` header attributes to `stage`.
-fn stage_ms(response: &Answered, stage: &str) -> f64 {
+fn stage_ms(response: &TestResponse, stage: &str) -> f64 {
     let timing = response.header("server-timing").expect("a Server-Timing header");
     let duration = timing.split(", ").find_map(|entry| entry.strip_prefix(stage)?.strip_prefix(";dur="));
     duration.unwrap_or_else(|| panic!("no {stage} in {timing}")).parse().unwrap()
@@ -69,11 +70,11 @@ fn stage_ms(response: &Answered, stage: &str) -> f64 {
 async fn a_write_behind_a_backed_up_queue_names_the_queue() {
     for through_etcd in [false, true] {
         let server = start(SLOW).await;
-        server.set_mood(Mood::Busy);
+        server.set_mode(EngineMode::Busy);
         let unblock = async {
             eventually("the write is submitted", || server.taken() == 2).await;
             tokio::time::sleep(2 * SLOW).await; // the length of the stall
-            server.set_mood(Mood::Works);
+            server.set_mode(EngineMode::Works);
         };
         let (response, ()) = tokio::join!(put(&server, through_etcd), unblock);
         assert_eq!(response.status, 200);
@@ -91,25 +92,25 @@ async fn a_write_behind_a_backed_up_queue_names_the_queue() {
 
 #[tokio::test]
 async fn a_request_that_times_out_names_the_stage_that_it_is_stuck_in() {
-    for (mood, leader, stage) in
-        [(Mood::Busy, 1, "queue"), (Mood::Holds, 1, "commit"), (Mood::Holds, 2, "forward")]
+    for (mode, leader, stage) in
+        [(EngineMode::Busy, 1, "queue"), (EngineMode::Holds, 1, "commit"), (EngineMode::Holds, 2, "forward")]
     {
         let server = start(SLOW).await;
         server.set_status(|status| status.leader = Some(NodeId(leader)));
-        server.set_mood(mood);
+        server.set_mode(mode);
         let (http, etcd) = tokio::join!(put(&server, false), put(&server, true));
-        server.set_mood(Mood::Works);
+        server.set_mode(EngineMode::Works);
         assert!(stage_ms(&http, stage) >= 1_000.0 && stage_ms(&etcd, stage) >= 1_000.0, "{http:?} {etcd:?}");
         let [line] = &take_lines()[..] else { panic!("two slow requests at once must share one line") };
         assert!(line.contains(&format!(r#"slowest="{stage}" failed_in="{stage}""#)), "{line}");
     }
     let server = start(SLOW).await;
-    server.set_mood(Mood::Holds);
+    server.set_mode(EngineMode::Holds);
     assert!(stage_ms(&server.get("/a").await, "read_index") >= 1_000.0);
 }
 
 #[tokio::test]
-async fn waiting_by_design_is_not_slow() {
+async fn intentional_waits_are_not_logged_as_slow() {
     let server = start(Duration::from_millis(900)).await;
     let response = server.get("/a?revision=99").await;
     assert_eq!(response.problem().code.as_str(), "future_revision");

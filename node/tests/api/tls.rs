@@ -1,4 +1,4 @@
-//! Clients that speak TLS, on the same port as the others.
+//! Tests of TLS clients, which share one port with plaintext clients.
 
 use crate::access::with_key;
 use crate::server::{Server, Setup, start_with};
@@ -40,7 +40,7 @@ impl Clients {
     }
 }
 
-/// Reads until the text is there.
+/// Reads from `stream` until `text` has arrived, and returns everything that was read.
 async fn read_until(stream: &mut (impl AsyncReadExt + Unpin), text: &str) -> String {
     let mut read = Vec::new();
     while !String::from_utf8_lossy(&read).contains(text) {
@@ -67,7 +67,7 @@ async fn one_port_serves_requests_with_tls_and_without() {
     let mut plain = TcpStream::connect(clients.server.address).await.unwrap();
     plain.write_all(b"GET /a HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
     read_until(&mut plain, "\"revision\":2").await;
-    // A large value, and one that is larger than a record.
+    // A value that spans several TLS records.
     let value = "x".repeat(100_000);
     let put =
         format!("PUT /v1/kv/large HTTP/1.1\r\nhost: a\r\ncontent-length: {}\r\n\r\n{value}", value.len());
@@ -78,7 +78,7 @@ async fn one_port_serves_requests_with_tls_and_without() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_over_tls() {
+async fn a_watch_streams_over_tls() {
     let clients = Clients::start().await;
     let mut watch = clients.connect().await;
     watch.write_all(b"GET /v1/watch?prefix= HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
@@ -91,7 +91,7 @@ async fn a_watch_goes_on_over_tls() {
 }
 
 #[tokio::test]
-async fn a_client_that_waits_for_a_lock_and_closes_is_noticed() {
+async fn a_tls_disconnect_of_a_lock_waiter_is_detected() {
     let clients = Clients::start().await;
     let take = |wait: &str| {
         let body = format!("{{\"ttl\":\"1m\"{wait}}}");
@@ -115,12 +115,12 @@ async fn a_client_that_waits_for_a_lock_and_closes_is_noticed() {
 }
 
 #[tokio::test]
-async fn what_only_begins_like_tls_is_closed_and_hurts_nobody() {
+async fn a_malformed_tls_handshake_closes_only_its_connection() {
     let clients = Clients::start().await;
     let mut broken = TcpStream::connect(clients.server.address).await.unwrap();
     broken.write_all(&[0x16, 3, 1, 0, 4, 9, 9, 9, 9]).await.unwrap();
     let mut rest = Vec::new();
-    let _ = broken.read_to_end(&mut rest).await; // an alert, or nothing
+    let _ = broken.read_to_end(&mut rest).await; // the server sends a TLS alert or nothing
     assert!(!rest.starts_with(b"HTTP"), "{rest:?}");
     let mut tls = clients.connect().await;
     tls.write_all(PUT.as_bytes()).await.unwrap();
@@ -128,7 +128,7 @@ async fn what_only_begins_like_tls_is_closed_and_hurts_nobody() {
 }
 
 #[tokio::test]
-async fn whoever_holds_a_deleted_key_is_shut_out_at_once() {
+async fn deleting_a_cluster_key_revokes_its_access_immediately() {
     let (old, new) = (new_key().unwrap(), new_key().unwrap());
     let keys = |files: &[&str]| ClusterKeys::parse(files.concat().as_bytes()).unwrap();
     let tls = ClientTls::new(&keys(&[&old]), PeerTls::new(&keys(&[&old]), true).unwrap()).unwrap();
@@ -140,7 +140,7 @@ async fn whoever_holds_a_deleted_key_is_shut_out_at_once() {
         tls.peers().replace(&keys(files)).unwrap();
         tls.replace(&keys(files)).unwrap();
     };
-    // It shows the old key, and believes either.
+    // This client presents the old cluster key, and trusts both keys.
     let holder = PeerTls::new(&keys(&[&old, &new]), true).unwrap();
     let as_node = async || balsa_tls::connect(server.address, Some(&holder)).await.unwrap().0;
     let watch = async |mut stream: Stream, header: &str| {
@@ -167,7 +167,7 @@ async fn whoever_holds_a_deleted_key_is_shut_out_at_once() {
     server.put("/a", "\"after\"").await;
     read_until(&mut staying, "after").await;
     for watch in &mut ending {
-        assert!(!read_until(watch, "has ended").await.contains("after"));
+        assert!(!read_until(watch, "has expired").await.contains("after"));
     }
     for mut stream in [opened_before, as_node().await] {
         stream.write_all(PUT.as_bytes()).await.unwrap();

@@ -1,4 +1,4 @@
-//! Values: JSON byte for byte, raw bytes with their type, and how each is read.
+//! Tests of values: JSON is stored byte for byte, and raw bytes keep their content type.
 
 use super::server::start;
 use balsa_wire::kv::Item;
@@ -31,7 +31,7 @@ async fn json_is_kept_byte_for_byte() {
     }
 }
 
-/// Any JSON text, with white space and numbers that do not fit into a float.
+/// Generates arbitrary JSON text, including whitespace and numbers that do not fit into a float.
 fn json() -> impl Strategy<Value = String> {
     let string = any::<String>().prop_map(|text| serde_json::to_string(&text).unwrap());
     let leaf = prop_oneof![
@@ -56,7 +56,7 @@ fn json() -> impl Strategy<Value = String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_json_survives() {
+async fn any_json_round_trips() {
     let server = Arc::new(start().await);
     let runtime = tokio::runtime::Handle::current();
     let run = tokio::task::spawn_blocking(move || {
@@ -97,7 +97,7 @@ async fn raw_bytes_keep_their_type() {
         ] {
             assert_eq!(raw.header("content-type"), Some(kept));
             assert_eq!(raw.body, bytes);
-            // If a value is a web page, it must not act on behalf of whoever views it.
+            // A stored web page must not run scripts with the viewer's access to the API.
             assert_eq!(raw.header("content-security-policy"), Some("sandbox; default-src 'none'"));
             assert_eq!(raw.header("x-content-type-options"), Some("nosniff"));
         }
@@ -135,10 +135,10 @@ async fn the_error_for_forms_says_what_to_do() {
 }
 
 #[tokio::test]
-async fn json_is_recognised_as_people_send_it() {
+async fn json_is_accepted_with_a_form_type_or_a_byte_order_mark() {
     let server = start().await;
     for (headers, body) in [
-        // `curl -d` calls everything a form.
+        // `curl -d` labels every body as a form.
         (&["content-type: application/x-www-form-urlencoded"][..], "{\"value\":1}"),
         // Editors on Windows begin files with a byte order mark.
         (&["content-type: application/json; charset=utf-8"], "\u{feff}{\"value\":1}\r\n"),
@@ -151,7 +151,7 @@ async fn json_is_recognised_as_people_send_it() {
 }
 
 #[tokio::test]
-async fn invalid_envelopes_are_refused() {
+async fn invalid_envelopes_are_rejected() {
     let server = start().await;
     for (body, code, says) in [
         ("", Code::InvalidJson, "EOF"),
@@ -176,7 +176,7 @@ async fn invalid_envelopes_are_refused() {
 }
 
 #[tokio::test]
-async fn a_chunked_body_is_a_body() {
+async fn a_chunked_body_is_accepted() {
     let server = start().await;
     let request = b"PUT /a HTTP/1.1\r\nhost: h\r\ntransfer-encoding: chunked\r\nconnection: close\r\n\r\n\
         5\r\n{\"val\r\n4\r\nue\":\r\n3\r\n1 }\r\n0\r\n\r\n";

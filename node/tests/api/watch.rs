@@ -1,6 +1,6 @@
-//! Watches over real sockets: their events, the order, and how they end.
+//! Tests of watches over real sockets: events, ordering, resumption and termination.
 
-use super::server::{Mood, Server, Setup, eventually, start, start_with};
+use super::server::{EngineMode, Server, Setup, eventually, start, start_with};
 use balsa_engine::request::{ReadError, Unavailable};
 use balsa_node::service::ConnectionLimits;
 use balsa_node::watch::HubConfig;
@@ -37,7 +37,7 @@ async fn watch(server: &Server, query: &str, last_id: Option<u64>) -> Watch {
 }
 
 impl Watch {
-    /// The next event or comment; `None` at the end.
+    /// Returns the next event or comment, or `None` when the stream ends.
     async fn next(&mut self) -> Option<String> {
         let reading = async {
             loop {
@@ -53,7 +53,7 @@ impl Watch {
         tokio::time::timeout(Duration::from_secs(20), reading).await.expect("an event in time")
     }
 
-    /// A summary of the next event: kind, revision, key.
+    /// Returns the next event's kind, revision and key as one string.
     async fn short(&mut self) -> String {
         let event = self.next().await.expect("an event");
         let field = |name: &str| {
@@ -72,7 +72,7 @@ impl Watch {
 }
 
 #[tokio::test]
-async fn changes_come_as_they_are_made() {
+async fn changes_are_streamed_as_they_happen() {
     let server = start().await;
     server.put("/v1/kv/app/a", "1").await;
     let mut all = watch(&server, "prefix=app/", None).await;
@@ -112,7 +112,7 @@ async fn a_watch_continues_from_history() {
         assert!(event.contains(&format!("\"key\":\"k{n}\",\"revision\":6")), "{event}");
         assert_eq!(event.starts_with("id: 6\n"), n == 5, "{event}");
     }
-    // `Last-Event-ID` is exclusive, and the later of the two counts.
+    // `Last-Event-ID` is exclusive. If `from` is also given, the later of the two applies.
     let mut resumed = watch(&server, "prefix=&from=2", Some(4)).await;
     assert_eq!((resumed.short().await, resumed.short().await), ("progress 4".into(), "put 5 k5".into()));
     let mut later = watch(&server, "key=k5&from=5&events=delete", Some(1)).await;
@@ -132,7 +132,7 @@ async fn a_watch_from_the_future_waits() {
 }
 
 #[tokio::test]
-async fn what_is_compacted_is_refused() {
+async fn a_watch_from_a_compacted_revision_is_rejected() {
     let server = start().await;
     for value in ["1", "2", "3"] {
         server.put("/v1/kv/a", value).await;
@@ -184,7 +184,7 @@ async fn without_confirmed_reads_watches_end_and_none_begins() {
         let watches = HubConfig { progress_interval: Duration::from_millis(20), ..Setup::default().watches };
         let server = start_with(Setup { watches, ..Setup::default() }).await;
         let mut watch = watch(&server, "prefix=", None).await;
-        server.set_mood(Mood::FailsReads(error));
+        server.set_mode(EngineMode::FailsReads(error));
         let mut last = String::new();
         while let Some(event) = watch.next().await {
             last = event;
@@ -195,11 +195,11 @@ async fn without_confirmed_reads_watches_end_and_none_begins() {
     }
 }
 
-/// An `EventSource` gives up for good when it gets a 503.
+/// A browser's `EventSource` never reconnects after a 503.
 #[tokio::test]
-async fn an_event_source_is_told_to_come_again() {
+async fn an_event_source_is_told_to_reconnect() {
     let server = start().await;
-    server.set_mood(Mood::FailsReads(ReadError::Unavailable(Unavailable::NoLeader)));
+    server.set_mode(EngineMode::FailsReads(ReadError::Unavailable(Unavailable::NoLeader)));
     let accept = "accept: text/event-stream";
     let told = server.send("GET", "/v1/watch?prefix=", &[accept], "").await;
     assert_eq!((told.status, told.header("content-type")), (200, Some("text/event-stream")));
@@ -253,13 +253,13 @@ async fn a_client_that_stops_reading_is_disconnected() {
     eventually("it has a place", || server.metrics.watchers.get() == 1).await;
     let value = format!("\"{}\"", "x".repeat(1_000_000));
     for _ in 0..32 {
-        server.put("/v1/kv/a", &value).await; // more than all buffers on the way hold
+        server.put("/v1/kv/a", &value).await; // enough to fill all socket buffers
     }
     eventually("its place is given back", || server.metrics.watchers.get() == 0).await;
 }
 
 #[tokio::test]
-async fn invalid_watches_are_refused() {
+async fn invalid_watches_are_rejected() {
     let server = start().await;
     for (target, code) in [
         ("/v1/watch", Code::InvalidParameter),

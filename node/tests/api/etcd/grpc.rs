@@ -1,4 +1,4 @@
-//! As much of a client of gRPC as the tests need.
+//! A minimal gRPC client for tests.
 
 use crate::server::Server;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -51,12 +51,12 @@ pub(super) fn call<B>(name: &str, body: B) -> Request<B> {
     request.header("content-type", "application/grpc").body(body).unwrap()
 }
 
-/// Opens a stream by gRPC, with a token unless that is empty.
+/// Opens a bidirectional gRPC stream. An empty `token` sends no credentials.
 pub(super) async fn open(
     server: &Server,
     name: &str,
     token: &str,
-) -> (mpsc::UnboundedSender<Bytes>, Answers) {
+) -> (mpsc::UnboundedSender<Bytes>, ResponseStream) {
     let (requests, mut asked) = mpsc::unbounded_channel();
     let body = StreamBody::new(futures_util::stream::poll_fn(move |context| {
         asked.poll_recv(context).map(|frame| frame.map(|frame| Ok::<_, Infallible>(Frame::data(frame))))
@@ -67,16 +67,16 @@ pub(super) async fn open(
     }
     let response = connect(server).await.send_request(request).await.unwrap();
     assert_eq!(response.headers()["content-type"], "application/grpc");
-    (requests, Answers { body: response.into_body(), read: BytesMut::new() })
+    (requests, ResponseStream { body: response.into_body(), read: BytesMut::new() })
 }
 
-pub(super) struct Answers {
+pub(super) struct ResponseStream {
     body: Incoming,
     read: BytesMut,
 }
 
-impl Answers {
-    /// The status with which the stream ends, without another answer.
+impl ResponseStream {
+    /// Expects the stream to end without a further message, and returns its gRPC status.
     pub(super) async fn end(&mut self) -> String {
         let frame = tokio::time::timeout(Duration::from_secs(20), self.body.frame()).await;
         let trailers = frame.expect("an end in time").unwrap().unwrap().into_trailers().expect("no answer");

@@ -1,9 +1,9 @@
-//! Streams of watches.
+//! Tests of the etcd API's watch streams.
 
-use super::grpc::{Answers, Id, KeyValue, framed, open};
+use super::grpc::{Id, KeyValue, ResponseStream, framed, open};
 use super::{ask, text};
-use crate::access::Closed;
-use crate::server::{Mood, Server, Setup, eventually, start, start_with};
+use crate::access::SecureServer;
+use crate::server::{EngineMode, Server, Setup, eventually, start, start_with};
 use balsa_engine::request::Unavailable;
 use balsa_node::service::Limits;
 use balsa_tls::{ClientTls, ClusterKeys, PeerTls, new_key};
@@ -14,9 +14,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// What a watch says and is asked, as far as the tests need it.
+/// The fields of etcd's `WatchRequest` that the tests use.
 #[derive(Clone, PartialEq, Message)]
-struct Asked {
+struct WatchRequest {
     #[prost(message, optional, tag = "1")]
     create: Option<Create>,
     #[prost(message, optional, tag = "2")]
@@ -36,7 +36,7 @@ struct Create {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Said {
+struct WatchResponse {
     #[prost(message, optional, tag = "1")]
     header: Option<Header>,
     #[prost(int64, tag = "2")]
@@ -63,16 +63,16 @@ struct Event {
     kv: Option<KeyValue>,
 }
 
-impl Said {
+impl WatchResponse {
     fn revision(&self) -> i64 {
         self.header.as_ref().unwrap().revision
     }
 }
 
-/// A stream of watches by gRPC.
+/// An open gRPC watch stream.
 struct Watches {
     requests: mpsc::UnboundedSender<Bytes>,
-    answers: Answers,
+    answers: ResponseStream,
 }
 
 impl Watches {
@@ -81,21 +81,21 @@ impl Watches {
         Watches { requests, answers }
     }
 
-    fn ask(&self, request: &Asked) {
+    fn ask(&self, request: &WatchRequest) {
         self.requests.send(framed(request)).unwrap();
     }
 
     fn create(&self, key: &str, range_end: &str, start_revision: i64) {
         let create = Create { key: key.into(), range_end: range_end.into(), start_revision };
-        self.ask(&Asked { create: Some(create), ..Asked::default() });
+        self.ask(&WatchRequest { create: Some(create), ..WatchRequest::default() });
     }
 
-    async fn next(&mut self) -> Said {
+    async fn next(&mut self) -> WatchResponse {
         self.answers.next().await
     }
 }
 
-/// A word about progress that comes too early makes caches stale without any error.
+/// A progress notification that overtakes events would silently make a client's cache stale.
 #[tokio::test]
 async fn progress_on_request_comes_after_all_events_up_to_its_revision() {
     const WRITES: i64 = 300;
@@ -109,21 +109,24 @@ async fn progress_on_request_comes_after_all_events_up_to_its_revision() {
         assert_eq!((created.created, created.watch_id, created.revision()), (true, id, 1));
     }
     let asks = watches.requests.clone();
-    let ask = || asks.send(framed(&Asked { progress: Some(Id::default()), ..Asked::default() })).unwrap();
+    let ask = || {
+        asks.send(framed(&WatchRequest { progress: Some(Id::default()), ..WatchRequest::default() })).unwrap()
+    };
     let writing = async {
         for number in 0..WRITES {
             assert_eq!(server.put(if number % 3 == 0 { "/ax" } else { "/bx" }, "1").await.status, 200);
             ask();
         }
         loop {
-            tokio::time::sleep(Duration::from_millis(5)).await; // as Kubernetes does: until what it waits for is said
+            // Like Kubernetes, repeat the request until progress reaches the wanted revision.
+            tokio::time::sleep(Duration::from_millis(5)).await;
             ask();
         }
     };
     let (mut seen, mut said) = (BTreeSet::new(), 1);
     let hearing = async {
         while said < 1 + WRITES {
-            let answer: Said = watches.answers.next().await;
+            let answer: WatchResponse = watches.answers.next().await;
             seen.extend(answer.events.iter().map(|event| event.kv.as_ref().unwrap().revision));
             if answer.events.is_empty() {
                 assert_eq!(answer.watch_id, -1);
@@ -142,7 +145,7 @@ async fn progress_on_request_comes_after_all_events_up_to_its_revision() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_alone_and_its_id_can_be_used_again() {
+async fn canceling_a_watch_keeps_the_stream_open_and_frees_its_id() {
     let server = start().await;
     for value in ["1", "2", "3"] {
         server.put("/a", value).await;
@@ -157,12 +160,12 @@ async fn a_watch_ends_alone_and_its_id_can_be_used_again() {
     assert!(watches.next().await.created);
     let event = watches.next().await;
     assert_eq!((event.watch_id, event.events[0].kv.as_ref().unwrap().revision), (1, 3));
-    watches.ask(&Asked { cancel: Some(Id { id: 1 }), ..Asked::default() });
+    watches.ask(&WatchRequest { cancel: Some(Id { id: 1 }), ..WatchRequest::default() });
     assert_eq!((watches.next().await.canceled, event.watch_id), (true, 1));
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_when_another_one_of_the_same_key_ends() {
+async fn a_watch_continues_when_another_watch_of_the_same_key_is_canceled() {
     let server = start().await;
     let mut watches = Watches::open(&server).await;
     for (ended, left) in [(0, Some(1)), (1, None), (2, Some(3))] {
@@ -172,7 +175,7 @@ async fn a_watch_goes_on_when_another_one_of_the_same_key_ends() {
                 assert!(watches.next().await.created);
             }
         }
-        watches.ask(&Asked { cancel: Some(Id { id: ended }), ..Asked::default() });
+        watches.ask(&WatchRequest { cancel: Some(Id { id: ended }), ..WatchRequest::default() });
         assert!(watches.next().await.canceled);
         assert_eq!(server.metrics.watchers.get(), i64::from(left.is_some()));
         server.put("/a", "1").await;
@@ -205,25 +208,25 @@ async fn a_stream_takes_requests_while_many_of_its_watches_catch_up() {
     }
 }
 
-/// Clients apply progress to all watches that they know, and continue after it.
+/// Clients apply a progress notification to all watches on the stream, and resume after its revision.
 #[tokio::test]
-async fn progress_is_true_for_a_watch_that_began_after_the_request() {
+async fn progress_also_holds_for_a_watch_created_after_the_request() {
     let server = start().await;
     server.put("/a", "1").await;
     for _ in 0..30 {
         let mut watches = Watches::open(&server).await;
         watches.create("b", "", 0);
         assert!(watches.next().await.created);
-        watches.ask(&Asked { progress: Some(Id::default()), ..Asked::default() });
+        watches.ask(&WatchRequest { progress: Some(Id::default()), ..WatchRequest::default() });
         watches.create("a", "", 1);
         while !watches.next().await.created {}
         assert_eq!(watches.next().await.events.len(), 1, "progress has overtaken the event");
     }
 }
 
-/// A watch that is canceled, or told "no leader", is not tried again.
+/// Clients do not retry a watch that is canceled or fails with "no leader", so the node must send a retryable error.
 #[tokio::test]
-async fn a_node_in_trouble_sends_watchers_elsewhere() {
+async fn an_unavailable_node_fails_watches_with_a_retryable_error() {
     let mut setup = Setup::default();
     setup.connections.leave_time = std::time::Duration::from_secs(60);
     let mut server = start_with(setup).await;
@@ -234,19 +237,19 @@ async fn a_node_in_trouble_sends_watchers_elsewhere() {
         assert_eq!(error["code"], 14, "{}", said.text());
         error["message"].clone()
     };
-    server.set_mood(Mood::FailsReads(Unavailable::NoLeader.into()));
+    server.set_mode(EngineMode::FailsReads(Unavailable::NoLeader.into()));
     assert_eq!(end(&server, &["hasleader: true"]).await, "etcdserver: no leader");
     assert_eq!(end(&server, &[]).await, "etcdserver: server stopped");
-    server.set_mood(Mood::FailsReads(Unavailable::Overloaded { what: "queue" }.into()));
+    server.set_mode(EngineMode::FailsReads(Unavailable::Overloaded { what: "queue" }.into()));
     assert_eq!(end(&server, &[]).await, "etcdserver: server stopped");
-    server.set_mood(Mood::Works);
+    server.set_mode(EngineMode::Works);
     server.stop();
     assert_eq!(end(&server, &["hasleader: true"]).await, "etcdserver: server stopped");
 }
 
-/// It does not know its roles yet, and so refuses the stream before any watch is asked for.
+/// A starting node has not loaded the roles yet, so it rejects the stream before any watch is created.
 #[tokio::test]
-async fn a_node_that_starts_sends_watchers_elsewhere() {
+async fn a_starting_node_fails_watches_with_a_retryable_error() {
     let keys = ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap();
     let tls = ClientTls::new(&keys, PeerTls::new(&keys, true).unwrap()).unwrap();
     let server = start_with(Setup { tls: Some(tls), ..Setup::default() }).await;
@@ -257,8 +260,8 @@ async fn a_node_that_starts_sends_watchers_elsewhere() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_with_its_right() {
-    let closed = Closed::start().await;
+async fn a_watch_is_canceled_when_its_permission_is_revoked() {
+    let closed = SecureServer::start().await;
     let caller = closed.caller("web", json!([{"prefix": "a", "can": ["read"]}])).await;
     closed.as_admin("PUT", "/a", r#"{"value":1}"#).await;
     let (server, headers) = (&closed.server, [&caller[..]]);

@@ -6,7 +6,7 @@ use balsa_node::routes::Route;
 use balsa_wire::problem::Code;
 use serde_json::{Value, json};
 
-/// All operations, in an order in which their examples work.
+/// Returns the operations for roles and tokens, ordered so that their examples can run in sequence.
 pub(super) fn operations() -> Vec<Operation> {
     vec![
         whoami(),
@@ -30,8 +30,8 @@ fn role() -> Value {
 }
 
 fn whoami() -> Operation {
-    Operation::new("GET", Route::Whoami, "Access", "whoami", "Get the caller's name and rights").answers(
-        "Who asks, as this node sees it",
+    Operation::new("GET", Route::Whoami, "Access", "whoami", "Get the caller's name and permissions").response(
+        "The authenticated caller, as this node sees it",
         "Whoami",
         json!({
             "name": "web", "roles": ["shop"], "admin": false,
@@ -43,17 +43,17 @@ fn whoami() -> Operation {
 fn put_role() -> Operation {
     let shop =
         json!({ "allow": [{ "prefix": "shop/", "can": ["read", "write", "lock"] }], "members": ["web"] });
-    Operation::new("PUT", Route::Role, "Access", "putRole", "Set a role")
-        .says("Replaces the whole role. Needs a cluster key.")
+    Operation::new("PUT", Route::Role, "Access", "putRole", "Create or replace a role")
+        .description("Replaces all rules and members of the role. Requires a cluster key.")
         .body("PutRole", false, &[("a shop", shop)])
         .writes()
         .fails(&[Code::ChangeRefused, Code::TableFull, Code::FeatureLevel])
-        .answers("The role is set", "RoleState", role())
+        .response("The stored role", "RoleState", role())
         .with_headers(&["Idempotency-Replayed"])
 }
 
 fn list_roles() -> Operation {
-    Operation::new("GET", Route::Roles, "Access", "listRoles", "List roles").reads().answers(
+    Operation::new("GET", Route::Roles, "Access", "listRoles", "List roles").reads().response(
         "The roles",
         "Roles",
         json!({ "roles": [role()] }),
@@ -64,25 +64,25 @@ fn get_role() -> Operation {
     Operation::new("GET", Route::Role, "Access", "getRole", "Get a role")
         .reads()
         .fails(&[Code::NoSuchRoute])
-        .answers("The role", "RoleState", role())
+        .response("The role", "RoleState", role())
 }
 
 fn delete_role() -> Operation {
     Operation::new("DELETE", Route::Role, "Access", "deleteRole", "Delete a role")
-        .says("`anonymous` and `admin` stay: the first loses its rights, the second its members.")
+        .description("The built-in roles always exist. Deleting `anonymous` removes its permissions, and deleting `admin` removes its members.")
         .writes()
         .fails(&[Code::ChangeRefused, Code::FeatureLevel])
-        .answers("There is no such role any more", "RoleDeleted", json!({ "role": "shop", "deleted": true }))
+        .response("The role no longer exists", "RoleDeleted", json!({ "role": "shop", "deleted": true }))
         .with_headers(&["Idempotency-Replayed"])
 }
 
 fn new_token() -> Operation {
-    Operation::new("POST", Route::Tokens, "Access", "newToken", "Make a token")
-        .says("The answer has the secret, which nobody can read again. Needs a cluster key.")
+    Operation::new("POST", Route::Tokens, "Access", "newToken", "Create a token")
+        .description("The response contains the token's secret, which cannot be retrieved again. Requires a cluster key.")
         .body("NewToken", true, &[("for three months", json!({ "name": "web", "ttl": "2160h" }))])
         .changes()
         .fails(&[Code::ChangeRefused, Code::TableFull, Code::FeatureLevel, Code::Overwritten])
-        .answers(
+        .response(
             "The token",
             "TokenMade",
             json!({ "token": "balsa_k3f7m2xq9a_…", "id": "k3f7m2xq9a", "name": "web", "ttl_ms": 7_776_000_000_u64 }),
@@ -92,7 +92,7 @@ fn new_token() -> Operation {
 fn list_tokens() -> Operation {
     Operation::new("GET", Route::Tokens, "Access", "listTokens", "List tokens, without their secrets")
         .reads()
-        .answers(
+        .response(
             "The tokens, ordered by name",
             "Tokens",
             json!({ "tokens": [{ "id": "k3f7m2xq9a", "name": "web", "remaining_ms": 7_776_000_000_u64 }] }),
@@ -103,7 +103,7 @@ fn revoke(operation: Operation) -> Operation {
     operation
         .writes()
         .fails(&[Code::FeatureLevel])
-        .answers("How many there were", "TokensRevoked", json!({ "revoked": 1 }))
+        .response("The number of revoked tokens", "TokensRevoked", json!({ "revoked": 1 }))
         .with_headers(&["Idempotency-Replayed"])
 }
 
@@ -115,5 +115,5 @@ fn revoke_tokens() -> Operation {
     let name = json!({ "type": "string", "minLength": 1 });
     let operation =
         Operation::new("DELETE", Route::Tokens, "Access", "revokeTokens", "Revoke all tokens of a name");
-    revoke(operation.query(query::TOKENS_REVOKE).where_it_takes(Param::Name, name))
+    revoke(operation.query(query::TOKENS_REVOKE).with_param_schema(Param::Name, name))
 }

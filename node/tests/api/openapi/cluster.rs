@@ -6,7 +6,7 @@ use balsa_node::routes::Route;
 use balsa_wire::problem::Code;
 use serde_json::{Value, json};
 
-/// All operations, in an order in which their examples work.
+/// Returns the operations for the cluster and the node, ordered so that their examples can run in sequence.
 pub(super) fn operations() -> Vec<Operation> {
     let mut all = vec![state(), samples(), transfer(), add(), promote(), remove(), backup()];
     all.extend([
@@ -36,8 +36,8 @@ fn state() -> Operation {
         "members": [member],
     });
     Operation::new("GET", Route::Cluster, "Cluster", "getCluster", "Get members, leader, indexes and health")
-        .says("Returns what this node knows. Also works without a leader.")
-        .answers("The cluster as this node sees it", "ClusterAnswer", example)
+        .description("Returns this node's view of the cluster. Works even without a leader.")
+        .response("The cluster as this node sees it", "ClusterAnswer", example)
 }
 
 fn samples() -> Operation {
@@ -51,12 +51,12 @@ fn samples() -> Operation {
         Route::Samples,
         "Cluster",
         "getSamples",
-        "Get load, latency and what happened in the last 15 minutes",
+        "Get load, latency and events of the last 15 minutes",
     )
-    .says("One value a second, of the node that answers. With `after`, only later samples.")
+    .description("Returns one sample per second from the responding node. With `after`, a Unix time in milliseconds, returns only later samples.")
     .query(query::SAMPLES)
-    .where_it_takes(Param::After, json!({ "type": "integer", "minimum": 0, "maximum": u64::MAX }))
-    .answers("What this node saw", "SamplesAnswer", example)
+    .with_param_schema(Param::After, json!({ "type": "integer", "minimum": 0, "maximum": u64::MAX }))
+    .response("This node's samples and events", "SamplesAnswer", example)
 }
 
 fn membership() -> Value {
@@ -67,7 +67,7 @@ fn membership() -> Value {
 }
 
 fn change(operation: Operation) -> Operation {
-    operation.changes().fails(&[Code::ChangeRefused, Code::MembershipBusy]).answers(
+    operation.changes().fails(&[Code::ChangeRefused, Code::MembershipBusy]).response(
         "The new membership",
         "MembershipAnswer",
         membership(),
@@ -82,9 +82,9 @@ fn transfer() -> Operation {
         "transferLeadership",
         "Transfer leadership",
     );
-    change(operation.says("To the voter with the most complete log, or to the given one."))
+    change(operation.description("Transfers leadership to the voter given in `to`, or by default to the voter with the most complete log."))
         .fails(&[Code::NoSuchMember])
-        .body("TransferLeadership", false, &[("whoever is furthest", json!({}))])
+        .body("TransferLeadership", false, &[("most complete log", json!({}))])
 }
 
 fn add() -> Operation {
@@ -93,7 +93,7 @@ fn add() -> Operation {
     });
     let operation =
         Operation::new("POST", Route::Members, "Cluster", "addMember", "Add a member as a learner");
-    change(operation.says("Nodes started with `--join` do this themselves."))
+    change(operation.description("A node that is started with `--join` sends this request automatically."))
         .body("AddMember", true, &[("newcomer", newcomer)])
         .with_links(json!({
             "promote": { "operationId": "promoteMember", "parameters": { "id": "$request.body#/id" } },
@@ -102,7 +102,7 @@ fn add() -> Operation {
 }
 
 fn promote() -> Operation {
-    change(Operation::new("POST", Route::Promote, "Cluster", "promoteMember", "Make a learner a voter"))
+    change(Operation::new("POST", Route::Promote, "Cluster", "promoteMember", "Promote a learner to voter"))
         .fails(&[Code::NoSuchMember])
         .body("Empty", false, &[])
 }
@@ -120,14 +120,14 @@ fn backup() -> Operation {
         "backup",
         "Download a backup of the whole cluster",
     )
-    .says(
-        "A consistent state, no older than the request, with checksums. `balsa backup --verify` checks a saved file.",
+    .description(
+        "Streams a consistent, checksummed snapshot that includes every write acknowledged before the request. `balsa backup --verify` checks a saved file.",
     )
     .reads()
     .fails(&[Code::InvalidCondition, Code::InvalidHeader])
-    .answers_with(
+    .response_with(
         200,
-        "The backup; if it cannot be completed, the connection breaks",
+        "The backup. If it cannot be completed, the node aborts the connection",
         json!({ balsa_wire::backup::CONTENT_TYPE: { "schema": {} } }),
     )
     .with_headers(&["Balsa-Backup-Revision", "Content-Disposition"])
@@ -141,7 +141,7 @@ fn live(path: &'static str, id: &'static str) -> Operation {
     Operation::new("GET", Route::Livez, "Health", id, "Check that the node is alive")
         .at(path)
         .fails(&[Code::NotAlive])
-        .answers_with(200, "The node is alive", text("alive\n"))
+        .response_with(200, "The node is alive", text("alive\n"))
 }
 
 fn ready() -> Operation {
@@ -150,13 +150,13 @@ fn ready() -> Operation {
         "application/json": { "schema": super::schemas::reference("schemas", "ReadyAnswer") },
     });
     Operation::new("GET", Route::Readyz, "Health", "ready", "Check that the node can serve requests")
-        .says(
-            "A ready node has caught up and knows a leader. If it is not ready, the problem's `checks` say why. Like all health \
+        .description(
+            "A ready node has caught up and knows a leader. Otherwise, the error's `checks` field says why. Like all health \
              checks, this ignores unknown parameters.",
         )
         .query(query::READY)
         .fails(&[Code::NotReady])
-        .answers_with(200, "The node is ready", content)
+        .response_with(200, "The node is ready", content)
 }
 
 fn front() -> Operation {
@@ -165,16 +165,16 @@ fn front() -> Operation {
         Route::Root,
         "Health",
         "front",
-        "Check that the node can serve requests, as balancers do by default",
+        "Check readiness at the path that load balancers probe by default",
     )
-    .says("Like `/readyz`. OPTIONS works, too.")
+    .description("Equivalent to `/readyz`. Also accepts OPTIONS.")
     .fails(&[Code::NotReady])
-    .answers_with(200, "The node is ready", text("This is a node of Balsa, and it is ready.\n"))
+    .response_with(200, "The node is ready", text("This Balsa node is ready.\n"))
 }
 
 fn metrics() -> Operation {
     let content = json!({ balsa_node::metrics::CONTENT_TYPE: { "schema": { "type": "string" } } });
-    Operation::new("GET", Route::Metrics, "Health", "metrics", "Get metrics for Prometheus").answers_with(
+    Operation::new("GET", Route::Metrics, "Health", "metrics", "Get metrics for Prometheus").response_with(
         200,
         "Metrics in Prometheus' text format",
         content,
@@ -183,15 +183,15 @@ fn metrics() -> Operation {
 
 fn console() -> Operation {
     Operation::new("GET", Route::Ui, "Health", "console", "Get a file of the console")
-        .says("The console begins at `/ui/`. Its files hold no data.")
+        .description("Open `/ui/` to use the console. Its files are static and contain no cluster data.")
         .fails(&[Code::NoSuchRoute])
-        .answers_with(200, "The file", json!({ "*/*": { "schema": {} } }))
-        .answers_with(304, "The client has this file already", Value::Null)
+        .response_with(200, "The file", json!({ "*/*": { "schema": {} } }))
+        .response_with(304, "The client's cached copy is current", Value::Null)
 }
 
 fn document() -> Operation {
     let content = json!({ "application/json": { "schema": { "type": "object" } } });
-    Operation::new("GET", Route::OpenApi, "Health", "openApi", "Get this document").answers_with(
+    Operation::new("GET", Route::OpenApi, "Health", "openApi", "Get this document").response_with(
         200,
         "OpenAPI 3.1",
         content,

@@ -7,7 +7,7 @@ use balsa_node::routes::Route;
 use balsa_wire::problem::Code;
 use serde_json::{Value, json};
 
-/// All operations, in an order in which their examples work.
+/// Returns the operations for sessions, leases and locks, ordered so that their examples can run in sequence.
 pub(super) fn operations() -> Vec<Operation> {
     let mut all = vec![session(), grant(), list_leases(), get_lease(), keep(), revoke()];
     all.extend([acquire(), list_locks(), get_lock(), release()]);
@@ -16,15 +16,15 @@ pub(super) fn operations() -> Vec<Operation> {
 
 fn session() -> Operation {
     Operation::new("POST", Route::Sessions, "Exactly once", "openSession", "Open a session")
-        .says("For clients that write a lot: with `Balsa-Session`, their writes are safe to retry.")
+        .description("A session makes writes safe to retry through the `Balsa-Session` header. It suits clients that write too often for idempotency keys.")
         .body("Empty", false, &[])
         .writes()
-        .needs_room()
-        .answers("The session is open", "SessionAnswer", json!({ "session": 12 }))
+        .needs_space()
+        .response("The session is open", "SessionAnswer", json!({ "session": 12 }))
         .with_headers(&["Idempotency-Replayed"])
 }
 
-/// Links from an answer that names a lease to the operations on it.
+/// Returns OpenAPI links from a response that contains a lease ID to the operations on that lease.
 fn with_lease() -> Value {
     let by_lease = |id: &str| json!({ "operationId": id, "parameters": { "id": "$response.body#/lease" } });
     json!({
@@ -40,26 +40,26 @@ fn lease_answer() -> Value {
 
 fn grant() -> Operation {
     Operation::new("POST", Route::Leases, "Leases", "grantLease", "Grant a lease")
-        .says(
-            "If the lease is not renewed within its time to live (100ms to 8760h), it ends: its keys are deleted and its locks \
-             released.",
+        .description(
+            "If the lease is not renewed within its time to live (100ms to 8760h), it expires: its keys are deleted and \
+             its locks are released.",
         )
         .body("GrantLease", true, &[("a minute", json!({ "ttl": "1m" }))])
         .writes()
-        .needs_room()
+        .needs_space()
         .fails(&[Code::TableFull, Code::FeatureLevel])
-        .answers("The lease has begun", "LeaseAnswer", lease_answer())
+        .response("The lease was granted", "LeaseAnswer", lease_answer())
         .with_headers(&["Idempotency-Replayed"])
         .with_links(with_lease())
 }
 
 fn list_leases() -> Operation {
     Operation::new("GET", Route::Leases, "Leases", "listLeases", "List leases")
-        .says("Ordered by number, 1,000 at a time; continue with `after`.")
+        .description("Returns up to 1,000 leases, ordered by ID. Use `after` to get the next page.")
         .query(query::LEASE_LIST)
-        .where_it_takes(Param::After, number())
+        .with_param_schema(Param::After, number())
         .reads()
-        .answers(
+        .response(
             "The leases, without their keys",
             "LeasesAnswer",
             json!({ "leases": [{ "lease": 23, "ttl_ms": 60_000, "remaining_ms": 59_000 }], "more": false }),
@@ -72,7 +72,7 @@ fn get_lease() -> Operation {
         .query(query::LEASE_GET)
         .reads()
         .fails(&[Code::LeaseNotFound])
-        .answers(
+        .response(
             "The lease, with at most 1,000 of its keys",
             "LeaseState",
             json!({ "lease": 23, "ttl_ms": 60_000, "remaining_ms": 59_000, "keys": ["service/a"] }),
@@ -85,7 +85,7 @@ fn keep() -> Operation {
         .body("Empty", false, &[])
         .writes()
         .fails(&[Code::LeaseNotFound, Code::FeatureLevel])
-        .answers("The lease has its full time to live again", "LeaseAnswer", lease_answer())
+        .response("The lease was renewed for its full time to live", "LeaseAnswer", lease_answer())
         .with_headers(&["Idempotency-Replayed"])
 }
 
@@ -95,26 +95,26 @@ fn revoke() -> Operation {
         Route::Lease,
         "Leases",
         "revokeLease",
-        "End a lease, delete its keys and release its locks",
+        "Revoke a lease, delete its keys and release its locks",
     )
     .writes()
     .fails(&[Code::LeaseNotFound, Code::FeatureLevel])
-    .answers("The lease has ended", "RevokeAnswer", json!({ "lease": 23, "deleted": 1, "revision": 20 }))
+    .response("The lease was revoked", "RevokeAnswer", json!({ "lease": 23, "deleted": 1, "revision": 20 }))
     .with_headers(&["Idempotency-Replayed"])
 }
 
 fn acquire() -> Operation {
     let waiting = json!({ "ttl": "1m", "wait": "5s", "key": "jobs/leader", "value": "me" });
     Operation::new("POST", Route::Lock, "Locks", "acquireLock", "Acquire a lock, or wait for it")
-        .says(
-            "Waiting clients get the lock in the order in which they asked. Send `token`, which increases with every holder, along \
-             with every write that the lock protects. The lock ends with its lease, so renew that. With `key`, that key has \
-             `value` for as long as the lock is held, which makes this a leader election.",
+        .description(
+            "Waiters acquire the lock in first-come, first-served order. The fencing `token` increases with every holder; send \
+             it with every write that the lock protects. Renew the lease to keep the lock. For leader election, set `key` \
+             and `value`: the key holds the value for as long as the lock is held.",
         )
         .header("BalsaOwner")
         .body("AcquireLock", false, &[("waiting", waiting)])
         .writes()
-        .needs_room()
+        .needs_space()
         .fails(&[
             Code::InvalidKey,
             Code::KeyTooLong,
@@ -124,8 +124,8 @@ fn acquire() -> Operation {
             Code::TableFull,
             Code::FeatureLevel,
         ])
-        .answers(
-            "You hold the lock",
+        .response(
+            "The lock was acquired",
             "LockAnswer",
             json!({ "name": "jobs/nightly", "token": 31, "lease": 31, "ttl_ms": 60_000 }),
         )
@@ -141,11 +141,11 @@ fn acquire() -> Operation {
 
 fn list_locks() -> Operation {
     Operation::new("GET", Route::Locks, "Locks", "listLocks", "List held locks")
-        .says("Ordered by name, 1,000 at a time; continue with `after`.")
+        .description("Returns up to 1,000 locks, ordered by name. Use `after` to get the next page.")
         .query(query::LOCK_LIST)
         .reads()
-        .answers(
-            "The locks, with their holders' tokens",
+        .response(
+            "The locks, with their holders' fencing tokens",
             "LocksAnswer",
             json!({ "locks": [{ "name": "jobs/nightly", "token": 31 }], "more": false }),
         )
@@ -153,11 +153,11 @@ fn list_locks() -> Operation {
 }
 
 fn get_lock() -> Operation {
-    Operation::new("GET", Route::Lock, "Locks", "getLock", "Get a lock's holder and how many wait")
+    Operation::new("GET", Route::Lock, "Locks", "getLock", "Get a lock's holder and number of waiters")
         .query(query::LOCK_GET)
         .reads()
         .fails(&[Code::InvalidKey, Code::KeyTooLong])
-        .answers(
+        .response(
             "The lock; without `holder` if it is free",
             "LockState",
             json!({ "name": "jobs/nightly", "holder": { "token": 31, "lease": 31, "ttl_ms": 60_000 }, "waiting": 0 }),
@@ -166,12 +166,12 @@ fn get_lock() -> Operation {
 }
 
 fn release() -> Operation {
-    Operation::new("DELETE", Route::Lock, "Locks", "releaseLock", "Release a lock, or a place in its queue")
+    Operation::new("DELETE", Route::Lock, "Locks", "releaseLock", "Release a lock, or leave its queue")
         .query(query::LOCK_RELEASE)
         .writes()
         .fails(&[Code::InvalidKey, Code::KeyTooLong, Code::FeatureLevel])
-        .answers(
-            "The lock is not, or no longer, held under this token",
+        .response(
+            "The token no longer holds or waits for the lock",
             "ReleaseAnswer",
             json!({ "name": "jobs/nightly", "released": true, "revision": 20 }),
         )

@@ -1,4 +1,4 @@
-//! The document as a whole, and the test that compares it with `docs/openapi.json`.
+//! Assembles the OpenAPI document, and checks that `docs/openapi.json` is up to date.
 
 use super::operation::Operation;
 use super::{access, cluster, coordination, keys, parameters, schemas};
@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 const DESCRIPTION: &str = "\
 Any node accepts any request. Every error is a problem document (RFC 9457) with a stable `code` and, on writes, an `outcome`: \
-`not_applied`, `applied` or `unknown`. Unknown query parameters, except of health checks, and JSON members are refused. A method \
+`not_applied`, `applied` or `unknown`. Unknown JSON fields and query parameters are rejected, except that health checks ignore unknown parameters. A method \
 that a path does not support gets a 405 `method_not_allowed` with `Allow`, and an unknown path a 404 `no_such_route`.";
 
 fn operations() -> Vec<Operation> {
@@ -38,8 +38,8 @@ fn document() -> Value {
         "paths": paths,
         "components": {
             "schemas": schemas::all(),
-            "parameters": parameters::of_requests(),
-            "headers": parameters::of_answers(),
+            "parameters": parameters::request_headers(),
+            "headers": parameters::response_headers(),
             "responses": responses,
         },
     })
@@ -61,10 +61,10 @@ mod tests {
             std::fs::write(path, written).unwrap();
             return;
         }
-        // Not assert_eq, which would print two documents of thousands of lines.
+        // `assert_eq!` would print two documents of thousands of lines.
         assert!(
             written == include_str!("../../../../docs/openapi.json"),
-            "docs/openapi.json differs from the code; renew it:\n  {RENEW}"
+            "docs/openapi.json differs from the code; regenerate it:\n  {RENEW}"
         );
     }
 

@@ -7,7 +7,7 @@ use balsa_node::routes::Route;
 use balsa_wire::problem::Code;
 use serde_json::{Value, json};
 
-/// All operations, in an order in which their examples work.
+/// Returns the operations on keys, ordered so that their examples can run in sequence.
 pub(super) fn operations() -> Vec<Operation> {
     let mut all = vec![put(Route::RootKey), get(Route::RootKey), delete(Route::RootKey)];
     all.extend([put(Route::KvKey), get(Route::KvKey), get_range(), watch(), txn(), delete(Route::KvKey)]);
@@ -33,7 +33,7 @@ fn put(route: Route) -> Operation {
         .header("IfMatch")
         .header("IfAbsent")
         .writes()
-        .needs_room()
+        .needs_space()
         .fails(KEY)
         .fails(&[
             Code::PreconditionFailed,
@@ -44,13 +44,13 @@ fn put(route: Route) -> Operation {
         ]);
     let operation = match route {
         Route::RootKey => operation
-            .says("The body is parsed as JSON, whatever its `Content-Type`. `PUT` of a reserved name gets a 400.")
+            .description("The body is parsed as JSON, whatever its `Content-Type`. `PUT` of a reserved name gets a 400.")
             .fails(&[Code::ReservedName])
             .body("NewValue", true, &[("text", json!({ "value": "exampleValue" }))]),
         _ => operation
-            .says(
-                "Send JSON as `{\"value\": JSON}`; it is kept byte for byte. A body of any other type, or without a type, is stored \
-                 as it is, with its type; a form gets a 415, unless it is this JSON. These cannot be combined: `If-Match` and `If-None-Match`, `ttl` and \
+            .description(
+                "Send JSON as `{\"value\": JSON}`; it is kept byte for byte. A body with another content type, or none, is stored as \
+                 raw bytes with that type. A form gets a 415, unless its body is JSON of that shape. These cannot be combined: `If-Match` and `If-None-Match`, `ttl` and \
                  `lease`, `Idempotency-Key` and `Balsa-Session`.",
             )
             .body_of(
@@ -66,7 +66,7 @@ fn put(route: Route) -> Operation {
             ),
     };
     operation
-        .answers("The key was written", "PutAnswer", json!({ "key": "app/config", "revision": 17 }))
+        .response("The key was written", "PutAnswer", json!({ "key": "app/config", "revision": 17 }))
         .with_headers(&["ETag", "Idempotency-Replayed"])
 }
 
@@ -78,7 +78,7 @@ fn get(route: Route) -> Operation {
         .fails(KEY)
         .fails(PAST)
         .fails(&[Code::KeyNotFound, Code::InvalidCondition, Code::PreconditionFailed])
-        .answers_with(
+        .response_with(
             200,
             "The key; with `raw`, the value's bytes with their original content type",
             json!({
@@ -87,31 +87,31 @@ fn get(route: Route) -> Operation {
             }),
         )
         .with_headers(&["ETag", "Vary", "Balsa-Applied-Age-Ms"])
-        .answers_with(304, "The key still has the given revision", Value::Null)
+        .response_with(304, "The key still has the given revision", Value::Null)
         .with_headers(&["ETag", "Vary", "Balsa-Applied-Age-Ms"]);
     match route {
         Route::RootKey => operation
-            .says(
+            .description(
                 "`Accept: application/octet-stream` has the same effect as `raw`. A reserved name is not a key but its own route: \
-                 this returns a 405 if the route does not support GET, and a 404 if nothing is there yet.",
+                 this returns a 405 if the route does not support GET, and a 404 if the name is reserved for future use.",
             )
             .fails(&[Code::MethodNotAllowed, Code::NoSuchRoute]),
-        _ => operation.says("`Accept: application/octet-stream` has the same effect as `raw`."),
+        _ => operation.description("`Accept: application/octet-stream` has the same effect as `raw`."),
     }
 }
 
 fn delete(route: Route) -> Operation {
     let operation =
         Operation::new("DELETE", route, "Keys", id(route, "deleteRootKey", "deleteKey"), "Delete a key")
-            .says("Deleting a key that does not exist is not an error.")
+            .description("Deleting a key that does not exist is not an error.")
             .query(query::KEY_DELETE)
             .header("IfMatch")
             .header("IfAbsent")
             .writes()
             .fails(KEY)
             .fails(&[Code::PreconditionFailed])
-            .answers(
-                "The key does not, or no longer, exist",
+            .response(
+                "The key was deleted, or did not exist",
                 "DeleteAnswer",
                 json!({ "key": "app/config", "deleted": true, "revision": 18 }),
             )
@@ -124,12 +124,12 @@ fn delete(route: Route) -> Operation {
 
 fn get_range() -> Operation {
     Operation::new("GET", Route::Kv, "Ranges", "getRange", "Read a range of keys, page by page")
-        .says("All pages show the same revision. Use either `prefix`, or `start` and `end`; without them, all keys are read.")
+        .description("All pages show the same revision. Use either `prefix`, or `start` and `end`; without them, all keys are read.")
         .query(query::RANGE_GET)
         .reads()
         .fails(PAST)
         .fails(&[Code::InvalidCondition])
-        .answers(
+        .response(
             "A page of at most 1,000 items or 4 MiB",
             "RangeAnswer",
             json!({ "items": [item()], "more": false, "revision": 18 }),
@@ -139,23 +139,23 @@ fn get_range() -> Operation {
 
 fn delete_range() -> Operation {
     Operation::new("DELETE", Route::Kv, "Ranges", "deleteRange", "Delete a range of keys")
-        .says(
+        .description(
             "Keys are deleted in batches of 1,000, each at its own revision. Use either `prefix`, or `start` and `end`; to delete \
              every key, use only `all`.",
         )
         .query(query::RANGE_DELETE)
         .writes()
         .fails(&[Code::FeatureLevel])
-        .answers("The keys were deleted", "RangeDeleteAnswer", json!({ "deleted": 2, "revision": 19 }))
+        .response("The keys were deleted", "RangeDeleteAnswer", json!({ "deleted": 2, "revision": 19 }))
         .with_headers(&["Idempotency-Replayed"])
 }
 
 fn clear() -> Operation {
     Operation::new("POST", Route::Clear, "Keys", "clear", "Delete every key")
-        .says("Deletes only keys, not leases, locks or recorded answers.")
+        .description("Deletes only keys, not leases, locks or the responses recorded for retries.")
         .body("Empty", false, &[])
         .writes()
-        .answers("All keys were deleted", "ClearAnswer", json!({ "deleted": 3, "revision": 20 }))
+        .response("All keys were deleted", "ClearAnswer", json!({ "deleted": 3, "revision": 20 }))
         .with_headers(&["Idempotency-Replayed"])
 }
 
@@ -170,17 +170,17 @@ fn txn() -> Operation {
         ],
         "else": [{ "get": { "key": "app/config" } }],
     });
-    Operation::new("POST", Route::Txn, "Transactions", "txn", "Run several operations at one revision")
-        .says(
-            "If all conditions in `if` hold, `then` is run, otherwise `else`: all of it at one revision, or nothing. Conditions \
+    Operation::new("POST", Route::Txn, "Transactions", "txn", "Run several operations atomically")
+        .description(
+            "If all conditions in `if` hold, `then` is run, otherwise `else`. The branch is applied atomically, at one revision. Conditions \
              and reads see the state before the transaction. Each key may be written once. At most 128 conditions, and \
              128 operations in each branch.",
         )
         .body("TxnRequest", false, &[("move", moves)])
         .writes()
-        .needs_room()
+        .needs_space()
         .fails(&[Code::InvalidTxn, Code::LeaseNotFound, Code::TableFull, Code::FeatureLevel])
-        .answers(
+        .response(
             "One result for each operation of the branch that was run",
             "TxnAnswer",
             json!({ "succeeded": true, "revision": 19, "results": [{ "put": { "key": "app/config" } }] }),
@@ -190,21 +190,21 @@ fn txn() -> Operation {
 
 fn watch() -> Operation {
     Operation::new("GET", Route::Watch, "Watch", "watch", "Watch changes as server-sent events")
-        .says(
+        .description(
             "Events: `put` (an `Item`, with `prev`), `delete` (a `DeleteEvent`), `progress` (a `ProgressEvent`: all events up to \
-             this revision have been sent) and `compacted` (a `CompactedEvent`: the next events no longer exist; this is the \
-             last event). The events of a revision come together, and only the last has `id: REVISION`; to continue, send it as \
-             `Last-Event-ID`. Exactly one of `key` and `prefix` is required. With `Accept: text/event-stream`, a 200 that asks to \
-             come again takes the place of a 503.",
+             this revision have been sent) and `compacted` (a `CompactedEvent`: the next events were compacted, and \
+             the stream ends). The events of a revision are sent together, and only the last has `id: REVISION`; to resume, send that ID as \
+             `Last-Event-ID`. Exactly one of `key` and `prefix` is required. With `Accept: text/event-stream`, the node sends a 200 \
+             with a `retry` field instead of a 503, so that browsers reconnect.",
         )
         .query(query::WATCH)
         .header("LastEventId")
         .reads()
         .fails(KEY)
         .fails(&[Code::Compacted, Code::InvalidCondition, Code::InvalidHeader])
-        .answers_with(
+        .response_with(
             200,
-            "An endless stream of events",
+            "A stream of server-sent events",
             json!({ "text/event-stream": {
                 "schema": {},
                 "example": "event: progress\ndata: {\"revision\":17}\n\n",
@@ -213,10 +213,10 @@ fn watch() -> Operation {
 }
 
 fn compact() -> Operation {
-    Operation::new("POST", Route::Compact, "History", "compact", "Discard history below a revision")
+    Operation::new("POST", Route::Compact, "History", "compact", "Compact the history below a revision")
         .body("CompactRequest", true, &[("all but one", json!({ "revision": 1 }))])
         .writes()
-        .answers(
+        .response(
             "Revisions below this one can no longer be read",
             "CompactAnswer",
             json!({ "oldest_revision": 1 }),

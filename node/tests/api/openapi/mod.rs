@@ -1,12 +1,13 @@
 //! The generator of `docs/openapi.json` (OpenAPI 3.1), which the node serves at `/openapi.json`.
 //!
-//! A test generates it from the code: paths and methods from the routes, parameters from the lists that the handlers use to
-//! parse queries, problems from [`balsa_wire::problem::all_codes`], schemas from the types in `balsa-wire`. The node serves the
-//! bytes of `docs/openapi.json`, which the test compares with the generated document. So none of this is in the binary.
+//! The document is derived from the code: paths and methods from the routes, parameters from the lists that the
+//! handlers use to parse queries, errors from [`balsa_wire::problem::all_codes`], and schemas from the types in
+//! `balsa-wire`. A test compares the result with the committed file. The node embeds only that file, so the generator
+//! is not part of the binary.
 //!
-//! - `document`: the whole document, and the test
-//! - `operation`: a single operation, and what all have in common
-//! - `parameters`, `schemas`: the parts to which operations refer
+//! - `document`: assembles the document, and tests it
+//! - `operation`: a builder for one operation
+//! - `parameters`, `schemas`: the shared components
 //! - `keys`, `coordination`, `access`, `cluster`: the operations
 
 mod access;

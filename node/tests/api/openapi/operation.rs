@@ -1,4 +1,4 @@
-//! A single operation of the document, and what all have in common.
+//! A builder for one OpenAPI operation, including the errors and headers that all operations share.
 
 use super::parameters;
 use super::schemas::reference;
@@ -8,7 +8,7 @@ use balsa_wire::problem::{About, AccessCode, CONTENT_TYPE, Code, all_codes};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
-/// Problems of any request.
+/// Errors that any request can return.
 const ANY: &[Code] = &[
     Code::UnknownParameter,
     Code::InvalidParameter,
@@ -17,9 +17,9 @@ const ANY: &[Code] = &[
     Code::Internal,
     Code::Overloaded,
 ];
-/// Problems of requests that need the engine.
-const ASKED: &[Code] = &[Code::NoLeader, Code::Stopping, Code::Removed];
-/// Problems of writes.
+/// Errors of requests that go through the engine.
+const ENGINE: &[Code] = &[Code::NoLeader, Code::Stopping, Code::Removed];
+/// Errors that any write can return.
 const WRITE: &[Code] = &[
     Code::InvalidCondition,
     Code::InvalidHeader,
@@ -29,12 +29,12 @@ const WRITE: &[Code] = &[
     Code::TooLarge,
     Code::OutcomeUnknown,
 ];
-/// Problems of writes whose answers are recorded.
+/// Errors of writes whose responses are recorded to deduplicate retries.
 const RECORDED: &[Code] =
     &[Code::SessionExpired, Code::RequestMismatch, Code::Overwritten, Code::ReplyTableFull];
 
-/// An answer that is not a problem.
-struct Good {
+/// A successful response of an operation.
+struct Success {
     status: u16,
     description: String,
     headers: Vec<&'static str>,
@@ -42,11 +42,11 @@ struct Good {
     links: Value,
 }
 
-/// An operation under construction.
+/// A builder for an OpenAPI operation.
 pub(super) struct Operation {
     pub(super) method: &'static str,
     pub(super) route: Route,
-    /// The path; a route may have several.
+    /// The operation's path. One route can have several paths.
     pub(super) path: &'static str,
     id: &'static str,
     tag: &'static str,
@@ -54,12 +54,12 @@ pub(super) struct Operation {
     description: &'static str,
     parameters: Vec<Value>,
     body: Option<Value>,
-    good: Vec<Good>,
+    success: Vec<Success>,
     codes: Vec<About>,
 }
 
 impl Operation {
-    /// An operation with the problems of any request.
+    /// Creates an operation with the errors that any request to `route` can return.
     pub(super) fn new(
         method: &'static str,
         route: Route,
@@ -84,7 +84,7 @@ impl Operation {
             description: "",
             parameters: parameters::of_path(path),
             body: None,
-            good: Vec::new(),
+            success: Vec::new(),
             codes: codes.collect(),
         }
     }
@@ -95,23 +95,23 @@ impl Operation {
         self
     }
 
-    /// Adds a description to the summary.
-    pub(super) fn says(mut self, description: &'static str) -> Operation {
+    /// Sets the operation's long description.
+    pub(super) fn description(mut self, description: &'static str) -> Operation {
         self.description = description;
         self
     }
 
-    /// It is a read, linearizable by default.
+    /// Adds the errors of a linearizable read.
     pub(super) fn reads(self) -> Operation {
-        self.fails(ASKED).fails(&[Code::NotConfirmed])
+        self.fails(ENGINE).fails(&[Code::NotConfirmed])
     }
 
-    /// It changes members or leader.
+    /// Adds the timeout header and the errors of a request that changes state but cannot be deduplicated.
     pub(super) fn changes(self) -> Operation {
-        self.header("BalsaTimeoutMs").fails(ASKED).fails(WRITE)
+        self.header("BalsaTimeoutMs").fails(ENGINE).fails(WRITE)
     }
 
-    /// It is a write whose answer is recorded.
+    /// Adds the headers and errors of a write that can be retried with an idempotency key or a session.
     pub(super) fn writes(mut self) -> Operation {
         for name in ["IdempotencyKey", "BalsaSession"] {
             self.parameters.push(reference("parameters", name));
@@ -119,19 +119,19 @@ impl Operation {
         self.changes().fails(RECORDED)
     }
 
-    /// It needs storage space, and is refused if there is none.
-    pub(super) fn needs_room(self) -> Operation {
+    /// Adds the error of a write that is rejected when storage is full.
+    pub(super) fn needs_space(self) -> Operation {
         self.fails(&[Code::StorageFull])
     }
 
-    /// Adds the query parameters that its handler accepts.
+    /// Adds the query parameters that the operation's handler accepts.
     pub(super) fn query(mut self, params: &[Param]) -> Operation {
         self.parameters.extend(params.iter().map(|param| parameters::of_query(*param)));
         self
     }
 
-    /// Narrows the schema of one of its query parameters.
-    pub(super) fn where_it_takes(mut self, param: Param, schema: Value) -> Operation {
+    /// Overrides the schema of one query parameter for this operation.
+    pub(super) fn with_param_schema(mut self, param: Param, schema: Value) -> Operation {
         let mut named = self.parameters.iter_mut().filter(|parameter| parameter["name"] == param.name());
         if let Some(parameter) = named.next() {
             parameter["schema"] = schema;
@@ -161,58 +161,60 @@ impl Operation {
         self
     }
 
-    /// Adds a JSON answer with status 200.
-    pub(super) fn answers(self, description: &str, schema: &str, example: Value) -> Operation {
+    /// Adds a JSON response with status 200.
+    pub(super) fn response(self, description: &str, schema: &str, example: Value) -> Operation {
         let content =
             json!({ "application/json": { "schema": reference("schemas", schema), "example": example } });
-        self.answers_with(200, description, content)
+        self.response_with(200, description, content)
     }
 
-    /// Adds an answer of any type.
-    pub(super) fn answers_with(mut self, status: u16, description: &str, content: Value) -> Operation {
+    /// Adds a response with any status and content.
+    pub(super) fn response_with(mut self, status: u16, description: &str, content: Value) -> Operation {
         let description = description.to_owned();
-        self.good.push(Good { status, description, headers: Vec::new(), content, links: Value::Null });
+        self.success.push(Success { status, description, headers: Vec::new(), content, links: Value::Null });
         self
     }
 
-    /// Adds headers to the last answer.
+    /// Adds headers to the most recently added response.
     pub(super) fn with_headers(mut self, names: &[&'static str]) -> Operation {
-        if let Some(good) = self.good.last_mut() {
-            good.headers.extend(names);
+        if let Some(success) = self.success.last_mut() {
+            success.headers.extend(names);
         }
         self
     }
 
-    /// Adds links to the last answer.
+    /// Adds OpenAPI links to the most recently added response.
     pub(super) fn with_links(mut self, links: Value) -> Operation {
-        if let Some(good) = self.good.last_mut() {
-            good.links = links;
+        if let Some(success) = self.success.last_mut() {
+            success.links = links;
         }
         self
     }
 
-    /// Adds further problems.
+    /// Adds error codes that the operation can return.
     pub(super) fn fails(mut self, codes: &[Code]) -> Operation {
         self.codes.extend(codes.iter().map(|code| code.about()));
         self
     }
 
-    /// The codes of its problems.
+    /// Returns the error codes that the operation can return.
     pub(super) fn codes(&self) -> &[About] {
         &self.codes
     }
 
-    /// The operation as JSON. Responses with problems go to `shared`, named after their status and codes.
+    /// Renders the operation as JSON. Error responses are added to the `shared` components, named after their status
+    /// and codes.
     pub(super) fn to_json(&self, shared: &mut Map<String, Value>) -> Value {
         let mut responses: Map<String, Value> = Map::new();
-        for good in &self.good {
-            let mut response = json!({ "description": good.description, "headers": headers(&good.headers) });
-            for (name, value) in [("content", &good.content), ("links", &good.links)] {
+        for success in &self.success {
+            let mut response =
+                json!({ "description": success.description, "headers": headers(&success.headers) });
+            for (name, value) in [("content", &success.content), ("links", &success.links)] {
                 if !value.is_null() {
                     response[name] = value.clone();
                 }
             }
-            responses.insert(good.status.to_string(), response);
+            responses.insert(success.status.to_string(), response);
         }
         let mut by_status: BTreeMap<u16, Vec<About>> = BTreeMap::new();
         for code in all_codes().filter(|code| self.codes.contains(code)) {
@@ -242,7 +244,8 @@ impl Operation {
         operation
     }
 
-    /// The HEAD operation, if the route supports it: the same answers without bodies.
+    /// Renders the matching HEAD operation, if the route supports one. It has the responses of GET without their
+    /// bodies.
     pub(super) fn head(&self) -> Option<Value> {
         if self.method != "GET" || !self.route.allow().contains("HEAD") {
             return None;

@@ -1,4 +1,4 @@
-//! Parameters of paths and queries, and headers of requests and answers.
+//! OpenAPI descriptions of path parameters, query parameters and headers.
 
 use super::schemas::{duration_pattern, key};
 use balsa_node::http::LAST_EVENT_ID;
@@ -7,14 +7,14 @@ use balsa_node::http::query::Param;
 use balsa_wire::header;
 use serde_json::{Value, json};
 
-/// The greatest number that is accepted: 2^64 - 1.
+/// The largest integer that the API accepts.
 const NUMBER_MAX: u64 = u64::MAX;
 
-/// The parameter that the path names in braces, if any.
+/// Describes the parameter in braces in `path`, if there is one.
 pub(super) fn of_path(path: &str) -> Vec<Value> {
     let is_member = path.contains("/members/");
     let (name, description, schema, example) = if path.contains("{key}") {
-        let description = "The key, percent-encoded; nothing is normalised. At the root, it must be a single path segment and not a \
+        let description = "The key, percent-encoded; it is not normalized. At the root, it must be a single path segment and not a \
                            reserved name; under `/v1/kv/`, it is the rest of the path, including slashes. At most 4,096 bytes of \
                            UTF-8.";
         let schema = if path == "/{key}" { root_key() } else { key() };
@@ -28,7 +28,7 @@ pub(super) fn of_path(path: &str) -> Vec<Value> {
     } else if path.starts_with("/v1/tokens/") {
         (
             "id",
-            "The token's ID, or a leaked token itself.",
+            "The token's ID, or the whole token, for example if it has leaked.",
             json!({ "type": "string", "minLength": 1 }),
             Some("k3f7m2xq9a"),
         )
@@ -40,7 +40,7 @@ pub(super) fn of_path(path: &str) -> Vec<Value> {
         let schema = json!({ "type": "string", "pattern": "^(?!0+$)[0-9a-fA-F]{1,16}$" });
         ("id", "The member's ID, in hexadecimal digits.", schema, None)
     } else if path.contains("{id}") {
-        ("id", "The lease's number.", number(), None)
+        ("id", "The lease ID.", number(), None)
     } else {
         return Vec::new();
     };
@@ -53,7 +53,7 @@ pub(super) fn of_path(path: &str) -> Vec<Value> {
     vec![parameter]
 }
 
-/// The schema of a key at the root.
+/// Returns the schema of a key at `/{key}`, which excludes the reserved names.
 fn root_key() -> Value {
     let mut schema = key();
     let reserved: Vec<&str> = balsa_node::http::RESERVED.to_vec();
@@ -61,12 +61,12 @@ fn root_key() -> Value {
     schema
 }
 
-/// The schema of a number from 1.
+/// Returns the schema of a positive integer.
 pub(super) fn number() -> Value {
     json!({ "type": "integer", "minimum": 1, "maximum": NUMBER_MAX })
 }
 
-/// A query parameter.
+/// Describes a query parameter.
 pub(super) fn of_query(param: Param) -> Value {
     let flag = || json!({ "type": "boolean" });
     let text = || json!({ "type": "string" });
@@ -87,21 +87,22 @@ pub(super) fn of_query(param: Param) -> Value {
             text(),
             "All keys with this prefix; if empty, all keys. Cannot be combined with `start`, `end` or `key`.",
         ),
-        Param::From => {
-            (number(), "The first revision to watch; it may be in the future. Default: from now on.")
-        }
+        Param::From => (
+            number(),
+            "The first revision to watch; it may be in the future. By default, only new events are sent.",
+        ),
         Param::Events => (json!({ "enum": ["put", "delete"] }), "Only events of this kind."),
         Param::Delimiter => (
             text(),
-            "List one level of a tree: what lies below the next delimiter after the prefix comes as `folders`, with the number of its \
-             keys. Cannot be combined with `count_only` or `order=desc`.",
+            "List one level of the key hierarchy. Keys that contain the delimiter after the prefix are grouped into `folders`, each with \
+             its number of keys. Cannot be combined with `count_only` or `order=desc`.",
         ),
-        Param::Until => (number(), "End the stream after this revision, with a last `progress`."),
-        Param::Start => (text(), "The first key."),
-        Param::End => (text(), "The first key after the range."),
+        Param::Until => (number(), "End the stream after this revision, with a final `progress` event."),
+        Param::Start => (text(), "The inclusive start of the range."),
+        Param::End => (text(), "The exclusive end of the range."),
         Param::Limit => (
             json!({ "type": "integer", "minimum": 1, "maximum": 100_000 }),
-            "The most items to return: 1 to 1,000, or 1 to 100,000 with `count_only`.",
+            "The maximum number of items to return: 1 to 1,000, or 1 to 100,000 with `count_only`.",
         ),
         Param::Cursor => (
             json!({ "type": "string", "pattern": "^([0-9]{1,19}\\.([0-9a-f]{2})*)?$" }),
@@ -121,12 +122,15 @@ pub(super) fn of_query(param: Param) -> Value {
         ),
         Param::Lease => (
             json!({ "anyOf": [number(), { "const": "keep" }] }),
-            "Delete the key when this lease ends. `keep`: when the lease ends that the key has already, if any.",
+            "Attach the key to this lease, so that it is deleted when the lease expires. `keep` retains the key's current lease, if it has one.",
         ),
-        Param::Token => (number(), "The token under which the lock is held, or waited for."),
-        Param::After => (text(), "The last name or number on the previous page."),
-        Param::Name => (text(), "Whose tokens."),
-        // Not a `flag()`, because a health check must not fail because of its parameters.
+        Param::Token => (number(), "The fencing token of the lock's holder, or of a waiter."),
+        Param::After => (
+            text(),
+            "Return only items after this one: the last lock name, lease ID or timestamp of the previous response.",
+        ),
+        Param::Name => (text(), "The caller name whose tokens to revoke."),
+        // `verbose` accepts any string, because a health check must never fail on its parameters.
         Param::Verbose => (
             json!({ "type": ["boolean", "string"] }),
             "Return the result of each check, as JSON: `verbose` or `verbose=true`. Other values are ignored.",
@@ -139,7 +143,7 @@ pub(super) fn of_query(param: Param) -> Value {
         parameter["allowEmptyValue"] = true.into();
     }
     if param == Param::After {
-        parameter["allowEmptyValue"] = true.into(); // the first page
+        parameter["allowEmptyValue"] = true.into(); // an empty value requests the first page
     }
     if param == Param::Prefix {
         parameter["example"] = "app/".into();
@@ -153,8 +157,8 @@ pub(super) fn of_query(param: Param) -> Value {
     parameter
 }
 
-/// Request headers, by the names with which operations refer to them.
-pub(super) fn of_requests() -> Value {
+/// Describes the request headers, keyed by the component names that operations refer to.
+pub(super) fn request_headers() -> Value {
     let one = |name: &str, description: &str, pattern: &str| {
         let schema = json!({ "type": "string", "pattern": pattern });
         json!({ "name": name, "in": "header", "description": description, "schema": schema })
@@ -162,20 +166,20 @@ pub(super) fn of_requests() -> Value {
     json!({
         "IdempotencyKey": one(
             "Idempotency-Key",
-            "Makes the write safe to retry: it is applied once, and a retry gets the first answer with `Idempotency-Replayed`. The \
-             answer is kept for 10 minutes. 1 to 255 visible ASCII characters.",
+            "Makes the write safe to retry: it is applied once, and a retry gets the original response with `Idempotency-Replayed`. \
+             The response is kept for 10 minutes. 1 to 255 visible ASCII characters.",
             "^[!-~]{1,255}$",
         ),
         "BalsaSession": one(
             "Balsa-Session",
             "`NUMBER:SEQ:LOWEST_UNFINISHED`: makes the write safe to retry within a session, instead of `Idempotency-Key`. `SEQ` \
-             counts the session's requests from 1; `LOWEST_UNFINISHED`, from 1 to `SEQ`, is the lowest without an answer so far.",
+             counts the session's requests from 1; `LOWEST_UNFINISHED`, from 1 to `SEQ`, is the lowest `SEQ` that has no response yet.",
             "^[0-9]{1,19}:[1-9][0-9]{0,18}:[1-9][0-9]{0,18}$",
         ),
         "BalsaTimeoutMs": one(
             "Balsa-Timeout-Ms",
-            "How long you will wait for the answer, in milliseconds, from 1,000. The node answers within this time, and always \
-             within its `--request-timeout-ms`, so that you learn whether the write was applied.",
+            "The client's timeout in milliseconds, at least 1,000. The node responds within this time, and always \
+             within its `--request-timeout-ms`, so that the client learns whether the write was applied.",
             "^[1-9][0-9]{3,6}$",
         ),
         "IfMatch": one(
@@ -186,25 +190,25 @@ pub(super) fn of_requests() -> Value {
         "IfAbsent": one("If-None-Match", "`*`: write only if the key does not exist. Cannot be combined with `If-Match`.", "^\\*$"),
         "IfChanged": one(
             "If-None-Match",
-            "The revision that you already have, in quotes, or several; `*`: any. If the key still has it, the answer is a 304.",
+            "One or more cached revisions, each in quotes, or `*` for any. If the key's revision matches, the response is a 304.",
             "^(\\*|([ ,]*(W/)?\"[ !#-~]*\")*[ ,]*)$",
         ),
         "BalsaOwner": one(
             "Balsa-Owner",
-            "Who asks, for people who see the lock: percent-encoded text of at most 256 bytes.",
+            "A human-readable label for the lock's holder: percent-encoded text of at most 256 bytes.",
             "^[ -~]{0,256}$",
         ),
         "LastEventId": one(
             LAST_EVENT_ID.as_str(),
-            "The last revision that the client received; the watch continues after it. If `from` is given too, the later of the \
-             two counts.",
+            "The last revision that the client received; the watch continues after it. If `from` is given too, the later \
+             of the two applies.",
             "^[0-9]{0,19}$",
         ),
     })
 }
 
-/// Response headers.
-pub(super) fn of_answers() -> Value {
+/// Describes the response headers.
+pub(super) fn response_headers() -> Value {
     let one = |description: &str, schema: Value| json!({ "description": description, "schema": schema });
     let number = || json!({ "type": "integer", "minimum": 0 });
     let text = || json!({ "type": "string" });
@@ -218,13 +222,21 @@ pub(super) fn of_answers() -> Value {
     for (name, description, schema) in [
         (header::CLUSTER, "The cluster's ID; missing on a node that has no cluster yet.", text()),
         (header::LEADER, "The leader's client address, `host:port`, as far as the node knows.", text()),
-        (header::REVISION, "The newest revision on the node; at least that of the answer.", number()),
+        (
+            header::REVISION,
+            "The newest revision on the node; at least the revision in the response body.",
+            number(),
+        ),
         (header::TERM, "The node's term.", number()),
-        (header::APPLIED_AGE_MS, "For stale reads: how old the state may be, in milliseconds.", number()),
+        (
+            header::APPLIED_AGE_MS,
+            "For stale reads: an upper bound on the age of the data, in milliseconds.",
+            number(),
+        ),
         (header::BACKUP_REVISION, "The revision of the backup.", number()),
         (
             header::IDEMPOTENCY_REPLAYED,
-            "This is the recorded answer to an earlier, identical request.",
+            "The response was replayed from an earlier, identical request.",
             json!({ "const": "true" }),
         ),
     ] {
@@ -236,7 +248,7 @@ pub(super) fn of_answers() -> Value {
     headers
 }
 
-/// The header's name in the usual capitalisation.
+/// Converts a lowercase header name to its conventional capitalization, such as `Balsa-Term`.
 fn title_case(name: &str) -> String {
     let parts = name.split('-').map(|part| format!("{}{}", part[..1].to_uppercase(), &part[1..]));
     parts.collect::<Vec<_>>().join("-")

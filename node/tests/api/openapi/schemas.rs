@@ -1,4 +1,5 @@
-//! Schemas, derived from the types in `balsa-wire` and completed with what the derivation cannot express.
+//! JSON schemas, derived from the types in `balsa-wire` and extended with constraints that the derive macro cannot
+//! express.
 
 use balsa_node::http::LEASED_WAIT_MS_MAX;
 use balsa_node::http::TTL_MS;
@@ -8,10 +9,11 @@ use balsa_wire::{access, cluster, history, kv, leases, problem, recent, txn, ver
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 
-/// The longest key, in bytes. The schema limits characters, which may have several bytes each.
+/// The maximum key length, in bytes. JSON Schema limits characters instead of bytes, so the schema is more permissive
+/// than the node.
 const KEY_BYTES_MAX: u64 = 4096;
 
-/// Types whose optional members may be missing, but not `null`.
+/// Request types whose optional fields may be omitted but must not be `null`.
 const REQUESTS: &[&str] = &[
     "AcquireLock",
     "AddMember",
@@ -25,7 +27,7 @@ const REQUESTS: &[&str] = &[
     "TxnRequest",
 ];
 
-/// All schemas, by name.
+/// Returns all schemas, keyed by name.
 pub(super) fn all() -> Map<String, Value> {
     let mut all = Map::new();
     derive::<kv::Item>(&mut all);
@@ -74,9 +76,9 @@ pub(super) fn all() -> Map<String, Value> {
     derive::<access::Security>(&mut all);
     derive::<access::Needs>(&mut all);
     for (name, schema) in &mut all {
-        say_what_numbers_are(schema);
-        without_what_is_unknown(schema);
-        for_readers_of_json(schema);
+        replace_integer_formats(schema);
+        remove_other_variants(schema);
+        remove_rustdoc_syntax(schema);
         if REQUESTS.contains(&name.as_str()) {
             without_null(schema);
         }
@@ -99,12 +101,12 @@ pub(super) fn all() -> Map<String, Value> {
         }
     }
     for name in ["Item", "DeleteEvent"] {
-        let description = "Only if the key is not UTF-8, which etcd's API allows: its bytes. `key` then has U+FFFD in places.";
+        let description = "The key in base64. Present only if the key is not valid UTF-8, which the etcd API allows; `key` then has U+FFFD in place of the invalid bytes.";
         all[name]["properties"]["key_base64"] = json!({ "type": "string", "description": description });
     }
     all.retain(|name, _| name != "Outlook" && name != "HolderDetails");
     all["HeldLock"]["properties"]["waiting"] = all["LockState"]["properties"]["waiting"].clone();
-    all["RangeAnswer"]["properties"]["folders"] = json!({ "type": "array", "items": reference("schemas", "Folder"), "description": "With `delimiter`: the folders." });
+    all["RangeAnswer"]["properties"]["folders"] = json!({ "type": "array", "items": reference("schemas", "Folder"), "description": "With `delimiter`: the keys that contain the delimiter after the prefix, grouped into folders." });
     all
 }
 
@@ -118,7 +120,7 @@ fn derive<T: ToSchema>(all: &mut Map<String, Value>) {
     }
 }
 
-/// Calls `with` for `schema` and each schema in it.
+/// Calls `with` for `schema` and, recursively, for every object inside it.
 fn each(schema: &mut Value, with: &mut impl FnMut(&mut Map<String, Value>)) {
     match schema {
         Value::Object(members) => {
@@ -130,8 +132,8 @@ fn each(schema: &mut Value, with: &mut impl FnMut(&mut Map<String, Value>)) {
     }
 }
 
-/// Replaces the formats of numbers, which tools take for signed ones, with maximum values.
-fn say_what_numbers_are(schema: &mut Value) {
+/// Replaces the formats `int32` and `int64`, which tools read as signed, with explicit unsigned maximums.
+fn replace_integer_formats(schema: &mut Value) {
     each(schema, &mut |members| {
         let max = match members.get("format").and_then(Value::as_str) {
             Some("int64") => u64::MAX,
@@ -144,8 +146,8 @@ fn say_what_numbers_are(schema: &mut Value) {
     });
 }
 
-/// Removes `other`, which is never sent: clients use it for values that they do not know.
-fn without_what_is_unknown(schema: &mut Value) {
+/// Removes the enum value `other`. Nodes never send it; clients use it for values that they do not know.
+fn remove_other_variants(schema: &mut Value) {
     each(schema, &mut |members| {
         if let Some(Value::Array(values)) = members.get_mut("enum") {
             values.retain(|value| value != "other");
@@ -153,8 +155,8 @@ fn without_what_is_unknown(schema: &mut Value) {
     });
 }
 
-/// Replaces Rust terms in descriptions, which come from doc comments.
-fn for_readers_of_json(schema: &mut Value) {
+/// Removes Rust syntax from the descriptions, which are derived from doc comments.
+fn remove_rustdoc_syntax(schema: &mut Value) {
     each(schema, &mut |members| {
         if let Some(Value::String(text)) = members.get_mut("description") {
             *text =
@@ -175,12 +177,12 @@ fn without_null(schema: &mut Value) {
     });
 }
 
-/// The schema of a key or a lock's name.
+/// Returns the schema of a key or a lock name.
 pub(super) fn key() -> Value {
     json!({ "type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX })
 }
 
-/// Adds constraints that the types do not have.
+/// Adds validation constraints that the Rust types cannot express.
 fn narrow(all: &mut Map<String, Value>) {
     let mut put = |name: &str, value: Value| all.insert(name.to_owned(), value);
     let number = |minimum: u64| json!({ "type": "integer", "minimum": minimum, "maximum": u64::MAX });
@@ -191,7 +193,7 @@ fn narrow(all: &mut Map<String, Value>) {
     put(
         "Code",
         json!({
-            "description": "The kinds of problems. New ones may be added; existing ones keep their meaning.",
+            "description": "Stable error codes. New codes may be added; existing ones keep their meaning.",
             "type": "string",
             "enum": codes,
         }),
@@ -315,11 +317,11 @@ fn narrow(all: &mut Map<String, Value>) {
 
 const ID: &str = "^(?!0+$)[0-9a-fA-F]{1,16}$";
 const ADDRESS: &str = "^[A-Za-z0-9._-]{1,200}:[1-9][0-9]{0,3}$";
-/// Empty, or visible ASCII characters that do not name JSON.
+/// A pattern for the content type of a raw value: empty, or visible ASCII characters other than `application/json`.
 const CONTENT_TYPE: &str = "^$|^(?! *(;|$|[aA]pplication/[jJ][sS][oO][nN] *(;|$)))[ -~]{1,255}$";
 const BASE64: &str = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$";
 
-/// A pattern for durations from `least_ms` to `most_ms`.
+/// Returns a regular expression that matches durations from `least_ms` to `most_ms`.
 pub(super) fn duration_pattern(least_ms: u64, most_ms: u64) -> String {
     let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)].map(|(unit, ms)| {
         let least = least_ms.div_ceil(ms);
@@ -328,7 +330,8 @@ pub(super) fn duration_pattern(least_ms: u64, most_ms: u64) -> String {
     format!("^0*({})$", units.join("|"))
 }
 
-/// Patterns for the numbers from `least`, which is 0 or a power of ten, to `most`.
+/// Returns regular expressions that together match the integers from `least` to `most`. `least` must be 0 or a power of
+/// ten.
 fn numbers(least: u64, most: u64) -> Vec<String> {
     let mut patterns = Vec::new();
     if least == 0 {
@@ -342,7 +345,7 @@ fn numbers(least: u64, most: u64) -> Vec<String> {
     if fewest < digits.len() {
         patterns.push(format!("[1-9][0-9]{{{},{}}}", fewest - 1, digits.len() - 2));
     }
-    // As many digits as `most`: equal to it up to some digit, smaller there, and anything after that.
+    // Match the numbers with as many digits as `most`: a common prefix, then one smaller digit, then any digits.
     for (at, digit) in digits.bytes().enumerate() {
         let lowest = if at == 0 { b'1' } else { b'0' };
         if digit > lowest {
@@ -354,7 +357,7 @@ fn numbers(least: u64, most: u64) -> Vec<String> {
     patterns
 }
 
-/// A reference to a component.
+/// Returns a `$ref` to a component of the document.
 pub(super) fn reference(kind: &str, name: &str) -> Value {
     json!({ "$ref": format!("#/components/{kind}/{name}") })
 }
