@@ -18,7 +18,7 @@ pub(super) const SMALL_BYTES: usize = 16 * 1024;
 /// Why a body was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum BodyError {
-    /// It exceeds the limit.
+    /// The body, or a part of it, exceeds its size limit.
     #[error("the {what} is larger than the limit of {limit_bytes} bytes")]
     TooLarge {
         /// The body, the value, or a sum of them.
@@ -26,10 +26,10 @@ pub(super) enum BodyError {
         /// The limit.
         limit_bytes: usize,
     },
-    /// It ended early.
+    /// The body ended before it was complete.
     #[error("the body ended before it was complete")]
     Incomplete,
-    /// It did not arrive in time.
+    /// The body did not arrive in time.
     #[error("the body did not arrive within {ms} ms")]
     Late {
         /// The request timeout.
@@ -43,7 +43,7 @@ pub(super) enum BodyError {
         /// The parser's error.
         why: String,
     },
-    /// A field that this call does not know.
+    /// The body has a field that this endpoint does not support.
     #[error("the body must be {expected}: {why}")]
     UnknownField {
         /// The expected shape of the body.
@@ -67,7 +67,7 @@ pub(super) enum BodyError {
     ContentType,
 }
 
-/// How to store text or a file as it is.
+/// The curl command that error messages suggest for storing a file unchanged.
 const UPLOAD: &str = "curl -T FILE http://HOST/v1/kv/KEY";
 
 impl From<TooLarge> for BodyError {

@@ -203,15 +203,15 @@ pub enum QueryError {
     /// This call does not know the parameter.
     #[error("unknown query parameter `{name}`; {known}")]
     Unknown {
-        /// Its decoded name.
+        /// The parameter's decoded name.
         name: String,
-        /// The parameters that this call knows.
+        /// The parameters that this endpoint supports.
         known: String,
     },
     /// Given twice.
     #[error("the query parameter `{name}` is given twice")]
     Twice {
-        /// Its name.
+        /// The parameter's name.
         name: &'static str,
     },
     /// Invalid value.

@@ -33,7 +33,7 @@ pub(crate) enum AccessError {
          have read it"
     )]
     PlaintextToken {
-        /// Its ID, if it has one.
+        /// The token's ID, if it has one.
         id: String,
     },
     /// A service account token cannot be verified yet, because the signing keys are unknown.
@@ -42,7 +42,7 @@ pub(crate) enum AccessError {
     /// The caller is authenticated but lacks a permission.
     #[error("`{name}` may not {what}; {may}")]
     Forbidden {
-        /// Its name.
+        /// The caller's name.
         name: String,
         /// The attempted action.
         what: String,
@@ -54,7 +54,7 @@ pub(crate) enum AccessError {
     /// The permission was revoked while the write was pending.
     #[error("`{name}` lost the permission to {what} while this write was pending")]
     Revoked {
-        /// Its name.
+        /// The caller's name.
         name: String,
         /// The attempted action.
         what: String,

@@ -23,7 +23,7 @@ pub(crate) enum Error {
     /// The key is too long.
     #[error("the key has {bytes} bytes; the limit is {limit_bytes}")]
     KeyTooLong {
-        /// Its length.
+        /// The key's length, in bytes.
         bytes: usize,
         /// The limit.
         limit_bytes: usize,
@@ -91,7 +91,7 @@ pub(crate) enum Error {
         "lease {lease} cannot be used: it has expired, was revoked, never existed, or belongs to a single key (`?ttl=`)"
     )]
     NoLease {
-        /// Its number.
+        /// The lease ID.
         lease: u64,
         /// In a transaction: the part that names the lease.
         path: Option<String>,

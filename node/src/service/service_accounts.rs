@@ -29,7 +29,7 @@ struct Known {
 
 /// The reason why a token was not accepted.
 pub(super) enum VerifyError {
-    /// It is not valid.
+    /// The token is not valid.
     Invalid(TokenError),
     /// The token cannot be verified until the signing keys are fetched again. Contains the reason why they are unknown.
     Unverifiable(String),

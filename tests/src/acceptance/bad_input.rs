@@ -8,7 +8,7 @@ use super::connections;
 use super::verdict::{mib, thousands};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::http::{Ask, Connection};
+use crate::http::{Request, Connection};
 use balsa_wire::kv::Item;
 use balsa_wire::problem::{self, Code};
 use std::time::Duration;
@@ -28,7 +28,7 @@ const VALUE_BYTES_MAX: usize = 1 << 20;
 /// How much a node's memory may grow while bad requests are repeated, in bytes: buffers for a few requests of the largest
 /// size, and memory that the allocator keeps.
 const GROWTH_BYTES_MAX: u64 = 64 << 20;
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// This key exists before the test, and must be unchanged after it.
 const SENTINEL: &str = "/sentinel";
 
@@ -55,9 +55,9 @@ pub async fn run(options: &Options) -> Outcome<String> {
 }
 
 async fn all(cluster: &mut Cluster, options: &Options) -> Outcome<String> {
-    cluster.ask_well(0, Ask::put(SENTINEL, "{\"value\":\"untouched\"}")).await?;
+    cluster.request_ok(0, Request::put(SENTINEL, "{\"value\":\"untouched\"}")).await?;
     cluster.wait_until_digests_agree().await?;
-    let before = cluster.look(0).await?.map(|seen| seen.store.revision);
+    let before = cluster.cluster_view(0).await?.map(|seen| seen.store.revision);
 
     let cases = cases();
     println!("{} requests, each to every node:", cases.len());
@@ -84,21 +84,21 @@ async fn all(cluster: &mut Cluster, options: &Options) -> Outcome<String> {
         if let Some(status) = cluster.process(node).ended()? {
             return Err(Failure(format!("node {node} ended unexpectedly ({status})")));
         }
-        ensure(!cluster.process(node).said().contains("panicked"), || format!("node {node} panicked"))?;
+        ensure(!cluster.process(node).log().contains("panicked"), || format!("node {node} panicked"))?;
     }
     cluster.wait_until_digests_agree().await?;
     // Every change increments the revision.
-    let after = cluster.look(0).await?.map(|seen| seen.store.revision);
+    let after = cluster.cluster_view(0).await?.map(|seen| seen.store.revision);
     ensure(before == after, || {
         format!("a bad request changed the store: the revision was {before:?}, and is {after:?}")
     })?;
     for node in 0..cluster.size() {
-        let item: Item = cluster.ask_well(node, Ask::get(SENTINEL)).await?.json()?;
+        let item: Item = cluster.request_ok(node, Request::get(SENTINEL)).await?.json()?;
         let value = item.value.map(|value| value.get().to_string());
         ensure(value.as_deref() == Some("\"untouched\"") && item.version == 1, || {
             format!("{SENTINEL} changed to {value:?}")
         })?;
-        cluster.ask_well(node, Ask::put(&format!("/after-{node}"), "{\"value\":1}")).await?;
+        cluster.request_ok(node, Request::put(&format!("/after-{node}"), "{\"value\":1}")).await?;
     }
     cluster.wait_until_digests_agree().await?;
     Ok(format!(
@@ -142,14 +142,14 @@ async fn repeat(cluster: &mut Cluster, cases: &[Case], rounds: u64) -> Outcome<S
 impl Case {
     /// Sends the request, checks the answer, and returns its detail.
     async fn check(&self, connection: &mut Connection) -> Outcome<String> {
-        let ask = Ask { method: self.method, path: &self.path, headers: &self.headers, body: &self.body };
-        let answer = connection.send(ask, PATIENCE).await;
-        let answer =
-            answer.context(format!("get an answer to `{}` from {}", self.name, connection.address()))?;
+        let request = Request { method: self.method, path: &self.path, headers: &self.headers, body: &self.body };
+        let response = connection.send(request, WAIT_TIMEOUT).await;
+        let response =
+            response.context(format!("get an answer to `{}` from {}", self.name, connection.address()))?;
         let wrong =
-            |what: &str| Failure(format!("`{}`: {what}: {} {}", self.name, answer.status, answer.text()));
-        let problem = answer.problem().map_err(|Failure(why)| wrong(&why))?;
-        if (answer.status, problem.status, problem.code) != (self.status, self.status, self.code) {
+            |what: &str| Failure(format!("`{}`: {what}: {} {}", self.name, response.status, response.text()));
+        let problem = response.problem().map_err(|Failure(why)| wrong(&why))?;
+        if (response.status, problem.status, problem.code) != (self.status, self.status, self.code) {
             return Err(wrong(&format!("expected {} {}", self.status, self.code.as_str())));
         }
         for word in self.says {
@@ -166,7 +166,7 @@ impl Case {
         if writes && problem.outcome != Some(outcome) {
             return Err(wrong(&format!("its outcome must be {outcome:?}")));
         }
-        if self.status == 405 && answer.header("allow").is_none() {
+        if self.status == 405 && response.header("allow").is_none() {
             return Err(wrong("a 405 must list the allowed methods"));
         }
         Ok(problem.detail)
@@ -604,7 +604,7 @@ fn cases() -> Vec<Case> {
             "",
             404,
             Code::NoSuchRoute,
-            &["a name or number is missing"],
+            &["add the name or ID after the last slash"],
         ),
         case("unknown path", "GET", "/a/b", &[], "", 404, Code::NoSuchRoute, &["/v1/kv/"]),
         case(

@@ -5,7 +5,7 @@
 use crate::binary;
 use crate::cluster::eventually;
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::http::{Ask, send};
+use crate::http::{Request, send};
 use crate::k8s::{Forward, NAME, Namespace, Release, deploy};
 use balsa_wire::backup::Reader;
 use serde_json::Value;
@@ -13,8 +13,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How long a step may take.
-const PATIENCE: Duration = Duration::from_secs(120);
-const FOUNDERS: u32 = 3;
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+const INITIAL_MEMBERS: u32 = 3;
 const VALUE: &str = "{\"value\":\"kept\"}";
 
 /// Runs the test, and returns its measurements.
@@ -24,13 +24,13 @@ pub async fn run() -> Outcome<String> {
 
 async fn use_the_tool(namespace: &Namespace) -> Outcome<String> {
     let lab = namespace.lab();
-    let size = FOUNDERS.to_string();
+    let size = INITIAL_MEMBERS.to_string();
     let objects = deploy(namespace, &["render", "--size", &size, "--image", lab.image()]).await?;
     let apply = ["--namespace", namespace.name(), "apply", "--filename", "-"];
-    lab.call("kubectl", &apply, &objects, PATIENCE).await?;
-    let release = Release::found(namespace);
-    release.wait_until_whole(FOUNDERS, PATIENCE).await?;
-    says(namespace, &["status"], "All is well.").await?;
+    lab.call("kubectl", &apply, &objects, WAIT_TIMEOUT).await?;
+    let release = Release::existing(namespace);
+    release.wait_until_healthy(INITIAL_MEMBERS, WAIT_TIMEOUT).await?;
+    says(namespace, &["status"], "The cluster is healthy.").await?;
     let cluster = status(namespace).await?["cluster"].clone();
     put(namespace).await?;
 
@@ -38,12 +38,12 @@ async fn use_the_tool(namespace: &Namespace) -> Outcome<String> {
     let backup = folder.path().join("balsa.backup");
     let backup_bytes = back_up(namespace, &cluster, &backup).await?;
 
-    let mut walked = FOUNDERS.to_string();
+    let mut walked = INITIAL_MEMBERS.to_string();
     let started = Instant::now();
     for size in [5, 1, 3] {
         deploy(namespace, &["scale", &size.to_string()]).await?;
         // The tool has already waited for the members.
-        release.wait_until_whole(size, Duration::from_secs(5)).await?;
+        release.wait_until_healthy(size, Duration::from_secs(5)).await?;
         walked.push_str(&format!("-{size}"));
     }
     let scaled = started.elapsed();
@@ -53,18 +53,18 @@ async fn use_the_tool(namespace: &Namespace) -> Outcome<String> {
     refuses(namespace, &["--timeout", "10", "upgrade", "no-such-image:1"], "no other Pod is touched").await?;
     refuses(namespace, &["status"], "An update is held back").await?;
     deploy(namespace, &["upgrade", lab.image()]).await?;
-    release.wait_until_whole(FOUNDERS, PATIENCE).await?;
+    release.wait_until_healthy(INITIAL_MEMBERS, WAIT_TIMEOUT).await?;
 
     // Kubernetes alone would never reach a failed Pod 0 without restarting the others. The override replaces it first.
     namespace.kubectl(&["set", "image", &format!("pod/{NAME}-0"), "balsa=no-such-image:1"]).await?;
-    eventually("Pod 0 to fail", PATIENCE, async || {
-        let said = deploy(namespace, &["status"]).await.unwrap_or_else(|Failure(said)| said);
-        Ok(said.contains("no-such-image").then_some(()))
+    eventually("Pod 0 to fail", WAIT_TIMEOUT, async || {
+        let output = deploy(namespace, &["status"]).await.unwrap_or_else(|Failure(output)| output);
+        Ok(output.contains("no-such-image").then_some(()))
     })
     .await?;
     refuses(namespace, &["upgrade", lab.old_image()?], "while Pod 0 is down").await?;
     deploy(namespace, &["upgrade", lab.old_image()?, "--allow-degraded"]).await?;
-    release.wait_until_whole(FOUNDERS, PATIENCE).await?;
+    release.wait_until_healthy(INITIAL_MEMBERS, WAIT_TIMEOUT).await?;
 
     let retention = |when: &str| {
         format!("{{\"spec\":{{\"persistentVolumeClaimRetentionPolicy\":{{\"whenScaled\":\"{when}\"}}}}}}")
@@ -97,13 +97,13 @@ async fn restore_here(
     backup: &str,
     old: &Value,
 ) -> Outcome<Duration> {
-    refuses(namespace, &["restore", backup, "--yes"], "Pods are wanted").await?;
+    refuses(namespace, &["restore", backup, "--yes"], "replicas, but a backup can only be restored").await?;
     deploy(namespace, &["scale", "0"]).await?;
     refuses(namespace, &["restore", backup, "--yes"], "is not blank: it holds a member").await?;
     says(namespace, &["recover"], "The cluster is scaled to zero").await?;
     // All volumes exist, so nothing is recovered, and the same cluster starts again.
     deploy(namespace, &["recover", "--yes"]).await?;
-    release.wait_until_whole(FOUNDERS, PATIENCE).await?;
+    release.wait_until_healthy(INITIAL_MEMBERS, WAIT_TIMEOUT).await?;
     ensure(status(namespace).await?["cluster"] == *old, || "recover replaced a complete cluster".into())?;
     deploy(namespace, &["scale", "0"]).await?;
     namespace.kubectl(&["delete", "persistentvolumeclaims", "--all"]).await?;
@@ -111,7 +111,7 @@ async fn restore_here(
     let started = Instant::now();
     deploy(namespace, &["restore", backup, "--yes"]).await?;
     let restored = started.elapsed();
-    release.wait_until_whole(FOUNDERS, PATIENCE).await?;
+    release.wait_until_healthy(INITIAL_MEMBERS, WAIT_TIMEOUT).await?;
     ensure(status(namespace).await?["cluster"] != *old, || {
         "the restored cluster has the old one's id".into()
     })?;
@@ -122,7 +122,7 @@ async fn restore_here(
 /// Waits until Pods count as available. Until then, an update would wait before the first Pod.
 async fn wait_until_available(namespace: &Namespace, replicas: &str) -> Outcome<()> {
     let path = "jsonpath={.status.availableReplicas}";
-    eventually("all Pods to have been ready for a while", PATIENCE, async || {
+    eventually("all Pods to have been ready for a while", WAIT_TIMEOUT, async || {
         let available = namespace.kubectl(&["get", &format!("statefulset/{NAME}"), "--output", path]).await?;
         Ok((available.trim() == replicas).then_some(()))
     })
@@ -143,34 +143,34 @@ async fn back_up(namespace: &Namespace, cluster: &Value, file: &Path) -> Outcome
 }
 
 async fn says(namespace: &Namespace, arguments: &[&str], words: &str) -> Outcome<()> {
-    let said = deploy(namespace, arguments).await?;
-    ensure(said.contains(words), || format!("{arguments:?} does not print `{words}`, but: {said}"))
+    let output = deploy(namespace, arguments).await?;
+    ensure(output.contains(words), || format!("{arguments:?} does not print `{words}`, but: {output}"))
 }
 
 async fn refuses(namespace: &Namespace, arguments: &[&str], why: &str) -> Outcome<()> {
     match deploy(namespace, arguments).await {
-        Ok(said) => Err(Failure(format!("{arguments:?} is not refused: {said}"))),
-        Err(Failure(said)) => {
-            ensure(said.contains(why), || format!("{arguments:?} does not print `{why}`, but: {said}"))
+        Ok(output) => Err(Failure(format!("{arguments:?} is not refused: {output}"))),
+        Err(Failure(output)) => {
+            ensure(output.contains(why), || format!("{arguments:?} does not print `{why}`, but: {output}"))
         }
     }
 }
 
 async fn status(namespace: &Namespace) -> Outcome<Value> {
-    let said = deploy(namespace, &["status", "--json"]).await?;
-    serde_json::from_str(&said).context(format!("read the status: {said}"))
+    let output = deploy(namespace, &["status", "--json"]).await?;
+    serde_json::from_str(&output).context(format!("read the status: {output}"))
 }
 
 async fn put(namespace: &Namespace) -> Outcome<()> {
     let forward = Forward::open(namespace, &format!("service/{NAME}"), 3000).await?;
-    let written = send(&format!("127.0.0.1:{}", forward.port()), Ask::put("/key", VALUE), PATIENCE).await;
+    let written = send(&format!("127.0.0.1:{}", forward.port()), Request::put("/key", VALUE), WAIT_TIMEOUT).await;
     let written = written.context("write a key")?;
     ensure(written.is_success(), || format!("a write was answered with {}", written.text()))
 }
 
 async fn ensure_kept(namespace: &Namespace) -> Outcome<()> {
     let forward = Forward::open(namespace, &format!("service/{NAME}"), 3000).await?;
-    let read = send(&format!("127.0.0.1:{}", forward.port()), Ask::get("/key"), PATIENCE).await;
+    let read = send(&format!("127.0.0.1:{}", forward.port()), Request::get("/key"), WAIT_TIMEOUT).await;
     let read = read.context("read a key")?.text();
     ensure(read.contains("\"kept\""), || format!("the written key reads as {read}"))
 }

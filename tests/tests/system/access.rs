@@ -3,9 +3,9 @@
 mod effects;
 
 use balsa_tests::binary;
-use balsa_tests::cluster::{Cluster, OWN_ADDRESS, PATIENCE, eventually};
+use balsa_tests::cluster::{Cluster, OWN_ADDRESS, WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::Outcome;
-use balsa_tests::http::{self, Answer, Ask, Endless};
+use balsa_tests::http::{self, Request, Response, StreamingResponse};
 use balsa_tests::keys::KeyFiles;
 use balsa_tls::new_key;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use std::fs;
 use tokio::process::Command;
 
 /// A closed cluster, and the folder of its key.
-async fn closed() -> Outcome<(Cluster, tempfile::TempDir)> {
+async fn authenticated_cluster() -> Outcome<(Cluster, tempfile::TempDir)> {
     let folder = tempfile::tempdir().unwrap();
     let key = folder.path().join("cluster.key");
     fs::write(&key, new_key().unwrap()).unwrap();
@@ -21,27 +21,33 @@ async fn closed() -> Outcome<(Cluster, tempfile::TempDir)> {
     Ok((cluster, folder))
 }
 
-async fn administer(cluster: &Cluster, method: &str, path: &str, body: &Value) -> Outcome<Value> {
-    cluster.ask_well(0, Ask { method, path, headers: &[], body: &body.to_string() }).await?.json()
+async fn set_admin_token(cluster: &Cluster, method: &str, path: &str, body: &Value) -> Outcome<Value> {
+    cluster.request_ok(0, Request { method, path, headers: &[], body: &body.to_string() }).await?.json()
 }
 
 /// The header of a caller with this name.
 async fn token(cluster: &Cluster, name: &str) -> Outcome<String> {
-    let made = administer(cluster, "POST", "/v1/tokens", &json!({ "name": name })).await?;
+    let made = set_admin_token(cluster, "POST", "/v1/tokens", &json!({ "name": name })).await?;
     Ok(format!("Bearer {}", made["token"].as_str().unwrap()))
 }
 
-async fn ask(cluster: &Cluster, node: usize, caller: &str, method: &str, path: &str) -> Outcome<Answer> {
+async fn request(
+    cluster: &Cluster,
+    node: usize,
+    caller: &str,
+    method: &str,
+    path: &str,
+) -> Outcome<Response> {
     let body = if method == "PUT" { "{\"value\":1}" } else { "" };
     let headers = [("authorization", caller), ("content-type", "application/json")];
-    Ok(cluster.ask(node, Ask { method, path, headers: &headers, body }).await.unwrap())
+    Ok(cluster.request(node, Request { method, path, headers: &headers, body }).await.unwrap())
 }
 
 #[tokio::test]
 async fn a_caller_is_judged_as_itself_through_every_node_until_its_right_is_revoked() -> Outcome<()> {
-    let (cluster, _folder) = closed().await?;
+    let (cluster, _folder) = authenticated_cluster().await?;
     let rules = json!({ "allow": [{ "prefix": "a/", "can": ["read", "write"] }], "members": ["web"] });
-    administer(&cluster, "PUT", "/v1/roles/shop", &rules).await?;
+    set_admin_token(&cluster, "PUT", "/v1/roles/shop", &rules).await?;
     let web = token(&cluster, "web").await?;
     let mut watches = Vec::new();
     for node in 0..3 {
@@ -52,41 +58,47 @@ async fn a_caller_is_judged_as_itself_through_every_node_until_its_right_is_revo
             ("GET", "/v1/kv/b/1", 403),
         ] {
             assert_eq!(
-                ask(&cluster, node, &web, method, path).await?.status,
+                request(&cluster, node, &web, method, path).await?.status,
                 status,
                 "{node} {method} {path}"
             );
-            assert_eq!(ask(&cluster, node, "", method, path).await?.status, 401, "{node} {method} {path}");
+            assert_eq!(
+                request(&cluster, node, "", method, path).await?.status,
+                401,
+                "{node} {method} {path}"
+            );
         }
         let headers = [("authorization", web.as_str())];
-        let watch = Ask { headers: &headers, ..Ask::get("/v1/watch?prefix=a/") };
-        let mut watch = Endless::open(cluster.address(node), watch, PATIENCE).await.unwrap();
-        assert!(watch.next(PATIENCE).await.is_some_and(|piece| piece.starts_with(b"id:")));
+        let watch = Request { headers: &headers, ..Request::get("/v1/watch?prefix=a/") };
+        let mut watch = StreamingResponse::open(cluster.address(node), watch, WAIT_TIMEOUT).await.unwrap();
+        assert!(watch.next(WAIT_TIMEOUT).await.is_some_and(|piece| piece.starts_with(b"id:")));
         watches.push(watch);
     }
 
     // From the answer on, no node does anything for it.
-    administer(&cluster, "DELETE", "/v1/tokens?name=web", &json!({})).await?;
+    set_admin_token(&cluster, "DELETE", "/v1/tokens?name=web", &json!({})).await?;
     for node in 0..3 {
         for method in ["PUT", "GET"] {
-            let mut refused = ask(&cluster, node, &web, method, "/v1/kv/a/1").await?;
+            let mut refused = request(&cluster, node, &web, method, "/v1/kv/a/1").await?;
             // A follower that has not applied the revocation yet passes a write on, which is then refused at its place in the log.
-            if method == "PUT" && refused.status == 403 && refused.text().contains("while this write waited")
+            if method == "PUT"
+                && refused.status == 403
+                && refused.text().contains("while this write was pending")
             {
-                cluster.ask_well(node, Ask::get("/v1/kv/a/1")).await?; // after this read, it has
-                refused = ask(&cluster, node, &web, method, "/v1/kv/a/1").await?;
+                cluster.request_ok(node, Request::get("/v1/kv/a/1")).await?; // after this read, it has
+                refused = request(&cluster, node, &web, method, "/v1/kv/a/1").await?;
             }
             assert_eq!(refused.status, 401, "{node} {method} {}", refused.text());
         }
     }
-    cluster.ask_well(1, Ask::put("/v1/kv/a/1", "{\"value\":\"after\"}")).await?;
+    cluster.request_ok(1, Request::put("/v1/kv/a/1", "{\"value\":\"after\"}")).await?;
     for mut watch in watches {
         let mut seen = Vec::new();
-        while let Some(piece) = watch.next(PATIENCE).await {
+        while let Some(piece) = watch.next(WAIT_TIMEOUT).await {
             seen.extend_from_slice(&piece);
         }
         let seen = String::from_utf8_lossy(&seen).into_owned();
-        assert!(seen.contains("has ended") && !seen.contains("after"), "{seen}");
+        assert!(seen.contains("has expired") && !seen.contains("after"), "{seen}");
     }
     cluster.wait_until_digests_agree().await?;
     Ok(())
@@ -95,27 +107,27 @@ async fn a_caller_is_judged_as_itself_through_every_node_until_its_right_is_revo
 /// Waits for a line of a node's audit log that has all these parts.
 async fn audited(cluster: &mut Cluster, node: usize, parts: &[&str]) -> Outcome<()> {
     let is_its = |line: &str| line.contains("audit") && parts.iter().all(|part| line.contains(part));
-    eventually(&format!("node {node} to note {parts:?}"), PATIENCE, async || {
-        Ok(cluster.process(node).said().lines().any(is_its).then_some(()))
+    eventually(&format!("node {node} to note {parts:?}"), WAIT_TIMEOUT, async || {
+        Ok(cluster.process(node).log().lines().any(is_its).then_some(()))
     })
     .await
 }
 
 #[tokio::test]
 async fn a_write_through_any_node_is_audited_there_as_its_client() -> Outcome<()> {
-    let (mut cluster, _folder) = closed().await?;
+    let (mut cluster, _folder) = authenticated_cluster().await?;
     let rules = json!({ "allow": [{ "prefix": "", "can": ["write"] }], "members": ["sweeper"] });
-    administer(&cluster, "PUT", "/v1/roles/sweep", &rules).await?;
+    set_admin_token(&cluster, "PUT", "/v1/roles/sweep", &rules).await?;
     let sweeper = token(&cluster, "sweeper").await?;
     for node in 0..3 {
-        assert_eq!(ask(&cluster, node, &sweeper, "POST", "/clear").await?.status, 200);
+        assert_eq!(request(&cluster, node, &sweeper, "POST", "/clear").await?.status, 200);
         audited(&mut cluster, node, &["/clear", "sweeper", "127.0.0.1"]).await?;
-        assert_eq!(ask(&cluster, node, &sweeper, "GET", "/a").await?.status, 403);
+        assert_eq!(request(&cluster, node, &sweeper, "GET", "/a").await?.status, 403);
         audited(&mut cluster, node, &["403", "`sweeper` may not read `a`"]).await?;
     }
     for node in 0..3 {
         assert_eq!(
-            cluster.process(node).said().matches("/clear").count(),
+            cluster.process(node).log().matches("/clear").count(),
             1,
             "nobody notes what was forwarded"
         );
@@ -131,8 +143,8 @@ async fn the_audit_log_tells_administrators_apart() -> Outcome<()> {
         Cluster::start(1, &["--etcd-listen", OWN_ADDRESS, "--cluster-key", key.to_str().unwrap()]).await?;
     let admin = format!("Bearer {}", files.admin_token()?);
     let (path, headers) = ("/v3/kv/compaction", [("authorization", admin.as_str())]);
-    let compact = Ask { method: "POST", path, headers: &headers, body: "{\"revision\":1}" };
-    http::send(&cluster.argument(0, "--etcd-listen")?, compact, PATIENCE).await.unwrap();
+    let compact = Request { method: "POST", path, headers: &headers, body: "{\"revision\":1}" };
+    http::send(&cluster.argument(0, "--etcd-listen")?, compact, WAIT_TIMEOUT).await.unwrap();
     audited(&mut cluster, 0, &[path, "root as tests"]).await?;
     token(&cluster, "web").await?;
     audited(&mut cluster, 0, &["/v1/tokens", "root as tests"]).await
@@ -140,23 +152,24 @@ async fn the_audit_log_tells_administrators_apart() -> Outcome<()> {
 
 #[tokio::test]
 async fn a_token_is_revoked_by_its_text_which_no_log_repeats() -> Outcome<()> {
-    let (mut cluster, _folder) = closed().await?;
+    let (mut cluster, _folder) = authenticated_cluster().await?;
     let leaked = token(&cluster, "web").await?;
     let leaked = leaked.trim_start_matches("Bearer ");
-    let revoked =
-        cluster.ask_well(0, Ask { method: "DELETE", ..Ask::get(&format!("/v1/tokens/{leaked}")) }).await?;
+    let revoked = cluster
+        .request_ok(0, Request { method: "DELETE", ..Request::get(&format!("/v1/tokens/{leaked}")) })
+        .await?;
     assert_eq!(revoked.json::<Value>()?["revoked"], 1);
     let (id, secret) = leaked.rsplit_once('_').unwrap();
     audited(&mut cluster, 0, &["DELETE", id]).await?;
-    assert!(!cluster.process(0).said().contains(secret));
+    assert!(!cluster.process(0).log().contains(secret));
     Ok(())
 }
 
 /// Whatever else is not ready yet, nobody without a name gets more than a refusal.
 #[tokio::test]
 async fn strangers_are_refused_from_the_first_open_port_on() -> Outcome<()> {
-    let (mut cluster, _folder) = closed().await?;
-    cluster.ask_well(0, Ask::put("/a", "{\"value\":1}")).await?;
+    let (mut cluster, _folder) = authenticated_cluster().await?;
+    cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
     for node in 0..3 {
         cluster.kill(node)?;
     }
@@ -168,9 +181,9 @@ async fn strangers_are_refused_from_the_first_open_port_on() -> Outcome<()> {
         while refused < 200 {
             let headers = [("authorization", "")];
             let path = "/a?consistency=stale";
-            match cluster.ask(node, Ask { headers: &headers, ..Ask::get(path) }).await {
-                Ok(answer) if matches!(answer.status, 401 | 503) => refused += 1,
-                Ok(answer) => served.push(answer.status),
+            match cluster.request(node, Request { headers: &headers, ..Request::get(path) }).await {
+                Ok(response) if matches!(response.status, 401 | 503) => refused += 1,
+                Ok(response) => served.push(response.status),
                 Err(_) => tokio::task::yield_now().await, // it is not listening yet
             }
         }
@@ -183,12 +196,12 @@ async fn strangers_are_refused_from_the_first_open_port_on() -> Outcome<()> {
 
 #[tokio::test]
 async fn a_blank_node_joins_by_the_key_alone_and_is_as_closed() -> Outcome<()> {
-    let (mut cluster, _folder) = closed().await?;
+    let (mut cluster, _folder) = authenticated_cluster().await?;
     let new = cluster.join(0)?;
     cluster.wait_until_ready(new).await?;
-    assert_eq!(ask(&cluster, new, "", "GET", "/a").await?.status, 401);
-    eventually("the new node to be an ordinary member", PATIENCE, async || {
-        let seen: Value = cluster.ask_well(new, Ask::get("/v1/cluster")).await?.json()?;
+    assert_eq!(request(&cluster, new, "", "GET", "/a").await?.status, 401);
+    eventually("the new node to be an ordinary member", WAIT_TIMEOUT, async || {
+        let seen: Value = cluster.request_ok(new, Request::get("/v1/cluster")).await?.json()?;
         Ok((seen["security"]["anonymous"] == "nothing" && seen["members"].as_array().unwrap().len() == 4)
             .then_some(()))
     })
@@ -196,13 +209,13 @@ async fn a_blank_node_joins_by_the_key_alone_and_is_as_closed() -> Outcome<()> {
 }
 
 async fn level(cluster: &Cluster) -> Outcome<u64> {
-    let seen: Value = cluster.ask_well(0, Ask::get("/v1/cluster")).await?.json()?;
+    let seen: Value = cluster.request_ok(0, Request::get("/v1/cluster")).await?.json()?;
     Ok(seen["feature_level"].as_u64().unwrap())
 }
 
-async fn post(cluster: &Cluster, node: usize, caller: &str, path: &str, body: &Value) -> Answer {
+async fn post(cluster: &Cluster, node: usize, caller: &str, path: &str, body: &Value) -> Response {
     let (headers, body) = ([("authorization", caller)], body.to_string());
-    cluster.ask(node, Ask { method: "POST", path, headers: &headers, body: &body }).await.unwrap()
+    cluster.request(node, Request { method: "POST", path, headers: &headers, body: &body }).await.unwrap()
 }
 
 /// Queues `waiter` for a lock, runs `meanwhile`, and releases the lock. Returns the waiter's status.
@@ -212,43 +225,44 @@ async fn wait_for_lock(
     waiter: &str,
     meanwhile: impl AsyncFnOnce() -> Outcome<()>,
 ) -> Outcome<u16> {
-    let held = administer(cluster, "POST", "/v1/locks/a/job", &json!({ "ttl": "1h" })).await?;
+    let held = set_admin_token(cluster, "POST", "/v1/locks/a/job", &json!({ "ttl": "1h" })).await?;
     let wait = json!({ "wait": "1m", "ttl": "1h", "key": "a/holder" });
     let release = async {
-        eventually("the waiter to be queued", PATIENCE, async || {
-            let lock: Value = cluster.ask_well(0, Ask::get("/v1/locks/a/job")).await?.json()?;
+        eventually("the waiter to be queued", WAIT_TIMEOUT, async || {
+            let lock: Value = cluster.request_ok(0, Request::get("/v1/locks/a/job")).await?.json()?;
             Ok((lock["waiting"] == 1).then_some(()))
         })
         .await?;
         meanwhile().await?;
-        administer(cluster, "DELETE", &format!("/v1/locks/a/job?token={}", held["token"]), &json!({})).await
+        set_admin_token(cluster, "DELETE", &format!("/v1/locks/a/job?token={}", held["token"]), &json!({}))
+            .await
     };
-    let (answer, released) = tokio::join!(post(cluster, node, waiter, "/v1/locks/a/job", &wait), release);
+    let (response, released) = tokio::join!(post(cluster, node, waiter, "/v1/locks/a/job", &wait), release);
     released?;
-    if answer.is_success() {
-        let path = format!("/v1/locks/a/job?token={}", answer.json::<Value>()?["token"]);
-        ask(cluster, node, waiter, "DELETE", &path).await?.well("release the lock")?;
+    if response.is_success() {
+        let path = format!("/v1/locks/a/job?token={}", response.json::<Value>()?["token"]);
+        request(cluster, node, waiter, "DELETE", &path).await?.ensure_success("release the lock")?;
     }
-    Ok(answer.status)
+    Ok(response.status)
 }
 
 async fn revoke(cluster: &Cluster, caller: &str) -> Outcome<()> {
     let path = caller.replace("Bearer ", "/v1/tokens/");
-    administer(cluster, "DELETE", &path, &json!({})).await.map(drop)
+    set_admin_token(cluster, "DELETE", &path, &json!({})).await.map(drop)
 }
 
 async fn allow_web(cluster: &Cluster, can: &[&str]) -> Outcome<()> {
     let rules = json!({ "allow": [{ "prefix": "a/", "can": can }], "members": ["web"] });
-    administer(cluster, "PUT", "/v1/roles/shop", &rules).await.map(drop)
+    set_admin_token(cluster, "PUT", "/v1/roles/shop", &rules).await.map(drop)
 }
 
 async fn revision(cluster: &Cluster) -> Outcome<Value> {
-    Ok(cluster.ask_well(0, Ask::get("/v1/kv?prefix=")).await?.json::<Value>()?["revision"].clone())
+    Ok(cluster.request_ok(0, Request::get("/v1/kv?prefix=")).await?.json::<Value>()?["revision"].clone())
 }
 
 #[tokio::test]
 async fn the_feature_level_rises_only_when_a_waiter_has_to_be_tied_to_its_token() -> Outcome<()> {
-    let (cluster, _folder) = closed().await?;
+    let (cluster, _folder) = authenticated_cluster().await?;
     let follower = (cluster.wait_for_leader(&[0, 1, 2]).await? + 1) % 3;
     allow_web(&cluster, &["read", "write", "lock"]).await?;
     let first = token(&cluster, "web").await?;
@@ -256,10 +270,12 @@ async fn the_feature_level_rises_only_when_a_waiter_has_to_be_tied_to_its_token(
     let lease: Value =
         post(&cluster, follower, &first, "/v1/leases", &json!({ "ttl": "1h" })).await.json()?;
     assert_eq!(
-        ask(&cluster, follower, &first, "DELETE", &format!("/v1/leases/{}", lease["lease"])).await?.status,
+        request(&cluster, follower, &first, "DELETE", &format!("/v1/leases/{}", lease["lease"]))
+            .await?
+            .status,
         200
     );
-    assert_eq!(ask(&cluster, follower, &first, "POST", "/v1/sessions").await?.status, 200);
+    assert_eq!(request(&cluster, follower, &first, "POST", "/v1/sessions").await?.status, 200);
     let second = token(&cluster, "web").await?;
     assert_eq!(level(&cluster).await?, 3, "a rollback is still possible");
 
@@ -281,7 +297,7 @@ async fn the_feature_level_rises_only_when_a_waiter_has_to_be_tied_to_its_token(
 
 #[tokio::test]
 async fn a_token_that_is_created_later_does_not_stand_in_for_a_waiters_revoked_one() -> Outcome<()> {
-    let (cluster, _folder) = closed().await?;
+    let (cluster, _folder) = authenticated_cluster().await?;
     allow_web(&cluster, &["write", "lock"]).await?;
     let web = token(&cluster, "web").await?;
     let before = revision(&cluster).await?;
@@ -321,7 +337,7 @@ async fn balsa(cluster: &Cluster, token: &str, arguments: &str) -> Outcome<(Opti
 
 #[tokio::test]
 async fn the_lock_permission_is_enough_for_balsa_lock() -> Outcome<()> {
-    let (cluster, _folder) = closed().await?;
+    let (cluster, _folder) = authenticated_cluster().await?;
     allow_web(&cluster, &["lock"]).await?;
     let web = token(&cluster, "web").await?;
     let (code, out, err) = balsa(&cluster, &web, "lock a/job -- echo ran").await?;
@@ -333,7 +349,7 @@ async fn the_lock_permission_is_enough_for_balsa_lock() -> Outcome<()> {
     assert_eq!((code, &problem["code"]), (Some(1), &json!("forbidden")));
 
     let rules = json!({ "allow": [{ "prefix": "a/", "can": ["lock"] }] });
-    administer(&cluster, "PUT", "/v1/roles/anonymous", &rules).await?;
+    set_admin_token(&cluster, "PUT", "/v1/roles/anonymous", &rules).await?;
     assert_eq!(post(&cluster, 1, "", "/v1/leases", &json!({ "ttl": "1m" })).await.status, 200);
     Ok(())
 }
@@ -362,24 +378,25 @@ async fn role_changes_warn_about_what_they_imply_and_are_described_in_the_audit_
     audited(&mut cluster, 0, &["updated role shop; members removed (1): bob"]).await?;
 
     balsa(&cluster, &admin, "role put anonymous --allow =admin").await?;
-    let made = administer(&cluster, "POST", "/v1/tokens", &json!({ "name": "early", "ttl": "1h" })).await?;
+    let made =
+        set_admin_token(&cluster, "POST", "/v1/tokens", &json!({ "name": "early", "ttl": "1h" })).await?;
     let id = made["id"].as_str().unwrap();
     audited(&mut cluster, 0, &[&format!("created token {id} for early; ttl: 1h")]).await?;
     let (_, _, err) = balsa(&cluster, &admin, "role delete anonymous").await?;
     assert!(err.contains("tokens (1)"), "{err}");
-    administer(&cluster, "DELETE", "/v1/tokens?name=early", &json!({})).await?;
+    set_admin_token(&cluster, "DELETE", "/v1/tokens?name=early", &json!({})).await?;
     audited(&mut cluster, 0, &[&format!("revoked tokens (1): {id} of early")]).await?;
-    assert!(cluster.process(0).said().contains("that anybody could create before stay valid"));
+    assert!(cluster.process(0).log().contains("that anybody could create before stay valid"));
     Ok(())
 }
 
 #[tokio::test]
 async fn audit_lines_are_short_whatever_the_request() -> Outcome<()> {
-    let (mut cluster, _folder) = closed().await?;
+    let (mut cluster, _folder) = authenticated_cluster().await?;
     let path = format!("/v1/kv/{}", "k".repeat(4_000));
-    assert_eq!(ask(&cluster, 0, "", "GET", &path).await?.status, 401);
+    assert_eq!(request(&cluster, 0, "", "GET", &path).await?.status, 401);
     audited(&mut cluster, 0, &["/v1/kv/kkk"]).await?;
-    let longest = cluster.process(0).said().lines().filter(|line| line.contains("kkk")).map(str::len).max();
+    let longest = cluster.process(0).log().lines().filter(|line| line.contains("kkk")).map(str::len).max();
     assert!(longest < Some(1_500), "{longest:?}");
     Ok(())
 }

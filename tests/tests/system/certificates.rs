@@ -1,9 +1,9 @@
 //! Certificates that the operator provides, and replaces while the node runs.
 
 use balsa_tests::binary;
-use balsa_tests::cluster::{Cluster, OWN_ADDRESS, PATIENCE, eventually};
+use balsa_tests::cluster::{Cluster, OWN_ADDRESS, WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::Outcome;
-use balsa_tests::http::Ask;
+use balsa_tests::http::Request;
 use balsa_tests::keys::KeyFiles;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use std::fs;
@@ -70,7 +70,7 @@ impl Files {
     }
 
     async fn wait_until_served(&self, arguments: &str) -> Outcome<()> {
-        eventually(arguments, PATIENCE, async || Ok(self.is_served(arguments).await.then_some(()))).await
+        eventually(arguments, WAIT_TIMEOUT, async || Ok(self.is_served(arguments).await.then_some(()))).await
     }
 }
 
@@ -88,9 +88,9 @@ async fn the_last_good_own_certificate_is_shown_for_its_names_until_it_ends() ->
     assert!(files.is_served(&format!("--cacert ca.crt https://{address}/livez")).await, "by another name");
 
     // A client that trusts only the operator's authority fails by that name, and the log says why.
-    eventually("the reason in the log", PATIENCE, async || {
+    eventually("the reason in the log", WAIT_TIMEOUT, async || {
         assert!(!files.is_served(&format!("--cacert old.crt https://{address}/livez")).await);
-        Ok(cluster.process(0).said().contains("do not include the node's address 127.0.0.1").then_some(()))
+        Ok(cluster.process(0).log().contains("do not include the node's address 127.0.0.1").then_some(()))
     })
     .await?;
 
@@ -98,9 +98,9 @@ async fn the_last_good_own_certificate_is_shown_for_its_names_until_it_ends() ->
     let next = fs::read(files.path("next.crt")).unwrap();
     for (content, why) in [(&next[..200], "is incomplete"), (&next[..], "the key does not fit")] {
         fs::write(files.path("tls.crt"), content).unwrap();
-        eventually(why, PATIENCE, async || Ok(cluster.process(0).said().contains(why).then_some(()))).await?;
+        eventually(why, WAIT_TIMEOUT, async || Ok(cluster.process(0).log().contains(why).then_some(()))).await?;
         assert!(files.is_served(&trusting("old")).await, "{why}");
-        let metrics = cluster.ask_well(0, Ask::get("/metrics")).await?.text();
+        let metrics = cluster.request_ok(0, Request::get("/metrics")).await?.text();
         assert!(metrics.contains("\nbalsa_certificates_unusable 1\n"));
         assert!(metrics.contains("\nbalsa_certificate_end_time_seconds 32503680000\n"));
     }
@@ -109,8 +109,8 @@ async fn the_last_good_own_certificate_is_shown_for_its_names_until_it_ends() ->
     files.issue("tls", &new, 2001);
     files.wait_until_served(&trusting("ca")).await?;
     let why = "cannot be used; only clients that trust the cluster key's certificate";
-    eventually(why, PATIENCE, async || Ok(cluster.process(0).said().contains(why).then_some(()))).await?;
-    assert!(cluster.process(0).said().contains("it has expired"));
+    eventually(why, WAIT_TIMEOUT, async || Ok(cluster.process(0).log().contains(why).then_some(()))).await?;
+    assert!(cluster.process(0).log().contains("it has expired"));
     Ok(())
 }
 
@@ -140,7 +140,7 @@ async fn what_openssl_makes_is_accepted_or_rejected_with_the_real_reason() -> Ou
             Command::new("sh").args(["-c", &script]).current_dir(files.path("")).output().await.unwrap();
         assert!(made.status.success(), "{script}: {made:?}");
         let [chain, key] = ["c", "k"].map(|name| fs::read(files.path(name)).unwrap());
-        let found = match balsa_tls::OwnCertificate::parse(&chain, &key) {
+        let found = match balsa_tls::ServerCertificate::parse(&chain, &key) {
             Ok(own) => own.defect(std::time::SystemTime::now()).unwrap_or_default(),
             Err(error) => error.to_string(),
         };
@@ -210,14 +210,14 @@ async fn a_client_certificate_counts_only_while_it_lasts_and_its_authority_is_na
     for (who, is_served) in [("of-old", true), ("of-new", false), ("ended", false)] {
         assert_eq!(files.is_served(&put(who)).await, is_served, "{who}");
     }
-    let why = "a client's certificate was refused";
-    eventually(why, PATIENCE, async || Ok(cluster.process(0).said().contains(why).then_some(()))).await?;
+    let why = "rejected a client certificate";
+    eventually(why, WAIT_TIMEOUT, async || Ok(cluster.process(0).log().contains(why).then_some(()))).await?;
 
     files.replace("clients.crt", &["old.crt", "new.crt"]);
     files.wait_until_served(&put("of-new")).await?;
     let (mut stays, mut ends) = (watch("of-new").await, watch("of-old").await);
     files.replace("clients.crt", &["new.crt"]);
-    eventually("the end of the old authority's connection", PATIENCE, async || {
+    eventually("the end of the old authority's connection", WAIT_TIMEOUT, async || {
         assert!(files.is_served(&put("of-new")).await);
         Ok(ends.try_wait().unwrap())
     })

@@ -1,9 +1,9 @@
 //! Nodes that prove to each other by the cluster key that they belong together.
 
 use balsa_client::Client;
-use balsa_tests::cluster::{Cluster, PATIENCE, eventually};
+use balsa_tests::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::{Context, Outcome};
-use balsa_tests::http::Ask;
+use balsa_tests::http::Request;
 use balsa_tests::keys::KeyFiles;
 use balsa_tls::{ClusterKeys, PeerTls, ca_certificates, jwt, new_key};
 use rustix::process::Signal;
@@ -48,8 +48,8 @@ fn is_closed(cluster: &Cluster, node: usize) -> bool {
 }
 
 async fn wait_for_log(cluster: &mut Cluster, node: usize, text: &str) -> Outcome<()> {
-    eventually(&format!("node {node} to say `{text}`"), PATIENCE, async || {
-        Ok(cluster.process(node).said().contains(text).then_some(()))
+    eventually(&format!("node {node} to say `{text}`"), WAIT_TIMEOUT, async || {
+        Ok(cluster.process(node).log().contains(text).then_some(()))
     })
     .await
 }
@@ -60,17 +60,17 @@ async fn a_cluster_founded_with_a_key_takes_only_nodes_that_have_it() -> Outcome
     settings.key(Some("ours"));
     let mut cluster = settings.start(3).await?;
     assert!((0..3).all(|node| is_closed(&cluster, node)), "from the first moment on");
-    cluster.ask_well(0, Ask::put("/a", "{\"value\":1}")).await?;
+    cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
 
     settings.key(Some("another"));
     let other = cluster.join(0)?;
     wait_for_log(&mut cluster, other, "it has the cluster key").await?;
-    wait_for_log(&mut cluster, 0, "a node that wants to join was refused").await?;
+    wait_for_log(&mut cluster, 0, "rejected a node that tried to join").await?;
     cluster.kill(other)?;
     settings.key(None);
     let without = cluster.join(0)?;
-    wait_for_log(&mut cluster, without, "has to know who asks").await?;
-    cluster.ask_well(1, Ask::put("/a", "{\"value\":2}")).await?;
+    wait_for_log(&mut cluster, without, "requires authentication").await?;
+    cluster.request_ok(1, Request::put("/a", "{\"value\":2}")).await?;
 
     // With the right one, it goes on.
     settings.key(Some("ours"));
@@ -90,10 +90,13 @@ async fn strangers_who_pretend_to_be_nodes_are_named_but_cannot_fill_the_log() -
     for _ in 0..100 {
         assert!(balsa_tls::connect(cluster.address(0).parse().unwrap(), Some(&stranger)).await.is_err());
     }
-    wait_for_log(&mut cluster, 0, "wants to join").await?;
-    let said = cluster.process(0).said();
-    let lines: Vec<&str> = said.lines().filter(|line| line.contains("wants to join")).collect();
-    assert!(lines.len() as u64 <= since.elapsed().as_secs() + 2 && lines[0].contains("127.0.0.1:"), "{said}");
+    wait_for_log(&mut cluster, 0, "tried to join").await?;
+    let output = cluster.process(0).log();
+    let lines: Vec<&str> = output.lines().filter(|line| line.contains("tried to join")).collect();
+    assert!(
+        lines.len() as u64 <= since.elapsed().as_secs() + 2 && lines[0].contains("127.0.0.1:"),
+        "{output}"
+    );
     Ok(())
 }
 
@@ -125,12 +128,12 @@ async fn a_running_cluster_gets_a_key_node_by_node_and_then_keeps_it() -> Outcom
     settings.key(Some("ours"));
     for node in 0..3 {
         assert!((0..3).all(|node| !is_closed(&cluster, node)), "some have no key yet");
-        cluster.restart_in_order(node).await?;
+        cluster.restart_gracefully(node).await?;
         for by in 0..3 {
-            cluster.ask_well(by, Ask::put("/a", &format!("{{\"value\":{node}}}"))).await?;
+            cluster.request_ok(by, Request::put("/a", &format!("{{\"value\":{node}}}"))).await?;
         }
     }
-    eventually("all to close", PATIENCE, async || {
+    eventually("all to close", WAIT_TIMEOUT, async || {
         Ok((0..3).all(|node| is_closed(&cluster, node)).then_some(()))
     })
     .await?;
@@ -138,19 +141,19 @@ async fn a_running_cluster_gets_a_key_node_by_node_and_then_keeps_it() -> Outcom
     // Settings that lose the key part nobody.
     settings.key(None);
     for node in 0..3 {
-        cluster.restart_in_order(node).await?;
+        cluster.restart_gracefully(node).await?;
     }
-    cluster.ask_well(0, Ask::put("/a", "{\"value\":3}")).await?;
+    cluster.request_ok(0, Request::put("/a", "{\"value\":3}")).await?;
     cluster.wait_until_digests_agree().await?;
 
     // A file that is no key is named.
     cluster.process(0).signal(Signal::TERM)?;
-    cluster.process(0).wait_for_end(PATIENCE).await?;
+    cluster.process(0).wait_for_exit(WAIT_TIMEOUT).await?;
     fs::write(settings.path("ours"), "secret").context("write a wrong key")?;
     settings.key(Some("ours"));
     cluster.restart(0)?;
-    cluster.process(0).wait_for_end(PATIENCE).await?;
-    assert!(cluster.process(0).said().contains("it has no private key; `balsa-node new-key` makes one"));
+    cluster.process(0).wait_for_exit(WAIT_TIMEOUT).await?;
+    assert!(cluster.process(0).log().contains("it has no private key; `balsa-node new-key` makes one"));
     Ok(())
 }
 
@@ -159,8 +162,8 @@ async fn a_crowd_of_calls_shares_few_connections_and_holds_up_no_lease() -> Outc
     const CALLS: usize = 600;
     let files = KeyFiles::new()?;
     let cluster = Cluster::start(1, &["--cluster-key", files.key().to_str().unwrap()]).await?;
-    let client = files.administrator(cluster.address(0))?.timeout(PATIENCE).build().unwrap();
-    let lease = client.grant_lease(PATIENCE).await.unwrap().lease;
+    let client = files.administrator(cluster.address(0))?.timeout(WAIT_TIMEOUT).build().unwrap();
+    let lease = client.grant_lease(WAIT_TIMEOUT).await.unwrap().lease;
     let calls: Vec<_> = (0..CALLS).map(|_| tokio::spawn(client.get("a").into_future())).collect();
     tokio::task::yield_now().await;
     let keeping = client.clone();

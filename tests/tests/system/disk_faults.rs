@@ -1,8 +1,8 @@
 //! Real processes on faulty disks: one node's slow disk must not cause an election, unless it is the leader's.
 
-use balsa_tests::cluster::{Cluster, Disks, PATIENCE, eventually};
+use balsa_tests::cluster::{Cluster, Disks, WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::Outcome;
-use balsa_tests::http::Ask;
+use balsa_tests::http::Request;
 use balsa_wire::cluster::Role;
 use balsa_wire::kv::Item;
 use rustix::process::Signal;
@@ -18,7 +18,7 @@ const TIMEOUTS: [&str; 4] = ["--election-timeout-ms", "2000", "--request-timeout
 async fn write(cluster: &Cluster, at: &[usize], prefix: &str, count: usize) -> Outcome<()> {
     for number in 0..count {
         let (key, body) = (format!("/{prefix}-{number}"), format!("{{\"value\":{number}}}"));
-        cluster.ask_well(at[number % at.len()], Ask::put(&key, &body)).await?;
+        cluster.request_ok(at[number % at.len()], Request::put(&key, &body)).await?;
     }
     Ok(())
 }
@@ -26,7 +26,7 @@ async fn write(cluster: &Cluster, at: &[usize], prefix: &str, count: usize) -> O
 async fn verify(cluster: &Cluster, at: &[usize], prefix: &str, count: usize) -> Outcome<()> {
     for number in 0..count {
         let key = format!("/{prefix}-{number}");
-        let item: Item = cluster.ask_well(at[number % at.len()], Ask::get(&key)).await?.json()?;
+        let item: Item = cluster.request_ok(at[number % at.len()], Request::get(&key)).await?.json()?;
         assert_eq!((item.json::<usize>().ok(), item.version), (Some(number), 1), "{key}");
     }
     Ok(())
@@ -37,7 +37,7 @@ async fn a_follower_whose_syncs_stall_causes_no_election_and_costs_no_write() ->
     let cluster = Cluster::start_on(Disks::Faulty, NODES, &TIMEOUTS).await?;
     let all = [0, 1, 2];
     let leader = cluster.wait_for_leader(&all).await?;
-    let term = cluster.look(leader).await?.map(|seen| seen.term);
+    let term = cluster.cluster_view(leader).await?.map(|seen| seen.term);
     let slow = (leader + 1) % NODES;
     // Longer than any election timeout: a node that waits for its disk must not conclude that its leader is silent.
     let stall = Duration::from_millis(4_500);
@@ -47,15 +47,15 @@ async fn a_follower_whose_syncs_stall_causes_no_election_and_costs_no_write() ->
     let took = started.elapsed();
     assert!(took < 10 * stall, "60 writes took {took:?}: they waited for the slow disk");
     // Its disk really stalls: it does not apply what the disk has not confirmed.
-    let behind = cluster.look(slow).await?.map_or(0, |seen| seen.store.applied_index);
-    let ahead = cluster.look(leader).await?.map_or(0, |seen| seen.store.applied_index);
+    let behind = cluster.cluster_view(slow).await?.map_or(0, |seen| seen.store.applied_index);
+    let ahead = cluster.cluster_view(leader).await?.map_or(0, |seen| seen.store.applied_index);
     assert!(behind < ahead, "the slow node is at {behind}, the leader at {ahead}: its disk is not slow");
     cluster.disk(slow).heal()?;
     cluster.wait_until_digests_agree().await?;
     verify(&cluster, &all, "slow", 60).await?;
     for node in all {
         assert_eq!(
-            cluster.look(node).await?.map(|seen| seen.term),
+            cluster.cluster_view(node).await?.map(|seen| seen.term),
             term,
             "node {node} is in a different term"
         );
@@ -72,11 +72,11 @@ async fn the_slow_request_log_attributes_a_slow_disk_to_commit() -> Outcome<()> 
         cluster.disk(node).stall(Duration::from_millis(1_500))?;
     }
     for (node, stage) in [(leader, "commit"), ((leader + 1) % NODES, "forward")] {
-        let response = cluster.ask_well(node, Ask::put("/slow", r#"{"value":1}"#)).await?;
+        let response = cluster.request_ok(node, Request::put("/slow", r#"{"value":1}"#)).await?;
         let timing = response.header("server-timing").unwrap_or_default();
         let ms = timing.split(", ").find_map(|entry| entry.strip_prefix(stage)?.strip_prefix(";dur="));
         assert!(ms.is_some_and(|ms| ms.parse().is_ok_and(|ms: f64| ms >= 1_000.0)), "{stage}: {timing}");
-        let log = cluster.process(node).said();
+        let log = cluster.process(node).log();
         assert!(log.contains(&format!(r#"slowest="{stage}" timing="{timing}""#)), "{log}");
     }
     Ok(())
@@ -87,23 +87,23 @@ async fn the_slow_request_log_attributes_a_slow_disk_to_commit() -> Outcome<()> 
 async fn a_leader_answers_reads_while_its_disk_holds_up_a_lone_write() -> Outcome<()> {
     // Engine and clients share a thread, and the stall is too short to cost the leader its leadership.
     let arguments =
-        ["--door-threads", "0", "--election-timeout-ms", "10000", "--request-timeout-ms", "20000"];
+        ["--client-threads", "0", "--election-timeout-ms", "10000", "--request-timeout-ms", "20000"];
     let cluster = Cluster::start_on(Disks::Faulty, NODES, &arguments).await?;
     let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
     write(&cluster, &[leader], "quick", 10).await?;
     cluster.disk(leader).stall(Duration::from_secs(4))?;
     let read = async {
         // The other nodes receive the write at once: it is in progress.
-        eventually("another node to have the write", PATIENCE, async || {
-            let late = cluster.ask((leader + 1) % NODES, Ask::get("/late?consistency=stale")).await;
+        eventually("another node to have the write", WAIT_TIMEOUT, async || {
+            let late = cluster.request((leader + 1) % NODES, Request::get("/late?consistency=stale")).await;
             Ok(late.is_ok_and(|answer| answer.is_success()).then_some(()))
         })
         .await?;
-        cluster.ask_well(leader, Ask::get("/quick-0?consistency=stale")).await
+        cluster.request_ok(leader, Request::get("/quick-0?consistency=stale")).await
     };
     tokio::select! {
         biased;
-        written = cluster.ask_well(leader, Ask::put("/late", "{\"value\":1}")) => {
+        written = cluster.request_ok(leader, Request::put("/late", "{\"value\":1}")) => {
             panic!("the write was answered before the read: {written:?}")
         }
         read = read => read.map(|_| ()),
@@ -120,10 +120,10 @@ async fn a_leader_whose_syncs_stall_is_replaced_and_nothing_is_lost() -> Outcome
     let rest: Vec<usize> = all.into_iter().filter(|node| *node != leader).collect();
     // The followers receive this write at once, so it commits without the leader's disk. But its answer has to wait for
     // that.
-    let late = async { cluster.ask(rest[0], Ask::put("/while", "{\"value\":1}")).await };
-    let replaced = eventually("another leader than the one whose disk stalls", PATIENCE, async || {
+    let late = async { cluster.request(rest[0], Request::put("/while", "{\"value\":1}")).await };
+    let replaced = eventually("another leader than the one whose disk stalls", WAIT_TIMEOUT, async || {
         for node in &rest {
-            if cluster.look(*node).await?.is_some_and(|seen| seen.role == Role::Leader) {
+            if cluster.cluster_view(*node).await?.is_some_and(|seen| seen.role == Role::Leader) {
                 return Ok(Some(()));
             }
         }
@@ -139,7 +139,7 @@ async fn a_leader_whose_syncs_stall_is_replaced_and_nothing_is_lost() -> Outcome
     cluster.disk(leader).heal()?;
     cluster.wait_until_digests_agree().await?;
     verify(&cluster, &all, "before", 20).await?;
-    cluster.ask_well(rest[0], Ask::get("/while")).await?;
+    cluster.request_ok(rest[0], Request::get("/while")).await?;
     verify(&cluster, &all, "after", 20).await
 }
 
@@ -164,7 +164,7 @@ async fn a_node_whose_sync_fails_stops_and_tries_it_never_again() -> Outcome<()>
     let rest: Vec<usize> = all.into_iter().filter(|node| *node != sick).collect();
     cluster.disk(sick).fail_syncs()?;
     write(&cluster, &rest, "without", 20).await?;
-    let status = cluster.process(sick).wait_for_end(PATIENCE).await?;
+    let status = cluster.process(sick).wait_for_exit(WAIT_TIMEOUT).await?;
     assert!(!status.success(), "it ended without an error: {status}");
     cluster.disk(sick).heal()?;
     cluster.restart(sick)?;
@@ -179,17 +179,17 @@ async fn a_leader_that_falls_silent_is_replaced_and_answers_nothing_stale_when_i
     let mut cluster = Cluster::start(NODES, &["--request-timeout-ms", "20000"]).await?;
     let all = [0, 1, 2];
     let leader = cluster.wait_for_leader(&all).await?;
-    cluster.ask_well(leader, Ask::put("/seen", "{\"value\":1}")).await?;
+    cluster.request_ok(leader, Request::put("/seen", "{\"value\":1}")).await?;
     let rest: Vec<usize> = all.into_iter().filter(|node| *node != leader).collect();
     cluster.process(leader).signal(Signal::STOP)?;
     // The write was sent to the silent leader. With an idempotency key, it can be sent again to the next leader, and
     // succeeds.
     let headers = [("content-type", "application/json"), ("idempotency-key", "after")];
-    let put = Ask { headers: &headers, ..Ask::put("/after", "{\"value\":1}") };
-    cluster.ask_well(rest[0], put).await?;
-    cluster.ask_well(rest[0], Ask::put("/seen", "{\"value\":2}")).await?;
+    let put = Request { headers: &headers, ..Request::put("/after", "{\"value\":1}") };
+    cluster.request_ok(rest[0], put).await?;
+    cluster.request_ok(rest[0], Request::put("/seen", "{\"value\":2}")).await?;
     cluster.process(leader).signal(Signal::CONT)?;
-    let item: Item = cluster.ask_well(leader, Ask::get("/seen")).await?.json()?;
+    let item: Item = cluster.request_ok(leader, Request::get("/seen")).await?.json()?;
     assert_eq!(item.json::<u64>().ok(), Some(2), "it still considered itself the leader");
     cluster.wait_until_digests_agree().await.map(|_| ())
 }
@@ -200,7 +200,7 @@ async fn large_values_on_a_slow_disk_and_busy_processors_elect_nobody() -> Outco
     let cluster = Cluster::start_on(Disks::Faulty, NODES, &TIMEOUTS).await?;
     let all = [0, 1, 2];
     let leader = cluster.wait_for_leader(&all).await?;
-    let term = cluster.look(leader).await?.map(|seen| seen.term);
+    let term = cluster.cluster_view(leader).await?.map(|seen| seen.term);
     for node in all {
         cluster.disk(node).stall(Duration::from_millis(400))?;
     }
@@ -215,7 +215,7 @@ async fn large_values_on_a_slow_disk_and_busy_processors_elect_nobody() -> Outco
     let written = async {
         for number in 0..8 {
             let paths = all.map(|node| format!("/large-{number}-{node}"));
-            let puts = all.map(|node| cluster.ask_well(node, Ask::put(&paths[node], &value)));
+            let puts = all.map(|node| cluster.request_ok(node, Request::put(&paths[node], &value)));
             let [a, b, c] = puts;
             let (a, b, c) = tokio::join!(a, b, c);
             a.and(b).and(c)?;
@@ -232,7 +232,7 @@ async fn large_values_on_a_slow_disk_and_busy_processors_elect_nobody() -> Outco
     cluster.wait_until_digests_agree().await?;
     for node in all {
         assert_eq!(
-            cluster.look(node).await?.map(|seen| seen.term),
+            cluster.cluster_view(node).await?.map(|seen| seen.term),
             term,
             "node {node} is in a different term"
         );
@@ -251,21 +251,24 @@ async fn slow_and_hung_disks_show_in_status_readiness_and_the_log() -> Outcome<(
     cluster.disk(hung).stall(Duration::from_secs(600))?;
     let faults = [format!("slot {slow} at "), format!("slot {hung} at ")];
     eventually("one warning for each disk", Duration::from_secs(30), async || {
-        let log = cluster.process(leader).said();
+        let log = cluster.process(leader).log();
         let warnings =
             |fault: &String| log.lines().filter(|it| it.contains("WARN") && it.contains(fault)).count();
         Ok(faults.iter().all(|fault| warnings(fault) == 1).then_some(()))
     })
     .await?;
-    let status = cluster.ask_well(leader, Ask::get("/v1/cluster")).await?.text();
+    let status = cluster.request_ok(leader, Request::get("/v1/cluster")).await?.text();
     for expected in [
         format!("Slot {slow} has a slow disk"),
         format!("Slot {hung} has a stalled disk"),
-        format!("Until slot {hung} is healthy, no other node may fail."),
+        format!("Until slot {hung} is healthy, the cluster cannot tolerate another failure."),
     ] {
         assert!(status.contains(&expected), "no `{expected}` in {status}");
     }
-    cluster.ask_well(slow, Ask::get("/readyz")).await?;
-    assert_eq!(cluster.ask(hung, Ask::get("/readyz")).await.ok().map(|answer| answer.status), Some(503));
+    cluster.request_ok(slow, Request::get("/readyz")).await?;
+    assert_eq!(
+        cluster.request(hung, Request::get("/readyz")).await.ok().map(|answer| answer.status),
+        Some(503)
+    );
     Ok(())
 }

@@ -248,12 +248,15 @@ fn answer(status: &Status) -> balsa_wire::cluster::ClusterAnswer {
 /// Reads from a verdict how many nodes may fail, as an operator would.
 fn tolerated_failures(verdict: &Verdict) -> usize {
     let says = |phrases: [&str; 2]| phrases.iter().any(|phrase| verdict.text.contains(phrase));
-    if says(["Any two of them may fail", "Two more may fail"]) {
+    if says(["The cluster can tolerate two failures", "The cluster can tolerate two more failures"]) {
         2
-    } else if says(["Any one of them may fail", "One more may fail"]) {
+    } else if says(["The cluster can tolerate one failure", "The cluster can tolerate one more failure"]) {
         1
     } else {
-        assert!(says(["no other node may fail", "None of them may fail"]), "unknown claim: {verdict:?}");
+        assert!(
+            says(["cannot tolerate another failure", "The cluster cannot tolerate a failure"]),
+            "unknown claim: {verdict:?}"
+        );
         0
     }
 }
