@@ -1,4 +1,4 @@
-//! Backups as users take them: with the command line tool, into a file.
+//! Helpers that take, verify and restore backups with the command line tools, as users do.
 
 use crate::binary;
 use crate::cluster::Cluster;
@@ -26,7 +26,7 @@ pub async fn run(arguments: &[&str], file: &Path) -> Outcome<Output> {
     command.output().await.context("run balsa backup")
 }
 
-/// A stopped node with a blank disk, for a restore.
+/// Returns a cluster of one stopped node with an empty data directory, ready for a restore.
 pub async fn blank() -> Outcome<Cluster> {
     let mut cluster = Cluster::start(1, &[]).await?;
     cluster.kill(0)?;

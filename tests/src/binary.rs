@@ -1,49 +1,48 @@
-//! Finds the binaries of the node and the command line tools, and a library that is loaded into a node: built from this
-//! tree, in the same profile as this program.
+//! Locates the Balsa binaries and the disk fault library, built from this source tree in the same profile as the test.
 //!
-//! Cargo gives the path of a binary only to tests of its own package, and builds it for tests of the whole workspace, but
-//! not for those of this package alone. So this module looks where Cargo puts binaries, and builds them if they are missing
-//! or older than the sources. `BALSA_NODE` and `BALSA_CLI` override the paths.
+//! Cargo only provides a binary's path to tests of the same package, and does not build the binaries when only this
+//! package is tested. This module therefore looks in Cargo's target directory, and builds any binary that is missing or
+//! older than its sources. `BALSA_NODE` and `BALSA_CLI` override the paths.
 
 use crate::failure::{Context, Failure, Outcome, ensure};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// The node's binary; built at most once per process.
+/// Returns the path of `balsa-node`, building it at most once per process.
 pub fn node() -> Outcome<PathBuf> {
     static FOUND: OnceLock<Outcome<PathBuf>> = OnceLock::new();
     FOUND.get_or_init(|| find(&NODE)).clone()
 }
 
-/// The command line tool; built at most once per process.
+/// Returns the path of the `balsa` CLI, building it at most once per process.
 pub fn cli() -> Outcome<PathBuf> {
     static FOUND: OnceLock<Outcome<PathBuf>> = OnceLock::new();
     FOUND.get_or_init(|| find(&CLI)).clone()
 }
 
-/// The deploy tool's binary; built at most once per process.
+/// Returns the path of `balsa-deploy`, building it at most once per process.
 pub fn deploy() -> Outcome<PathBuf> {
     static FOUND: OnceLock<Outcome<PathBuf>> = OnceLock::new();
     FOUND.get_or_init(|| find(&DEPLOY)).clone()
 }
 
 /// A file that Cargo builds from this workspace.
-struct Wanted {
+struct Artifact {
     /// The name of the file.
     name: &'static str,
     package: &'static str,
     /// The environment variable that overrides the path; empty: none.
     variable: &'static str,
-    /// The files and directories of this workspace that it is built from, or more than those.
+    /// Workspace paths that cover at least all sources of the file.
     sources: &'static [&'static str],
-    /// Never optimised, whatever the profile of this program: it takes long, and nothing is measured.
+    /// Whether to always use the debug profile, for files that are slow to optimize and never benchmarked.
     debug: bool,
 }
 
 const PRODUCT: &[&str] = &["node", "client", "deploy", "docs/openapi.json"];
 
-const NODE: Wanted = Wanted {
+const NODE: Artifact = Artifact {
     name: "balsa-node",
     package: "balsa-node",
     variable: "BALSA_NODE",
@@ -51,10 +50,15 @@ const NODE: Wanted = Wanted {
     debug: false,
 };
 
-const CLI: Wanted =
-    Wanted { name: "balsa", package: "balsa-client", variable: "BALSA_CLI", sources: PRODUCT, debug: false };
+const CLI: Artifact = Artifact {
+    name: "balsa",
+    package: "balsa-client",
+    variable: "BALSA_CLI",
+    sources: PRODUCT,
+    debug: false,
+};
 
-const DEPLOY: Wanted = Wanted {
+const DEPLOY: Artifact = Artifact {
     name: "balsa-deploy",
     package: "balsa-deploy",
     variable: "BALSA_DEPLOY",
@@ -62,7 +66,7 @@ const DEPLOY: Wanted = Wanted {
     debug: true,
 };
 
-const DISK_FAULTS: Wanted = Wanted {
+const DISK_FAULTS: Artifact = Artifact {
     name: "libbalsa_disk_faults.so",
     package: "balsa-disk-faults",
     variable: "",
@@ -83,15 +87,15 @@ pub fn released(commit: &str) -> Outcome<Option<PathBuf>> {
     Ok(folder.join("balsa-node").is_file().then_some(folder))
 }
 
-fn find(wanted: &Wanted) -> Outcome<PathBuf> {
-    if let Some(named) = std::env::var_os(wanted.variable) {
+fn find(artifact: &Artifact) -> Outcome<PathBuf> {
+    if let Some(named) = std::env::var_os(artifact.variable) {
         let named = PathBuf::from(named);
         ensure(named.is_file(), || {
-            format!("{} is set to {}, which is not a file", wanted.variable, named.display())
+            format!("{} is set to {}, which is not a file", artifact.variable, named.display())
         })?;
         return Ok(named);
     }
-    built(wanted)
+    built(artifact)
 }
 
 /// The library that injects disk faults into a process; built at most once per process.
@@ -108,21 +112,20 @@ pub fn disk_faults() -> Outcome<PathBuf> {
 }
 
 /// The path of a built file; builds it if necessary.
-fn built(wanted: &Wanted) -> Outcome<PathBuf> {
+fn built(artifact: &Artifact) -> Outcome<PathBuf> {
     let mut folder = profile_folder()?;
-    if wanted.debug {
+    if artifact.debug {
         folder.set_file_name("debug");
     }
-    let binary = folder.join(wanted.name);
-    if !is_fresh(&binary, wanted.sources) {
-        build(&folder, wanted)?;
+    let binary = folder.join(artifact.name);
+    if !is_fresh(&binary, artifact.sources) {
+        build(&folder, artifact)?;
     }
     ensure(binary.is_file(), || format!("the build did not create {}", binary.display()))?;
     Ok(binary)
 }
 
-/// The directory of the profile (such as `target/debug`): the one of this program, or the parent if that is
-/// `deps`.
+/// Returns the Cargo profile directory, such as `target/debug`, that contains the running executable.
 fn profile_folder() -> Outcome<PathBuf> {
     let own = std::env::current_exe().context("find this program")?;
     let mut folder = own.parent().unwrap_or(Path::new("."));
@@ -137,8 +140,8 @@ fn workspace() -> &'static Path {
     tests.parent().unwrap_or(tests)
 }
 
-fn build(profile_folder: &Path, wanted: &Wanted) -> Outcome<()> {
-    let Wanted { name, package, .. } = wanted;
+fn build(profile_folder: &Path, artifact: &Artifact) -> Outcome<()> {
+    let Artifact { name, package, .. } = artifact;
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command.args(["build", "--quiet"]).current_dir(workspace());
@@ -157,8 +160,8 @@ fn build(profile_folder: &Path, wanted: &Wanted) -> Outcome<()> {
     ensure(status.success(), || format!("cargo could not build {package}: {status}"))
 }
 
-/// Whether the binary is at least as new as all its sources. `cargo build` lists them in a file next to it; `cargo test`,
-/// which builds it as well, does not, so then it must be as new as everything in `sources`.
+/// Returns whether a binary is at least as new as all its sources. Uses the dep-info file that `cargo build` writes
+/// next to the binary. `cargo test` writes none, in which case all files in `sources` are checked.
 fn is_fresh(binary: &Path, sources: &[&str]) -> bool {
     let modified = |path: &Path| std::fs::metadata(path).and_then(|metadata| metadata.modified());
     let Ok(built) = modified(binary) else { return false };
@@ -168,7 +171,7 @@ fn is_fresh(binary: &Path, sources: &[&str]) -> bool {
         files
     });
     all.push(workspace().join("Cargo.lock"));
-    // A deleted source is a change, too.
+    // A deleted source file also makes the binary stale.
     all.iter().all(|source| modified(source).is_ok_and(|modified| modified <= built))
 }
 

@@ -1,17 +1,18 @@
-//! A cluster of real processes, each with its own data directory on a real disk: either on loopback, or each in its own
-//! network namespace.
+//! A test cluster of real node processes, each with its own data directory on a real disk. The nodes run on loopback or
+//! in separate network namespaces.
 //!
-//! It waits for conditions instead of fixed times, and knows about a node only what it reports over HTTP. Dropping it kills
-//! its processes and removes their directories. If a test panics, it first prints the last log lines of all nodes.
+//! [`Cluster`] polls for conditions instead of sleeping, and observes nodes only through their HTTP API. Dropping it
+//! kills the processes and removes their directories. If the test is panicking, it first prints the tail of each node's
+//! log.
 
 use crate::binary;
 use crate::disk_faults::{self, FaultyDisk};
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::http::{Answer, Ask, NoAnswer, administer, send};
+use crate::http::{Request, RequestError, Response, send, set_admin_token};
 use crate::nemesis::network::Network;
 use crate::nemesis::small_disk::SmallDisk;
 use crate::ports;
-use crate::process::{Process, Recipe, log_beside};
+use crate::process::{Process, ProcessSpec, log_beside};
 use crate::proxy::Proxy;
 use balsa_tls::{ClusterKeys, jwt};
 use balsa_wire::cluster::{ClusterAnswer, Role};
@@ -20,14 +21,14 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long to wait for a condition: much longer than it takes, even on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// The default timeout for waiting on a condition. It is generous enough for a busy machine.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Arguments for a test that asserts that there is no election. On a busy machine, a disk can stall for longer than the default
 /// election timeout, and the leader then rightly steps down.
 pub const LONG_TIMEOUTS: [&str; 4] = ["--election-timeout-ms", "5000", "--request-timeout-ms", "20000"];
 /// How often to check a condition.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// How many times to try to start with other ports.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The number of attempts to start a cluster. Each attempt uses new ports, in case one was already taken.
 const START_ATTEMPTS: usize = 5;
 /// How many log lines of a node are printed on failure.
 const LINES_SHOWN: usize = 40;
@@ -35,23 +36,23 @@ const LINES_SHOWN: usize = 40;
 /// A node of the cluster.
 #[derive(Debug)]
 pub struct Node {
-    /// Its process.
+    /// The node's process.
     pub process: Process,
-    /// Where it serves clients, `host:port`.
+    /// The node's client address, as `host:port`.
     pub address: String,
-    // After the process, because a file system can only be unmounted when it is not in use.
+    // Declared after the process, so that the process is killed before its file system is unmounted.
     small_disk: Option<SmallDisk>,
 }
 
-/// In the arguments of a cluster: stands for an address of its own for each node.
+/// A placeholder in a cluster's arguments that is replaced with a different free address for each node.
 pub const OWN_ADDRESS: &str = "OWN-ADDRESS";
 
 /// The kind of disk for the nodes' data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Disks {
     /// This machine's disk, unchanged.
-    Sound,
-    /// The same, but each node's disk can be made to stall or fail ([`Cluster::disk`]).
+    Normal,
+    /// This machine's disk, with injectable stalls and errors for each node ([`Cluster::disk`]).
     Faulty,
     /// Each node has its own small file system, which can be filled ([`Cluster::small_disk`]) and made to stall or fail.
     Small,
@@ -64,15 +65,15 @@ pub struct Cluster {
     binary: PathBuf,
     arguments: Vec<String>,
     disks: Disks,
-    /// `None`: all nodes are on loopback.
+    /// The namespaced network, or `None` if all nodes are on loopback.
     network: Option<Network>,
-    // After the nodes, because fields are dropped in this order, and a directory must outlive its process.
+    // Declared after the nodes, so that their processes are killed before the directory is removed.
     folder: TempDir,
-    /// What proves to nodes that are added from now on that this process is an administrator.
+    /// The admin token for requests to nodes that are added later. If `None`, a token is signed with the cluster key.
     token: Option<String>,
 }
 
-/// The cluster key of a node with these arguments, or with the settings file that they name.
+/// Returns the path of the cluster key that these node arguments specify, directly or through a settings file.
 fn key_of(arguments: &[String]) -> Option<PathBuf> {
     let after = |flag: &str| {
         let at = arguments.iter().position(|argument| argument == flag)?;
@@ -89,7 +90,7 @@ fn key_of(arguments: &[String]) -> Option<PathBuf> {
 impl Cluster {
     /// Starts a cluster of `count` nodes with additional `arguments`, and waits until all are ready.
     pub async fn start(count: usize, arguments: &[&str]) -> Outcome<Cluster> {
-        Cluster::start_on(Disks::Sound, count, arguments).await
+        Cluster::start_on(Disks::Normal, count, arguments).await
     }
 
     /// Like [`Cluster::start`], on this kind of disk.
@@ -105,29 +106,30 @@ impl Cluster {
         arguments: &[&str],
     ) -> Outcome<Cluster> {
         for _ in 1..START_ATTEMPTS {
-            let mut cluster = Cluster::found(binary.clone(), disks, None, count, arguments)?;
+            let mut cluster = Cluster::bootstrap(binary.clone(), disks, None, count, arguments)?;
             match cluster.wait_until_all_are_ready().await {
-                Err(_) if cluster.met_a_taken_port() => {}
+                Err(_) if cluster.had_port_conflict() => {}
                 outcome => return outcome.map(|()| cluster),
             }
         }
         Err(Failure(format!("ports were already in use in all of {START_ATTEMPTS} attempts to start")))
     }
 
-    /// Like [`Cluster::start_on`], with each node in a namespace of this network, which may have room for more nodes.
+    /// Starts a cluster like [`Cluster::start_on`], with each node in a namespace of `network`. The network may have
+    /// spare namespaces for nodes that join later.
     pub async fn start_in(
         network: Network,
         disks: Disks,
         count: usize,
         arguments: &[&str],
     ) -> Outcome<Cluster> {
-        let mut cluster = Cluster::found(binary::node()?, disks, Some(network), count, arguments)?;
+        let mut cluster = Cluster::bootstrap(binary::node()?, disks, Some(network), count, arguments)?;
         let started = cluster.wait_until_all_are_ready().await;
         cluster.explain(started)?;
         Ok(cluster)
     }
 
-    fn found(
+    fn bootstrap(
         binary: PathBuf,
         disks: Disks,
         network: Option<Network>,
@@ -188,23 +190,23 @@ impl Cluster {
             arguments.extend(["--etcd-listen".to_owned(), network.etcd_address(number)]);
         }
         let mut environment = match self.disks {
-            Disks::Sound => Vec::new(),
+            Disks::Normal => Vec::new(),
             Disks::Faulty | Disks::Small => disk_faults::environment(&data)?,
         };
-        // There is no existing cluster at its addresses, so it need not wait before founding one.
+        // Skip the bootstrap delay, because no earlier cluster can exist at these addresses.
         environment.push(("BALSA_FOUNDING_WAIT_MS".into(), "0".into()));
         let small_disk = match self.disks {
             Disks::Small => Some(SmallDisk::mount(&data)?),
-            Disks::Sound | Disks::Faulty => None,
+            Disks::Normal | Disks::Faulty => None,
         };
         let runner = self.network.as_ref().map(|network| network.runner(number)).unwrap_or_default();
         let (binary, log) = (self.binary.clone(), log_beside(&data));
         if let Some(key) = key_of(&arguments) {
             let keys = ClusterKeys::parse(&std::fs::read(&key).context("read the cluster key")?);
             let token = keys.map(|keys| jwt::admin_token(&keys, "tests")).context("read the cluster key")?;
-            administer(&address, self.token.clone().unwrap_or(token.context("make a token")?));
+            set_admin_token(&address, self.token.clone().unwrap_or(token.context("make a token")?));
         }
-        let mut process = Process::new(Recipe { binary, log, data, runner, arguments, environment });
+        let mut process = Process::new(ProcessSpec { binary, log, data, runner, arguments, environment });
         process.start()?;
         self.nodes.push(Node { process, address, small_disk });
         Ok(number)
@@ -234,8 +236,8 @@ impl Cluster {
         self.add_at(address.to_string(), &peer_address, &place)
     }
 
-    /// Starts another node at this slot, with the same founders as node 0. Returns its number.
-    pub fn add_beyond_founders(&mut self, slot: u32) -> Outcome<usize> {
+    /// Starts another node at `slot`, with the same `--initial-peers` as node 0. Returns the new node's number.
+    pub fn add_non_initial_member(&mut self, slot: u32) -> Outcome<usize> {
         let founders = self.argument(0, "--initial-peers")?;
         let peer_address = free_address()?;
         let place = ["--slot", &slot.to_string(), "--initial-peers", &founders].map(str::to_string);
@@ -244,7 +246,7 @@ impl Cluster {
 
     /// The value of an argument that a node was started with.
     pub fn argument(&self, node: usize, name: &str) -> Outcome<String> {
-        let arguments = &self.nodes[node].process.recipe().arguments;
+        let arguments = &self.nodes[node].process.spec().arguments;
         let at = arguments.iter().position(|argument| argument == name);
         let value = at.and_then(|at| arguments.get(at + 1)).cloned();
         value.ok_or_else(|| Failure(format!("the arguments have no {name}")))
@@ -252,8 +254,8 @@ impl Cluster {
 
     /// Runs `pre-stop` with a node's settings, waits until it ends, and returns its output.
     pub async fn pre_stop(&self, node: usize) -> Outcome<String> {
-        let recipe = self.nodes[node].process.recipe();
-        let arguments = std::iter::once("pre-stop").chain(recipe.arguments[1..].iter().map(String::as_str));
+        let spec = self.nodes[node].process.spec();
+        let arguments = std::iter::once("pre-stop").chain(spec.arguments[1..].iter().map(String::as_str));
         let done = tokio::process::Command::new(binary::node()?).args(arguments).kill_on_drop(true).output();
         let done = done.await.context("run pre-stop")?;
         let said = String::from_utf8_lossy(&done.stderr).into_owned();
@@ -263,7 +265,7 @@ impl Cluster {
 
     /// Runs a repair command on the data directory of a stopped node, and returns its output.
     pub async fn repair(&mut self, node: usize, command: &str, arguments: &[&str]) -> Outcome<String> {
-        let data = self.process(node).recipe().data.clone();
+        let data = self.process(node).spec().data.clone();
         let mut run = tokio::process::Command::new(binary::node()?);
         let done = run.args([command, "--data", binary::text(&data)?]).args(arguments).output().await;
         let done = done.context(format!("run {command}"))?;
@@ -276,7 +278,7 @@ impl Cluster {
 
     /// Deletes everything in the data directory of a stopped node.
     pub fn wipe(&mut self, node: usize) -> Outcome<()> {
-        let data = &self.process(node).recipe().data;
+        let data = &self.process(node).spec().data;
         let what = || format!("empty {}", data.display());
         for entry in std::fs::read_dir(data).context(what())? {
             let path = entry.context(what())?.path();
@@ -290,18 +292,18 @@ impl Cluster {
     }
 
     /// Starts a second process on the data directory of node `of`, with its own addresses. Returns its number.
-    pub fn double(&mut self, of: usize) -> Outcome<usize> {
-        let recipe = self.nodes[of].process.recipe().clone();
+    pub fn start_duplicate(&mut self, of: usize) -> Outcome<usize> {
+        let spec = self.nodes[of].process.spec().clone();
         let address = format!("127.0.0.1:{}", ports::free()?);
         let peer_address = format!("127.0.0.1:{}", ports::free()?);
-        let mut arguments = recipe.arguments.clone();
+        let mut arguments = spec.arguments.clone();
         for (name, value) in [("--listen", &address), ("--peer-listen", &peer_address)] {
             let at = arguments.iter().position(|argument| argument == name);
             let at = at.ok_or_else(|| Failure(format!("the arguments have no {name}")))?;
             arguments[at + 1].clone_from(value);
         }
         let log = self.folder.path().join(format!("node-{}.log", self.nodes.len()));
-        let mut process = Process::new(Recipe { log, arguments, ..recipe });
+        let mut process = Process::new(ProcessSpec { log, arguments, ..spec });
         process.start()?;
         self.nodes.push(Node { process, address, small_disk: None });
         Ok(self.nodes.len() - 1)
@@ -329,8 +331,8 @@ impl Cluster {
 
     /// A node's disk, in a cluster on [`Disks::Faulty`] or [`Disks::Small`].
     pub fn disk(&self, node: usize) -> FaultyDisk {
-        assert_ne!(self.disks, Disks::Sound, "this kind of disk cannot be controlled");
-        FaultyDisk::of(&self.nodes[node].process.recipe().data)
+        assert_ne!(self.disks, Disks::Normal, "this kind of disk cannot be controlled");
+        FaultyDisk::of(&self.nodes[node].process.spec().data)
     }
 
     /// A node's own file system, in a cluster on [`Disks::Small`].
@@ -344,12 +346,12 @@ impl Cluster {
         self.network.as_ref().ok_or_else(|| Failure("all nodes are on loopback".into()))
     }
 
-    /// Kills a node with -9.
+    /// Kills a node with SIGKILL.
     pub fn kill(&mut self, node: usize) -> Outcome<()> {
         self.process(node).kill()
     }
 
-    /// Kills all nodes with -9, without waiting for one before killing the next.
+    /// Sends SIGKILL to all nodes at once, and then waits for them to exit.
     pub fn kill_all(&mut self) -> Outcome<()> {
         for node in &self.nodes {
             node.process.signal(Signal::KILL)?;
@@ -362,10 +364,10 @@ impl Cluster {
         self.process(node).start()
     }
 
-    /// Stops a node as its operator would, starts it again, and waits until it is ready.
-    pub async fn restart_in_order(&mut self, node: usize) -> Outcome<()> {
+    /// Stops a node with SIGTERM, starts it again, and waits until it is ready.
+    pub async fn restart_gracefully(&mut self, node: usize) -> Outcome<()> {
         self.process(node).signal(Signal::TERM)?;
-        self.process(node).wait_for_end(PATIENCE).await?;
+        self.process(node).wait_for_exit(WAIT_TIMEOUT).await?;
         self.restart(node)?;
         self.wait_until_ready(node).await
     }
@@ -375,44 +377,45 @@ impl Cluster {
         (0..self.nodes.len()).filter(|node| self.nodes[*node].process.pid().is_some()).collect()
     }
 
-    /// Proves itself with a token of the cluster from now on. One that the key makes depends on the clocks of the nodes.
+    /// Switches the harness to an admin token that is stored in the cluster. Unlike a token signed with the cluster
+    /// key, it stays valid when the nodes' clocks are wrong.
     pub async fn use_own_token(&mut self) -> Outcome<()> {
-        self.ask_well(0, Ask::put("/v1/roles/admin", "{\"members\":[\"tests\"]}")).await?;
-        let asked = Ask { method: "POST", ..Ask::put("/v1/tokens", "{\"name\":\"tests\"}") };
-        let made: serde_json::Value = self.ask_well(0, asked).await?.json()?;
+        self.request_ok(0, Request::put("/v1/roles/admin", "{\"members\":[\"tests\"]}")).await?;
+        let asked = Request { method: "POST", ..Request::put("/v1/tokens", "{\"name\":\"tests\"}") };
+        let made: serde_json::Value = self.request_ok(0, asked).await?.json()?;
         let token = made["token"].as_str().unwrap_or_default().to_owned();
-        self.nodes.iter().for_each(|node| administer(&node.address, token.clone()));
+        self.nodes.iter().for_each(|node| set_admin_token(&node.address, token.clone()));
         if let Some(network) = &self.network {
-            (0..network.size()).for_each(|node| administer(&network.etcd_address(node), token.clone()));
+            (0..network.size()).for_each(|node| set_admin_token(&network.etcd_address(node), token.clone()));
         }
         self.token = Some(token);
         Ok(())
     }
 
     /// Sends a request to a node.
-    pub async fn ask(&self, node: usize, ask: Ask<'_>) -> Result<Answer, NoAnswer> {
-        send(self.address(node), ask, PATIENCE).await
+    pub async fn request(&self, node: usize, request: Request<'_>) -> Result<Response, RequestError> {
+        send(self.address(node), request, WAIT_TIMEOUT).await
     }
 
-    /// Sends a request to a node, which must answer 2xx.
-    pub async fn ask_well(&self, node: usize, ask: Ask<'_>) -> Outcome<Answer> {
-        let what = format!("{} {} at node {node}", ask.method, ask.path);
-        self.ask(node, ask).await.context(&what)?.well(&what)
+    /// Sends a request to a node, and fails unless the status is 2xx.
+    pub async fn request_ok(&self, node: usize, request: Request<'_>) -> Outcome<Response> {
+        let what = format!("{} {} at node {node}", request.method, request.path);
+        self.request(node, request).await.context(&what)?.ensure_success(&what)
     }
 
     /// The value of a node's metric, by its name with its labels.
     pub async fn metric(&self, node: usize, name: &str) -> Outcome<u64> {
-        let text = self.ask_well(node, Ask::get("/metrics")).await?.text();
+        let text = self.request_ok(node, Request::get("/metrics")).await?.text();
         let value =
             text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<f64>().ok());
         value.map(|value| value as u64).ok_or_else(|| Failure(format!("no {name} in the metrics:\n{text}")))
     }
 
-    /// A node's view of the cluster, or `None` if it does not answer.
-    pub async fn look(&self, node: usize) -> Outcome<Option<ClusterAnswer>> {
-        match send(self.address(node), Ask::get("/v1/cluster"), Duration::from_secs(1)).await {
-            Ok(answer) if answer.status == 503 => Ok(None), // it does not know yet who may ask
-            Ok(answer) => answer.json().map(Some),
+    /// Returns a node's view of the cluster, or `None` if the node does not respond.
+    pub async fn cluster_view(&self, node: usize) -> Outcome<Option<ClusterAnswer>> {
+        match send(self.address(node), Request::get("/v1/cluster"), Duration::from_secs(1)).await {
+            Ok(response) if response.status == 503 => Ok(None), // The node has not loaded its access rules yet.
+            Ok(response) => response.json().map(Some),
             Err(_) => Ok(None),
         }
     }
@@ -421,21 +424,21 @@ impl Cluster {
     pub async fn wait_until_ready(&mut self, node: usize) -> Outcome<()> {
         let started = Instant::now();
         loop {
-            let answer = send(self.address(node), Ask::get("/readyz"), Duration::from_secs(1)).await;
-            if answer.as_ref().is_ok_and(Answer::is_success) {
+            let response = send(self.address(node), Request::get("/readyz"), Duration::from_secs(1)).await;
+            if response.as_ref().is_ok_and(Response::is_success) {
                 return Ok(());
             }
             if let Some(status) = self.process(node).ended()? {
-                let words = self.process(node).last_words(5);
+                let words = self.process(node).log_tail(5);
                 return Err(Failure(format!(
                     "node {node} ended ({status}) instead of becoming ready:\n{words}"
                 )));
             }
-            let last = answer.map_or_else(|error| error.to_string(), |answer| answer.text());
-            ensure(started.elapsed() < PATIENCE, || {
-                format!("node {node} is not ready after {PATIENCE:?}; its last answer: {last}")
+            let last = response.map_or_else(|error| error.to_string(), |response| response.text());
+            ensure(started.elapsed() < WAIT_TIMEOUT, || {
+                format!("node {node} is not ready after {WAIT_TIMEOUT:?}; its last answer: {last}")
             })?;
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -449,11 +452,11 @@ impl Cluster {
 
     /// Waits until one of the nodes `among` leads and the others follow it. Returns the leader.
     pub async fn wait_for_leader(&self, among: &[usize]) -> Outcome<usize> {
-        eventually("a leader that all nodes know", PATIENCE, async || {
+        eventually("a leader that all nodes know", WAIT_TIMEOUT, async || {
             let mut leader = None;
             let mut named = Vec::new();
             for node in among {
-                let Some(seen) = self.look(*node).await? else { return Ok(None) };
+                let Some(seen) = self.cluster_view(*node).await? else { return Ok(None) };
                 if seen.role == Role::Leader {
                     leader = Some(*node);
                 }
@@ -467,10 +470,10 @@ impl Cluster {
 
     /// Waits until all running nodes have applied the same entries. Fails if digests differ at the same index.
     pub async fn wait_until_digests_agree(&self) -> Outcome<(u64, String)> {
-        eventually("all nodes at the same applied index", PATIENCE, async || {
+        eventually("all nodes at the same applied index", WAIT_TIMEOUT, async || {
             let mut states = Vec::new();
             for node in self.running() {
-                let Some(seen) = self.look(node).await? else { return Ok(None) };
+                let Some(seen) = self.cluster_view(node).await? else { return Ok(None) };
                 states.push((node, seen.store));
             }
             compare_digests(&states)?;
@@ -483,21 +486,21 @@ impl Cluster {
 
     /// Adds the nodes' last log lines to a failure.
     pub fn explain<T>(&self, outcome: Outcome<T>) -> Outcome<T> {
-        outcome.map_err(|Failure(why)| Failure(format!("{why}\n{}", self.last_words())))
+        outcome.map_err(|Failure(why)| Failure(format!("{why}\n{}", self.log_tail())))
     }
 
     /// The nodes' last log lines, for a failure's report.
-    pub fn last_words(&self) -> String {
+    pub fn log_tail(&self) -> String {
         let mut text = String::new();
         for (number, node) in self.nodes.iter().enumerate() {
             text +=
-                &format!("--- node {number} ({})\n{}\n", node.address, node.process.last_words(LINES_SHOWN));
+                &format!("--- node {number} ({})\n{}\n", node.address, node.process.log_tail(LINES_SHOWN));
         }
         text
     }
 
-    fn met_a_taken_port(&self) -> bool {
-        self.nodes.iter().any(|node| node.process.said().contains("cannot listen on"))
+    fn had_port_conflict(&self) -> bool {
+        self.nodes.iter().any(|node| node.process.log().contains("cannot listen on"))
     }
 }
 
@@ -509,7 +512,7 @@ pub fn free_address() -> Outcome<String> {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprint!("{}", self.last_words());
+            eprint!("{}", self.log_tail());
         }
     }
 }
@@ -526,20 +529,21 @@ pub fn compare_digests(states: &[(usize, balsa_wire::cluster::StoreState)]) -> O
     Ok(())
 }
 
-/// Calls `look` until it returns something.
+/// Polls `look` until it returns `Some`, and fails after `timeout`.
 pub async fn eventually<T>(
     what: &str,
-    patience: Duration,
+    timeout: Duration,
     look: impl AsyncFnMut() -> Outcome<Option<T>>,
 ) -> Outcome<T> {
-    eventually_at(LOOK_INTERVAL, what, patience, look).await
+    eventually_at(POLL_INTERVAL, what, timeout, look).await
 }
 
-/// The same, with this pause between two calls, for when they slow down what they observe.
+/// Polls like [`eventually`], with a custom `pause` between calls. Use it when frequent polling would slow down the
+/// system under test.
 pub async fn eventually_at<T>(
     pause: Duration,
     what: &str,
-    patience: Duration,
+    timeout: Duration,
     mut look: impl AsyncFnMut() -> Outcome<Option<T>>,
 ) -> Outcome<T> {
     let started = Instant::now();
@@ -547,7 +551,7 @@ pub async fn eventually_at<T>(
         if let Some(found) = look().await? {
             return Ok(found);
         }
-        ensure(started.elapsed() < patience, || format!("timed out after {patience:?} waiting for {what}"))?;
+        ensure(started.elapsed() < timeout, || format!("timed out after {timeout:?} waiting for {what}"))?;
         tokio::time::sleep(pause).await;
     }
 }

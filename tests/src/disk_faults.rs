@@ -55,11 +55,11 @@ impl FaultyDisk {
         self.tell("keeps_before 1\n")
     }
 
-    /// Like [`FaultyDisk::keep_before`], for a process that is started from now on with an empty data directory. It ends at its
-    /// `call`th write, truncation or sync. Names are recorded, too.
+    /// Records writes like [`FaultyDisk::keep_before`], and also directory entries, for the next process that starts on
+    /// an empty data directory. The process exits at its `call`th write, truncation or sync.
     pub fn keep_before_until(&self, call: u64) -> Outcome<()> {
         let names = self.records().with_extension("names");
-        let _ = std::fs::remove_dir_all(&names); // there may be none
+        let _ = std::fs::remove_dir_all(&names); // The directory may not exist.
         std::fs::create_dir(&names).context(format!("create {}", names.display()))?;
         self.tell(&format!("keeps_before 1\nkeeps_names 1\nends_at_call {call}\n"))
     }
@@ -92,7 +92,7 @@ impl FaultyDisk {
     }
 }
 
-/// The environment of a process on `data` whose disk can be controlled.
+/// Returns the environment variables that enable fault injection for a process with the data directory `data`.
 pub fn environment(data: &Path) -> Outcome<Vec<(String, PathBuf)>> {
     let library = binary::disk_faults()?;
     Ok(vec![("LD_PRELOAD".into(), library), ("BALSA_TEST_DISK_FAULTS".into(), FaultyDisk::of(data).file)])

@@ -1,8 +1,8 @@
-//! The error of a run on real processes: a sentence for people.
+//! The error type of the system tests, which is a human-readable message.
 
 use std::fmt;
 
-/// Why a run cannot continue, or what it found.
+/// A message that explains why a test failed or cannot continue.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Failure(pub String);
 
@@ -15,7 +15,7 @@ impl fmt::Display for Failure {
     }
 }
 
-// Tests unwrap outcomes, and should print the plain sentence.
+// Print the plain message, because the test harness shows errors with `Debug`.
 impl fmt::Debug for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
@@ -24,9 +24,9 @@ impl fmt::Debug for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Adds what was attempted to an error.
+/// Adds a description of the failed action to an error.
 pub trait Context<T> {
-    /// `what` is what was attempted, worded to follow "cannot".
+    /// Converts the error to `cannot {what}: {error}`.
     fn context(self, what: impl fmt::Display) -> Outcome<T>;
 }
 
@@ -36,7 +36,7 @@ impl<T, E: fmt::Display> Context<T> for Result<T, E> {
     }
 }
 
-/// Fails with this sentence unless `holds`.
+/// Fails with the message from `sentence` unless `holds` is true.
 pub fn ensure(holds: bool, sentence: impl FnOnce() -> String) -> Outcome<()> {
     if holds { Ok(()) } else { Err(Failure(sentence())) }
 }

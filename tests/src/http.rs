@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
+use hyper::HeaderMap;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::TokioIo;
 use std::collections::HashMap;
 use std::sync::{LazyLock, PoisonError, RwLock};
@@ -20,21 +20,21 @@ use serde::de::DeserializeOwned;
 
 /// The reason why a request got no response.
 #[derive(Debug, thiserror::Error)]
-pub enum NoAnswer {
+pub enum RequestError {
     /// The request was never sent.
     #[error("cannot connect: {0}")]
     NotSent(String),
     /// The connection broke. The request may have arrived.
     #[error("the connection was lost: {0}")]
-    Broke(String),
+    ConnectionLost(String),
     /// The request timed out. It may have arrived, and may still take effect.
     #[error("no answer in time")]
-    Late,
+    TimedOut,
 }
 
 /// A complete response.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct Response {
     /// The status code.
     pub status: u16,
     /// The headers.
@@ -43,14 +43,14 @@ pub struct Answer {
     pub body: Bytes,
 }
 
-impl Answer {
+impl Response {
     /// Returns whether the status is 2xx.
     pub fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
     }
 
     /// Fails unless the status is 2xx. `what` names the request in the error.
-    pub fn well(self, what: &str) -> Outcome<Answer> {
+    pub fn ensure_success(self, what: &str) -> Outcome<Response> {
         ensure(self.is_success(), || format!("{what} was answered {} {}", self.status, self.text()))?;
         Ok(self)
     }
@@ -85,7 +85,7 @@ impl Answer {
 
 /// A request.
 #[derive(Debug, Clone, Copy)]
-pub struct Ask<'a> {
+pub struct Request<'a> {
     /// The method.
     pub method: &'a str,
     /// The path with its query, exactly as it is sent.
@@ -96,15 +96,15 @@ pub struct Ask<'a> {
     pub body: &'a str,
 }
 
-impl<'a> Ask<'a> {
+impl<'a> Request<'a> {
     /// Returns a GET request.
-    pub fn get(path: &'a str) -> Ask<'a> {
-        Ask { method: "GET", path, headers: &[], body: "" }
+    pub fn get(path: &'a str) -> Request<'a> {
+        Request { method: "GET", path, headers: &[], body: "" }
     }
 
     /// Returns a PUT request with a JSON body.
-    pub fn put(path: &'a str, body: &'a str) -> Ask<'a> {
-        Ask { method: "PUT", path, headers: &[("content-type", "application/json")], body }
+    pub fn put(path: &'a str, body: &'a str) -> Request<'a> {
+        Request { method: "PUT", path, headers: &[("content-type", "application/json")], body }
     }
 
     fn body_bytes(&self) -> Bytes {
@@ -113,24 +113,24 @@ impl<'a> Ask<'a> {
 }
 
 /// The administrator's `authorization` header for each node that requires authentication, by address.
-static ADMINISTRATORS: LazyLock<RwLock<HashMap<String, String>>> = LazyLock::new(RwLock::default);
+static ADMIN_TOKENS: LazyLock<RwLock<HashMap<String, String>>> = LazyLock::new(RwLock::default);
 
 /// Authenticates all later requests to `address` with `token`. A request can override this with its own `authorization`
 /// header, or suppress it with an empty one.
-pub fn administer(address: &str, token: String) {
-    let mut known = ADMINISTRATORS.write().unwrap_or_else(PoisonError::into_inner);
+pub fn set_admin_token(address: &str, token: String) {
+    let mut known = ADMIN_TOKENS.write().unwrap_or_else(PoisonError::into_inner);
     known.insert(address.to_owned(), format!("Bearer {token}"));
 }
 
 /// Returns the `authorization` header to add to a request, if any.
-fn administrator(address: &str, ask: &Ask<'_>) -> Option<String> {
-    let is_own = ask.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("authorization"));
-    let known = ADMINISTRATORS.read().unwrap_or_else(PoisonError::into_inner);
+fn admin_authorization(address: &str, request: &Request<'_>) -> Option<String> {
+    let is_own = request.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("authorization"));
+    let known = ADMIN_TOKENS.read().unwrap_or_else(PoisonError::into_inner);
     known.get(address).filter(|_| !is_own).cloned()
 }
 
-fn broke(error: hyper::Error) -> NoAnswer {
-    NoAnswer::Broke(error.to_string())
+fn connection_lost(error: hyper::Error) -> RequestError {
+    RequestError::ConnectionLost(error.to_string())
 }
 
 /// A connection to one node.
@@ -147,7 +147,7 @@ impl Connection {
     }
 
     /// Connects to `address` immediately.
-    pub async fn open(address: &str) -> Result<Connection, NoAnswer> {
+    pub async fn open(address: &str) -> Result<Connection, RequestError> {
         let mut connection = Connection::new(address);
         connection.dial().await?;
         Ok(connection)
@@ -164,24 +164,25 @@ impl Connection {
     }
 
     /// Sends a request and waits for the whole response. After a failure, the next request opens a new connection.
-    pub async fn send(&mut self, ask: Ask<'_>, timeout: Duration) -> Result<Answer, NoAnswer> {
-        self.send_with_body(ask, ask.body_bytes(), timeout).await
+    pub async fn send(&mut self, request: Request<'_>, timeout: Duration) -> Result<Response, RequestError> {
+        self.send_with_body(request, request.body_bytes(), timeout).await
     }
 
     /// Sends a request like [`Connection::send`], but with `body`, which need not be text, in place of the request's own.
     pub async fn send_with_body(
         &mut self,
-        ask: Ask<'_>,
+        request: Request<'_>,
         body: Bytes,
         timeout: Duration,
-    ) -> Result<Answer, NoAnswer> {
+    ) -> Result<Response, RequestError> {
         let mut sent = false;
-        let outcome =
-            tokio::time::timeout(timeout, self.exchange(ask, body, &mut sent)).await.unwrap_or_else(|_| {
+        let outcome = tokio::time::timeout(timeout, self.exchange(request, body, &mut sent))
+            .await
+            .unwrap_or_else(|_| {
                 Err(if sent {
-                    NoAnswer::Late
+                    RequestError::TimedOut
                 } else {
-                    NoAnswer::NotSent("no connection in time".to_string())
+                    RequestError::NotSent("no connection in time".to_string())
                 })
             });
         if outcome.is_err() {
@@ -190,66 +191,78 @@ impl Connection {
         outcome
     }
 
-    async fn exchange(&mut self, ask: Ask<'_>, body: Bytes, sent: &mut bool) -> Result<Answer, NoAnswer> {
-        let (parts, body) = self.ask(ask, body, sent).await?.into_parts();
-        let body = body.collect().await.map_err(broke)?.to_bytes();
-        Ok(Answer { status: parts.status.as_u16(), headers: parts.headers, body })
-    }
-
-    async fn ask(
+    async fn exchange(
         &mut self,
-        ask: Ask<'_>,
+        request: Request<'_>,
         body: Bytes,
         sent: &mut bool,
-    ) -> Result<Response<Incoming>, NoAnswer> {
-        let mut request = Request::builder().method(ask.method).uri(ask.path).header("host", &self.address);
-        for (name, value) in ask.headers.iter().filter(|(_, value)| !value.is_empty()) {
-            request = request.header(*name, *value);
-        }
-        if let Some(shown) = administrator(&self.address, &ask) {
-            request = request.header("authorization", shown);
-        }
-        let request = request.body(Full::new(body)).map_err(|error| NoAnswer::NotSent(error.to_string()))?;
-        let sender = self.dial().await?;
-        *sent = true;
-        sender.send_request(request).await.map_err(broke)
+    ) -> Result<Response, RequestError> {
+        let (parts, body) = self.request(request, body, sent).await?.into_parts();
+        let body = body.collect().await.map_err(connection_lost)?.to_bytes();
+        Ok(Response { status: parts.status.as_u16(), headers: parts.headers, body })
     }
 
-    async fn dial(&mut self) -> Result<&mut SendRequest<Full<Bytes>>, NoAnswer> {
+    async fn request(
+        &mut self,
+        request: Request<'_>,
+        body: Bytes,
+        sent: &mut bool,
+    ) -> Result<hyper::Response<Incoming>, RequestError> {
+        let mut builder =
+            hyper::Request::builder().method(request.method).uri(request.path).header("host", &self.address);
+        for (name, value) in request.headers.iter().filter(|(_, value)| !value.is_empty()) {
+            builder = builder.header(*name, *value);
+        }
+        if let Some(authorization) = admin_authorization(&self.address, &request) {
+            builder = builder.header("authorization", authorization);
+        }
+        let request =
+            builder.body(Full::new(body)).map_err(|error| RequestError::NotSent(error.to_string()))?;
+        let sender = self.dial().await?;
+        *sent = true;
+        sender.send_request(request).await.map_err(connection_lost)
+    }
+
+    async fn dial(&mut self) -> Result<&mut SendRequest<Full<Bytes>>, RequestError> {
         let usable = match &mut self.sender {
             Some(sender) => sender.ready().await.is_ok(),
             None => false,
         };
         if !usable {
-            let not_sent = |error: &dyn std::fmt::Display| NoAnswer::NotSent(error.to_string());
+            let not_sent = |error: &dyn std::fmt::Display| RequestError::NotSent(error.to_string());
             let stream = TcpStream::connect(&self.address).await.map_err(|error| not_sent(&error))?;
-            let _ = stream.set_nodelay(true); // without it, requests are only slower
+            let _ = stream.set_nodelay(true); // A failure here only affects latency.
             let (sender, connection) =
                 handshake(TokioIo::new(stream)).await.map_err(|error| not_sent(&error))?;
             tokio::spawn(connection);
             self.sender = Some(sender);
         }
-        self.sender.as_mut().ok_or_else(|| NoAnswer::NotSent("no connection".to_string()))
+        self.sender.as_mut().ok_or_else(|| RequestError::NotSent("no connection".to_string()))
     }
 }
 
 /// A streaming response.
 #[derive(Debug)]
-pub struct Endless {
+pub struct StreamingResponse {
     /// The status code.
     pub status: u16,
     body: Incoming,
 }
 
-impl Endless {
+impl StreamingResponse {
     /// Sends a request on a new connection, and waits for the response headers.
-    pub async fn open(address: &str, ask: Ask<'_>, timeout: Duration) -> Result<Endless, NoAnswer> {
+    pub async fn open(
+        address: &str,
+        request: Request<'_>,
+        timeout: Duration,
+    ) -> Result<StreamingResponse, RequestError> {
         let mut connection = Connection::new(address);
-        let asked = tokio::time::timeout(timeout, connection.ask(ask, ask.body_bytes(), &mut false))
-            .await
-            .unwrap_or(Err(NoAnswer::Late));
-        let (parts, body) = asked?.into_parts();
-        Ok(Endless { status: parts.status.as_u16(), body })
+        let response =
+            tokio::time::timeout(timeout, connection.request(request, request.body_bytes(), &mut false))
+                .await
+                .unwrap_or(Err(RequestError::TimedOut));
+        let (parts, body) = response?.into_parts();
+        Ok(StreamingResponse { status: parts.status.as_u16(), body })
     }
 
     /// Returns the next chunk, or `None` if the response has ended or nothing arrived in time.
@@ -264,6 +277,6 @@ impl Endless {
 }
 
 /// Sends a request on its own connection.
-pub async fn send(address: &str, ask: Ask<'_>, timeout: Duration) -> Result<Answer, NoAnswer> {
-    Connection::new(address).send(ask, timeout).await
+pub async fn send(address: &str, request: Request<'_>, timeout: Duration) -> Result<Response, RequestError> {
+    Connection::new(address).send(request, timeout).await
 }

@@ -1,8 +1,8 @@
-//! Files for tests of clusters with a key: the key itself, the settings that name it, and what clients need.
+//! Fixtures for testing clusters with a cluster key: the key file, the node settings, and client credentials.
 
 use crate::cluster::Cluster;
 use crate::failure::{Context, Outcome};
-use crate::http::Ask;
+use crate::http::Request;
 use crate::k8s::LoadReport;
 use balsa_client::{Builder, Client};
 use balsa_tls::{ClusterKeys, ca_certificates, jwt, new_key};
@@ -14,12 +14,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-/// A folder with these files.
+/// A temporary directory with a cluster key, its CA certificate and a settings file.
 #[derive(Debug)]
 pub struct KeyFiles(TempDir);
 
 impl KeyFiles {
-    /// With a new key, and settings that do not name it yet.
+    /// Generates a cluster key. The settings file does not refer to it until [`KeyFiles::enable`] is called.
     pub fn new() -> Outcome<KeyFiles> {
         let files = KeyFiles(tempfile::tempdir().context("make a folder for keys")?);
         files.replace(&new_key().context("make a key")?)?;
@@ -27,40 +27,40 @@ impl KeyFiles {
         Ok(files)
     }
 
-    /// The key.
+    /// Returns the path of the cluster key file.
     pub fn key(&self) -> PathBuf {
         self.0.path().join("cluster.key")
     }
 
-    /// For `--config`.
+    /// Returns the path of the settings file, for `--config`.
     pub fn settings(&self) -> PathBuf {
         self.0.path().join("settings.json")
     }
 
-    /// For `BALSA_CA`.
+    /// Returns the path of the CA certificate, for `BALSA_CA`.
     pub fn ca(&self) -> PathBuf {
         self.0.path().join("ca.crt")
     }
 
-    /// Proves an administrator, for an hour.
+    /// Signs an admin token that is valid for one hour.
     pub fn admin_token(&self) -> Outcome<String> {
         let keys =
             ClusterKeys::parse(&fs::read(self.key()).context("read the key")?).context("parse the key")?;
         jwt::admin_token(&keys, "tests").context("make a token")
     }
 
-    /// A client that speaks TLS with this address, as an administrator.
+    /// Returns a client builder that connects to `address` over TLS as an administrator.
     pub fn administrator(&self, address: &str) -> Outcome<Builder> {
         let ca = fs::read(self.ca()).context("read the certificates")?;
         Ok(Client::builder().endpoints([format!("https://{address}")]).ca(ca).token(self.admin_token()?))
     }
 
-    /// Nodes that start from now on have the key.
+    /// Adds the cluster key to the settings file. This takes effect when a node next starts.
     pub fn enable(&self) -> Outcome<()> {
         fs::write(self.settings(), json!({ "cluster_key": self.key() }).to_string()).context("write settings")
     }
 
-    /// Writes another key file, and the certificates for it. Returns the keys' names.
+    /// Replaces the contents of the key file and regenerates the CA certificates. Returns the names of the keys.
     pub fn replace(&self, file: &str) -> Outcome<Vec<String>> {
         let keys = ClusterKeys::parse(file.as_bytes()).context("parse the key")?;
         fs::write(self.ca(), ca_certificates(&keys).context("make certificates")?)
@@ -70,14 +70,16 @@ impl KeyFiles {
     }
 }
 
-/// Lets this name use what begins with `load/` and `stop/`, and returns a token for it.
-pub async fn let_load_in(cluster: &Cluster, name: &str) -> Outcome<String> {
+/// Grants `name` read and write access to the prefixes `load/` and `stop/`, and returns a token for that name.
+pub async fn authorize_load(cluster: &Cluster, name: &str) -> Outcome<String> {
     let allow = ["load/", "stop/"].map(|prefix| json!({ "prefix": prefix, "can": ["read", "write"] }));
     let role = json!({ "allow": allow, "members": [name] }).to_string();
-    cluster.ask_well(0, Ask::put("/v1/roles/load", &role)).await?;
+    cluster.request_ok(0, Request::put("/v1/roles/load", &role)).await?;
     let body = json!({ "name": name }).to_string();
-    let made: Value =
-        cluster.ask_well(0, Ask { method: "POST", ..Ask::put("/v1/tokens", &body) }).await?.json()?;
+    let made: Value = cluster
+        .request_ok(0, Request { method: "POST", ..Request::put("/v1/tokens", &body) })
+        .await?
+        .json()?;
     Ok(made["token"].as_str().unwrap_or_default().to_owned())
 }
 
@@ -89,7 +91,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts it. With a token and certificates, it speaks TLS.
+    /// Starts `balsa load`. If `named` holds a token and a CA certificate, the load authenticates over TLS.
     pub fn start(cluster: &Cluster, named: Option<(&str, &Path)>) -> Outcome<Load> {
         let scheme = if named.is_some() { "https" } else { "http" };
         let endpoints = (0..cluster.size()).map(|node| format!("{scheme}://{}", cluster.address(node)));
@@ -105,12 +107,12 @@ impl Load {
         Ok(Load { child: command.spawn().context("run balsa load")?, stop })
     }
 
-    /// Stops it, and returns its report. Fails if any operation has failed.
+    /// Stops the load and returns its report. Fails if any operation failed.
     pub async fn finish(self, cluster: &Cluster) -> Outcome<LoadReport> {
-        cluster.ask_well(0, Ask::put(&format!("/v1/kv/{}", self.stop), "{\"value\":1}")).await?;
-        let said = self.child.wait_with_output().await.context("run balsa load")?;
-        let report: LoadReport = serde_json::from_slice(&said.stdout).context("read the load's report")?;
-        report.ensure_unharmed()?;
+        cluster.request_ok(0, Request::put(&format!("/v1/kv/{}", self.stop), "{\"value\":1}")).await?;
+        let output = self.child.wait_with_output().await.context("run balsa load")?;
+        let report: LoadReport = serde_json::from_slice(&output.stdout).context("read the load's report")?;
+        report.ensure_no_failures()?;
         Ok(report)
     }
 }

@@ -1,6 +1,6 @@
 //! Stops the leader of a cluster that this process started, and restarts it.
 
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, WAIT_TIMEOUT};
 use crate::failure::{Failure, Outcome, ensure};
 use balsa_client::failover::{Plan, Striker};
 use balsa_wire::cluster::Member;
@@ -8,10 +8,10 @@ use rustix::process::Signal;
 
 /// How a node is stopped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum How {
-    /// kill -9.
+pub enum StopMethod {
+    /// SIGKILL, which simulates a crash.
     Kill,
-    /// SIGTERM: it hands over leadership, answers pending requests, and ends.
+    /// SIGTERM. The node transfers leadership, completes pending requests and exits.
     Terminate,
 }
 
@@ -19,12 +19,12 @@ pub enum How {
 #[derive(Debug)]
 pub struct LeaderStopper<'a> {
     cluster: &'a mut Cluster,
-    how: How,
+    how: StopMethod,
 }
 
 impl<'a> LeaderStopper<'a> {
     /// Creates a stopper for the nodes of `cluster`.
-    pub fn new(cluster: &'a mut Cluster, how: How) -> LeaderStopper<'a> {
+    pub fn new(cluster: &'a mut Cluster, how: StopMethod) -> LeaderStopper<'a> {
         LeaderStopper { cluster, how }
     }
 
@@ -39,15 +39,15 @@ impl<'a> LeaderStopper<'a> {
     async fn hit(&mut self, leader: &Member) -> Outcome<()> {
         let node = self.find(leader)?;
         match self.how {
-            How::Kill => self.cluster.kill(node),
-            How::Terminate => self.cluster.process(node).signal(Signal::TERM),
+            StopMethod::Kill => self.cluster.kill(node),
+            StopMethod::Terminate => self.cluster.process(node).signal(Signal::TERM),
         }
     }
 
     async fn bring_back(&mut self, leader: &Member) -> Outcome<()> {
         let node = self.find(leader)?;
-        if self.how == How::Terminate {
-            let status = self.cluster.process(node).wait_for_end(PATIENCE).await?;
+        if self.how == StopMethod::Terminate {
+            let status = self.cluster.process(node).wait_for_exit(WAIT_TIMEOUT).await?;
             ensure(status.success(), || format!("node {node} ended with {status} on SIGTERM"))?;
         }
         self.cluster.restart(node)?;

@@ -1,16 +1,16 @@
 //! Queries and changes the members of a [`Cluster`] over HTTP.
 
-use crate::cluster::{Cluster, PATIENCE, eventually};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use crate::failure::{Context, Outcome, ensure};
-use crate::http::Ask;
+use crate::http::Request;
 use balsa_wire::cluster::{ClusterAnswer, Health, Member, MembershipKind, Phase};
 use rustix::process::Signal;
 
 impl Cluster {
     /// Waits until a node has an id, and returns it.
     pub async fn identity(&self, node: usize) -> Outcome<String> {
-        eventually(&format!("node {node} to have an id"), PATIENCE, async || {
-            Ok(self.look(node).await?.and_then(|seen| seen.node))
+        eventually(&format!("node {node} to have an id"), WAIT_TIMEOUT, async || {
+            Ok(self.cluster_view(node).await?.and_then(|seen| seen.node))
         })
         .await
     }
@@ -19,9 +19,9 @@ impl Cluster {
     /// to date.
     pub async fn wait_for_voters(&self, by: usize, count: usize) -> Outcome<ClusterAnswer> {
         let what = format!("{count} healthy voters, according to node {by}");
-        eventually(&what, PATIENCE, async || {
-            let seen = self.look(by).await?;
-            Ok(seen.filter(|seen| seen.members.len() == count && seen.members.iter().all(is_well)))
+        eventually(&what, WAIT_TIMEOUT, async || {
+            let seen = self.cluster_view(by).await?;
+            Ok(seen.filter(|seen| seen.members.len() == count && seen.members.iter().all(is_healthy_voter)))
         })
         .await
     }
@@ -29,20 +29,20 @@ impl Cluster {
     /// Asks node `by` to remove the member with this id.
     pub async fn remove(&self, by: usize, id: &str) -> Outcome<()> {
         let path = format!("/v1/cluster/members/{id}");
-        self.ask_well(by, Ask { method: "DELETE", ..Ask::get(&path) }).await.map(|_| ())
+        self.request_ok(by, Request { method: "DELETE", ..Request::get(&path) }).await.map(|_| ())
     }
 
     /// Moves leadership to a node, and waits until node `by` knows.
-    pub async fn hand_to(&self, node: usize, by: usize) -> Outcome<()> {
+    pub async fn transfer_leadership_to(&self, node: usize, by: usize) -> Outcome<()> {
         let id = self.identity(node).await?;
         let body = format!("{{\"to\":\"{id}\"}}");
-        let ask = || Ask { method: "POST", ..Ask::put("/v1/cluster/transfer-leadership", &body) };
-        eventually(&format!("node {node} to lead"), PATIENCE, async || {
-            let leader = self.look(by).await?.and_then(|seen| seen.leader);
+        let request = || Request { method: "POST", ..Request::put("/v1/cluster/transfer-leadership", &body) };
+        eventually(&format!("node {node} to lead"), WAIT_TIMEOUT, async || {
+            let leader = self.cluster_view(by).await?.and_then(|seen| seen.leader);
             if leader.as_ref() == Some(&id) {
                 return Ok(Some(()));
             }
-            let _ = self.ask(by, ask()).await; // an aborted transfer is repeated
+            let _ = self.request(by, request()).await; // an aborted transfer is repeated
             Ok(None)
         })
         .await
@@ -54,21 +54,21 @@ impl Cluster {
         self.remove(by, &id).await?;
         self.wait_for_phase(node, Phase::Removed).await?;
         self.process(node).signal(Signal::TERM)?;
-        let status = self.process(node).wait_for_end(PATIENCE).await?;
+        let status = self.process(node).wait_for_exit(WAIT_TIMEOUT).await?;
         ensure(status.success(), || format!("node {node} ended with {status} on SIGTERM"))
     }
 
     /// Waits until a node is in this phase, and returns its view of the cluster.
     pub async fn wait_for_phase(&self, node: usize, phase: Phase) -> Outcome<ClusterAnswer> {
-        eventually(&format!("node {node} to be {phase:?}"), PATIENCE, async || {
-            Ok(self.look(node).await?.filter(|seen| seen.phase == phase))
+        eventually(&format!("node {node} to be {phase:?}"), WAIT_TIMEOUT, async || {
+            Ok(self.cluster_view(node).await?.filter(|seen| seen.phase == phase))
         })
         .await
     }
 
-    /// The directories in which a node has set aside data of its former identities.
+    /// Returns the names of the directories in which a node has archived the data of its former member identities.
     pub fn set_aside(&mut self, node: usize) -> Outcome<Vec<String>> {
-        let data = &self.process(node).recipe().data;
+        let data = &self.process(node).spec().data;
         let mut names = Vec::new();
         for entry in std::fs::read_dir(data).context("list a data directory")? {
             let name = entry.context("list a data directory")?.file_name().to_string_lossy().into_owned();
@@ -80,7 +80,7 @@ impl Cluster {
     }
 }
 
-fn is_well(member: &Member) -> bool {
+fn is_healthy_voter(member: &Member) -> bool {
     member.membership == MembershipKind::Voter
         && member.health == Health::Healthy
         && member.lag.is_some_and(|lag| lag < 1_000)

@@ -1,4 +1,4 @@
-//! A node as a real process, which can be started, killed, stopped and paused, and is never left behind.
+//! A handle to a node process that can start, signal and kill it. The process is killed when the handle is dropped.
 
 use crate::failure::{Context, Failure, Outcome};
 use rustix::process::{Pid, Signal, kill_process};
@@ -16,16 +16,16 @@ pub fn signal(pid: u32, signal: Signal) -> Outcome<()> {
         .context(format!("send {signal:?}"))
 }
 
-/// How to start a node's process, each time in the same way.
+/// The binary, arguments and environment with which a node process is started and restarted.
 #[derive(Clone, Debug)]
-pub struct Recipe {
+pub struct ProcessSpec {
     /// The binary `balsa-node`.
     pub binary: PathBuf,
-    /// Its data directory.
+    /// The node's data directory.
     pub data: PathBuf,
-    /// The file to which its output is appended.
+    /// The file that the node's output is appended to.
     pub log: PathBuf,
-    /// A command with arguments that runs the binary, which is appended to it; empty: run it directly.
+    /// A wrapper command that the binary and its arguments are appended to. If empty, the binary runs directly.
     pub runner: Vec<String>,
     /// The binary's arguments.
     pub arguments: Vec<String>,
@@ -33,32 +33,32 @@ pub struct Recipe {
     pub environment: Vec<(String, PathBuf)>,
 }
 
-/// A process that is running or has ended. Dropping it kills it.
+/// A node process that may or may not be running. Dropping the handle kills the process.
 #[derive(Debug)]
 pub struct Process {
-    recipe: Recipe,
+    spec: ProcessSpec,
     child: Option<Child>,
 }
 
 impl Process {
     /// A process that has not been started yet.
-    pub fn new(recipe: Recipe) -> Process {
-        Process { recipe, child: None }
+    pub fn new(spec: ProcessSpec) -> Process {
+        Process { spec, child: None }
     }
 
-    /// How it is started.
-    pub fn recipe(&self) -> &Recipe {
-        &self.recipe
+    /// Returns the specification that the process is started with.
+    pub fn spec(&self) -> &ProcessSpec {
+        &self.spec
     }
 
-    /// Changes how it is started from now on.
-    pub fn recipe_mut(&mut self) -> &mut Recipe {
-        &mut self.recipe
+    /// Returns the specification for modification. Changes take effect at the next start.
+    pub fn spec_mut(&mut self) -> &mut ProcessSpec {
+        &mut self.spec
     }
 
     /// Changes the value of an existing argument, from the next start on.
     pub fn set_argument(&mut self, name: &str, value: &str) {
-        let arguments = &mut self.recipe.arguments;
+        let arguments = &mut self.spec.arguments;
         let at = arguments.iter().position(|argument| argument == name);
         let at = at.unwrap_or_else(|| panic!("it has no argument {name}: {arguments:?}"));
         arguments[at + 1] = value.to_owned();
@@ -66,16 +66,16 @@ impl Process {
 
     /// Starts the process, which must not be running.
     pub fn start(&mut self) -> Outcome<()> {
-        assert!(self.child.is_none(), "started twice: {:?}", self.recipe);
-        let log = File::options().create(true).append(true).open(&self.recipe.log);
-        let log = log.context(format!("write {}", self.recipe.log.display()))?;
-        let binary = &self.recipe.binary;
-        let mut words = self.recipe.runner.iter().map(OsStr::new).chain([binary.as_os_str()]);
+        assert!(self.child.is_none(), "started twice: {:?}", self.spec);
+        let log = File::options().create(true).append(true).open(&self.spec.log);
+        let log = log.context(format!("write {}", self.spec.log.display()))?;
+        let binary = &self.spec.binary;
+        let mut words = self.spec.runner.iter().map(OsStr::new).chain([binary.as_os_str()]);
         let program = words.next().unwrap_or_default();
         let child = Command::new(program)
             .args(words)
-            .args(&self.recipe.arguments)
-            .envs(self.recipe.environment.iter().map(|(name, value)| (name, value)))
+            .args(&self.spec.arguments)
+            .envs(self.spec.environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
             .stdout(log.try_clone().context("duplicate the log's handle")?)
             .stderr(log)
@@ -85,12 +85,12 @@ impl Process {
         Ok(())
     }
 
-    /// Its process id, while it is running.
+    /// Returns the process ID, if the process is running.
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Kills it with -9, and waits for its end.
+    /// Kills the process with SIGKILL, and waits for it to exit.
     pub fn kill(&mut self) -> Outcome<()> {
         let Some(mut child) = self.child.take() else { return Ok(()) };
         child.kill().context("kill a node")?;
@@ -103,7 +103,7 @@ impl Process {
         self::signal(self.pid().ok_or_else(|| Failure("there is no process to signal".to_string()))?, signal)
     }
 
-    /// Its exit status, if it has ended.
+    /// Returns the exit status if the process has exited, without blocking.
     pub fn ended(&mut self) -> Outcome<Option<ExitStatus>> {
         let Some(child) = &mut self.child else { return Ok(None) };
         let status = child.try_wait().context("check a node's process")?;
@@ -113,24 +113,24 @@ impl Process {
         Ok(status)
     }
 
-    /// Waits for its end.
-    pub async fn wait_for_end(&mut self, patience: Duration) -> Outcome<ExitStatus> {
+    /// Waits for the process to exit, and fails after `timeout`.
+    pub async fn wait_for_exit(&mut self, timeout: Duration) -> Outcome<ExitStatus> {
         let started = Instant::now();
-        while started.elapsed() < patience {
+        while started.elapsed() < timeout {
             if let Some(status) = self.ended()? {
                 return Ok(status);
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        Err(Failure(format!("the node did not end within {patience:?}")))
+        Err(Failure(format!("the node did not end within {timeout:?}")))
     }
 
-    /// Its resident memory, in bytes.
+    /// Returns the process's resident memory, in bytes.
     pub fn resident_bytes(&self) -> Outcome<u64> {
         self.status_bytes("VmRSS:")
     }
 
-    /// Its peak resident memory, in bytes.
+    /// Returns the process's peak resident memory, in bytes.
     pub fn resident_bytes_peak(&self) -> Outcome<u64> {
         self.status_bytes("VmHWM:")
     }
@@ -151,16 +151,16 @@ impl Process {
         kib.map(|kib| kib * 1024).ok_or_else(|| Failure(format!("the process's status has no {name}")))
     }
 
-    /// Its whole log.
-    pub fn said(&self) -> String {
-        std::fs::read(&self.recipe.log)
+    /// Returns the contents of the process's log file.
+    pub fn log(&self) -> String {
+        std::fs::read(&self.spec.log)
             .map_or_else(|error| error.to_string(), |bytes| String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// The last lines of its log.
-    pub fn last_words(&self, lines: usize) -> String {
-        let said = self.said();
-        let all: Vec<&str> = said.lines().collect();
+    /// Returns the last `lines` lines of the process's log.
+    pub fn log_tail(&self, lines: usize) -> String {
+        let output = self.log();
+        let all: Vec<&str> = output.lines().collect();
         all[all.len().saturating_sub(lines)..].join("\n")
     }
 }

@@ -1,5 +1,5 @@
-//! A proxy between nodes, with which a test can break connections: it forwards them, cuts bulk streams after a given number of
-//! bytes or pauses them there, and answers those that speak TLS as if the node had no key.
+//! A fault-injecting TCP proxy between nodes. It can cut or pause snapshot streams after a given number of bytes, and
+//! reject TLS connections as a node without a cluster key would.
 
 use crate::failure::{Context, Outcome};
 use std::collections::VecDeque;
@@ -17,7 +17,7 @@ const BULK: &[u8] = b"POST /peer/v1/bulk";
 /// Forwards connections to a node. Dropping it stops accepting new ones.
 #[derive(Debug)]
 pub struct Proxy {
-    /// Its own address, as `host:port`.
+    /// The proxy's listen address, as `host:port`.
     pub address: String,
     shared: Arc<Shared>,
     task: JoinHandle<()>,
@@ -26,9 +26,9 @@ pub struct Proxy {
 #[derive(Debug)]
 struct Shared {
     target: String,
-    /// Connections that speak TLS are refused.
+    /// Whether to reject TLS connections.
     breaks_tls: AtomicBool,
-    /// How many connections spoke TLS, and how many did not.
+    /// The numbers of TLS and plaintext connections so far.
     encrypted: AtomicU64,
     plain: AtomicU64,
     /// Bytes forwarded to the target on bulk streams.
@@ -62,12 +62,12 @@ impl Proxy {
         Ok(Proxy { address, shared, task })
     }
 
-    /// From now on, connections that speak TLS are refused as by a web server that does not, or no longer.
+    /// Sets whether the proxy rejects TLS connections in the way that a plain HTTP server would.
     pub fn break_tls(&self, breaks: bool) {
         self.shared.breaks_tls.store(breaks, Ordering::Relaxed);
     }
 
-    /// How many connections spoke TLS, and how many did not.
+    /// Returns the numbers of TLS and plaintext connections so far.
     pub fn connections(&self) -> (u64, u64) {
         (self.shared.encrypted.load(Ordering::Relaxed), self.shared.plain.load(Ordering::Relaxed))
     }
@@ -121,12 +121,14 @@ impl Shared {
 async fn forward(shared: Arc<Shared>, mut near: TcpStream) {
     let mut first = [0];
     if near.peek(&mut first).await.is_ok_and(|length| length > 0) && shared.is_broken(first[0]) {
-        let _ = near.read(&mut [0; 4096]).await; // what is not read would break the connection before the answer arrives
+        // Read the request first, because closing with unread data would reset the connection before the response
+        // arrives.
+        let _ = near.read(&mut [0; 4096]).await;
         let _ = near.write_all(b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n").await;
         return;
     }
     let Ok(far) = TcpStream::connect(&shared.target).await else { return };
-    let _ = (near.set_nodelay(true), far.set_nodelay(true)); // without it, connections are only slower
+    let _ = (near.set_nodelay(true), far.set_nodelay(true)); // A failure here only affects latency.
     let (mut near_in, mut near_out) = near.into_split();
     let (mut far_in, mut far_out) = far.into_split();
     let there = async {

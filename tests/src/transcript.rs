@@ -1,11 +1,11 @@
-//! Transcripts: what a person types into a shell, and what they get, as a terminal shows it. Pure.
+//! Parses transcripts: shell commands with their expected output, in the form in which a terminal shows them.
 //!
 //! ```text
-//! # A sentence or more about the command: who types it, and why.
+//! # A comment that explains the use case of the command.
 //! $ echo a; exit 3
-//! > echo b                 a further line of the same command
-//! a                        what it prints, on standard output and standard error; `…` matches any text within a line
-//! [3]                      its exit status, unless that is 0
+//! > echo b                 a continuation line of the command
+//! a                        standard output and standard error; `…` matches any text within a line
+//! [3]                      the exit status, omitted if it is 0
 //! ```
 
 use crate::acceptance::docs::page;
@@ -16,11 +16,11 @@ use crate::failure::{Failure, Outcome, ensure};
 pub struct Step {
     /// The line where the command begins, from 1.
     pub line: usize,
-    /// The comment above it.
+    /// The comment above the command.
     pub about: String,
     /// The command, which may have several lines.
     pub command: String,
-    /// What it prints, and its exit status unless that is 0.
+    /// The command's expected output, followed by its exit status unless that is 0.
     pub expected: String,
 }
 

@@ -1,10 +1,11 @@
-//! What proves who asks: cluster keys and signed tokens. Each run has another key, so a case may depend on it, but hardly ever does.
+//! Fuzz targets for credentials: cluster key files and signed tokens. Each run generates a new key, so in rare cases a
+//! failure does not replay.
 
 use super::mutate;
 use crate::random::Random;
 use balsa_tls::{ClientTls, ClusterKeys, PeerTls, jwt, new_key};
 
-/// Files with cluster keys.
+/// Fuzzes the parser of cluster key files.
 pub(crate) fn keys() -> Box<dyn FnMut(&mut Random)> {
     let one = new_key().expect("random numbers");
     let two = format!("{one}{}", new_key().expect("random numbers"));
@@ -16,7 +17,7 @@ pub(crate) fn keys() -> Box<dyn FnMut(&mut Random)> {
     })
 }
 
-/// Administrators' tokens. None is believed whose signed part was changed.
+/// Fuzzes admin token verification. A token whose signed part was modified must never be accepted.
 pub(crate) fn signed_tokens() -> Box<dyn FnMut(&mut Random)> {
     let keys = ClusterKeys::parse(new_key().expect("random numbers").as_bytes()).expect("it is new");
     let peers = PeerTls::new(&keys, true).expect("a good key");

@@ -1,5 +1,5 @@
-//! Client requests with any method, target, headers and body, passed to the API over a store that applies writes at
-//! once.
+//! Fuzz target for the HTTP API. Sends requests with arbitrary methods, targets, headers and bodies to an API whose
+//! store applies writes immediately.
 
 use super::mutate;
 use crate::random::Random;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// The largest allowed answer in bytes; metrics are the longest.
+/// The maximum size of a response in bytes. The metrics page is the largest one.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
 const METHODS: [&str; 7] = ["GET", "PUT", "DELETE", "POST", "HEAD", "PATCH", "put"];
@@ -102,7 +102,7 @@ pub(crate) fn requests() -> Box<dyn FnMut(&mut Random)> {
     })
 }
 
-/// The API, with its own store.
+/// Creates an HTTP API instance backed by a new store.
 fn node() -> HttpApi {
     let mut store =
         Store::open(Arc::new(MemoryRows::new()), StoreConfig::default()).expect("an empty engine");
@@ -129,7 +129,7 @@ fn node() -> HttpApi {
         }
     });
     let metrics = Arc::new(Metrics::new().expect("metrics"));
-    // No watchers are allowed, because an endless answer cannot be checked.
+    // Disable watches, because a streaming response never completes and so cannot be checked.
     let (progress_interval, progress_timeout) = (Duration::from_secs(1), Duration::from_secs(1));
     let watches = HubConfig { watchers_max: 0, progress_interval, progress_timeout };
     HttpApi::new(Service::new(ServiceParts {
@@ -178,7 +178,7 @@ fn status() -> Status {
     }
 }
 
-/// A request with valid and malformed parts, or `None` if HTTP itself could not carry it.
+/// Generates a request from valid and malformed parts. Returns `None` if the result is not representable in HTTP.
 fn request(random: &mut Random) -> Option<Request<Full<Bytes>>> {
     let part = |random: &mut Random, of: &[&str], bent_per_mille| {
         if random.chance(bent_per_mille) {
@@ -202,7 +202,7 @@ fn request(random: &mut Random) -> Option<Request<Full<Bytes>>> {
     Some(request)
 }
 
-/// Checks that an answer is not an internal error, and that an error has a valid problem document.
+/// Checks that a response is not an internal error, and that any error has a valid problem document.
 async fn judge<B>(answer: Response<B>, is_head: bool, shown: &str)
 where
     B: hyper::body::Body<Data = Bytes>,

@@ -1,9 +1,9 @@
-//! Malformed input for everything that parses external bytes: from peers, clients and files.
+//! A mutation-based fuzzer for every parser of untrusted bytes from peers, clients and files.
 //!
-//! Each case has a number that determines everything: the valid input to start with, how it is changed ([`mutate`]), and
-//! what is passed to a target ([`targets`]). A target must not panic, must not allocate more than its [`Target::bytes_max`],
-//! must not take seconds, and must be able to encode again what it accepts. Checksums are corrected, because otherwise
-//! nothing would get past them.
+//! The case number seeds all random choices: the valid input to start from, the mutations ([`mutate`]), and the call to
+//! the target ([`targets`]). A target must not panic, allocate more than its [`Target::bytes_max`] or run for seconds,
+//! and it must be able to re-encode any input that it accepts. Checksums are recomputed after mutation, because they
+//! would otherwise reject nearly every input.
 
 mod credentials;
 pub mod http;
@@ -13,15 +13,15 @@ pub mod targets;
 use balsa_random::{self as random, Random};
 use std::time::{Duration, Instant};
 
-/// Something that parses bytes.
+/// A fuzz target: one parser and its resource limit.
 pub struct Target {
-    /// Its name on the command line.
+    /// The target's name on the command line.
     pub name: &'static str,
-    /// What it parses.
+    /// A description of the input that the target parses.
     pub about: &'static str,
-    /// The most memory that a case may allocate, in bytes, over all allocations.
+    /// The maximum number of bytes that one case may allocate, summed over all allocations.
     pub bytes_max: usize,
-    /// Runs a case.
+    /// Generates one input and feeds it to the parser.
     pub feed: Box<dyn FnMut(&mut Random)>,
 }
 
@@ -31,18 +31,18 @@ pub enum Fault {
     /// The target panicked.
     #[error("a panic: {0}")]
     Panic(String),
-    /// It allocated too much memory.
+    /// The target allocated more memory than its limit.
     #[error("it allocated {0} bytes, more than {1}")]
     Memory(usize, usize),
-    /// It took too long.
+    /// The target exceeded the time limit.
     #[error("it took {0:?}")]
     Slow(Duration),
 }
 
-/// The longest time for a case, far above random delays.
+/// The time limit for one case. It is far above scheduling noise.
 const TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Runs a case. `allocated` returns how many bytes this process has ever allocated.
+/// Runs one fuzz case. `allocated` returns the total number of bytes that this process has allocated so far.
 pub fn run(target: &mut Target, case: u64, allocated: impl Fn() -> usize) -> Result<(), Fault> {
     let mut random = Random::new(case);
     let (before, began) = (allocated(), Instant::now());
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_wrong_is_found() {
+    fn detects_failing_targets() {
         assert_eq!(run(&mut target(|_| ()), 1, || 0), Ok(()));
         let panic = run(&mut target(|_| panic!("no")), 1, || 0);
         assert_eq!(panic, Err(Fault::Panic("no".into())));
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_while_of_each_target() {
+    fn each_target_passes_a_short_run() {
         for mut target in targets::all() {
             for case in 0..300 {
                 assert_eq!(run(&mut target, case, || 0), Ok(()), "{} case {case}", target.name);

@@ -1,8 +1,7 @@
-//! Feeds malformed input to everything that parses external bytes: `fuzz --seconds 60`. A failing case prints the command
-//! that replays it.
+//! The fuzzer's command line, for example `fuzz --seconds 60`. A failing case prints the command that replays it.
 //!
-//! Each target runs in its own process, which records each case before starting it. So cases that end the process (out of
-//! memory or stack) are found, too.
+//! Each target runs in a child process that records each case number before running it, so the fuzzer can also identify
+//! cases that abort the process by exhausting memory or the stack.
 
 use balsa_fuzz::{self as fuzz, targets};
 use clap::Parser;
@@ -15,13 +14,13 @@ use std::time::{Duration, Instant};
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// Feeds malformed input to everything that parses external bytes.
+/// Fuzzes every parser of untrusted bytes with malformed input.
 #[derive(Parser)]
 struct Args {
     /// Duration in seconds, for all targets together
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// The first case; another seed tries other inputs
+    /// Random seed, which selects the first case
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Run only this target
@@ -73,7 +72,7 @@ fn replay(name: &str, case: u64) -> Result<String, String> {
         .map_err(|fault| format!("{name}: case {case}: {fault}"))
 }
 
-/// Runs a target until its time is up, and returns the number of cases.
+/// Fuzzes a target in this process until the time limit, and returns the number of cases run.
 fn run_here(name: &str, args: &Args, notes: &std::path::Path) -> Result<String, String> {
     let mut notes = std::fs::File::create(notes).map_err(|error| error.to_string())?;
     let mut target = find(name)?;
@@ -119,7 +118,7 @@ fn run_all(args: &Args) -> Result<String, String> {
     if wrong == 0 { Ok(format!("fuzz: PASS: {figures}")) } else { Err(format!("fuzz: FAIL: {figures}")) }
 }
 
-/// Runs a target in its own process.
+/// Fuzzes a target in a child process.
 fn run_apart(name: &str, seed: u64, seconds: u64) -> Result<u64, String> {
     let failed = |error: std::io::Error| format!("{name}: {error}");
     let mut notes = tempfile::NamedTempFile::new().map_err(failed)?;

@@ -1,8 +1,8 @@
-//! Changes a valid input into a malformed one.
+//! Random mutations that turn a valid input into a malformed one.
 
 use crate::random::Random;
 
-/// Lengths and counts that are likely to cause trouble.
+/// Boundary values for length and count fields.
 const NUMBERS: [u64; 12] = [
     0,
     1,
@@ -18,7 +18,7 @@ const NUMBERS: [u64; 12] = [
     u64::MAX,
 ];
 
-/// One of the `seeds`, changed in up to eight places, or sometimes random bytes.
+/// Returns one of the `seeds` with up to eight mutations, or occasionally random bytes.
 pub fn bytes(random: &mut Random, seeds: &[Vec<u8>]) -> Vec<u8> {
     if seeds.is_empty() || random.chance(20) {
         return (0..random.below(64)).map(|_| random.draw() as u8).collect();
@@ -64,7 +64,7 @@ fn change(random: &mut Random, bytes: &mut Vec<u8>, seeds: &[Vec<u8>]) {
     }
 }
 
-/// A number as binary formats encode it: little endian of some width, or a varint, complete or endless.
+/// Returns an encoded number: little-endian of a random width, or a varint that may be unterminated.
 fn number(random: &mut Random) -> Vec<u8> {
     let mut number = *random.pick(&NUMBERS);
     match random.below(4) {
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_case_is_the_same_input_and_most_differ_from_their_seed() {
+    fn mutation_is_deterministic_and_changes_most_inputs() {
         let seeds = vec![b"some valid input".to_vec(), vec![7; 100]];
         let all: Vec<_> = (0..200).map(|case| bytes(&mut Random::new(case), &seeds)).collect();
         assert_eq!(all[7], bytes(&mut Random::new(7), &seeds));

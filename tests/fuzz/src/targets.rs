@@ -1,12 +1,12 @@
-//! The targets: everything that parses bytes written by somebody else.
+//! The fuzz targets: one for each parser of untrusted bytes.
 
 use super::{Target, credentials, http, mutate};
 use crate::random::Random;
 use balsa_engine::health::SelfReport;
-use balsa_engine::message::{self, BUILD, ForwardResult, MemberStanding, PeerMessage};
+use balsa_engine::message::{self, BUILD, ForwardResult, MemberProgress, PeerMessage};
 use balsa_engine::request::AdminRequest;
 use balsa_engine::snapshot_frame::{self, Answer, Offer, SnapshotFrame};
-use balsa_log::{Folder, Log, LogConfig, LogIdentity, LogStart, LogWrite, SimDisk};
+use balsa_log::{DiskDir, Log, LogConfig, LogIdentity, LogStart, LogWrite, SimDisk};
 use balsa_peer::LaneKind;
 use balsa_peer::frame::{Decoder, FrameBatch, HEADER_BYTES};
 use balsa_raft::{
@@ -22,7 +22,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Every target.
+/// Returns all fuzz targets.
 pub fn all() -> Vec<Target> {
     vec![
         Target {
@@ -134,7 +134,7 @@ fn messages() -> Box<dyn FnMut(&mut Random)> {
         PeerMessage::ForwardReply {
             id: 3,
             result: ForwardResult::Applied(Reply {
-                answer: Some(command::Answer::SessionExpired(Nothing {})),
+                answer: Some(command::CommandResult::SessionExpired(Nothing {})),
                 replayed: true,
             }),
         },
@@ -148,7 +148,7 @@ fn messages() -> Box<dyn FnMut(&mut Random)> {
         },
         PeerMessage::Standing {
             members: vec![
-                MemberStanding { id: NodeId(1), matched: Index(7), alive: true, impairment: None };
+                MemberProgress { id: NodeId(1), matched: Index(7), alive: true, impairment: None };
                 3
             ],
         },
@@ -162,7 +162,7 @@ fn messages() -> Box<dyn FnMut(&mut Random)> {
     let seeds: Vec<Vec<u8>> = all.iter().map(|message| message::encode(message).to_vec()).collect();
     Box::new(move |random| {
         let Ok(message) = message::decode(Bytes::from(mutate::bytes(random, &seeds))) else { return };
-        // What was decoded can be encoded again. (A message has no field for some numbers, so not every byte comes back.)
+        // A decoded message must encode again. The bytes may differ, because decoding drops some numbers.
         let again = message::decode(message::encode(&message)).expect("it was encoded here");
         assert_eq!(message, again);
         if let PeerMessage::Raft(Message { body: Body::Append { entries, .. }, .. }) = message {
@@ -201,7 +201,7 @@ fn frames() -> Box<dyn FnMut(&mut Random)> {
     })
 }
 
-/// Corrects the first frame's checksum, if its length is right.
+/// Recomputes the checksum of the first frame, if its length field is valid.
 fn reseal_frame(bytes: &mut [u8]) {
     let length = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]) as usize;
     if let Some(payload) = HEADER_BYTES.checked_add(length).and_then(|end| bytes.get(HEADER_BYTES..end)) {
@@ -235,7 +235,7 @@ fn store() -> Store {
     Store::open(Arc::new(MemoryRows::new()), StoreConfig::default()).expect("an empty engine")
 }
 
-/// A store with keys (one of them deleted), replies and a session.
+/// Returns a store that contains live keys, a deleted key, cached replies and a session.
 fn full_store() -> Store {
     let mut store = store();
     let plain = |operation| Command::of(operation);
@@ -271,7 +271,7 @@ fn snapshot_chunks() -> Box<dyn FnMut(&mut Random)> {
             seeds.push(chunk.to_vec());
         }
     }
-    // The stream in which one chunk is changed or replaced.
+    // Build a stream in which one chunk is mutated or replaced.
     let whole: Vec<Vec<u8>> = seeds.clone();
     let first = whole.iter().position(|chunk| chunk[9] == 1).expect("a last chunk") + 1;
     Box::new(move |random| {
@@ -321,7 +321,7 @@ fn commands() -> Box<dyn FnMut(&mut Random)> {
         let mut store = full_store();
         for _ in 0..4 {
             let entry = Bytes::from(mutate::bytes(random, &seeds));
-            // After an error, a store must not be used any more, because the node would have stopped.
+            // Stop using the store after an error, because a real node would have exited.
             if store.apply(store.applied_index() + 1, &entry).is_err() {
                 return;
             }
@@ -359,7 +359,7 @@ fn log_files() -> Box<dyn FnMut(&mut Random)> {
     let config =
         LogConfig { segment_bytes: SEGMENT_BYTES, max_record_bytes: 2000, recycle_segments: 1, salt: 5 };
     let disk = SimDisk::new();
-    let folder = |disk: &SimDisk| Folder { disk: disk.shared(), path: PathBuf::from("/log") };
+    let folder = |disk: &SimDisk| DiskDir { disk: disk.shared(), path: PathBuf::from("/log") };
     let start = LogStart { index: Index(7), term: Term(3), membership: membership().encode() };
     let hard_state = HardState { term: Term(4), vote: Some(NodeId(1)) };
     let mut log = Log::create(folder(&disk), config.clone(), IDENTITY, start.clone(), hard_state, &entries())
@@ -377,7 +377,7 @@ fn log_files() -> Box<dyn FnMut(&mut Random)> {
         log.sync().expect("a sound disk");
     };
     write(&mut log, Term(4), 11, 8);
-    write(&mut log, Term(4), 15, 60); // overwrites some, and continues in new segments
+    write(&mut log, Term(4), 15, 60); // Overwrites some entries and spills into new segments.
     log.release(&LogStart { index: Index(9), term: Term(4), ..start }).expect("a sound disk");
     log.mark().expect("a sound disk");
     drop(log);
@@ -409,7 +409,7 @@ fn log_files() -> Box<dyn FnMut(&mut Random)> {
     })
 }
 
-/// Changes the header or the payload of a batch, and corrects its checksums.
+/// Mutates the header or payload of a log batch, and recomputes its checksums.
 fn bend_batch(random: &mut Random, image: &mut [u8], at: usize) {
     let length = |image: &[u8]| {
         let bytes = &image[at + 24..at + 28];

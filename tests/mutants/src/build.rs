@@ -1,4 +1,4 @@
-//! Builds the tests of a tree, and locates errors if that fails.
+//! Builds the test binaries of a source tree, and extracts error locations if the build fails.
 
 use crate::PACKAGES;
 use serde::Deserialize;
@@ -17,12 +17,12 @@ pub(crate) struct TestGroup {
     /// The full names of the tests.
     pub(crate) tests: Vec<String>,
     pub(crate) executable: PathBuf,
-    /// The directory in which it must run: the package's.
+    /// The working directory for the tests, which is the package's root.
     pub(crate) folder: PathBuf,
 }
 
 impl TestGroup {
-    /// Whether both contain the same tests, perhaps from different trees.
+    /// Returns whether two groups contain the same tests, possibly built from different trees.
     pub(crate) fn is_as(&self, other: &TestGroup) -> bool {
         (self.package, &self.target, &self.name) == (other.package, &other.target, &other.name)
     }
@@ -31,7 +31,7 @@ impl TestGroup {
 /// A compiler error.
 #[derive(Clone, Debug)]
 pub(crate) struct CompileError {
-    /// All its locations, as file and byte.
+    /// All source locations of the error, as file name and byte offset.
     pub(crate) places: Vec<(String, usize)>,
     pub(crate) rendered: String,
 }
@@ -79,7 +79,7 @@ struct Target {
 
 /// Builds the tests of these packages in `tree`, or returns the compiler errors.
 pub(crate) fn build(tree: &Path, packages: &[&str]) -> Result<Vec<TestGroup>, Vec<CompileError>> {
-    // This finds errors in a package's library before another package's tests are built.
+    // Building packages one by one reports errors in a library before the tests of its dependents are built.
     build_targets("--lib", tree, packages)?;
     build_targets("--tests", tree, packages)
 }

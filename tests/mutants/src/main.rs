@@ -1,8 +1,9 @@
-//! Makes many small changes to the product, one at a time, and checks whether its tests notice.
+//! Mutation testing: applies small changes (mutants) to the product one at a time, and checks that the tests catch
+//! them.
 //!
-//! cargo-mutants lists the changes. They are all put into one copy of the source ([`weave`]), which is built once. To try a
-//! mutant, the tests run with an environment variable that selects it. Mutants that do not compile are removed until the
-//! rest does. A few mutants cannot share a build with others, and are built separately.
+//! cargo-mutants lists the mutants. All of them are combined into one copy of the source ([`weave`]), which is built
+//! once, and an environment variable selects the active mutant for each test run. Mutants that do not compile are
+//! removed until the build succeeds. A few mutants cannot share a build and are built separately.
 
 mod build;
 mod mutant;
@@ -28,7 +29,7 @@ use weave::Woven;
 struct Package {
     name: &'static str,
     folder: &'static str,
-    /// The files that are changed: names, or patterns with `*`.
+    /// The files to mutate, as names or patterns with `*`.
     files: &'static [&'static str],
     /// Test modules that would take too long on each mutant, or whose result depends on the disk.
     left_out: &'static [&'static str],
@@ -59,7 +60,7 @@ const CAUGHT_PERCENT_MIN: f64 = 90.0;
 const QUICK: Duration = Duration::from_secs(30);
 const SAVE_EVERY: Duration = Duration::from_secs(10);
 
-/// Makes many small changes to the product, one at a time, which its tests must notice
+/// Runs mutation tests: applies small changes to the product and checks that its tests fail
 #[derive(Parser)]
 struct Arguments {
     /// Try a sample for half a minute, starting with mutants that were never tried
@@ -88,7 +89,7 @@ fn main() -> ExitCode {
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Whether enough mutants were caught, and the results.
+/// Runs the mutation tests. Returns whether enough mutants were caught, and a summary.
 fn run(arguments: &Arguments) -> Result<(bool, String), String> {
     let root = std::env::current_dir().map_err(|error| error.to_string())?;
     require_files(&root)?;
@@ -108,17 +109,17 @@ fn run(arguments: &Arguments) -> Result<(bool, String), String> {
         })
         .filter(|(_, mutant)| limit.is_none() || report.get(&mutant.key) != Some(Outcome::Unviable))
         .collect();
-    // Any part of a random order is representative of the whole.
+    // Shuffle the mutants, so that a run that stops early still tests a representative sample.
     let random = std::hash::RandomState::new();
     chosen.sort_by_key(|(_, mutant)| (report.get(&mutant.key).is_some(), random.hash_one(&mutant.key)));
     let (switchable, mut alone): (Vec<_>, Vec<_>) =
         chosen.iter().partition(|(_, mutant)| mutant.is_switchable());
     alone.retain(|(_, mutant)| !arguments.quick && (limit.is_none() || report.get(&mutant.key).is_none()));
 
-    let workshop = Workshop { root: &root, work: &arguments.work };
+    let workshop = BuildTrees { root: &root, work: &arguments.work };
     let begun = Instant::now();
-    // All mutants except those known not to compile, whether chosen or not. So the source stays the same, and earlier builds
-    // can be used.
+    // Weave in every mutant that is not known to break the build, even if it is not selected. The source then stays
+    // identical between runs, so Cargo can reuse earlier builds.
     let chosen: BTreeSet<u32> = switchable.iter().map(|(number, _)| *number).collect();
     let woven = numbered().filter(|(number, mutant)| {
         let compiles = report.get(&mutant.key) != Some(Outcome::Unviable);
@@ -148,7 +149,7 @@ fn run(arguments: &Arguments) -> Result<(bool, String), String> {
     Ok((passed, figures))
 }
 
-/// Checks that there is a file with each name. cargo-mutants ignores those without one, so nothing would be changed there.
+/// Checks that every listed file exists. cargo-mutants silently ignores missing files, which would leave them untested.
 fn require_files(root: &Path) -> Result<(), String> {
     let names = PACKAGES.iter().flat_map(|package| package.files).filter(|name| !name.contains('*'));
     let missing: Vec<&str> = names.filter(|name| !root.join(name).is_file()).copied().collect();
@@ -156,13 +157,13 @@ fn require_files(root: &Path) -> Result<(), String> {
 }
 
 /// The directories in which mutants are built.
-struct Workshop<'a> {
+struct BuildTrees<'a> {
     root: &'a Path,
     work: &'a Path,
 }
 
-impl Workshop<'_> {
-    /// Builds and tries a single mutant. It has a tree of its own, so that the build of all mutants is kept.
+impl BuildTrees<'_> {
+    /// Builds and tests a single mutant in a separate tree, to preserve the cached build of the combined mutants.
     fn try_alone(&self, mutant: &Mutant, trials: &[Trial]) -> Result<Outcome, String> {
         let text = weave::replace(&self.read(&mutant.file)?, mutant);
         let tree = self.make_tree("alone", [(mutant.file.as_str(), text.as_str())])?;
@@ -174,7 +175,8 @@ impl Workshop<'_> {
         Ok(first_failure(&trials.collect::<Vec<_>>(), None))
     }
 
-    /// Builds all of these mutants at once, except those that do not compile. Returns the tests, and the mutants in them.
+    /// Builds all mutants together, dropping those that do not compile. Returns the tests and the mutants that they
+    /// contain.
     fn build_all(&self, mut mutants: Vec<(u32, &Mutant)>) -> Result<(Vec<TestGroup>, BTreeSet<u32>), String> {
         let packages: Vec<&str> = PACKAGES.iter().map(|package| package.name).collect();
         loop {
@@ -197,7 +199,7 @@ impl Workshop<'_> {
         }
     }
 
-    /// The changed files, with all these mutants.
+    /// Returns the contents of each affected file with the mutants woven in.
     fn weave(&self, mutants: &[(u32, &Mutant)]) -> Result<BTreeMap<String, Woven>, String> {
         let mut files: BTreeMap<&str, Vec<(u32, &Mutant)>> = BTreeMap::new();
         for &(number, mutant) in mutants {
@@ -218,7 +220,7 @@ impl Workshop<'_> {
         Ok(woven)
     }
 
-    /// Makes a copy of the tree in which these files have other contents.
+    /// Copies the source tree, replacing the contents of the given files.
     fn make_tree<'a>(
         &self,
         name: &str,
@@ -254,8 +256,8 @@ fn is_selected(test: &TestGroup) -> bool {
     package.is_some_and(|package| !package.left_out.contains(&test.name.as_str()))
 }
 
-/// The trials of each package, the fastest first. All tests must pass without a mutant; otherwise, they would seem to catch
-/// every mutant.
+/// Times each package's test groups without a mutant, and sorts them fastest first. All of them must pass, because a
+/// failing test would appear to catch every mutant.
 fn measure(tests: Vec<TestGroup>) -> Result<Vec<Trial>, String> {
     let mut trials = Vec::new();
     for test in tests.into_iter().filter(is_selected) {
@@ -268,13 +270,13 @@ fn measure(tests: Vec<TestGroup>) -> Result<Vec<Trial>, String> {
     Ok(trials)
 }
 
-/// The first result other than a pass.
+/// Runs the test groups in order, and returns the first result that is not a pass.
 fn first_failure<'a>(trials: impl IntoIterator<Item = &'a Trial>, mutant: Option<u32>) -> Outcome {
     let outcomes = trials.into_iter().map(|trial| trial.run(mutant).0);
     outcomes.into_iter().find(|outcome| *outcome != Outcome::Missed).unwrap_or(Outcome::Missed)
 }
 
-/// Tries one mutant after another, on all processors, and records the results.
+/// Tests the mutants in parallel on all CPUs, and records the results.
 fn try_all(
     mutants: Vec<(u32, &Mutant)>,
     trials: &[Trial],
@@ -329,7 +331,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_that_is_to_be_changed_exists() {
+    fn every_listed_file_exists() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         assert_eq!(require_files(&root), Ok(()));
         assert!(require_files(Path::new("/nowhere")).is_err_and(|error| error.contains("system_rows.rs")));

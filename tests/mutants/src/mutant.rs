@@ -1,4 +1,4 @@
-//! The changes that cargo-mutants lists: each replaces a small part of a file.
+//! The mutants that cargo-mutants lists. Each one replaces a small span of a source file.
 
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ pub(crate) struct Mutant {
     name: String,
     span: Span,
     pub(crate) replacement: String,
-    /// `None`: the change is in a constant.
+    /// The function that contains the mutant, or `None` if the mutant is in a constant.
     function: Option<Function>,
     /// The name without line and column, so that changes elsewhere in the file do not affect it. Equal names within a file
     /// are numbered.
@@ -35,7 +35,7 @@ struct Span {
     end: Position,
 }
 
-/// Both count from 1. Columns are counted in characters.
+/// A position in a source file. Lines and columns start at 1, and columns count characters.
 #[derive(Clone, Copy, Debug, Deserialize)]
 struct Position {
     line: usize,
@@ -43,18 +43,18 @@ struct Position {
 }
 
 impl Mutant {
-    /// Whether it can share a build with others. A constant can only have one value, and a function that returns `impl
-    /// Trait` only one type.
+    /// Returns whether the mutant can share a build with others. Mutants of constants and of functions that return
+    /// `impl Trait` cannot, because those have only one value or type per build.
     pub(crate) fn is_switchable(&self) -> bool {
         self.function.as_ref().is_some_and(|function| !function.return_type.contains("impl "))
     }
 
-    /// The bytes of `text`, the content of its file, that `replacement` replaces.
+    /// Returns the byte range of the file contents `text` that the mutant replaces.
     pub(crate) fn place(&self, text: &str) -> Range<usize> {
         self.span.bytes(text)
     }
 
-    /// The bytes of its function, including attributes and comments before it.
+    /// Returns the byte range of the mutant's function, including its attributes and doc comments.
     pub(crate) fn function(&self, text: &str) -> Option<Range<usize>> {
         Some(self.function.as_ref()?.span.bytes(text))
     }
@@ -131,7 +131,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn places_are_found_behind_characters_of_several_bytes() {
+    fn spans_account_for_multibyte_characters() {
         let text = "// ä\nfn f() { \"→\" == a }\n";
         let mutant = mutant(text, Some("fn f() { \"→\" == a }"), "==", "!=");
         assert_eq!(&text[mutant.place(text)], "==");

@@ -1,5 +1,5 @@
-//! The results so far, as text: `OUTCOME<tab>KEY`, sorted by key. They stay in the work folder; the repository has only
-//! their [summary](Report::summary).
+//! Persistent mutation test results, stored as `OUTCOME<tab>KEY` lines sorted by key. The file stays in the work
+//! directory, and only its [summary](Report::summary) is checked in.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,7 @@ pub(crate) enum Outcome {
     Timeout,
     /// All tests passed.
     Missed,
-    /// It does not compile.
+    /// The mutant does not compile.
     Unviable,
 }
 
@@ -64,7 +64,7 @@ impl Report {
         std::fs::write(&self.path, text).map_err(|error| format!("{}: {error}", self.path.display()))
     }
 
-    /// The figures, and below them the mutants that survive.
+    /// Formats the statistics, followed by the list of surviving mutants.
     pub(crate) fn summary(&self, figures: &str) -> String {
         let survivors = self.outcomes.iter().filter(|(_, outcome)| **outcome == Outcome::Missed);
         survivors.fold(format!("{figures}\n\n"), |text, (key, _)| text + key + "\n")

@@ -8,41 +8,41 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
-/// A mutant that allocates endlessly is stopped before it affects the machine.
+/// The memory limit of a test process, which protects the machine from mutants that allocate without bound.
 const MEMORY_KIB_MAX: u64 = 8 << 20;
-/// The time limit for tests that wait forever. It counts the runner's own turns instead of real time, so that a machine that
-/// stalls or is busy does not end a test.
+/// The time limit for tests that hang. It is measured in the runner's polling iterations instead of wall-clock time, so
+/// that a stalled or busy machine does not cause a timeout.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const TURN: Duration = Duration::from_millis(2);
 
-/// Tests, and how much processor time they may use.
+/// A group of tests with its CPU time limit.
 #[derive(Clone, Debug)]
 pub(crate) struct Trial {
     pub(crate) test: TestGroup,
     cpu_seconds_max: u64,
-    /// How long they took without a mutant.
+    /// The duration of the tests without a mutant.
     pub(crate) healthy: Duration,
 }
 
 impl Trial {
-    /// For tests that have not been measured yet.
+    /// Creates a trial whose duration has not been measured yet.
     pub(crate) fn new(test: TestGroup) -> Trial {
         Trial { test, cpu_seconds_max: 120, healthy: Duration::ZERO }
     }
 
-    /// The same limits for other tests.
+    /// Returns a trial of `test` with the same limits as this one.
     pub(crate) fn of(self, test: TestGroup) -> Trial {
         Trial { test, ..self }
     }
 
-    /// Runs the tests without a mutant, and derives their limits from that. `None`: they fail.
+    /// Runs the tests without a mutant and derives the time limits from their duration. Returns `None` if they fail.
     pub(crate) fn measured(self) -> Option<Trial> {
         let (outcome, healthy) = self.run(None);
         let cpu_seconds_max = 2 + (10.0 * healthy.as_secs_f64()).ceil() as u64;
         (outcome == Outcome::Missed).then_some(Trial { test: self.test, cpu_seconds_max, healthy })
     }
 
-    /// The result of these tests for a mutant, and how long they took.
+    /// Runs the tests with `mutant` active, and returns the outcome and the duration.
     pub(crate) fn run(&self, mutant: Option<u32>) -> (Outcome, Duration) {
         let limited = "ulimit -c 0; ulimit -t $0; ulimit -v $1; shift; exec \"$@\"";
         let mut command = Command::new("sh");
@@ -65,7 +65,7 @@ impl Trial {
         let outcome = loop {
             match child.try_wait() {
                 Ok(Some(status)) if status.success() => break Outcome::Missed,
-                // Killed because it used up its processor time.
+                // The process was killed for exceeding its CPU time limit.
                 Ok(Some(status)) if status.signal() == Some(9) => break Outcome::Timeout,
                 Ok(Some(_)) => break Outcome::Caught,
                 Ok(None) if waited < WAIT_MAX.max(10 * self.healthy) => {}

@@ -19,7 +19,7 @@ use std::ops::Range;
 /// The environment variable with the number of the selected mutant.
 pub(crate) const CHOICE: &str = "BALSA_MUTANT";
 
-/// A text that contains mutants.
+/// Source code with mutants woven in.
 #[derive(Debug, Default)]
 pub(crate) struct Woven {
     pub(crate) text: String,
@@ -34,7 +34,7 @@ impl Woven {
         (byte < end).then_some(number)
     }
 
-    /// The same for the root of a crate: adds the function that all copies call.
+    /// Appends the mutant selector function, which all copies call. Use this for a crate's root file.
     pub(crate) fn into_root(mut self) -> Woven {
         self.text += &format!(
             "
@@ -68,7 +68,7 @@ pub(crate) fn weave(text: &str, mutants: &[(u32, &Mutant)]) -> Woven {
     sorted.sort_by_key(|(function, number, _)| (function.start, *number));
     for (function, number, mutant) in sorted {
         match functions.last_mut() {
-            // The same function, or one within it.
+            // Select the mutants in this function and in functions nested inside it.
             Some((last, its)) if function.start < last.end => its.push((number, mutant)),
             _ => functions.push((function, vec![(number, mutant)])),
         }
@@ -92,7 +92,7 @@ pub(crate) fn weave(text: &str, mutants: &[(u32, &Mutant)]) -> Woven {
     woven
 }
 
-/// `text` with only this mutant.
+/// Returns `text` with only this mutant applied.
 pub(crate) fn replace(text: &str, mutant: &Mutant) -> String {
     let mut text = text.to_owned();
     text.replace_range(mutant.place(&text), &mutant.replacement);
@@ -153,7 +153,7 @@ fn g() {}
     }
 
     #[test]
-    fn one_alone_changes_nothing_else() {
+    fn a_single_mutant_changes_only_its_span() {
         let text = "const A: u8 = 1 + 2;";
         assert_eq!(replace(text, &mutant(text, None, "+", "*")), "const A: u8 = 1 * 2;");
     }

@@ -1,32 +1,32 @@
-//! `backup`: a cluster is backed up under load, from each of its nodes in turn, and the last backup is restored.
+//! The `backup` test: takes backups under load from each node in turn, and restores the last one.
 //!
-//! Compares how long puts of a steady load take during a backup with how long they took before the first one (a backup
-//! affects the disk for a while after it), as medians over several rounds. Then the load stops, all nodes reach the same
-//! digest, and a last backup is restored. The new cluster must have the same digest at the backup's index, and every key its
-//! value.
+//! The test compares put latency during a backup with the latency before the first backup, using medians over several
+//! rounds. The baseline comes first because a backup affects the disk for some time afterwards. Then the load stops,
+//! all nodes converge on one digest, and a final backup is restored. The new cluster must have the same digest at the
+//! backup's index and the same value for every key.
 
 use super::disk;
 use super::load::{self, Keys, Latencies, Load, Operation, Pace, Workload};
 use super::verdict::{Verdict, median, mib, miss, thousands};
 use crate::backup;
-use crate::cluster::{Cluster, PATIENCE, eventually};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use crate::failure::{Context, Outcome, ensure};
 use balsa_wire::backup::BackupAnswer;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 const NODES: usize = 3;
-/// Connections of the loads that write and check all keys.
+/// The number of connections used to write and verify all keys.
 const CONNECTIONS: usize = 192;
 /// The longest time a backup may take, from the command to the complete file.
-const TOOK_MAX: Duration = Duration::from_secs(10);
+const DURATION_MAX: Duration = Duration::from_secs(10);
 /// The factor by which the p99 of puts may grow during a backup.
 const GROWTH_MAX: f64 = 2.0;
-/// The steady load.
+/// The rate of the puts whose latency is measured.
 const PACE: Pace = Pace::Steady { per_second: 500.0 };
 const WRITERS: usize = 16;
-/// After writing the keys, the time for the store to clean up and the disk to become quiet.
-const CALM: Duration = Duration::from_secs(3);
+/// The pause after the initial load, which lets compaction finish and the disk become idle.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// Options of the test.
 #[derive(Debug, Clone)]
@@ -35,7 +35,7 @@ pub struct Options {
     pub keys: u64,
     /// How many times to measure puts with and without a backup.
     pub rounds: usize,
-    /// The least time of each measurement; with few keys, several backups run one after another.
+    /// The minimum duration of each measurement. With few keys, several backups run back to back to fill it.
     pub span: Duration,
 }
 
@@ -57,7 +57,7 @@ async fn run_on(cluster: &Cluster, options: &Options, folder: &Path) -> Outcome<
 
     let mut load =
         Load::start(&addresses, Workload { pace: PACE, ..Workload::overwrite(WRITERS, keys) }).await?;
-    tokio::time::sleep(CALM).await;
+    tokio::time::sleep(SETTLE_TIME).await;
     let (mut quiet, mut beside, mut took) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..options.rounds {
         let latencies = load.measure(options.span).await?.succeeded;
@@ -84,7 +84,7 @@ async fn run_on(cluster: &Cluster, options: &Options, folder: &Path) -> Outcome<
 
     let file = folder.join("last");
     let kept = at_rest(cluster, &addresses[0], &file).await?;
-    live_again(&file, &kept, keys).await?;
+    restore_and_verify(&file, &kept, keys).await?;
     let figures = format!(
         "{} keys, {} in {:.2} s at most, put p99 {:.1} ms during backups and {:.1} ms without ({growth:.2}x), restored with \
          the same digest and every value",
@@ -97,7 +97,7 @@ async fn run_on(cluster: &Cluster, options: &Options, folder: &Path) -> Outcome<
     Ok(Verdict::of(
         figures,
         [
-            miss(slowest <= TOOK_MAX, || format!("a backup took more than {TOOK_MAX:?}")),
+            miss(slowest <= DURATION_MAX, || format!("a backup took more than {DURATION_MAX:?}")),
             miss(growth <= GROWTH_MAX, || {
                 format!("puts took more than {GROWTH_MAX} times as long during a backup")
             }),
@@ -105,9 +105,11 @@ async fn run_on(cluster: &Cluster, options: &Options, folder: &Path) -> Outcome<
     ))
 }
 
-/// Takes backups for as long as `span`, each `into` a new file. Files are not deleted in between, because on a disk that is
-/// told at once about freed space (`mount -o discard`), deleting one would stall the puts of the next round. Returns the
-/// longest time, the bytes, and the latencies of the puts.
+/// Takes backups repeatedly for `span`, each into a new file. Returns the longest duration, the size in bytes and the
+/// put latencies.
+///
+/// The files are not deleted in between, because on a disk mounted with `-o discard`, a deletion would stall the puts
+/// of the next round.
 async fn back_up(
     load: &mut Load,
     address: &str,
@@ -126,7 +128,7 @@ async fn back_up(
     Ok((slowest, bytes, load.take_stats()?.succeeded))
 }
 
-/// Takes a backup once all nodes have the same digest, which it must match.
+/// Waits until all nodes have the same digest, takes a backup, and checks that the backup has that digest.
 async fn at_rest(cluster: &Cluster, address: &str, file: &Path) -> Outcome<BackupAnswer> {
     let (index, digest) = cluster.wait_until_digests_agree().await?;
     let kept = backup::take(address, file).await?;
@@ -140,15 +142,15 @@ async fn at_rest(cluster: &Cluster, address: &str, file: &Path) -> Outcome<Backu
 }
 
 /// Restores the backup, and compares state and values.
-async fn live_again(file: &Path, kept: &BackupAnswer, keys: u64) -> Outcome<()> {
+async fn restore_and_verify(file: &Path, kept: &BackupAnswer, keys: u64) -> Outcome<()> {
     let mut restored = backup::blank().await?;
     let started = Instant::now();
     backup::restore(&mut restored, 0, file, true).await?;
     println!("restored in {:.2} s", started.elapsed().as_secs_f64());
     restored.restart(0)?;
     restored.wait_until_ready(0).await?;
-    let state = eventually("the restored node's state", PATIENCE, async || {
-        Ok(restored.look(0).await?.map(|seen| seen.store))
+    let state = eventually("the restored node's state", WAIT_TIMEOUT, async || {
+        Ok(restored.cluster_view(0).await?.map(|seen| seen.store))
     })
     .await?;
     ensure(state.digest == kept.backup.digest, || {

@@ -1,14 +1,14 @@
-//! `bad-input`: requests that no client should send, to a running cluster.
+//! The `bad-input` test: sends malformed and oversized requests to a running cluster.
 //!
-//! Each must get a clear answer: the right status and code, a detail that names the mistake and the correct form, and for
-//! writes the statement that nothing was applied. No node may end, the store must not change, memory must stay bounded, and
-//! the cluster must still serve requests afterwards.
+//! Each request must get the correct status and error code, and a detail that names the mistake and the correct form.
+//! For writes, the error must state that nothing was applied. No node may exit, the store must not change, memory must
+//! stay bounded, and the cluster must still serve requests afterwards.
 
 use super::connections;
 use super::verdict::{mib, thousands};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::http::{Request, Connection};
+use crate::http::{Connection, Request};
 use balsa_wire::kv::Item;
 use balsa_wire::problem::{self, Code};
 use std::time::Duration;
@@ -32,7 +32,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// This key exists before the test, and must be unchanged after it.
 const SENTINEL: &str = "/sentinel";
 
-/// A request that must be refused.
+/// An invalid request and the error that it must produce.
 #[derive(Debug)]
 struct Case {
     name: &'static str,
@@ -42,7 +42,7 @@ struct Case {
     body: String,
     status: u16,
     code: Code,
-    /// Words that the detail must contain: the mistake, and the correct form.
+    /// Substrings that the error's detail must contain, naming the mistake and the correct form.
     says: &'static [&'static str],
 }
 
@@ -115,7 +115,7 @@ async fn repeat(cluster: &mut Cluster, cases: &[Case], rounds: u64) -> Outcome<S
     let mut sent = 0;
     for node in 0..cluster.size() {
         let mut connection = Connection::new(cluster.address(node));
-        // The first rounds fill buffers that are kept.
+        // Warm up first, because the first rounds allocate buffers that the node keeps.
         for _ in 0..rounds.div_ceil(5) {
             for case in cases {
                 case.check(&mut connection).await?;
@@ -142,7 +142,8 @@ async fn repeat(cluster: &mut Cluster, cases: &[Case], rounds: u64) -> Outcome<S
 impl Case {
     /// Sends the request, checks the answer, and returns its detail.
     async fn check(&self, connection: &mut Connection) -> Outcome<String> {
-        let request = Request { method: self.method, path: &self.path, headers: &self.headers, body: &self.body };
+        let request =
+            Request { method: self.method, path: &self.path, headers: &self.headers, body: &self.body };
         let response = connection.send(request, WAIT_TIMEOUT).await;
         let response =
             response.context(format!("get an answer to `{}` from {}", self.name, connection.address()))?;
@@ -159,7 +160,7 @@ impl Case {
         }
         let writes = !matches!(self.method, "GET" | "HEAD" | "PATCH");
         let outcome = match self.code {
-            // The session is gone, and with it the knowledge whether an earlier attempt was applied.
+            // Without the session, the node cannot know whether an earlier attempt was applied.
             Code::SessionExpired => problem::Outcome::Unknown,
             _ => problem::Outcome::NotApplied,
         };

@@ -1,8 +1,8 @@
-//! `bench-ratio --before`: is this build slower than another one?
+//! The `bench-ratio --before` test: detects performance regressions against another build.
 //!
-//! Each build has a cluster that runs all the time, but only one of them is under load at a time. Within a pair of
-//! measurements, the clusters take turns every half second, so that what disturbs the machine for seconds affects both. Only
-//! the ratio of a pair counts. Processor time includes what a cluster does in the background during the other's turns.
+//! Each build has its own cluster, and only one is under load at a time. Within a paired measurement, the load
+//! alternates between the clusters every half second, so that noise that lasts seconds affects both. Only the ratio
+//! within a pair is evaluated. A cluster's CPU time includes its background work during the other cluster's turns.
 
 use super::bench_ratio::{GET_64, NODES, PUT_64, runtime, target};
 use super::disk;
@@ -15,14 +15,15 @@ use balsa_client::bench::{self, Load, Plan, Target, median};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// For puts and gets: the least of the other build's throughput, and the most of its processor time.
+/// The minimum throughput relative to the other build, for puts and for gets. `COST_MAX` is the maximum relative CPU
+/// time.
 const RATIO_MIN: [f64; 2] = [0.97, 0.95];
 const COST_MAX: [f64; 2] = [1.03, 1.08];
 const LOADS: [(&str, Load); 2] = [("puts", PUT_64), ("gets", GET_64)];
-/// How many turns each cluster has in a pair, after one in which what came before dies down.
+/// The number of measured turns for each cluster in a pair, after one warm-up turn.
 const TURNS: usize = 10;
 
-/// What a cluster has done in a pair.
+/// One cluster's results in a paired measurement.
 #[derive(Clone, Copy)]
 struct Measured {
     per_second: f64,
@@ -33,7 +34,7 @@ struct Measured {
 pub fn run(before: PathBuf, pairs: u32) -> Outcome<Verdict> {
     disk::require_real()?;
     let runtime = runtime()?;
-    let start = |binary| runtime.block_on(Cluster::start_build(binary, Disks::Sound, NODES, &[]));
+    let start = |binary| runtime.block_on(Cluster::start_build(binary, Disks::Normal, NODES, &[]));
     let (mut now, mut before) = (start(binary::node()?)?, start(before)?);
     let (now, before) = (target(&mut now), target(&mut before));
     let (mut ratios, mut costs) = (LOADS.map(|_| Vec::new()), LOADS.map(|_| Vec::new()));

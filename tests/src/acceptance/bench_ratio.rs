@@ -1,8 +1,9 @@
-//! `bench-ratio`: the speed of puts and gets, compared with plain HTTP on this machine and with etcd.
+//! The `bench-ratio` test: compares put and get throughput with a plain HTTP server and with etcd on the same machine.
 //!
-//! Three nodes of Balsa, three of etcd (with its JSON gateway and default fsync) and the client crate's baseline all run at
-//! once, but only one of them is under load at a time. Everything happens in one run, in interleaved rounds, and medians
-//! count. Between the loads, fdatasync is measured on the same disk. `evaluate` has the limits.
+//! Three Balsa nodes, three etcd nodes (with the JSON gateway and default fsync) and the client crate's baseline server
+//! all run at once, but only one system is under load at a time. The rounds are interleaved, and the medians are
+//! compared. Between the loads, the test measures fdatasync latency on the same disk. `evaluate` defines the
+//! thresholds.
 
 use super::disk;
 use super::etcd::{self, Etcd};
@@ -19,7 +20,7 @@ use tokio::runtime::Runtime;
 /// Options of the test.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Shorter loads; etcd only if it is available; only errors and elections make the test fail.
+    /// Whether to use shorter loads, make etcd optional, and fail only on errors and elections.
     pub quick: bool,
     /// How many times to measure everything.
     pub rounds: u32,
@@ -32,7 +33,8 @@ pub(super) const NODES: usize = 3;
 pub(super) const PUT_64: Load = Load { op: Op::Put, connections: 64 };
 pub(super) const GET_64: Load = Load { op: Op::Get, connections: 64 };
 const PUT_1: Load = Load { op: Op::Put, connections: 1 };
-/// Puts per second of the baseline with 64 connections. If it is slower, the results are meaningless.
+/// The minimum puts per second of the baseline server with 64 connections. On a slower machine, the results are
+/// meaningless.
 const BASELINE_MIN: f64 = 60_000.0;
 /// How long to measure fdatasync in each round.
 const SYNC_TIME: Duration = Duration::from_millis(500);
@@ -93,11 +95,11 @@ fn measure(options: &Options) -> Outcome<(Report, Duration)> {
         }
     });
     probed?;
-    let report = report.map_err(|failure| Failure(format!("{failure}\n{}", cluster.last_words())))?;
+    let report = report.map_err(|failure| Failure(format!("{failure}\n{}", cluster.log_tail())))?;
     Ok((report, probe.median()))
 }
 
-/// A runtime that has only the calling thread. Here it starts clusters; the load generator has its own.
+/// Creates a single-threaded runtime for managing clusters. The load generator has its own runtime.
 pub fn runtime() -> Outcome<Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build().context("start a runtime")
 }
@@ -172,7 +174,7 @@ fn evaluate(report: &Report, sync: Duration) -> Vec<Threshold> {
     thresholds
 }
 
-/// Balsa's own figures: etcd's are not judged.
+/// Returns only Balsa's results, because the thresholds do not apply to etcd.
 fn own(report: &Report) -> impl Iterator<Item = &Figures> {
     report.rounds.iter().filter(|round| round.case.target != Kind::Etcd)
 }
@@ -216,8 +218,8 @@ fn verdict(options: &Options, thresholds: &[Threshold], report: &Report) -> Exit
                 .iter()
                 .map(|threshold| format!("{} {:.2}", threshold.what, threshold.figure))
                 .collect();
-            let said = format!("{figures}; missed: {}", names.join("; "));
-            conclude("bench-ratio", if broken { Err(Failure(said)) } else { Ok(Verdict::Missed(said)) })
+            let output = format!("{figures}; missed: {}", names.join("; "));
+            conclude("bench-ratio", if broken { Err(Failure(output)) } else { Ok(Verdict::Missed(output)) })
         }
     }
 }
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn each_bar_can_be_missed() {
+    fn each_threshold_can_fail() {
         assert_eq!(missed(good()), Vec::<&str>::new());
         assert_eq!(evaluate(&Report::of(good()), Duration::from_micros(250)).len(), 10);
         let slow = |at: usize, per_second: f64| {

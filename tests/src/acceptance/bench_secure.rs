@@ -1,16 +1,18 @@
-//! `bench-secure`: what tokens and TLS cost, and whether a cluster with a key replaces its leader as fast as one without.
+//! The `bench-secure` test: measures the overhead of token authentication and TLS, and checks that a cluster key does
+//! not slow down failover.
 //!
-//! Each kind of caller has a cluster of its own, because a store that has taken more writes has more to compact, whoever asks. Each round
-//! has new ones, because two clusters of one kind differ by some percent for as long as they run. The load generators take turns several
-//! times a second, so that whatever disturbs the machine meets all alike. Only ratios within a round count.
+//! Each authentication mode has its own cluster, because a store that has received more writes has more to compact.
+//! Each round starts new clusters, because two identical clusters differ by a few percent for their whole lifetime. The
+//! load generators alternate several times a second, so that noise on the machine affects all modes equally. Only
+//! ratios within a round are evaluated.
 
 use super::disk;
 use super::verdict::{Verdict, miss};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::http::Ask;
+use crate::http::Request;
 use crate::keys::KeyFiles;
-use crate::leader_stop::{How, LeaderStopper, plan};
+use crate::leader_stop::{LeaderStopper, StopMethod, plan};
 use crate::process;
 use balsa_client::bench::median;
 use balsa_client::failover::{self, Plan};
@@ -21,22 +23,23 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::{Child, Command};
 
-/// The least that tokens, and TLS for puts and gets, must leave of the throughput.
+/// The minimum throughput with token authentication, relative to anonymous requests. `TLS_MIN` is the equivalent for
+/// puts and gets over TLS.
 const TOKENS_MIN: f64 = 0.97;
 const TLS_MIN: [f64; 2] = [0.85, 0.75];
-/// How much longer the median gap may be: one heartbeat.
+/// The amount by which a cluster key may lengthen the median write outage during failover: one heartbeat interval.
 const GAP_MORE_MAX: Duration = Duration::from_millis(50);
-/// How long a load generator runs at a stretch. Four of these divide a second.
+/// The time slice of each load generator. A cycle of four slices divides a second evenly.
 const TURN: Duration = Duration::from_millis(125);
 
-/// The options.
+/// Options of the test.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How often everything is measured.
+    /// The number of measurement rounds.
     pub rounds: u32,
-    /// How long each load runs, with its pauses: whole seconds.
+    /// The duration of each load, including the time in which it is paused. Must be whole seconds.
     pub span: Duration,
-    /// How often each cluster loses its leader.
+    /// The number of times that each cluster's leader is killed.
     pub strikes: u32,
 }
 
@@ -57,7 +60,7 @@ pub async fn run(options: &Options) -> Outcome<Verdict> {
             start(&named, "http", Some(&plain_token), &files.ca(), options.span)?,
             start(&secure, "https", Some(&token), &files.ca(), options.span)?,
         ];
-        // What a cluster does in the background falls into the next one's turn, so the order changes.
+        // Vary the order, because a cluster's background work spills into the next cluster's time slice.
         take_turns(&mut loads, if round % 2 == 0 { [0, 1, 2, 3] } else { [3, 2, 1, 0] }).await?;
         let mut figures = [[0.0; 2]; 4];
         for (figures, load) in figures.iter_mut().zip(loads) {
@@ -96,13 +99,14 @@ pub async fn run(options: &Options) -> Outcome<Verdict> {
     ))
 }
 
-/// A cluster with this key, and a token. Strangers may do the same there, so that only who asks makes a difference.
+/// Starts a cluster with this key, and returns it with a token. Anonymous clients get the same permissions, so that
+/// authentication is the only difference.
 async fn with_key(key: &Path) -> Outcome<(Cluster, String)> {
     let cluster = Cluster::start(3, &["--cluster-key", crate::binary::text(key)?]).await?;
     let role = json!({ "allow": [{ "prefix": "", "can": ["read", "write"] }] }).to_string();
-    cluster.ask_well(0, Ask::put("/v1/roles/anonymous", &role)).await?;
-    let token = Ask { method: "POST", ..Ask::put("/v1/tokens", "{\"name\":\"bench\"}") };
-    let token: Value = cluster.ask_well(0, token).await?.json()?;
+    cluster.request_ok(0, Request::put("/v1/roles/anonymous", &role)).await?;
+    let token = Request { method: "POST", ..Request::put("/v1/tokens", "{\"name\":\"bench\"}") };
+    let token: Value = cluster.request_ok(0, token).await?.json()?;
     Ok((cluster, token["token"].as_str().unwrap_or_default().to_owned()))
 }
 
@@ -122,7 +126,8 @@ fn start(cluster: &Cluster, scheme: &str, token: Option<&str>, ca: &Path, span: 
         .context("run balsa bench")
 }
 
-/// Lets one of the load generators run at a time, until all have ended. The turn of one that has ended stays unused.
+/// Runs the load generators round-robin, one at a time, until all have exited. The time slice of an exited generator
+/// stays idle.
 async fn take_turns(loads: &mut [Child; 4], order: [usize; 4]) -> Outcome<()> {
     let signal = |load: &Child, signal| load.id().map_or(Ok(()), |pid| process::signal(pid, signal));
     loads.iter().try_for_each(|load| signal(load, Signal::STOP))?;
@@ -140,9 +145,9 @@ async fn take_turns(loads: &mut [Child; 4], order: [usize; 4]) -> Outcome<()> {
 
 /// The puts and gets per second that a load generator reports.
 async fn rates(load: Child) -> Outcome<[f64; 2]> {
-    let said = load.wait_with_output().await.context("run balsa bench")?;
-    let report: Value = serde_json::from_slice(&said.stdout)
-        .context(format!("read what balsa bench says: {}", String::from_utf8_lossy(&said.stderr)))?;
+    let output = load.wait_with_output().await.context("run balsa bench")?;
+    let report: Value = serde_json::from_slice(&output.stdout)
+        .context(format!("read what balsa bench says: {}", String::from_utf8_lossy(&output.stderr)))?;
     let rates = report["medians"].as_array().into_iter().flatten().map(|figures| {
         ensure(figures["errors"] == 0, || format!("requests failed: {figures}"))?;
         figures["per_second"].as_f64().ok_or_else(|| Failure("no throughput".into()))
@@ -151,12 +156,12 @@ async fn rates(load: Child) -> Outcome<[f64; 2]> {
     rates.try_into().map_err(|_| Failure("balsa bench did not measure puts and gets".into()))
 }
 
-/// The median time without writes after the leader was killed.
+/// Kills the leader repeatedly, and returns the median duration of the write outage.
 async fn gap(mut cluster: Cluster, strikes: u32) -> Outcome<Duration> {
     let plan = Plan { strikes, ..plan(&cluster) };
-    let report = failover::run(&plan, &mut LeaderStopper::new(&mut cluster, How::Kill))
+    let report = failover::run(&plan, &mut LeaderStopper::new(&mut cluster, StopMethod::Kill))
         .await
         .context("kill leaders")?;
-    super::failover::ensure_unharmed(&report)?;
+    super::failover::ensure_no_failures(&report)?;
     Ok(report.gap_median())
 }

@@ -1,20 +1,21 @@
-//! Connections that send nothing or incomplete requests, thousands of idle ones, and more than a node accepts.
+//! Connection handling checks for `bad-input`: silent clients, incomplete requests, thousands of idle connections, and
+//! the connection limit.
 
 use super::verdict::{mib, thousands};
-use crate::cluster::{Cluster, PATIENCE, eventually};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use crate::failure::{Context, Outcome, ensure};
-use crate::http::{Ask, Connection};
+use crate::http::{Connection, Request};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-/// How long a node may take to end an incomplete request: its longest timeout (10 s for a head), half as much again, and a
-/// margin.
-const END_PATIENCE: Duration = Duration::from_secs(20);
-/// The memory that a connection may cost a node, in bytes: one that never sent anything, and one that sent a request and
-/// keeps its buffers; and how much the node may grow besides.
+/// How long a node may take to close a connection with an incomplete request: 1.5 times its longest timeout (10 s for
+/// the request head), plus a margin.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Memory limits in bytes: for a connection that never sent data, for a connection that holds buffers from a request,
+/// and for other growth of the node.
 const SILENT_BYTES_MAX: u64 = 4 << 10;
 const SPOKEN_BYTES_MAX: u64 = 32 << 10;
 const BESIDE_BYTES_MAX: u64 = 16 << 20;
@@ -45,8 +46,8 @@ pub fn raise_file_limit(needed: u64) -> Outcome<()> {
         .context(format!("raise the limit of open files to {:?}", limit.maximum))
 }
 
-/// An incomplete request, and the answer it must get.
-struct Half {
+/// An incomplete request and its expected response.
+struct IncompleteRequest {
     name: &'static str,
     bytes: &'static [u8],
     /// Whether the client closes its side of the connection.
@@ -54,44 +55,44 @@ struct Half {
     says: &'static [&'static str],
 }
 
-const HALVES: [Half; 7] = [
-    Half {
+const INCOMPLETE_REQUESTS: [IncompleteRequest; 7] = [
+    IncompleteRequest {
         name: "half a head, then nothing",
         bytes: b"PUT /half HTTP/1.1\r\nhost: h\r\ncontent-le",
         closes: false,
         says: &["HTTP/1.1 408", "request_timeout", "head"],
     },
-    Half {
+    IncompleteRequest {
         name: "one byte, then silence",
         bytes: b"P",
         closes: false,
         says: &["HTTP/1.1 408", "request_timeout"],
     },
-    Half {
+    IncompleteRequest {
         name: "half a body, then nothing",
         bytes: b"PUT /half HTTP/1.1\r\nhost: h\r\ncontent-length: 100\r\n\r\n{\"value\":",
         closes: false,
         says: &["HTTP/1.1 408", "request_timeout", "body", "not_applied"],
     },
-    Half {
+    IncompleteRequest {
         name: "half a body, then closed",
         bytes: b"PUT /half HTTP/1.1\r\nhost: h\r\ncontent-length: 100\r\n\r\n{\"value\":",
         closes: true,
         says: &["HTTP/1.1 400", "incomplete_body", "not_applied"],
     },
-    Half {
+    IncompleteRequest {
         name: "half a chunked body, then closed",
         bytes: b"PUT /half HTTP/1.1\r\nhost: h\r\ntransfer-encoding: chunked\r\n\r\n5\r\n{\"val",
         closes: true,
         says: &["HTTP/1.1 400", "incomplete_body", "not_applied"],
     },
-    Half {
+    IncompleteRequest {
         name: "not HTTP",
         bytes: b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\r\n\r\n",
         closes: false,
         says: &["HTTP/1.1 400"],
     },
-    Half {
+    IncompleteRequest {
         name: "a head cut off in the host",
         bytes: b"GET / HTTP/9.9\r\n\r\n",
         closes: false,
@@ -100,20 +101,20 @@ const HALVES: [Half; 7] = [
 ];
 
 /// Sends all incomplete requests at once, and returns a line about each answer.
-pub async fn halves(address: &str) -> Outcome<Vec<String>> {
+pub async fn incomplete_requests(address: &str) -> Outcome<Vec<String>> {
     let mut asking = JoinSet::new();
-    for (at, half) in HALVES.iter().enumerate() {
+    for (at, half) in INCOMPLETE_REQUESTS.iter().enumerate() {
         let address = address.to_string();
         asking.spawn(async move {
             let started = Instant::now();
-            let answer =
+            let response =
                 exchange(&address, half.bytes, half.closes).await.context(format!("send `{}`", half.name))?;
             for word in half.says {
-                ensure(answer.contains(word), || {
-                    format!("the answer to `{}` must contain `{word}`: {answer}", half.name)
+                ensure(response.contains(word), || {
+                    format!("the answer to `{}` must contain `{word}`: {response}", half.name)
                 })?;
             }
-            let status = answer.lines().next().unwrap_or_default();
+            let status = response.lines().next().unwrap_or_default();
             Ok((at, format!("{}: {status}, after {:.1} s", half.name, started.elapsed().as_secs_f64())))
         });
     }
@@ -121,24 +122,24 @@ pub async fn halves(address: &str) -> Outcome<Vec<String>> {
     while let Some(line) = asking.join_next().await {
         lines.push(line.context("gather answers")??);
     }
-    lines.push((HALVES.len(), large_head(address).await?));
+    lines.push((INCOMPLETE_REQUESTS.len(), large_head(address).await?));
     lines.sort();
     Ok(lines.into_iter().map(|(_, line)| line).collect())
 }
 
-/// An endless head, sent quickly.
+/// Sends an unterminated request head as fast as possible, and checks that the node rejects it.
 async fn large_head(address: &str) -> Outcome<String> {
     let mut head = b"GET /half HTTP/1.1\r\nhost: h\r\n".to_vec();
     while head.len() < 1 << 20 {
         head.extend_from_slice(b"x-filler: yyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyy\r\n");
     }
     let mut stream = TcpStream::connect(address).await.context("connect")?;
-    // The node may close the connection before it has read everything; its answer or the end arrives anyway.
+    // Ignore write errors, because the node may close the connection early. Its response or the EOF still arrives.
     let _ = stream.write_all(&head).await;
-    let mut answer = Vec::new();
-    let ended = tokio::time::timeout(END_PATIENCE, stream.read_to_end(&mut answer)).await;
+    let mut response = Vec::new();
+    let ended = tokio::time::timeout(CLOSE_TIMEOUT, stream.read_to_end(&mut response)).await;
     ensure(ended.is_ok(), || "the connection is still open after a head of 1 MiB".to_string())?;
-    let text = String::from_utf8_lossy(&answer).into_owned();
+    let text = String::from_utf8_lossy(&response).into_owned();
     let status = text.lines().next().unwrap_or("the connection was closed");
     ensure(text.is_empty() || status.starts_with("HTTP/1.1 431"), || {
         format!("unexpected answer to a head of 1 MiB: {text}")
@@ -152,11 +153,11 @@ async fn exchange(address: &str, bytes: &[u8], closes: bool) -> Outcome<String> 
     if closes {
         stream.shutdown().await.context("close")?;
     }
-    let mut answer = Vec::new();
-    let ended = tokio::time::timeout(END_PATIENCE, stream.read_to_end(&mut answer)).await;
-    let text = String::from_utf8_lossy(&answer).into_owned();
+    let mut response = Vec::new();
+    let ended = tokio::time::timeout(CLOSE_TIMEOUT, stream.read_to_end(&mut response)).await;
+    let text = String::from_utf8_lossy(&response).into_owned();
     ensure(ended.is_ok(), || {
-        format!("the connection is still open after {END_PATIENCE:?}; it received: {text}")
+        format!("the connection is still open after {CLOSE_TIMEOUT:?}; it received: {text}")
     })?;
     Ok(text)
 }
@@ -174,7 +175,7 @@ pub async fn idle(cluster: &mut Cluster, count: usize) -> Outcome<String> {
         let opened = started.elapsed();
         let mut slowest = serves(cluster).await?;
         let silent = cluster.process(0).resident_bytes()?;
-        // Each of them is a live connection that the node holds: it answers a request, and is idle again.
+        // Send one request on each connection to prove that the node really holds it open.
         ask_each(&mut connections).await?;
         slowest = slowest.max(serves(cluster).await?);
         let spoken = cluster.process(0).resident_bytes()?;
@@ -240,18 +241,18 @@ async fn next_open(dialling: &mut JoinSet<std::io::Result<TcpStream>>) -> Outcom
 
 async fn ask_each(connections: &mut [TcpStream]) -> Outcome<()> {
     for (at, stream) in connections.iter_mut().enumerate() {
-        let ask = async {
+        let request = async {
             stream.write_all(b"GET /livez HTTP/1.1\r\nhost: h\r\n\r\n").await?;
-            let mut answer = [0; 1_024];
-            let length = stream.read(&mut answer).await?;
-            Ok::<_, std::io::Error>(String::from_utf8_lossy(&answer[..length]).into_owned())
+            let mut response = [0; 1_024];
+            let length = stream.read(&mut response).await?;
+            Ok::<_, std::io::Error>(String::from_utf8_lossy(&response[..length]).into_owned())
         };
-        let answer = tokio::time::timeout(PATIENCE, ask)
+        let response = tokio::time::timeout(WAIT_TIMEOUT, request)
             .await
             .context(format!("get an answer on idle connection {at}"))?;
-        let answer = answer.context(format!("send a request on idle connection {at}"))?;
-        ensure(answer.starts_with("HTTP/1.1 200"), || {
-            format!("unexpected answer on idle connection {at}: {answer}")
+        let response = response.context(format!("send a request on idle connection {at}"))?;
+        ensure(response.starts_with("HTTP/1.1 200"), || {
+            format!("unexpected answer on idle connection {at}: {response}")
         })?;
     }
     Ok(())
@@ -262,7 +263,7 @@ async fn serves(cluster: &Cluster) -> Outcome<Duration> {
     let mut slowest = Duration::ZERO;
     for node in 0..cluster.size() {
         let started = Instant::now();
-        cluster.ask_well(node, Ask::get("/sentinel")).await?;
+        cluster.request_ok(node, Request::get("/sentinel")).await?;
         slowest = slowest.max(started.elapsed());
     }
     Ok(slowest)
@@ -270,14 +271,14 @@ async fn serves(cluster: &Cluster) -> Outcome<Duration> {
 
 /// Waits until node 0 has noticed that the connections are closed.
 async fn settles(cluster: &Cluster) -> Outcome<()> {
-    eventually("the node to release closed connections", PATIENCE, async || {
+    eventually("the node to release closed connections", WAIT_TIMEOUT, async || {
         Ok((cluster.metric(0, "balsa_http_connections").await? < 50).then_some(()))
     })
     .await
 }
 
-/// More connections than a node accepts: the excess must be refused at once, and the node must serve again when some are
-/// closed.
+/// Opens more connections than a node accepts. The node must reject the excess immediately, and accept new ones once
+/// some are closed.
 pub async fn too_many() -> Outcome<String> {
     const PLACES: usize = 64;
     const BEYOND: usize = 40;
@@ -287,15 +288,15 @@ pub async fn too_many() -> Outcome<String> {
     // Connections from the start of the cluster may still count for a moment, but the limit must be reached.
     let mut refused = 0;
     let mut beyond = Vec::new();
-    eventually("connections beyond the limit to be refused", PATIENCE, async || {
+    eventually("connections beyond the limit to be refused", WAIT_TIMEOUT, async || {
         let mut stream = TcpStream::connect(&address).await.context("connect beyond the limit")?;
-        let mut answer = Vec::new();
-        let told = tokio::time::timeout(Duration::from_millis(500), stream.read_to_end(&mut answer)).await;
+        let mut response = Vec::new();
+        let told = tokio::time::timeout(Duration::from_millis(500), stream.read_to_end(&mut response)).await;
         if told.is_err() {
-            beyond.push(stream); // it was accepted
+            beyond.push(stream); // The node accepted the connection.
             return Ok(None);
         }
-        let text = String::from_utf8_lossy(&answer).into_owned();
+        let text = String::from_utf8_lossy(&response).into_owned();
         let clear =
             text.starts_with("HTTP/1.1 503") && text.contains("overloaded") && text.contains("retry-after");
         ensure(clear, || format!("unexpected answer to a connection beyond the limit: {text}"))?;
@@ -305,9 +306,10 @@ pub async fn too_many() -> Outcome<String> {
     .await?;
     beyond.clear();
     held.clear();
-    eventually("the node to serve again", PATIENCE, async || {
-        let answer = Connection::new(&address).send(Ask::put("/a", "{\"value\":1}"), PATIENCE).await;
-        Ok(answer.is_ok_and(|answer| answer.is_success()).then_some(()))
+    eventually("the node to serve again", WAIT_TIMEOUT, async || {
+        let response =
+            Connection::new(&address).send(Request::put("/a", "{\"value\":1}"), WAIT_TIMEOUT).await;
+        Ok(response.is_ok_and(|response| response.is_success()).then_some(()))
     })
     .await?;
     let line = format!("{refused} connections beyond a limit of {PLACES} refused");
@@ -320,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_leaks_a_little_each_round_is_found() {
+    fn detects_a_slow_leak() {
         let mib_each = |each: [u64; 6]| stops_growing(&each.map(|mib| mib << 20));
         assert!(mib_each([240, 255, 260, 262, 259, 264]).is_ok());
         assert!(mib_each([240, 255, 260, 275, 290, 305]).is_err());

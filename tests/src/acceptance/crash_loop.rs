@@ -1,14 +1,14 @@
-//! `crash-loop`: kill -9 of random nodes, sometimes of all at once, during writes at a fixed rate.
+//! The `crash-loop` test: kills random nodes with SIGKILL, sometimes all at once, during writes at a fixed rate.
 //!
-//! At the end, linearizable reads and every single node must show every acknowledged write, none of them applied twice, and
-//! none that was reported as not applied. The store's revision must equal the number of applied writes, and nodes at the
-//! same index must have the same digest.
+//! At the end, linearizable reads and each node's local state must contain every acknowledged write exactly once, and
+//! no write that was reported as not applied. The store's revision must equal the number of applied writes, and nodes
+//! at the same index must have the same digest.
 
 use super::verdict::thousands;
 use super::writers::{self, Known, Record, Writers};
 use crate::cluster::{Cluster, compare_digests};
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::http::{Ask, Connection};
+use crate::http::{Connection, Request};
 use crate::random::Random;
 use balsa_wire::kv::Item;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub struct Options {
 }
 
 const NODES: usize = 3;
-/// The smallest sizes that the settings allow, so that the store flushes and the log is released between kills.
+/// The smallest permitted size settings, so that the store flushes and the log is truncated between kills.
 const SMALL: [[&str; 2]; 4] = [
     ["--value-bytes-max", "262144"],
     ["--overlay-bytes", "1048576"],
@@ -35,8 +35,8 @@ const SMALL: [[&str; 2]; 4] = [
     ["--log-margin-bytes", "9437184"],
 ];
 /// Once a majority is running, the cluster must acknowledge writes again within this time.
-const RECOVERY_PATIENCE: Duration = Duration::from_secs(20);
-/// The least number of acknowledged writes between two kills, so that each kill hits a cluster at work.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
+/// The minimum number of acknowledged writes between two kills, so that each kill hits a busy cluster.
 const BETWEEN_KILLS: u64 = 20;
 /// The longest time for which a node stays down, and for which it then runs before the next kill.
 const DOWN_MS_MAX: u64 = 1_500;
@@ -125,12 +125,12 @@ impl CrashInjector {
         while writers.acknowledged() < before + BETWEEN_KILLS {
             self.all_still_run(cluster)?;
             if writers.ended() {
-                return Ok(()); // their error is reported when they are joined
+                return Ok(()); // The writers' error is reported when their tasks are joined.
             }
-            ensure(whole.elapsed() < RECOVERY_PATIENCE, || {
+            ensure(whole.elapsed() < RECOVERY_TIMEOUT, || {
                 format!(
                     "{victims:?} were killed and restarted, but {BETWEEN_KILLS} writes did not succeed within \
-                     {RECOVERY_PATIENCE:?}"
+                     {RECOVERY_TIMEOUT:?}"
                 )
             })?;
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -145,10 +145,10 @@ impl CrashInjector {
         tokio::time::sleep(Duration::from_millis(ms)).await;
     }
 
-    /// The node that says it leads, if any.
+    /// Returns the node that reports being the leader, if any.
     async fn leader(&mut self, cluster: &Cluster) -> Outcome<Vec<usize>> {
         for node in 0..NODES {
-            let seen = cluster.look(node).await?;
+            let seen = cluster.cluster_view(node).await?;
             if seen.is_some_and(|seen| seen.role == balsa_wire::cluster::Role::Leader) {
                 return Ok(vec![node]);
             }
@@ -169,7 +169,7 @@ impl CrashInjector {
     async fn compare(&mut self, cluster: &Cluster) -> Outcome<()> {
         let mut states = Vec::new();
         for node in 0..NODES {
-            states.extend(cluster.look(node).await?.map(|seen| (node, seen.store)));
+            states.extend(cluster.cluster_view(node).await?.map(|seen| (node, seen.store)));
         }
         let mut indexes: Vec<u64> = states.iter().map(|(_, state)| state.applied_index).collect();
         indexes.sort_unstable();
@@ -178,7 +178,7 @@ impl CrashInjector {
     }
 }
 
-/// What the readers found.
+/// The results of reading all writes back.
 #[derive(Debug, Default)]
 struct Findings {
     lost: Vec<String>,
@@ -241,7 +241,7 @@ async fn verify(cluster: &Cluster, records: Vec<Record>) -> Outcome<String> {
     }
     // There are no other writers, and each applied write increments the revision, so a write applied twice would show here,
     // too.
-    let revision = cluster.look(0).await?.map_or(0, |seen| seen.store.revision);
+    let revision = cluster.cluster_view(0).await?.map_or(0, |seen| seen.store.revision);
     ensure(revision == there, || format!("the revision is {revision}, but {there} writes exist"))?;
     Ok(format!("{} acknowledged, 0 lost, 0 twice", thousands(acknowledged)))
 }
@@ -276,15 +276,17 @@ impl Findings {
     async fn read(&mut self, connection: &mut Connection, record: &Record, stale: bool) -> Outcome<()> {
         let key = writers::key(record.number);
         let path = format!("/v1/kv/{key}{}", if stale { "?consistency=stale" } else { "" });
-        let answer = connection.send(Ask::get(&path), Duration::from_secs(10)).await;
-        let answer = answer.context(format!("read {key} at {}", connection.address()))?;
-        match answer.status {
-            200 => self.found(record, &answer.json()?),
+        let response = connection.send(Request::get(&path), Duration::from_secs(10)).await;
+        let response = response.context(format!("read {key} at {}", connection.address()))?;
+        match response.status {
+            200 => self.found(record, &response.json()?),
             404 if matches!(record.known, Known::Acknowledged { .. }) => {
                 self.lost.push(format!("{record:?}"))
             }
             404 => {}
-            status => return Err(Failure(format!("reading {key} was answered {status} {}", answer.text()))),
+            status => {
+                return Err(Failure(format!("reading {key} was answered {status} {}", response.text())));
+            }
         }
         Ok(())
     }

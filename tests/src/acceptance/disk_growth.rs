@@ -9,7 +9,7 @@ use super::load::{self, Keys, Operation, Stats};
 use super::verdict::{mib, thousands};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Outcome, ensure};
-use crate::http::{Answer, Ask, send};
+use crate::http::{Request, Response, send};
 use crate::process::Process;
 use crate::random::Random;
 use balsa_wire::cluster::ClusterAnswer;
@@ -98,7 +98,7 @@ async fn measure(cluster: &mut Cluster, shape: Shape, scale: &Scale) -> Outcome<
     let address = cluster.address(0).to_owned();
     let process = &*cluster.process(0);
     let scenario =
-        Scenario { address, data: process.recipe().data.clone(), keys, value_bytes, connections, scale };
+        Scenario { address, data: process.spec().data.clone(), keys, value_bytes, connections, scale };
     let mut peaks = Peaks::default();
     let outcome = tokio::select! {
         outcome = scenario.run() => outcome,
@@ -182,27 +182,30 @@ impl Scenario<'_> {
     /// Compacts all history.
     async fn compact(&self) -> Outcome<()> {
         let status: ClusterAnswer =
-            self.send(Ask::get("/v1/cluster")).await?.well("get the revision")?.json()?;
+            self.send(Request::get("/v1/cluster")).await?.ensure_success("get the revision")?.json()?;
         let body = format!(r#"{{"revision":{}}}"#, status.store.revision);
-        self.send(Ask { method: "POST", ..Ask::put("/v1/compact", &body) }).await?.well("compact")?;
+        self.send(Request { method: "POST", ..Request::put("/v1/compact", &body) })
+            .await?
+            .ensure_success("compact")?;
         Ok(())
     }
 
-    /// Deletes by prefix, which leaves a tombstone for each key, unlike a clear.
+    /// Deletes all keys by prefix. Unlike a clear, this leaves a tombstone for each key.
     async fn delete_all(&self) -> Outcome<()> {
         let started = Instant::now();
         loop {
-            let response = self.send(Ask { method: "DELETE", ..Ask::get("/v1/kv?prefix=key-") }).await?;
+            let response =
+                self.send(Request { method: "DELETE", ..Request::get("/v1/kv?prefix=key-") }).await?;
             // A 504 means that the request's deadline passed with only some of the keys deleted.
             if response.status != 504 || started.elapsed() > self.scale.reclaim_timeout {
-                response.well("delete all keys")?;
+                response.ensure_success("delete all keys")?;
                 println!("  deleted all keys in {:.1} s", started.elapsed().as_secs_f64());
                 return Ok(());
             }
         }
     }
 
-    async fn send(&self, request: Ask<'_>) -> Outcome<Answer> {
+    async fn send(&self, request: Request<'_>) -> Outcome<Response> {
         let response = send(&self.address, request, REQUEST_TIMEOUT).await;
         response.context(format!("{} {}", request.method, request.path))
     }
@@ -265,7 +268,7 @@ impl Peaks {
     /// Samples the node until the future is dropped, or a measurement fails.
     async fn track(&mut self, process: &Process) -> Outcome<Infallible> {
         loop {
-            self.directory_bytes = self.directory_bytes.max(disk::taken_bytes(&process.recipe().data)?);
+            self.directory_bytes = self.directory_bytes.max(disk::taken_bytes(&process.spec().data)?);
             self.anonymous_bytes = self.anonymous_bytes.max(process.anonymous_bytes()?);
             tokio::time::sleep(SAMPLE_INTERVAL).await;
         }

@@ -1,9 +1,9 @@
-//! Nodes of etcd on loopback, with data on a real disk and default fsync, for comparison.
+//! Starts an etcd cluster on loopback for comparison tests, with its data on a real disk and default fsync.
 
 use crate::binary;
-use crate::cluster::{PATIENCE, eventually};
+use crate::cluster::{WAIT_TIMEOUT, eventually};
 use crate::failure::{Context, Failure, Outcome};
-use crate::http::{Answer, Ask, send};
+use crate::http::{Request, Response, send};
 use crate::ports;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -11,14 +11,14 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// How long to wait for an answer.
-const ASK_PATIENCE: Duration = Duration::from_secs(2);
+/// The timeout for a request to etcd.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The cluster. Dropping it kills the processes and removes the data.
 #[derive(Debug)]
 pub struct Etcd {
     nodes: Vec<Node>,
-    // After the nodes, because fields are dropped in this order.
+    // Declared after the nodes, so that the directory is removed only after their processes are killed.
     folder: TempDir,
 }
 
@@ -28,7 +28,7 @@ struct Node {
     address: String,
 }
 
-/// etcd's binary: the one that `BALSA_ETCD` names, or the one on the PATH.
+/// Finds the etcd binary in `BALSA_ETCD` or on the PATH.
 pub fn find() -> Option<PathBuf> {
     let named = std::env::var_os("BALSA_ETCD").map(PathBuf::from);
     named.filter(|path| path.is_file()).or_else(|| {
@@ -71,12 +71,12 @@ impl Etcd {
             let child = child.context(format!("start {}", binary.display()))?;
             etcd.nodes.push(Node { child, address });
         }
-        eventually("etcd to be healthy", PATIENCE, async || {
+        eventually("etcd to be healthy", WAIT_TIMEOUT, async || {
             for node in &etcd.nodes {
-                let answer = send(&node.address, Ask::get("/health"), ASK_PATIENCE).await;
-                if !answer
+                let response = send(&node.address, Request::get("/health"), REQUEST_TIMEOUT).await;
+                if !response
                     .as_ref()
-                    .is_ok_and(|answer| Answer::is_success(answer) && answer.text().contains("true"))
+                    .is_ok_and(|response| Response::is_success(response) && response.text().contains("true"))
                 {
                     return Ok(None);
                 }
@@ -84,7 +84,7 @@ impl Etcd {
             Ok(Some(()))
         })
         .await
-        .map_err(|Failure(why)| Failure(format!("{why}\n{}", etcd.last_words())))?;
+        .map_err(|Failure(why)| Failure(format!("{why}\n{}", etcd.log_tail())))?;
         Ok(etcd)
     }
 
@@ -98,7 +98,7 @@ impl Etcd {
         self.nodes.iter().map(|node| node.child.id()).collect()
     }
 
-    fn last_words(&self) -> String {
+    fn log_tail(&self) -> String {
         let mut text = String::new();
         for slot in 0..self.nodes.len() {
             let log = self.folder.path().join(format!("etcd-{slot}.log"));

@@ -1,5 +1,6 @@
-//! `etcd-bench`: etcd's own load generator against three nodes of Balsa and three of etcd, in turns, and what the servers' processors do
-//! meanwhile. Each run of one is paired with the next of the other, so that a disturbance that lasts longer affects both.
+//! The `etcd-bench` test: runs etcd's load generator against three Balsa nodes and three etcd nodes, and compares
+//! throughput and server CPU time. The runs alternate and are compared in pairs, so that longer-lasting noise affects
+//! both systems.
 
 use super::disk;
 use super::etcd::{self, Etcd};
@@ -11,7 +12,7 @@ use balsa_client::bench::median;
 use std::path::Path;
 use tokio::process::Command;
 
-/// A kind of load, and how much faster than etcd Balsa must be.
+/// A workload and the speedup over etcd that Balsa must reach.
 struct Row {
     name: &'static str,
     arguments: &'static [&'static str],
@@ -39,15 +40,15 @@ const ROWS: [Row; 6] = [
         ratio_min: 1.5,
     },
 ];
-/// The most of etcd's processor time that Balsa may take.
+/// The maximum CPU time that Balsa may use, as a fraction of etcd's.
 const COST_MAX: f64 = 0.6;
 
-/// What a run has shown.
+/// The results of one benchmark run.
 #[derive(Clone, Copy, Debug)]
 struct Figures {
     per_second: f64,
     p99_ms: f64,
-    /// The servers' processor time for a request, in µs.
+    /// The servers' CPU time per request, in µs.
     cost_us: f64,
 }
 
@@ -57,7 +58,7 @@ struct Target {
     pids: Vec<u32>,
 }
 
-/// See above. `scale`: how long the runs are, in percent.
+/// Runs the test. `scale` is the length of each run as a percentage of the full length.
 pub async fn run(rounds: usize, scale: u64) -> Outcome<Verdict> {
     disk::require_real()?;
     let missing = || {
@@ -122,7 +123,7 @@ async fn measure(generator: &Path, target: &Target, row: &Row, total: u64) -> Ou
     ensure(done.status.success() && !said.contains("Error distribution"), || {
         format!("{} failed: {said}{}", row.name, String::from_utf8_lossy(&done.stderr))
     })?;
-    // Some loads have several reports: the last one is that of what they are about.
+    // Some workloads print several reports. The last one covers the operation under test.
     let last = |label: &str| -> Outcome<f64> {
         let line = said.lines().rfind(|line| line.trim_start().starts_with(label));
         let words = line.into_iter().flat_map(str::split_whitespace);

@@ -1,45 +1,48 @@
-//! `etcd-same`: the same random calls to a real etcd and to Balsa, whose answers may differ only in IDs of the cluster and terms.
+//! The `etcd-same` test: differential testing against a real etcd. Both systems receive the same random calls, and
+//! their responses may differ only in cluster IDs, member IDs and Raft terms.
 //!
-//! All calls go through the JSON gateway, whose handlers also serve gRPC. Not asked for: transactions that set a key and delete it later.
-//! Balsa always refuses them; etcd does not notice if the keys are deleted by a later branch, or by a range without an end.
+//! All calls go through the JSON gateway, which shares its handlers with gRPC. The generator avoids transactions that
+//! put a key and later delete it. Balsa always rejects those, whereas etcd misses the overlap if the delete is in a
+//! later branch or has an open-ended range.
 
 use super::etcd::{self, Etcd};
 use super::verdict::thousands;
 use crate::cluster::Cluster;
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::http::{Ask, Connection, Endless};
+use crate::http::{Connection, Request, StreamingResponse};
 use crate::ports;
 use crate::random::Random;
 use balsa_wire::base64;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
-/// After how many calls the changes since then are compared as watchers see them.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// The number of calls between two comparisons of the watch events.
 const CALLS_WATCHED: u64 = 200;
-/// Few enough for sorts that do not keep the order of equal items to do so.
+/// The keys that the calls use. There are few enough that etcd's unstable sort behaves like a stable one.
 const KEYS: [&[u8]; 8] = [b"a", b"a\0", b"ab", b"b", b"b/", b"b/c", b"c", b"\xff\xfe"];
 /// The key that nested transactions delete, and no transaction sets.
 const NESTED_KEY: &[u8] = b"n";
-/// The last change before a comparison of watches.
+/// A sentinel key, written as the last change before watch events are compared.
 const MARK: &[u8] = b"mark";
 
-/// What to do.
+/// Options of the test.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// How many calls.
+    /// The number of calls to send.
     pub calls: u64,
-    /// What determines them.
+    /// The seed for generating the calls.
     pub seed: u64,
 }
 
-/// See above.
+/// Runs the test, and returns a summary.
 pub async fn run(options: &Options) -> Outcome<String> {
     let binary = etcd::find().ok_or_else(|| {
         Failure("no etcd to compare with: put it on the PATH, or set BALSA_ETCD to its binary".to_owned())
     })?;
     println!("beside {}, seed {}", etcd::version(&binary)?, options.seed);
-    // Several would differ among themselves: a transaction that fails at a read of a missing revision is still applied by the others.
+    // Use a single etcd node, because several would diverge: a transaction that fails on reading a missing revision is
+    // still applied by the other nodes.
     let etcd = Etcd::start(&binary, 1).await?;
     let address = format!("127.0.0.1:{}", ports::free()?);
     let _cluster = Cluster::start(1, &["--etcd-listen", &address]).await?;
@@ -68,7 +71,7 @@ pub async fn run(options: &Options) -> Outcome<String> {
     ))
 }
 
-/// The two that are compared, and what both know by now.
+/// The etcd and Balsa servers under comparison, and the state that they share so far.
 struct Pair {
     theirs: Connection,
     ours: Connection,
@@ -78,18 +81,18 @@ struct Pair {
     leases: Vec<i64>,
 }
 
-/// Removes what may differ.
-fn normal(path: &str, mut answer: Value) -> Value {
-    without_ids(&mut answer);
+/// Removes the fields of a response that are allowed to differ between etcd and Balsa.
+fn normal(path: &str, mut response: Value) -> Value {
+    without_ids(&mut response);
     for list in ["leases", "keys"] {
-        if let Some(items) = answer.get_mut(list).and_then(Value::as_array_mut) {
-            items.sort_by_key(ToString::to_string); // etcd has them in any order
+        if let Some(items) = response.get_mut(list).and_then(Value::as_array_mut) {
+            items.sort_by_key(ToString::to_string); // etcd returns these in arbitrary order.
         }
     }
-    if path == "lease/timetolive" && answer["TTL"] != "-1" {
-        answer["TTL"] = Value::Null; // a second may have passed between the two
+    if path == "lease/timetolive" && response["TTL"] != "-1" {
+        response["TTL"] = Value::Null; // A second may have passed between the two calls.
     }
-    answer
+    response
 }
 
 fn without_ids(value: &mut Value) {
@@ -110,20 +113,21 @@ fn number(value: &Value) -> u64 {
 }
 
 impl Pair {
-    /// Asks both. Returns whether they did it.
+    /// Sends a call to both servers and compares the responses. Returns whether the call succeeded.
     async fn compare(&mut self, path: &'static str, body: &Value) -> Outcome<bool> {
         let (route, text) = (format!("/v3/{path}"), body.to_string());
-        let ask = || Ask { method: "POST", ..Ask::put(&route, &text) };
-        let (theirs, ours) = tokio::join!(self.theirs.send(ask(), PATIENCE), self.ours.send(ask(), PATIENCE));
+        let request = || Request { method: "POST", ..Request::put(&route, &text) };
+        let (theirs, ours) =
+            tokio::join!(self.theirs.send(request(), WAIT_TIMEOUT), self.ours.send(request(), WAIT_TIMEOUT));
         let (theirs, ours) = (theirs.context("ask etcd")?, ours.context("ask Balsa")?);
-        let answer: Value = theirs.json()?;
+        let response: Value = theirs.json()?;
         let [wanted, found] =
-            [&theirs, &ours].map(|it| it.json::<Value>().map(|answer| normal(path, answer)));
+            [&theirs, &ours].map(|it| it.json::<Value>().map(|response| normal(path, response)));
         let (wanted, found) = (wanted?, found?);
         ensure(theirs.status == ours.status && wanted == found, || {
             format!("{path} {text}\n  etcd  {} {wanted}\n  Balsa {} {found}", theirs.status, ours.status)
         })?;
-        self.revision = self.revision.max(number(&answer["header"]["revision"]));
+        self.revision = self.revision.max(number(&response["header"]["revision"]));
         if theirs.is_success() {
             match path {
                 "kv/compaction" => self.compacted = number(&body["revision"]),
@@ -142,7 +146,7 @@ impl Pair {
         Value::String(base64::encode(key))
     }
 
-    /// The end of a range, or none.
+    /// Returns a random `range_end`, which may be absent.
     fn end(&mut self) -> Value {
         match self.random.below(6) {
             0..3 => Value::Null,
@@ -151,7 +155,7 @@ impl Pair {
         }
     }
 
-    /// A revision that is there, or nearly.
+    /// Returns a random revision inside or just outside the available history.
     fn near(&mut self) -> String {
         let first = self.revision.saturating_sub(40).max(self.compacted.saturating_sub(1));
         self.random.between(first, self.revision + 2).to_string()
@@ -281,7 +285,8 @@ impl Pair {
         }
     }
 
-    /// Compares all changes from a revision on, as a watcher of all keys gets them. Returns the revision after them.
+    /// Watches all keys on both servers from revision `from`, and compares the events. Returns the next revision to
+    /// watch from.
     async fn compare_watches(&mut self, from: u64) -> Outcome<u64> {
         let from = from.max(self.compacted).max(1);
         let mark = json!({"key": base64::encode(MARK), "value": self.value()});
@@ -292,7 +297,7 @@ impl Pair {
         let until = self.revision;
         let mut theirs = events(self.theirs.address(), &create, until).await.context("watch etcd")?;
         let mut ours = events(self.ours.address(), &create, until).await.context("watch Balsa")?;
-        // At the revision up to which history is compacted, etcd has lost the previous values.
+        // etcd has already discarded the previous values at the compaction revision.
         let is_at_start =
             |event: &&mut Value| number(&event["kv"]["mod_revision"]) == from && from == self.compacted;
         for event in theirs.iter_mut().chain(&mut ours).filter(is_at_start) {
@@ -312,11 +317,11 @@ impl Pair {
 /// The events of a watch up to a revision.
 async fn events(address: &str, create: &Value, until: u64) -> Outcome<Vec<Value>> {
     let text = create.to_string();
-    let ask = Ask { method: "POST", ..Ask::put("/v3/watch", &text) };
-    let mut watch = Endless::open(address, ask, PATIENCE).await.context("open a watch")?;
+    let request = Request { method: "POST", ..Request::put("/v3/watch", &text) };
+    let mut watch = StreamingResponse::open(address, request, WAIT_TIMEOUT).await.context("open a watch")?;
     let (mut read, mut events) = (Vec::new(), Vec::new());
     loop {
-        let piece = watch.next(PATIENCE).await.ok_or_else(|| {
+        let piece = watch.next(WAIT_TIMEOUT).await.ok_or_else(|| {
             Failure(format!(
                 "the watch ended or fell silent before revision {until}, after {} events",
                 events.len()

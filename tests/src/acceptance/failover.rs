@@ -7,7 +7,7 @@ use super::disk;
 use super::verdict::{Verdict, miss};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Outcome, ensure};
-use crate::leader_stop::{How, LeaderStopper, plan};
+use crate::leader_stop::{LeaderStopper, StopMethod, plan};
 use balsa_client::failover::{self, Plan, Report};
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ use std::time::Duration;
 #[derive(Debug, Clone)]
 pub struct Options {
     /// How the leader is stopped.
-    pub how: How,
-    /// How many times.
+    pub how: StopMethod,
+    /// The number of times to stop the leader.
     pub strikes: u32,
 }
 
 const NODES: usize = 3;
-/// Limits for the time without writes after kill -9: the median, and each single time.
+/// The limits for the write outage after SIGKILL: for the median, and for each single failover.
 const KILL_GAP_MEDIAN_MAX: Duration = Duration::from_millis(400);
 const KILL_GAP_MAX: Duration = Duration::from_millis(1_500);
-/// The limit after SIGTERM.
+/// The limit for the write outage after SIGTERM.
 const TERMINATE_GAP_MAX: Duration = Duration::from_millis(100);
 
 /// Runs the test, and returns its measurements.
@@ -36,7 +36,7 @@ pub async fn run(options: &Options) -> Outcome<Verdict> {
     cluster.explain(outcome)
 }
 
-async fn strike_and_evaluate(cluster: &mut Cluster, plan: &Plan, how: How) -> Outcome<Verdict> {
+async fn strike_and_evaluate(cluster: &mut Cluster, plan: &Plan, how: StopMethod) -> Outcome<Verdict> {
     println!(
         "{NODES} nodes, {} writes/s and {} reads/s by {} clients, {} strikes",
         plan.writes_per_second, plan.reads_per_second, plan.clients, plan.strikes
@@ -48,12 +48,12 @@ async fn strike_and_evaluate(cluster: &mut Cluster, plan: &Plan, how: How) -> Ou
     println!("gaps after each strike, in ms: {}", each.join(" "));
     let (index, digest) = cluster.wait_until_digests_agree().await?;
     println!("all nodes are at index {index} with digest {digest}");
-    ensure_unharmed(&report)?;
+    ensure_no_failures(&report)?;
     Ok(evaluate(&report, how))
 }
 
 /// Checks that nothing was lost or applied twice, and that no operation failed within its deadline.
-pub(super) fn ensure_unharmed(report: &Report) -> Outcome<()> {
+pub(super) fn ensure_no_failures(report: &Report) -> Outcome<()> {
     let violations = report.violations();
     ensure(violations.is_empty(), || {
         let first = violations.first().copied().unwrap_or_default();
@@ -65,10 +65,10 @@ pub(super) fn ensure_unharmed(report: &Report) -> Outcome<()> {
     })
 }
 
-fn evaluate(report: &Report, how: How) -> Verdict {
+fn evaluate(report: &Report, how: StopMethod) -> Verdict {
     let (median_max, longest_max) = match how {
-        How::Kill => (KILL_GAP_MEDIAN_MAX, KILL_GAP_MAX),
-        How::Terminate => (TERMINATE_GAP_MAX, TERMINATE_GAP_MAX),
+        StopMethod::Kill => (KILL_GAP_MEDIAN_MAX, KILL_GAP_MAX),
+        StopMethod::Terminate => (TERMINATE_GAP_MAX, TERMINATE_GAP_MAX),
     };
     let (median, longest) = (report.gap_median(), report.gap_longest);
     let figures = format!(

@@ -1,4 +1,5 @@
-//! The cost of the disk alone: fdatasync after small writes to a file whose length does not change, like the log's segments.
+//! Measures raw disk latency: fdatasync after small writes to a preallocated file, which is how the log writes its
+//! segments.
 
 use super::verdict::median;
 use crate::failure::{Context, Outcome};
@@ -7,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Bytes of a write.
+/// The size of each write in bytes.
 const APPEND_BYTES: usize = 4096;
 /// The size of the file. Writing continues at its start when the end is reached.
 const FILE_BYTES: usize = 16 << 20;
@@ -37,7 +38,7 @@ impl Probe {
         let first = self.took.len();
         let mut bytes = [0; APPEND_BYTES];
         while began.elapsed() < duration {
-            bytes.fill(self.took.len() as u8); // always different from the old content
+            bytes.fill(self.took.len() as u8); // Make each write differ from the previous contents.
             let started = Instant::now();
             self.file.write_all_at(&bytes, self.at as u64).context("append to a file")?;
             self.file.sync_data().context("sync a file")?;

@@ -1,8 +1,8 @@
-//! `k8s-account`: a node with the real API server. Over TLS, with the cluster's own CA and a ServiceAccount's token, the
-//! permissions in the chart's Role must be enough to found a cluster, write the founding mark, and read the StatefulSet.
-//! Kubernetes replaces token and CA while a Pod runs, and a running node must use the new ones.
+//! The `k8s-account` test: runs a node against the real API server, over TLS with a ServiceAccount token.
 //!
-//! The node is a process on this machine, so that the test can replace its account's files.
+//! The chart's Role must grant enough permissions to bootstrap a cluster, write the bootstrap mark and read the
+//! StatefulSet. Kubernetes rotates the token and the CA while a Pod runs, so a running node must pick up the new ones.
+//! The node is a local process, so that the test can replace those files.
 
 use crate::cluster::{Cluster, eventually};
 use crate::failure::{Context, Failure, Outcome, ensure};
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 /// How long a step may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The chart's objects that make up a node's account.
 const OBJECTS: [&str; 4] = ["ServiceAccount", "ConfigMap", "Role", "RoleBinding"];
 
@@ -29,7 +29,7 @@ async fn run_a_node(namespace: &Namespace) -> Outcome<String> {
     let arguments =
         ["--kubernetes-stateful-set", NAME, "--kubernetes-api", url.trim(), "--kubernetes-account", folder];
     let mut cluster = Cluster::start(1, &arguments).await?;
-    let id = cluster.look(0).await?.and_then(|seen| seen.cluster).unwrap_or_default();
+    let id = cluster.cluster_view(0).await?.and_then(|seen| seen.cluster).unwrap_or_default();
     let mark = format!("{NAME}-founding");
     let marked =
         namespace.kubectl(&["get", "configmap", &mark, "--output", "jsonpath={.data.cluster}"]).await?;
@@ -51,14 +51,14 @@ async fn run_a_node(namespace: &Namespace) -> Outcome<String> {
 
 const SERVER: &str = "jsonpath={.clusters[0].cluster.server}";
 
-/// Waits until the node logs these words about the API server after the first `told` bytes of its log, and returns the log's
-/// new length.
+/// Waits until the node logs `words` about the API server after byte offset `told` of its log. Returns the log's new
+/// length.
 async fn tells(cluster: &mut Cluster, told: usize, words: &str) -> Outcome<usize> {
-    eventually(&format!("the node to log: {words}"), PATIENCE, async || {
-        let said = cluster.process(0).said();
-        let new = said.get(told..).unwrap_or_default();
+    eventually(&format!("the node to log: {words}"), WAIT_TIMEOUT, async || {
+        let output = cluster.process(0).log();
+        let new = output.get(told..).unwrap_or_default();
         let line = new.lines().find(|line| line.contains("no member is removed") && line.contains(words));
-        Ok(line.map(|_| said.len()))
+        Ok(line.map(|_| output.len()))
     })
     .await
 }
@@ -69,11 +69,11 @@ async fn make_account(namespace: &Namespace) -> Outcome<()> {
     let chart = chart();
     let chart = chart.to_str().ok_or_else(|| Failure("the chart's path is not UTF-8".into()))?;
     let arguments = ["template", NAME, chart, "--namespace", namespace.name(), "--skip-tests"];
-    let rendered = lab.call("helm", &arguments, "", PATIENCE).await?;
+    let rendered = lab.call("helm", &arguments, "", WAIT_TIMEOUT).await?;
     let is_part =
         |object: &&str| OBJECTS.iter().any(|kind| object.lines().any(|line| line == format!("kind: {kind}")));
     let parts: Vec<&str> = rendered.split("\n---\n").filter(is_part).collect();
-    lab.call("kubectl", &["apply", "--filename", "-"], &parts.join("\n---\n"), PATIENCE).await.map(|_| ())
+    lab.call("kubectl", &["apply", "--filename", "-"], &parts.join("\n---\n"), WAIT_TIMEOUT).await.map(|_| ())
 }
 
 /// A ServiceAccount's files, as they are in a Pod.
@@ -85,7 +85,7 @@ struct Account {
 impl Account {
     async fn fetch(namespace: &Namespace) -> Outcome<Account> {
         let get = ["get", "configmap", "kube-root-ca.crt", "--output", "jsonpath={.data.ca\\.crt}"];
-        let authority = eventually("the cluster's CA to be published", PATIENCE, async || {
+        let authority = eventually("the cluster's CA to be published", WAIT_TIMEOUT, async || {
             Ok(namespace.kubectl(&get).await.ok().filter(|text| !text.is_empty()))
         });
         let authority = authority.await?;

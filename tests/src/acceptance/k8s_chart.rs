@@ -1,9 +1,11 @@
-//! `k8s-chart`: the chart passes lint, renders as recorded for several sets of values, is accepted by the API server
-//! (server-side dry run in a namespace that enforces the `restricted` Pod security standard), and refuses values that cannot
-//! work. Its README matches its values. It works as a dependency, as rendered manifests that are applied twice, and as an upgrade
-//! from each released chart, and its notes fit the installation.
+//! The `k8s-chart` test: checks the Helm chart.
 //!
-//! `BALSA_BLESS=1` records the current output.
+//! The chart must pass lint, match its golden files for several sets of values, pass a server-side dry run under the
+//! `restricted` Pod security standard, and reject invalid values. Its README must match its values. It must work as a
+//! dependency, as rendered manifests applied twice, and as an upgrade from each released chart, and print the right
+//! notes for each kind of installation.
+//!
+//! `BALSA_BLESS=1` updates the golden files.
 
 use crate::binary;
 use crate::failure::{Context, Failure, Outcome, ensure};
@@ -72,16 +74,17 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["replicas=3"], "'replicas' not allowed"),
 ];
 
-/// What `DIGEST` stands for in these tables.
+/// The image digest that replaces the placeholder `DIGEST` in the test tables.
 const DIGEST: &str = "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
-/// Settings as people write them, and what they must produce, if the chart is rendered without access to a cluster.
+/// Valid settings in the forms that users write, each with text that the chart must render without access to a cluster.
 const TAKEN: &[(&[&str], &str)] = &[
-    // A cluster founded by three nodes and scaled down, or to zero; an account that already exists.
+    // A cluster that was bootstrapped with three nodes and scaled down or to zero, and an existing service account.
     (&["replicaCount=1", "initialSize=3"], "replicas: 1\n"),
     (&["replicaCount=0", "initialSize=3"], "replicas: 0\n"),
     (&["serviceAccount.create=false", "serviceAccount.name=ours"], "serviceAccountName: ours\n"),
-    // Numbers and switches as texts, as templates of other tools write them, and texts as numbers and switches.
+    // Numbers and booleans given as strings, as other templating tools write them, and strings given as numbers and
+    // booleans.
     (&["--set-string=replicaCount=4"], "replicas: 4\n"),
     (&["--set-string=service.port=80"], "port: 80\n"),
     (&["--set-string=serviceAccount.create=false", "serviceAccount.name=ours"], "serviceAccountName: ours\n"),
@@ -137,7 +140,7 @@ const TAKEN: &[(&[&str], &str)] = &[
     (&["listenHost=::"], "value: \"[::]:3000\"\n"),
 ];
 
-/// Names of releases, and those of the objects. Helm allows dots and 53 characters.
+/// Release names and the object names derived from them. Helm allows dots and up to 53 characters in a release name.
 const NAMES: [(&str, &str); 4] = [
     ("kv", "kv-balsa"),
     ("team.balsa", "team-balsa"),
@@ -214,14 +217,14 @@ async fn as_dependency(namespace: &Namespace) -> Outcome<String> {
 
 /// Applies the output of `helm template`, and applies it again with another tag.
 async fn apply_twice(namespace: &Namespace) -> Outcome<String> {
-    let (lab, chart, release) = (namespace.lab(), chart(), Release::found(namespace));
+    let (lab, chart, release) = (namespace.lab(), chart(), Release::existing(namespace));
     for image in [lab.old_image()?, lab.image()] {
         let values = format!("replicaCount=1,initialSize=1,image.repository={image}");
         let template = ["template", NAME, text(&chart)?, "--namespace", namespace.name(), "--set", &values];
         let rendered = lab.call("helm", &template, "", LIMIT).await?;
         lab.call("kubectl", &["apply", "--filename", "-"], &rendered, LIMIT).await?;
         release.wait_for_rollout(ROLLOUT_LIMIT).await?;
-        let pod = release.wait_until_whole(1, ROLLOUT_LIMIT).await?;
+        let pod = release.wait_until_healthy(1, ROLLOUT_LIMIT).await?;
         ensure(pod.image == image, || format!("the Pod runs {}, not {image}", pod.image))?;
         let running = namespace.kubectl(&["get", "pods,jobs", "--output", "name"]).await?;
         ensure(running.trim() == format!("pod/{NAME}-0"), || format!("the manifests started {running}"))?;
@@ -229,7 +232,8 @@ async fn apply_twice(namespace: &Namespace) -> Outcome<String> {
     Ok("rendered and applied with two tags".to_owned())
 }
 
-/// Checks the notes of an install for a restore, and of one without authentication over volumes that have it.
+/// Checks the chart's notes for an installation that awaits a restore, and for one without authentication on volumes
+/// that have it enabled.
 async fn check_notes(namespace: &Namespace) -> Outcome<String> {
     let release =
         Release::install(namespace, &["replicaCount=0", "initialSize=1", "security.closed=true"]).await?;
@@ -237,13 +241,13 @@ async fn check_notes(namespace: &Namespace) -> Outcome<String> {
     ensure_contains(&notes, "restore FILE --yes")?;
     ensure(!notes.contains("port-forward"), || format!("there is no Pod, but the notes say: {notes}"))?;
     release.upgrade(&["replicaCount=1"]).await?;
-    release.wait_until_whole(1, ROLLOUT_LIMIT).await?;
+    release.wait_until_healthy(1, ROLLOUT_LIMIT).await?;
     release.uninstall(ROLLOUT_LIMIT).await?;
 
     let release = Release::install(namespace, &["replicaCount=1"]).await?;
     ensure_contains(&release.notes().await?, "If authentication was enabled on them, it still is")?;
-    let pod = release.wait_until_whole(1, ROLLOUT_LIMIT).await?;
-    ensure(release.refuses_stranger(&pod.name, "v1/cluster").await, || "authentication is off".to_owned())?;
+    let pod = release.wait_until_healthy(1, ROLLOUT_LIMIT).await?;
+    ensure(release.rejects_anonymous(&pod.name, "v1/cluster").await, || "authentication is off".to_owned())?;
     Ok("notes fit a restore and existing volumes".to_owned())
 }
 
@@ -251,10 +255,10 @@ async fn check_notes(namespace: &Namespace) -> Outcome<String> {
 async fn upgrade_from(namespace: &Namespace, commit: &str) -> Outcome<String> {
     let (_directory, released) = released_chart(commit)?;
     let release = Release::install_chart(namespace, &released, &["replicaCount=1"]).await?;
-    let before = release.wait_until_whole(1, ROLLOUT_LIMIT).await?;
+    let before = release.wait_until_healthy(1, ROLLOUT_LIMIT).await?;
     release.upgrade(&[]).await?;
     release.wait_for_rollout(ROLLOUT_LIMIT).await?;
-    let after = release.wait_until_whole(1, ROLLOUT_LIMIT).await?;
+    let after = release.wait_until_healthy(1, ROLLOUT_LIMIT).await?;
     ensure(after.uid != before.uid, || format!("the upgrade from {commit} replaced no Pod"))?;
     Ok(format!("upgraded from {commit}"))
 }
@@ -347,7 +351,7 @@ fn without_embedded_files(mut rendered: String) -> Outcome<String> {
     Ok(rendered)
 }
 
-/// Compares with the recorded output, or records it.
+/// Compares the rendered chart with its golden file, or updates the file if `BALSA_BLESS` is set.
 fn is_recorded(record: &Path, rendered: &str) -> Outcome<bool> {
     if std::env::var_os("BALSA_BLESS").is_some() {
         std::fs::write(record, rendered).context(format!("write {}", record.display()))?;

@@ -1,6 +1,6 @@
-//! `k8s-deploy`: the deploy tool's commands on a cluster that it rendered itself: `render`, `status`, `scale`, `backup`,
-//! `restore`, and their refusals. `upgrade` is tested by `k8s-upgrade`, `recover` by `k8s-quorum-loss`, `failover-test` by
-//! `k8s-install`.
+//! The `k8s-deploy` test: runs `balsa-deploy` on a cluster that it rendered itself. Covers `render`, `status`, `scale`,
+//! `backup` and `restore`, including their safety checks. `k8s-upgrade` covers `upgrade`, `k8s-quorum-loss` covers
+//! `recover`, and `k8s-install` covers `failover-test`.
 
 use crate::binary;
 use crate::cluster::eventually;
@@ -30,7 +30,7 @@ async fn use_the_tool(namespace: &Namespace) -> Outcome<String> {
     lab.call("kubectl", &apply, &objects, WAIT_TIMEOUT).await?;
     let release = Release::existing(namespace);
     release.wait_until_healthy(INITIAL_MEMBERS, WAIT_TIMEOUT).await?;
-    says(namespace, &["status"], "The cluster is healthy.").await?;
+    expect_output(namespace, &["status"], "The cluster is healthy.").await?;
     let cluster = status(namespace).await?["cluster"].clone();
     put(namespace).await?;
 
@@ -47,11 +47,12 @@ async fn use_the_tool(namespace: &Namespace) -> Outcome<String> {
         walked.push_str(&format!("-{size}"));
     }
     let scaled = started.elapsed();
-    refuses(namespace, &["recover", "--yes"], "nothing to recover").await?;
+    expect_error(namespace, &["recover", "--yes"], "nothing to recover").await?;
     wait_until_available(namespace, &size).await?;
-    // An image that does not run stops the update at its first Pod. The way back is to upgrade to the old image.
-    refuses(namespace, &["--timeout", "10", "upgrade", "no-such-image:1"], "no other Pod is touched").await?;
-    refuses(namespace, &["status"], "An update is held back").await?;
+    // A broken image stops the rollout at its first Pod. Upgrading to the old image rolls it back.
+    expect_error(namespace, &["--timeout", "10", "upgrade", "no-such-image:1"], "no other Pod is touched")
+        .await?;
+    expect_error(namespace, &["status"], "An update is held back").await?;
     deploy(namespace, &["upgrade", lab.image()]).await?;
     release.wait_until_healthy(INITIAL_MEMBERS, WAIT_TIMEOUT).await?;
 
@@ -62,7 +63,7 @@ async fn use_the_tool(namespace: &Namespace) -> Outcome<String> {
         Ok(output.contains("no-such-image").then_some(()))
     })
     .await?;
-    refuses(namespace, &["upgrade", lab.old_image()?], "while Pod 0 is down").await?;
+    expect_error(namespace, &["upgrade", lab.old_image()?], "while Pod 0 is down").await?;
     deploy(namespace, &["upgrade", lab.old_image()?, "--allow-degraded"]).await?;
     release.wait_until_healthy(INITIAL_MEMBERS, WAIT_TIMEOUT).await?;
 
@@ -71,13 +72,13 @@ async fn use_the_tool(namespace: &Namespace) -> Outcome<String> {
     };
     let statefulset = format!("statefulset/{NAME}");
     namespace.kubectl(&["patch", &statefulset, "--patch", &retention("Delete")]).await?;
-    refuses(namespace, &["scale", "0"], "delete every volume").await?;
+    expect_error(namespace, &["scale", "0"], "delete every volume").await?;
     namespace.kubectl(&["patch", &statefulset, "--patch", &retention("Retain")]).await?;
     deploy(namespace, &["scale", "0"]).await?;
-    says(namespace, &["status"], "The cluster is scaled to zero").await?;
+    expect_output(namespace, &["status"], "The cluster is scaled to zero").await?;
     // There are five volumes, and a single Pod could neither serve requests nor remove members.
-    refuses(namespace, &["scale", "1"], "3 are needed for a quorum").await?;
-    says(namespace, &["recover"], "The cluster is scaled to zero").await?;
+    expect_error(namespace, &["scale", "1"], "3 are needed for a quorum").await?;
+    expect_output(namespace, &["recover"], "The cluster is scaled to zero").await?;
     deploy(namespace, &["scale", &size]).await?;
     ensure(status(namespace).await?["cluster"] == cluster, || "a different cluster came back".into())?;
     ensure_kept(namespace).await?;
@@ -97,17 +98,18 @@ async fn restore_here(
     backup: &str,
     old: &Value,
 ) -> Outcome<Duration> {
-    refuses(namespace, &["restore", backup, "--yes"], "replicas, but a backup can only be restored").await?;
+    expect_error(namespace, &["restore", backup, "--yes"], "replicas, but a backup can only be restored")
+        .await?;
     deploy(namespace, &["scale", "0"]).await?;
-    refuses(namespace, &["restore", backup, "--yes"], "is not blank: it holds a member").await?;
-    says(namespace, &["recover"], "The cluster is scaled to zero").await?;
+    expect_error(namespace, &["restore", backup, "--yes"], "is not blank: it holds a member").await?;
+    expect_output(namespace, &["recover"], "The cluster is scaled to zero").await?;
     // All volumes exist, so nothing is recovered, and the same cluster starts again.
     deploy(namespace, &["recover", "--yes"]).await?;
     release.wait_until_healthy(INITIAL_MEMBERS, WAIT_TIMEOUT).await?;
     ensure(status(namespace).await?["cluster"] == *old, || "recover replaced a complete cluster".into())?;
     deploy(namespace, &["scale", "0"]).await?;
     namespace.kubectl(&["delete", "persistentvolumeclaims", "--all"]).await?;
-    says(namespace, &["restore", backup], "again with --yes").await?;
+    expect_output(namespace, &["restore", backup], "again with --yes").await?;
     let started = Instant::now();
     deploy(namespace, &["restore", backup, "--yes"]).await?;
     let restored = started.elapsed();
@@ -142,12 +144,12 @@ async fn back_up(namespace: &Namespace, cluster: &Value, file: &Path) -> Outcome
     Ok(reader.taken())
 }
 
-async fn says(namespace: &Namespace, arguments: &[&str], words: &str) -> Outcome<()> {
+async fn expect_output(namespace: &Namespace, arguments: &[&str], words: &str) -> Outcome<()> {
     let output = deploy(namespace, arguments).await?;
     ensure(output.contains(words), || format!("{arguments:?} does not print `{words}`, but: {output}"))
 }
 
-async fn refuses(namespace: &Namespace, arguments: &[&str], why: &str) -> Outcome<()> {
+async fn expect_error(namespace: &Namespace, arguments: &[&str], why: &str) -> Outcome<()> {
     match deploy(namespace, arguments).await {
         Ok(output) => Err(Failure(format!("{arguments:?} is not refused: {output}"))),
         Err(Failure(output)) => {
@@ -163,7 +165,8 @@ async fn status(namespace: &Namespace) -> Outcome<Value> {
 
 async fn put(namespace: &Namespace) -> Outcome<()> {
     let forward = Forward::open(namespace, &format!("service/{NAME}"), 3000).await?;
-    let written = send(&format!("127.0.0.1:{}", forward.port()), Request::put("/key", VALUE), WAIT_TIMEOUT).await;
+    let written =
+        send(&format!("127.0.0.1:{}", forward.port()), Request::put("/key", VALUE), WAIT_TIMEOUT).await;
     let written = written.context("write a key")?;
     ensure(written.is_success(), || format!("a write was answered with {}", written.text()))
 }

@@ -1,6 +1,6 @@
-//! `k8s-failover`: under load, the leader's process is repeatedly killed with -9 from its machine, and then its Pod is
-//! repeatedly deleted by force. No acknowledged write may be lost, the median gap must stay within the limit, and two
-//! processes must never write to the same directory.
+//! The `k8s-failover` test: under load, repeatedly kills the leader's process with SIGKILL and then repeatedly
+//! force-deletes its Pod. No acknowledged write may be lost, the median write outage must stay within its limit, and
+//! two processes must never write to the same data directory.
 
 use super::verdict::median;
 use crate::cluster::eventually;
@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 pub struct Options {
     /// How many times to kill the leader's process.
     pub kills: u32,
-    /// How many times to delete its Pod by force.
+    /// The number of times to force-delete the leader's Pod.
     pub deletions: u32,
 }
 
@@ -23,7 +23,7 @@ pub struct Options {
 const GAP_MEDIAN_MAX_MS: u64 = 600;
 /// How long the cluster may take to be healthy again. Kubernetes delays the restart of a container that keeps being killed.
 const HEAL_LIMIT: Duration = Duration::from_secs(240);
-/// How long it may take until another leader is seen.
+/// The timeout for electing a new leader.
 const REPLACED_LIMIT: Duration = Duration::from_secs(30);
 /// The number of undisturbed writes before each fault and at the end.
 const CALM_WRITES: u64 = 200;
@@ -36,7 +36,7 @@ pub async fn run(options: &Options) -> Outcome<String> {
 
 async fn strike_and_evaluate(namespace: &Namespace, options: &Options) -> Outcome<String> {
     let release = Release::install(namespace, &[]).await?;
-    release.wait_until_whole(MEMBERS, HEAL_LIMIT).await?;
+    release.wait_until_healthy(MEMBERS, HEAL_LIMIT).await?;
 
     let load = Load::start(namespace, "load-kill", &Steady::default()).await?;
     let mut strikes = Vec::new();
@@ -50,7 +50,7 @@ async fn strike_and_evaluate(namespace: &Namespace, options: &Options) -> Outcom
         "kill -9 of the leader: gaps in ms {gaps:?}, longest operation {} ms",
         killed.operation_longest_ms
     );
-    killed.ensure_unharmed()?;
+    killed.ensure_no_failures()?;
     let gap_median = median(gaps.iter().copied());
     ensure(gaps.is_empty() || gap_median <= GAP_MEDIAN_MAX_MS, || {
         format!("the median gap after kill -9 is {gap_median} ms, more than {GAP_MEDIAN_MAX_MS} ms")
@@ -68,7 +68,7 @@ async fn strike_and_evaluate(namespace: &Namespace, options: &Options) -> Outcom
         "its Pod deleted by force: gaps in ms {delete_gaps:?}, longest operation {} ms",
         deleted.operation_longest_ms
     );
-    deleted.ensure_unharmed()?;
+    deleted.ensure_no_failures()?;
 
     let index = release.wait_until_digests_agree(HEAL_LIMIT).await?;
     println!("all members are at index {index} with the same digest");
@@ -84,7 +84,7 @@ async fn strike_and_evaluate(namespace: &Namespace, options: &Options) -> Outcom
     ))
 }
 
-/// Kills the leader's process, and returns the time.
+/// Kills the leader's process, and returns the time of the kill.
 async fn kill(release: &Release<'_>) -> Outcome<SystemTime> {
     let (leader, seen) = calm_leader(release).await?;
     let container = leader.container.clone().unwrap_or_default();
@@ -96,7 +96,7 @@ async fn kill(release: &Release<'_>) -> Outcome<SystemTime> {
     Ok(at)
 }
 
-/// Deletes the leader's Pod by force, and returns the time.
+/// Force-deletes the leader's Pod, and returns the time of the deletion.
 async fn delete(release: &Release<'_>) -> Outcome<SystemTime> {
     let (leader, seen) = calm_leader(release).await?;
     let at = SystemTime::now();
@@ -124,7 +124,7 @@ fn one_writer_each() -> Outcome<()> {
 }
 
 async fn calm_leader(release: &Release<'_>) -> Outcome<(Pod, ClusterAnswer)> {
-    let leader = release.wait_until_whole(MEMBERS, HEAL_LIMIT).await?;
+    let leader = release.wait_until_healthy(MEMBERS, HEAL_LIMIT).await?;
     release.wait_for_writes(CALM_WRITES, REPLACED_LIMIT).await?;
     let now = release.leader().await?;
     now.ok_or_else(|| {

@@ -1,8 +1,9 @@
-//! `k8s-heal`: Pods, volumes and nodes are lost, and the cluster repairs itself.
+//! The `k8s-heal` test: removes Pods, volumes and Kubernetes nodes, and checks that the cluster repairs itself.
 //!
-//! Under load: a Pod with its volume, Pod 0 with its volume (which must not found a second cluster), all Pods at once, a
-//! drained node, and a node without network (also the one that runs the cluster's DNS). No acknowledged write may be lost.
-//! Finally, the only remaining member loses its volume: it must not be silently replaced by an empty cluster.
+//! The faults, all under load, are: losing a Pod with its volume, losing Pod 0 with its volume (which must not
+//! bootstrap a second cluster), deleting all Pods at once, draining a node, and disconnecting a node (including the one
+//! that runs cluster DNS). No acknowledged write may be lost. Finally, the last remaining member loses its volume, and
+//! must not silently bootstrap an empty cluster.
 
 use crate::cluster::eventually;
 use crate::failure::{Failure, Outcome, ensure};
@@ -11,11 +12,11 @@ use std::time::{Duration, Instant};
 
 /// How long it may take until there are three voters again.
 const HEAL_LIMIT: Duration = Duration::from_secs(60);
-/// How long anything else may take.
-const PATIENCE: Duration = Duration::from_secs(180);
+/// The timeout for all other waits.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long a node is cut off from the network.
 const CUT: Duration = Duration::from_secs(60);
-/// How long to check that a blank disk does not found a cluster.
+/// How long to observe a node with an empty disk to confirm that it does not bootstrap a cluster.
 const WATCHED: Duration = Duration::from_secs(10);
 const MEMBERS: u32 = 3;
 
@@ -26,7 +27,7 @@ pub async fn run(quick: bool) -> Outcome<String> {
 
 async fn heal_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<String> {
     let release = Release::install(namespace, &[]).await?;
-    release.wait_until_whole(MEMBERS, PATIENCE).await?;
+    release.wait_until_healthy(MEMBERS, WAIT_TIMEOUT).await?;
     let cluster = cluster_id(&release).await?;
     let mut figures = Vec::new();
     for slot in [2, 0] {
@@ -34,13 +35,13 @@ async fn heal_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<String
         let report = under_load(&release, &name, None, async || {
             let started = Instant::now();
             lose(&release, slot).await?;
-            release.wait_until_whole(MEMBERS, HEAL_LIMIT).await?;
+            release.wait_until_healthy(MEMBERS, HEAL_LIMIT).await?;
             let took = started.elapsed().as_secs_f64();
             println!("Pod {slot} and its volume lost: {MEMBERS} voters again after {took:.1} s");
             figures.push(format!("lost volume {slot} replaced in {took:.0} s"));
             Ok(())
         });
-        report.await?.ensure_unharmed()?;
+        report.await?.ensure_no_failures()?;
         ensure(cluster_id(&release).await? == cluster, || "another cluster replaced the first".into())?;
     }
     if !quick {
@@ -57,7 +58,7 @@ async fn heal_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<String
     Ok(figures.join("; "))
 }
 
-/// What a client saw during a fault. The load runs on a node other than `but_not`.
+/// Runs a fault under load, and returns the client's report. The load's Pod avoids the Kubernetes node `but_not`.
 async fn under_load(
     release: &Release<'_>,
     name: &str,
@@ -82,7 +83,7 @@ async fn under_load(
 }
 
 async fn cluster_id(release: &Release<'_>) -> Outcome<String> {
-    let seen = release.wait_for_leader(PATIENCE).await?;
+    let seen = release.wait_for_leader(WAIT_TIMEOUT).await?;
     seen.cluster.ok_or_else(|| Failure("the leader does not report its cluster".into()))
 }
 
@@ -93,7 +94,7 @@ async fn lose(release: &Release<'_>, slot: u32) -> Outcome<()> {
     let before = uid(&release.pods().await?, &name);
     namespace.kubectl(&["delete", &claim, "--wait=false"]).await?;
     namespace.kubectl(&["delete", "pod", &name, "--wait=false"]).await?;
-    eventually(&format!("{name} to be replaced"), PATIENCE, async || {
+    eventually(&format!("{name} to be replaced"), WAIT_TIMEOUT, async || {
         let now = uid(&release.pods().await?, &name);
         Ok((now.is_some() && now != before).then_some(()))
     })
@@ -110,7 +111,7 @@ async fn all_pods(release: &Release<'_>) -> Outcome<()> {
     let report = under_load(release, "all-pods", None, async || {
         let delete = ["delete", "pods", "--selector", NODE_PODS, "--grace-period=0", "--force"];
         namespace.kubectl(&delete).await?;
-        release.wait_until_whole(MEMBERS, PATIENCE).await.map(|_| ())
+        release.wait_until_healthy(MEMBERS, WAIT_TIMEOUT).await.map(|_| ())
     });
     report.await?.ensure_consistent()?;
     ensure(cluster_id(release).await? == before, || "another cluster replaced the first".into())
@@ -119,7 +120,7 @@ async fn all_pods(release: &Release<'_>) -> Outcome<()> {
 /// Drains the leader's node, and then makes it available again, because its volume cannot move.
 async fn drain(release: &Release<'_>) -> Outcome<()> {
     let lab = release.namespace().lab();
-    let leader = release.wait_until_whole(MEMBERS, PATIENCE).await?;
+    let leader = release.wait_until_healthy(MEMBERS, WAIT_TIMEOUT).await?;
     let report = under_load(release, "drain", Some(&leader.node), async || {
         let drain = [
             "drain",
@@ -133,9 +134,9 @@ async fn drain(release: &Release<'_>) -> Outcome<()> {
         let drained = lab.kubectl(&[&drain[..], &selector[..]].concat()).await;
         lab.kubectl(&["uncordon", &leader.node]).await?;
         drained?;
-        release.wait_until_whole(MEMBERS, PATIENCE).await.map(|_| ())
+        release.wait_until_healthy(MEMBERS, WAIT_TIMEOUT).await.map(|_| ())
     });
-    report.await?.ensure_unharmed()
+    report.await?.ensure_no_failures()
 }
 
 /// A node with a member, and the node that runs the cluster's DNS.
@@ -147,7 +148,7 @@ async fn nodes_to_cut(release: &Release<'_>) -> Outcome<Vec<String>> {
         .await?;
     let dns =
         dns.split_whitespace().next().ok_or_else(|| Failure("no Pod of the cluster's DNS found".into()))?;
-    let leader = release.wait_until_whole(MEMBERS, PATIENCE).await?;
+    let leader = release.wait_until_healthy(MEMBERS, WAIT_TIMEOUT).await?;
     let mut nodes = vec![leader.node, dns.to_string()];
     nodes.dedup();
     Ok(nodes)
@@ -160,7 +161,7 @@ async fn cut(release: &Release<'_>, node: &str) -> Outcome<()> {
         lab.script(&["cut", node]).await?;
         tokio::time::sleep(CUT).await; // a fixed time, because the length of the outage is part of the test
         lab.script(&["heal", node]).await?;
-        release.wait_until_whole(MEMBERS, PATIENCE).await.map(|_| ())
+        release.wait_until_healthy(MEMBERS, WAIT_TIMEOUT).await.map(|_| ())
     });
     report.await?.ensure_consistent()
 }
@@ -169,22 +170,23 @@ async fn cut(release: &Release<'_>, node: &str) -> Outcome<()> {
 async fn last_volume(release: &Release<'_>) -> Outcome<()> {
     let namespace = release.namespace();
     namespace.kubectl(&["scale", &format!("statefulset/{NAME}"), "--replicas=1"]).await?;
-    release.wait_until_whole(1, PATIENCE).await?;
+    release.wait_until_healthy(1, WAIT_TIMEOUT).await?;
     lose(release, 0).await?;
     let name = format!("{NAME}-0");
     let waits = async || -> Outcome<Option<()>> {
-        let seen = release.look(&name).await.ok();
+        let seen = release.cluster_view(&name).await.ok();
         let founded =
             seen.and_then(|seen| seen.waiting_for).is_some_and(|waits| waits.contains("founded here"));
         Ok(founded.then_some(()))
     };
-    eventually("the node with the blank disk to report why it does not found a cluster", PATIENCE, waits)
+    eventually("the node with the blank disk to report why it does not found a cluster", WAIT_TIMEOUT, waits)
         .await?;
     let until = Instant::now() + WATCHED;
     while Instant::now() < until {
         let ready = release.pods().await?.iter().any(|pod| pod.ready);
         ensure(!ready, || "a blank disk replaced the lost cluster".into())?;
-        tokio::time::sleep(Duration::from_millis(500)).await; // checked repeatedly: nothing may change
+        // Poll for the whole period, because the state must not change.
+        tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    eventually("the node with the blank disk to keep waiting", PATIENCE, waits).await
+    eventually("the node with the blank disk to keep waiting", WAIT_TIMEOUT, waits).await
 }

@@ -40,7 +40,7 @@ async fn install(namespace: &Namespace, quick: bool) -> Outcome<String> {
     let started = Instant::now();
     let release = Release::install(namespace, &settings).await?;
     let ready = async {
-        release.wait_until_whole(MEMBERS, 2 * INSTALL_MAX).await?;
+        release.wait_until_healthy(MEMBERS, 2 * INSTALL_MAX).await?;
         Ok(started.elapsed())
     };
     let (ready_after, ()) =
@@ -71,7 +71,7 @@ async fn kind_up(namespace: &Namespace) -> Outcome<String> {
     if let Some(helm3) = &helm3 {
         std::os::unix::fs::symlink(helm3, state.path().join("helm")).context("link to Helm 3")?;
     }
-    let release = Release::found(namespace);
+    let release = Release::existing(namespace);
     let output = run_kind_up(namespace, state.path()).await?;
     let pods = release.pods().await?;
     ensure(pods.len() == MEMBERS as usize && pods.iter().all(|pod| pod.ready), || {

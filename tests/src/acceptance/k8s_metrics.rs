@@ -31,7 +31,7 @@ async fn scrape(namespace: &Namespace) -> Outcome<String> {
     promtool(&["test", "rules", text(&tests)?], None).await?;
 
     let release = Release::install(namespace, &["image.pullPolicy=Never"]).await?;
-    release.wait_until_whole(MEMBERS, WHOLE_LIMIT).await?;
+    release.wait_until_healthy(MEMBERS, WHOLE_LIMIT).await?;
     let load = Load::start(namespace, "load", &Steady::default()).await?;
     let prometheus = Prometheus::start(&release, &rules, INTERVAL_S).await?;
     wait_for_targets(&prometheus, namespace, MEMBERS).await?;
@@ -53,7 +53,7 @@ async fn scrape(namespace: &Namespace) -> Outcome<String> {
     let noisy = prometheus.alerts().await?;
     let firing: Vec<_> = noisy.iter().filter(|(_, state)| state == "firing").collect();
     ensure(firing.is_empty(), || format!("alerts fire in a healthy cluster: {firing:?}"))?;
-    load.finish().await?.ensure_unharmed()?;
+    load.finish().await?.ensure_no_failures()?;
 
     let replicas = format!("--replicas={MEMBERS_SCALED}");
     namespace.kubectl(&["scale", &format!("statefulset/{NAME}"), &replicas]).await?;
@@ -85,9 +85,9 @@ async fn wait_for_targets(prometheus: &Prometheus, namespace: &Namespace, count:
 /// Checks a node's metrics with promtool, and returns their number.
 async fn check_metrics(namespace: &Namespace, pod: &str) -> Outcome<usize> {
     let forward = Forward::open(namespace, &format!("pod/{pod}"), 3000).await?;
-    let ask = crate::http::Ask::get("/metrics");
-    let answer = crate::http::send(&format!("127.0.0.1:{}", forward.port()), ask, DATA_LIMIT).await;
-    let exposed = answer.context("scrape a node")?.text();
+    let request = crate::http::Request::get("/metrics");
+    let response = crate::http::send(&format!("127.0.0.1:{}", forward.port()), request, DATA_LIMIT).await;
+    let exposed = response.context("scrape a node")?.text();
     promtool(&["check", "metrics"], Some(&exposed)).await.context(format!("check the metrics of {pod}"))?;
     Ok(exposed.lines().filter(|line| line.starts_with("# TYPE")).count())
 }

@@ -8,11 +8,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How soon readiness and status must report that there is no quorum.
-const SAID_LIMIT: Duration = Duration::from_secs(15);
+const DETECTION_LIMIT: Duration = Duration::from_secs(15);
 /// How soon the alert must fire.
 const ALERT_LIMIT: Duration = Duration::from_secs(60);
 const SCRAPE_INTERVAL_S: u32 = 5;
-const PATIENCE: Duration = Duration::from_secs(180);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 const MEMBERS: u32 = 3;
 /// The number of writes before and after the loss.
 const WRITES: u64 = 400;
@@ -25,20 +25,21 @@ pub async fn run(quick: bool) -> Outcome<String> {
 
 async fn lose_and_recover(namespace: &Namespace, quick: bool) -> Outcome<String> {
     let release = Release::install(namespace, &[]).await?;
-    release.wait_until_whole(MEMBERS, PATIENCE).await?;
+    release.wait_until_healthy(MEMBERS, WAIT_TIMEOUT).await?;
     let load = Load::start(namespace, "load", &Steady::default()).await?;
-    release.wait_for_writes(WRITES, PATIENCE).await?; // so that there is data to save
-    load.finish().await?.ensure_unharmed()?;
-    release.wait_until_digests_agree(PATIENCE).await?;
+    release.wait_for_writes(WRITES, WAIT_TIMEOUT).await?; // Make sure that there is data to recover.
+    load.finish().await?.ensure_no_failures()?;
+    release.wait_until_digests_agree(WAIT_TIMEOUT).await?;
     let survivor = format!("{NAME}-0");
-    let before = release.look(&survivor).await?;
+    let before = release.cluster_view(&survivor).await?;
     let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("../charts/balsa/files/alerts.yaml");
     let prometheus = match quick {
         true => None,
         false => Some(Prometheus::start(&release, &rules, SCRAPE_INTERVAL_S).await?),
     };
 
-    // From three members to one by force: Pods and volumes are gone, but the members were not removed.
+    // Force the cluster from three nodes to one: the Pods and volumes are deleted, but their members stay in the
+    // configuration.
     for slot in [1, 2] {
         let claim = format!("persistentvolumeclaim/data-{NAME}-{slot}");
         namespace.kubectl(&["delete", &claim, "--wait=false"]).await?;
@@ -46,14 +47,14 @@ async fn lose_and_recover(namespace: &Namespace, quick: bool) -> Outcome<String>
     let lost = [format!("{NAME}-1"), format!("{NAME}-2")];
     namespace.kubectl(&["delete", "pod", &lost[0], &lost[1], "--grace-period=0", "--force"]).await?;
     let started = Instant::now();
-    let said = eventually("readiness and status to report the lost quorum", SAID_LIMIT, async || {
+    let output = eventually("readiness and status to report the lost quorum", DETECTION_LIMIT, async || {
         let ready = release.pods().await?.iter().any(|pod| pod.ready);
         let status = deploy(namespace, &["status"]).await;
         let critical = matches!(&status, Err(Failure(why)) if why.contains("There is no leader"));
         Ok((!ready && critical).then(|| started.elapsed()))
     })
     .await?;
-    println!("no Pod is ready, and status reports the lost quorum, after {:.1} s", said.as_secs_f64());
+    println!("no Pod is ready, and status reports the lost quorum, after {:.1} s", output.as_secs_f64());
     let alerted = match &prometheus {
         None => "alert not tested".to_string(),
         Some(prometheus) => {
@@ -72,20 +73,20 @@ async fn lose_and_recover(namespace: &Namespace, quick: bool) -> Outcome<String>
     ensure(told.contains("again with --yes"), || format!("recover prints: {told}"))?;
     let recovering = Instant::now();
     deploy(namespace, &["recover", "--yes"]).await?;
-    release.wait_until_whole(MEMBERS, PATIENCE).await?;
+    release.wait_until_healthy(MEMBERS, WAIT_TIMEOUT).await?;
     let recovered = recovering.elapsed();
-    let after = release.look(&survivor).await?;
+    let after = release.cluster_view(&survivor).await?;
     ensure(after.cluster != before.cluster, || "the recovered cluster has the old one's id".into())?;
     ensure(after.store.revision >= before.store.revision + 1_000_000_000_000, || {
         format!("revision {} became {}", before.store.revision, after.store.revision)
     })?;
     let load = Load::start(namespace, "load-after", &Steady::default()).await?;
-    release.wait_for_writes(WRITES, PATIENCE).await?; // it must keep serving
-    load.finish().await?.ensure_unharmed()?;
-    release.wait_until_digests_agree(PATIENCE).await?;
+    release.wait_for_writes(WRITES, WAIT_TIMEOUT).await?; // The recovered cluster must keep accepting writes.
+    load.finish().await?.ensure_no_failures()?;
+    release.wait_until_digests_agree(WAIT_TIMEOUT).await?;
     Ok(format!(
         "reported by readiness and status after {:.1} s, {alerted}, recovered in {:.0} s",
-        said.as_secs_f64(),
+        output.as_secs_f64(),
         recovered.as_secs_f64()
     ))
 }

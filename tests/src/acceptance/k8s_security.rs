@@ -1,6 +1,9 @@
-//! `k8s-security`: strangers never get anything from a cluster that is installed closed, while those who may use it notice neither the
-//! rotation of its key nor a rolling restart. Its tools work, it keeps its key when it is installed again, and its backup comes back
-//! closed. The released chart's cluster goes on through the upgrade, open as before, and is closed in two steps that cut nobody off.
+//! The `k8s-security` test: authentication on Kubernetes.
+//!
+//! A cluster installed with authentication must never serve an unauthenticated client, and neither key rotation nor a
+//! rolling restart may fail an authorized request. The tools must work, a reinstall must keep the cluster key, and a
+//! restored backup must still require authentication. A cluster from the released chart must survive the upgrade with
+//! authentication still disabled, and then enable it in two steps without locking out any client.
 
 use super::seed_curl::Session;
 use crate::binary;
@@ -16,12 +19,12 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(150);
 const MEMBERS: u32 = 3;
 const CALM_WRITES: u64 = 200;
-/// What strangers ask for, and how long they rest once all nodes have refused them.
+/// The paths that unauthenticated clients request. They pause for `ANONYMOUS_PAUSE` once every node has rejected them.
 const PATHS: [&str; 3] = ["exampleKey", "v1/cluster", "v1/kv?prefix="];
-const STRANGERS_PAUSE: Duration = Duration::from_secs(2);
-/// The build whose chart and programs were released.
+const ANONYMOUS_PAUSE: Duration = Duration::from_secs(2);
+/// The commit of the release to upgrade from.
 const RELEASED: &str = "aa0670a";
-/// The load's account may write the load's keys.
+/// A role that lets the load generator's service account read and write its keys.
 const ROLES: &str = r#"--set-json=security.roles={"load": {"allow": [{"prefix": "load/", "can": ["read", "write"]},
     {"prefix": "stop/", "can": ["read", "write"]}],
     "members": ["kubernetes:{namespace}/default"]}}"#;
@@ -29,7 +32,8 @@ const ROLES: &str = r#"--set-json=security.roles={"load": {"allow": [{"prefix": 
 /// Runs the test, and returns its measurements. `quick`: without second installations, and without the upgrade from the released
 /// chart.
 pub async fn run(quick: bool) -> Outcome<String> {
-    let fresh = Namespace::with("balsa-closed", async |namespace| closed(namespace, quick).await).await?;
+    let fresh =
+        Namespace::with("balsa-closed", async |namespace| fresh_install(namespace, quick).await).await?;
     match quick {
         true => Ok(fresh),
         false => {
@@ -44,14 +48,14 @@ fn roles(namespace: &Namespace) -> String {
     ROLES.replace("{namespace}", namespace.name())
 }
 
-async fn closed(namespace: &Namespace, quick: bool) -> Outcome<String> {
+async fn fresh_install(namespace: &Namespace, quick: bool) -> Outcome<String> {
     let release =
         Release::install(namespace, &["security.closed=true", "etcd.enabled=true", &roles(namespace)])
             .await?;
     let done = AtomicBool::new(false);
     let strangers = never_served(&release, &done);
     let steps = async {
-        let figures = serve_those_who_may(&release).await?;
+        let figures = serve_authorized_clients(&release).await?;
         let folder = tempfile::tempdir().context("make a folder for a backup")?;
         let backup = folder.path().join("balsa.backup");
         use_the_tools(&release, binary::text(&backup)?).await?;
@@ -72,7 +76,8 @@ async fn closed(namespace: &Namespace, quick: bool) -> Outcome<String> {
     Ok(format!("closed: 0 requests of strangers served, {refused} answered with a 401, {figures}"))
 }
 
-/// Asks every node without a name, from the first moment on. Returns how often the answer was a 401.
+/// Sends unauthenticated requests to every node from the start of the installation, and fails if one succeeds. Returns
+/// the number of 401 responses.
 async fn never_served(release: &Release<'_>, done: &AtomicBool) -> Outcome<u64> {
     let mut refused = [0; MEMBERS as usize];
     while !done.load(Ordering::Relaxed) {
@@ -80,16 +85,16 @@ async fn never_served(release: &Release<'_>, done: &AtomicBool) -> Outcome<u64> 
         for (slot, refused) in refused.iter_mut().enumerate() {
             for path in PATHS {
                 match release.stranger(&format!("{NAME}-{slot}"), path).await {
-                    Ok(answer) => {
-                        return Err(Failure(format!("a stranger got /{path} of slot {slot}: {answer}")));
+                    Ok(response) => {
+                        return Err(Failure(format!("a stranger got /{path} of slot {slot}: {response}")));
                     }
                     Err(failure) => *refused += u64::from(is_401(&failure)),
                 }
             }
         }
-        // To start kubectl again and again takes a whole processor. That is worth it only while a node is starting.
+        // Starting kubectl in a loop uses a whole CPU, so only do that while a node is starting.
         if refused.iter().sum::<u64>() - refused_before == u64::from(MEMBERS) * PATHS.len() as u64 {
-            tokio::time::sleep(STRANGERS_PAUSE).await;
+            tokio::time::sleep(ANONYMOUS_PAUSE).await;
         }
     }
     ensure(!refused.contains(&0), || {
@@ -98,36 +103,37 @@ async fn never_served(release: &Release<'_>, done: &AtomicBool) -> Outcome<u64> 
     Ok(refused.iter().sum())
 }
 
-async fn serve_those_who_may(release: &Release<'_>) -> Outcome<String> {
+async fn serve_authorized_clients(release: &Release<'_>) -> Outcome<String> {
     let namespace = release.namespace();
-    release.wait_until_whole(MEMBERS, LIMIT).await?;
+    release.wait_until_healthy(MEMBERS, LIMIT).await?;
     let forward = Forward::open(namespace, &format!("service/{NAME}"), 3000).await?;
     let mut session = Session::new();
     session.four_lines(forward.port())?;
     for (path, served) in [("livez", true), ("readyz", true), ("metrics", true), ("exampleKey", false)] {
-        let answer = release.stranger(&format!("{NAME}-0"), path).await;
-        let is_right = if served { answer.is_ok() } else { answer.as_ref().is_err_and(is_401) };
-        ensure(is_right, || format!("a stranger asks for /{path}: {answer:?}"))?;
+        let response = release.stranger(&format!("{NAME}-0"), path).await;
+        let is_right = if served { response.is_ok() } else { response.as_ref().is_err_and(is_401) };
+        ensure(is_right, || format!("a stranger asks for /{path}: {response:?}"))?;
     }
 
     let named = Steady { has_name: true, ..Steady::default() };
     let load = Load::start(namespace, "load", &named).await?;
     release.wait_for_writes(CALM_WRITES, LIMIT).await?;
-    // Without TLS, the client keeps its token to itself: it is a stranger, and hears what a Pod needs.
+    // The client never sends its token without TLS, so it is anonymous and gets an error that explains how a Pod
+    // authenticates.
     let service = format!("{NAME}.{}.svc", namespace.name());
     let needs = format!("audience: {service}");
     for (scheme, words) in
         [("https", ["may not read", "forbidden"]), ("http", [&needs, "credentials_required"])]
     {
         let url = format!("{scheme}://{service}:3000");
-        let answer =
+        let response =
             namespace.kubectl(&["exec", "load", "--", "/balsa", "--endpoints", &url, "get", "other"]).await;
         let is_refused =
-            answer.as_ref().is_err_and(|Failure(why)| words.iter().all(|part| why.contains(part)));
-        ensure(is_refused, || format!("a Pod asks {url} for a key that no role gives it: {answer:?}"))?;
+            response.as_ref().is_err_and(|Failure(why)| words.iter().all(|part| why.contains(part)));
+        ensure(is_refused, || format!("a Pod asks {url} for a key that no role gives it: {response:?}"))?;
     }
 
-    // A new key: first beside the old one, then in front of it, then alone.
+    // Rotate the key in three steps: add the new key, make it the primary key, and remove the old one.
     let secret = format!("{NAME}-key");
     let old = ["get", "secret", &secret, "--output", r"jsonpath={.data.cluster\.key}"];
     let old =
@@ -142,11 +148,11 @@ async fn serve_those_who_may(release: &Release<'_>) -> Outcome<String> {
 
     namespace.kubectl(&["rollout", "restart", &format!("statefulset/{NAME}")]).await?;
     release.wait_for_rollout(LIMIT).await?;
-    release.wait_until_whole(MEMBERS, LIMIT).await?;
+    release.wait_until_healthy(MEMBERS, LIMIT).await?;
     release.wait_for_writes(CALM_WRITES, LIMIT).await?;
     let second = second.finish().await?;
     for report in [&first, &second] {
-        report.ensure_unharmed()?;
+        report.ensure_no_failures()?;
     }
     Ok(format!(
         "{} answers to curl, {} writes and {} reads of a service account without a failure through a new key and a rolling restart",
@@ -156,22 +162,23 @@ async fn serve_those_who_may(release: &Release<'_>) -> Outcome<String> {
     ))
 }
 
-/// `kubectl balsa` and `helm test` need nothing more than in an open cluster.
+/// Checks that `kubectl balsa` and `helm test` work without extra configuration when authentication is enabled.
 async fn use_the_tools(release: &Release<'_>, backup: &str) -> Outcome<()> {
     let namespace = release.namespace();
-    deploy(namespace, &["status"]).await?; // it fails if no node tells it of a leader
+    deploy(namespace, &["status"]).await?; // `status` fails unless a node reports a leader.
     deploy(namespace, &["backup", backup]).await?;
     release.test().await.context("pass helm test")?;
-    release.wait_until_whole(MEMBERS, LIMIT).await.map(drop)
+    release.wait_until_healthy(MEMBERS, LIMIT).await.map(drop)
 }
 
-/// The Secret goes with the chart, and the nodes' copies fill the next one.
+/// Uninstalls and reinstalls the chart. Uninstalling deletes the Secret, and the nodes must refill the new one from
+/// their copies of the key.
 async fn install_again(release: &Release<'_>) -> Outcome<()> {
     let namespace = release.namespace();
     let before = published_keys(namespace).await?;
     release.uninstall(LIMIT).await?;
     Release::install(namespace, &["security.closed=true"]).await?;
-    release.wait_until_whole(MEMBERS, LIMIT).await?;
+    release.wait_until_healthy(MEMBERS, LIMIT).await?;
     let after = eventually("the certificate to be published", LIMIT, async || {
         Ok(Some(published_keys(namespace).await?).filter(|keys| !keys.is_empty()))
     });
@@ -181,30 +188,31 @@ async fn install_again(release: &Release<'_>) -> Outcome<()> {
     })
 }
 
-/// The backup of a closed cluster gives one, also in an installation that does not ask for it.
+/// Checks that restoring a backup of a cluster with authentication keeps it enabled, even if the installation's values
+/// do not enable it.
 async fn restore(release: &Release<'_>, backup: &str) -> Outcome<()> {
     let namespace = release.namespace();
     release.uninstall(LIMIT).await?;
     namespace.kubectl(&["delete", "persistentvolumeclaims", "--all"]).await?;
     Release::install(namespace, &["replicaCount=0", &format!("initialSize={MEMBERS}")]).await?;
     deploy(namespace, &["restore", backup, "--yes", "--without-tokens"]).await?;
-    release.wait_until_whole(MEMBERS, LIMIT).await?;
-    wait_until_closed(release).await
+    release.wait_until_healthy(MEMBERS, LIMIT).await?;
+    wait_for_authentication(release).await
 }
 
-async fn wait_until_closed(release: &Release<'_>) -> Outcome<()> {
+async fn wait_for_authentication(release: &Release<'_>) -> Outcome<()> {
     eventually("strangers to get a 401", LIMIT, async || {
-        Ok(release.refuses_stranger(&format!("{NAME}-0"), "v1/cluster").await.then_some(()))
+        Ok(release.rejects_anonymous(&format!("{NAME}-0"), "v1/cluster").await.then_some(()))
     })
     .await
 }
 
-/// The names of the keys whose certificates clients can have.
+/// Returns the names of the cluster keys whose CA certificates are published for clients.
 async fn published_keys(namespace: &Namespace) -> Outcome<String> {
     namespace.kubectl(&["get", "configmap", &format!("{NAME}-ca"), "--output", "jsonpath={.data.keys}"]).await
 }
 
-/// Gives the nodes this key file, and waits until all of them use it, and clients can have its certificates.
+/// Installs this key file, and waits until all nodes use it and its CA certificates are published.
 async fn use_keys(release: &Release<'_>, file: &str) -> Outcome<()> {
     let namespace = release.namespace();
     let patch = json!({ "data": { "cluster.key": base64::encode(file.as_bytes()) } }).to_string();
@@ -227,29 +235,30 @@ async fn use_keys(release: &Release<'_>, file: &str) -> Outcome<()> {
 async fn upgrade(namespace: &Namespace) -> Outcome<String> {
     let (_folder, chart) = released_chart(RELEASED)?;
     let release = Release::install_chart(namespace, &chart, &[]).await?;
-    release.wait_until_whole(MEMBERS, LIMIT).await?;
+    release.wait_until_healthy(MEMBERS, LIMIT).await?;
     let load = Load::start(namespace, "load", &Steady::default()).await?;
     release.wait_for_writes(CALM_WRITES, LIMIT).await?;
     release.upgrade(&[]).await?;
     release.wait_for_rollout(LIMIT).await?;
-    release.wait_until_whole(MEMBERS, LIMIT).await?;
+    release.wait_until_healthy(MEMBERS, LIMIT).await?;
     release.wait_for_writes(CALM_WRITES, LIMIT).await?;
 
-    // Roles bring the key, and leave the cluster open while its programs get names.
+    // Defining roles creates the cluster key but still allows anonymous access, so that clients can migrate to
+    // credentials.
     release.upgrade(&[&roles(namespace)]).await?;
     release.wait_for_rollout(LIMIT).await?;
-    release.wait_until_whole(MEMBERS, LIMIT).await?;
+    release.wait_until_healthy(MEMBERS, LIMIT).await?;
     let named = Load::start(namespace, "named", &Steady { has_name: true, ..Steady::default() }).await?;
     let report = load.finish().await?;
-    report.ensure_unharmed()?;
+    report.ensure_no_failures()?;
     release.stranger(&format!("{NAME}-0"), "v1/cluster").await.context("go on as before")?;
 
     release.upgrade(&["security.closed=true"]).await?;
     release.wait_for_rollout(LIMIT).await?;
-    wait_until_closed(&release).await?;
-    release.wait_until_whole(MEMBERS, LIMIT).await?;
+    wait_for_authentication(&release).await?;
+    release.wait_until_healthy(MEMBERS, LIMIT).await?;
     release.wait_for_writes(CALM_WRITES, LIMIT).await?;
-    named.finish().await?.ensure_unharmed()?;
+    named.finish().await?.ensure_no_failures()?;
     Ok(format!(
         "released chart: {} writes without a failure through the upgrade, then closed",
         report.writes.ok

@@ -1,9 +1,11 @@
-//! `k8s-upgrade`: a rolling restart, a `helm upgrade`, and the deploy tool's `upgrade` to an image with the next feature
-//! level, all under load. No operation may fail within its deadline, nothing may be lost, the time without writes must stay
-//! within the limit, and a leader must hand over before its Pod stops. The cluster's level must rise once a write needs
-//! it, and not before the last Pod has the new image.
+//! The `k8s-upgrade` test: under load, runs a rolling restart, a `helm upgrade`, and `balsa-deploy upgrade` to an image
+//! with the next feature level.
 //!
-//! Before that, [`degraded`] changes values while a member is down.
+//! No operation may fail within its deadline, no write may be lost, the longest write outage must stay within its
+//! limit, and a leader must transfer leadership before its Pod stops. The feature level must rise when a write first
+//! needs it, and never before the last Pod has the new image.
+//!
+//! Beforehand, [`degraded`] changes the chart's values while a member is down.
 
 mod degraded;
 
@@ -18,7 +20,7 @@ use std::time::{Duration, Instant};
 const GAP_MAX_MS: u64 = 300;
 /// How long a rollout may take.
 const ROLLOUT_LIMIT: Duration = Duration::from_secs(150);
-/// The number of undisturbed writes before and after.
+/// The number of undisturbed writes before and after each rollout.
 const CALM_WRITES: u64 = 200;
 /// How soon the level must rise once all Pods have the image.
 const LEVEL_LIMIT: Duration = Duration::from_secs(15);
@@ -27,7 +29,7 @@ const UPGRADE_LIMIT: Duration = Duration::from_secs(240);
 /// The pause between two checks during the upgrade. Each check costs time on the machine that the cluster may share.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 const MEMBERS: u32 = 3;
-/// What a node logs when it starts to stop, and when it is no longer the leader.
+/// Log fragments that show that a node has begun to shut down, and that it has become a follower.
 const STOPPING: &str = "stopping: handing over leadership";
 const FOLLOWS: &str = "\"role\":\"Follower\"";
 
@@ -39,7 +41,7 @@ pub async fn run(quick: bool) -> Outcome<String> {
 async fn roll_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<String> {
     let (old, new) = (namespace.lab().old_image()?, namespace.lab().image());
     let release = Release::install_image(namespace, old, &[]).await?;
-    release.wait_until_whole(MEMBERS, ROLLOUT_LIMIT).await?;
+    release.wait_until_healthy(MEMBERS, ROLLOUT_LIMIT).await?;
     let mut figures = vec![degraded::run(&release).await?];
     if !quick {
         let restart = async || {
@@ -51,7 +53,7 @@ async fn roll_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<String
     }
     let level = release.wait_for_leader(ROLLOUT_LIMIT).await?.feature_level;
     figures.push(roll(&release, "upgrade", async || watch_upgrade(&release, new, level).await).await?);
-    // Only a write that needs it raises the level.
+    // The feature level only rises when a write needs the new level.
     release
         .namespace()
         .kubectl(&["exec", &format!("{NAME}-0"), "--", "/balsa", "put", "--ttl", "60s", "brief", "1"])
@@ -83,24 +85,24 @@ async fn rises_early(release: &Release<'_>, image: &str, level: u32) -> Outcome<
     Ok(seen.feature_level > level && release.pods().await?.iter().any(|pod| pod.image != image))
 }
 
-/// Replaces all Pods under load with `deed`.
+/// Runs `deed`, which must replace all Pods, under load.
 async fn roll(release: &Release<'_>, what: &str, deed: impl AsyncFnOnce() -> Outcome<()>) -> Outcome<String> {
     let namespace = release.namespace();
     let pod = format!("load-{}", what.replace(' ', "-"));
     let load = Load::start(namespace, &pod, &Steady::default()).await?;
     let before: BTreeMap<String, String> =
         release.pods().await?.into_iter().map(|pod| (pod.name, pod.uid)).collect();
-    let leader = release.wait_until_whole(MEMBERS, ROLLOUT_LIMIT).await?.name;
+    let leader = release.wait_until_healthy(MEMBERS, ROLLOUT_LIMIT).await?.name;
     let mut attached = Attached::to(namespace, &leader)?;
     release.wait_for_writes(CALM_WRITES, ROLLOUT_LIMIT).await?;
     let started = Instant::now();
     deed().await?;
     release.wait_for_rollout(ROLLOUT_LIMIT).await?;
-    release.wait_until_whole(MEMBERS, ROLLOUT_LIMIT).await?;
+    release.wait_until_healthy(MEMBERS, ROLLOUT_LIMIT).await?;
     let took = started.elapsed();
     release.wait_for_writes(CALM_WRITES, ROLLOUT_LIMIT).await?;
     let report = load.finish().await?;
-    let said = attached.wait().await?;
+    let output = attached.wait().await?;
     println!(
         "{what}: {:.1} s, longest gap {} ms, longest operation {} ms, pauses {:?}",
         took.as_secs_f64(),
@@ -116,12 +118,12 @@ async fn roll(release: &Release<'_>, what: &str, deed: impl AsyncFnOnce() -> Out
         .map(|pod| pod.name)
         .collect();
     ensure(kept.is_empty(), || format!("{what} did not replace {kept:?}"))?;
-    report.ensure_unharmed()?;
+    report.ensure_no_failures()?;
     ensure(report.gap_longest_ms <= GAP_MAX_MS, || {
         format!("{what}: {} ms without writes, more than {GAP_MAX_MS} ms", report.gap_longest_ms)
     })?;
-    ensure(handed_over(&said), || {
-        format!("{what}: the leader {leader} stopped before it had handed over; its log:\n{said}")
+    ensure(handed_over(&output), || {
+        format!("{what}: the leader {leader} stopped before it had handed over; its log:\n{output}")
     })?;
     Ok(format!(
         "{what} {:.0} s, {} writes, longest gap {} ms",
@@ -131,10 +133,10 @@ async fn roll(release: &Release<'_>, what: &str, deed: impl AsyncFnOnce() -> Out
     ))
 }
 
-/// Whether a former leader had handed over when it stopped, according to its log since it became leader: it becomes a
-/// follower before or soon after it logs that it is stopping.
-fn handed_over(said: &str) -> bool {
-    let Some((before, after)) = said.split_once(STOPPING) else { return false };
+/// Returns whether a leader's log shows that it transferred leadership when it stopped: it must become a follower
+/// before or soon after it logs the shutdown.
+fn handed_over(output: &str) -> bool {
+    let Some((before, after)) = output.split_once(STOPPING) else { return false };
     let last_role = before.lines().rfind(|line| line.contains("\"role\":"));
     last_role.is_some_and(|line| line.contains(FOLLOWS)) || after.contains(FOLLOWS)
 }
@@ -144,11 +146,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whether_a_leader_handed_over() {
+    fn detects_leadership_transfer_in_the_log() {
         let role = |role: &str| format!("{{\"message\":\"role or leader changed\",\"role\":\"{role}\"}}\n");
         let stops = format!("{{\"message\":\"{STOPPING}\"}}\n");
         let (leads, follows) = (role("Leader"), role("Follower"));
-        for (said, expected) in [
+        for (output, expected) in [
             (format!("{follows}{stops}"), true),
             (format!("{stops}{follows}"), true),
             (format!("{follows}{leads}{stops}{follows}"), true),
@@ -156,7 +158,7 @@ mod tests {
             (stops.clone(), false),
             (follows.clone(), false),
         ] {
-            assert_eq!(handed_over(&said), expected, "{said}");
+            assert_eq!(handed_over(&output), expected, "{output}");
         }
     }
 }

@@ -1,14 +1,15 @@
-//! `leases`: a very large number of leases that expire at once must not stall writes. Also measures how late leases end.
+//! The `leases` test: checks that a mass expiry of leases does not stall writes, and measures expiry delay.
 //!
-//! All leases expire at the same moment. Puts at a steady rate are measured before that moment and while the leases end. A
-//! separate measurement polls the leader every millisecond for the keys of single leases, to see how late they end.
+//! All leases expire at the same moment. The latency of puts at a steady rate is measured before and during the expiry.
+//! A separate measurement polls the leader every millisecond for the keys of individual leases, to see how late they
+//! expire.
 
 use super::disk;
 use super::load::{Latencies, Load, Pace, Workload};
 use super::verdict::{Verdict, miss, thousands};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Failure, Outcome};
-use crate::http::{Ask, Connection};
+use crate::http::{Connection, Request};
 use balsa_wire::leases::LeasesAnswer;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,38 +17,38 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 const NODES: usize = 3;
-/// Connections that grant leases.
+/// The number of connections used to grant leases.
 const CONNECTIONS: usize = 96;
-/// The time that a lease takes to be granted, on a quick machine.
+/// The expected time to grant one lease on a fast machine.
 const GRANT_TIME: Duration = Duration::from_micros(125);
-/// Each gets twice the time of the one before.
+/// The number of attempts to grant all leases in time. Each attempt allows twice as long as the previous one.
 const GRANT_ATTEMPTS: usize = 4;
 /// One in this many leases has a key.
 const KEY_EACH: u64 = 10;
-/// The steady load.
+/// The rate of the puts whose latency is measured.
 const PUT_PACE: Pace = Pace::Steady { per_second: 200.0 };
 const PUT_CONNECTIONS: usize = 20;
 const PUT_KEYS: u64 = 20;
-/// The factor by which the p99 of puts may grow while leases end.
+/// The maximum factor by which the p99 put latency may grow while leases expire.
 const SLOWER_MAX: f64 = 2.0;
-/// Below twice this time, a put is not considered slow.
+/// The floor for the baseline latency. A put that takes less than twice this time never counts as slow.
 const SLOW_LEAST: Duration = Duration::from_micros(2_500);
-/// The number of single leases whose end is measured.
+/// The number of individual leases whose expiry delay is measured.
 const SAMPLES: u64 = 40;
 /// The upper bounds of the histogram, in milliseconds.
 const BOUNDS_MS: [u128; 8] = [5, 10, 20, 50, 100, 200, 500, 1_000];
 /// The pause between two checks for remaining leases. An answer lists a thousand of them, so checking more often would
 /// itself slow down puts.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
-/// Longer than any answer may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A generous timeout for any request.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Options of the test.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The number of leases that expire at once.
     pub leases: u64,
-    /// About how long puts are measured before that.
+    /// The approximate duration of the baseline measurement before the leases expire.
     pub calm: Duration,
     /// The number of rounds; the median counts.
     pub rounds: usize,
@@ -87,7 +88,7 @@ async fn run_on(cluster: &Cluster, options: &Options) -> Outcome<Verdict> {
 
 /// The results of a round.
 struct Round {
-    /// The p99 of puts before the leases ended, and while they did.
+    /// The p99 put latency before and during the expiry.
     before: Duration,
     during: Duration,
     /// The time from the common expiry until all leases were gone.
@@ -123,8 +124,9 @@ fn text(puts: &Latencies) -> String {
     format!("{} puts, p50 {} us, p99 {} us, max {} us", puts.count(), us(50.0), us(99.0), us(100.0))
 }
 
-/// Grants leases that expire at the same moment, and returns that moment: at least half the calm is left before it. If the
-/// machine is too slow to grant them within `time`, those that it has granted end, and the next attempt gets twice as long.
+/// Grants leases that all expire at the same moment, and returns that moment. At least half of the baseline period
+/// remains before it. If granting takes longer than `time`, the leases granted so far expire, and the next attempt
+/// allows twice as long.
 async fn grant_in_time(cluster: &Cluster, options: &Options, time: &mut Duration) -> Outcome<Instant> {
     for _ in 0..GRANT_ATTEMPTS {
         let end = Instant::now() + *time + options.calm / 2;
@@ -159,14 +161,18 @@ async fn grant(cluster: &Cluster, leases: u64, end: Instant, due: Instant) -> Ou
                 let left = due.saturating_duration_since(now).as_millis();
                 let headers = &[("content-type", "application/json")];
                 let (path, body);
-                let ask = if lease.is_multiple_of(KEY_EACH) {
+                let request = if lease.is_multiple_of(KEY_EACH) {
                     path = format!("/v1/kv/leased/{lease}?ttl={left}ms");
-                    Ask::put(&path, r#"{"value":1}"#)
+                    Request::put(&path, r#"{"value":1}"#)
                 } else {
                     body = format!(r#"{{"ttl":"{left}ms"}}"#);
-                    Ask { method: "POST", path: "/v1/leases", headers, body: &body }
+                    Request { method: "POST", path: "/v1/leases", headers, body: &body }
                 };
-                connection.send(ask, PATIENCE).await.context("request a lease")?.well(ask.path)?;
+                connection
+                    .send(request, WAIT_TIMEOUT)
+                    .await
+                    .context("request a lease")?
+                    .ensure_success(request.path)?;
             }
         });
     }
@@ -182,22 +188,23 @@ async fn grant(cluster: &Cluster, leases: u64, end: Instant, due: Instant) -> Ou
 }
 
 async fn has_leases(address: &str) -> Outcome<bool> {
-    let asked = Connection::new(address).send(Ask::get("/v1/leases?consistency=stale"), PATIENCE).await;
-    let answer: LeasesAnswer = asked.context("list leases")?.well("/v1/leases")?.json()?;
-    Ok(!answer.leases.is_empty())
+    let asked =
+        Connection::new(address).send(Request::get("/v1/leases?consistency=stale"), WAIT_TIMEOUT).await;
+    let response: LeasesAnswer = asked.context("list leases")?.ensure_success("/v1/leases")?.json()?;
+    Ok(!response.leases.is_empty())
 }
 
-/// The time at which no node has a lease left.
+/// Waits until no node has a lease left, and returns the time.
 pub(super) async fn gone(cluster: &Cluster) -> Outcome<Instant> {
     for node in 0..NODES {
         while has_leases(cluster.address(node)).await? {
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     Ok(Instant::now())
 }
 
-/// Measures how late single leases end, and prints a histogram. None may end early.
+/// Measures the expiry delay of individual leases, and prints a histogram. Fails if a lease expires early.
 async fn lateness(cluster: &Cluster) -> Outcome<String> {
     let ttl = Duration::from_millis(700);
     let mut tasks = JoinSet::new();
@@ -209,22 +216,26 @@ async fn lateness(cluster: &Cluster) -> Outcome<String> {
             let put = format!("/v1/kv/sample/{number}?ttl={}ms", ttl.as_millis());
             let get = format!("/v1/kv/sample/{number}?consistency=stale");
             let sent_at = Instant::now();
-            connection.send(Ask::put(&put, r#"{"value":1}"#), PATIENCE).await.context("put")?.well(&put)?;
+            connection
+                .send(Request::put(&put, r#"{"value":1}"#), WAIT_TIMEOUT)
+                .await
+                .context("put")?
+                .ensure_success(&put)?;
             let answered_at = Instant::now();
             // A follower may acknowledge a forwarded put before it has applied it. This linearizable read waits for that, so
             // a later 404 from a stale read means that the lease has expired.
             let confirm = format!("/v1/kv/sample/{number}");
-            connection.send(Ask::get(&confirm), PATIENCE).await.context("get")?;
+            connection.send(Request::get(&confirm), WAIT_TIMEOUT).await.context("get")?;
             tokio::time::sleep_until((sent_at + ttl.mul_f64(0.8)).into()).await;
             loop {
-                let answer = connection.send(Ask::get(&get), PATIENCE).await.context("get")?;
+                let response = connection.send(Request::get(&get), WAIT_TIMEOUT).await.context("get")?;
                 let seen_at = Instant::now();
-                match answer.status {
+                match response.status {
                     404 if seen_at < sent_at + ttl => {
                         return Err(Failure(format!("{get} ended {:?} too early", sent_at + ttl - seen_at)));
                     }
                     404 => return Ok(seen_at.saturating_duration_since(answered_at + ttl)),
-                    _ => drop(answer.well(&get)?),
+                    _ => drop(response.ensure_success(&get)?),
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }

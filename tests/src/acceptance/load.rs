@@ -7,7 +7,7 @@
 //! Keys are numbered, and each value is derived from its key, so reads can be verified without a record of the writes.
 
 use crate::failure::{Context, Outcome, ensure};
-use crate::http::{Ask, Connection};
+use crate::http::{Connection, Request};
 use crate::random::Random;
 use bytes::Bytes;
 use hdrhistogram::Histogram;
@@ -352,9 +352,9 @@ impl Shared {
         // `Connection` would reconnect silently.
         ensure(connection.is_open(), || format!("{} closed a connection", connection.address()))?;
         let response = if is_read {
-            connection.send(Ask::get(&path), timeout).await
+            connection.send(Request::get(&path), timeout).await
         } else {
-            let put = Ask { headers: &[("content-type", "text/plain")], ..Ask::put(&path, "") };
+            let put = Request { headers: &[("content-type", "text/plain")], ..Request::put(&path, "") };
             connection.send_with_body(put, value.clone(), timeout).await
         };
         let address = connection.address();

@@ -1,25 +1,25 @@
-//! `locks`: how quickly a lock passes to the next client, after its holder releases it and after its holder dies.
+//! The `locks` test: measures how quickly a lock passes to the next waiter after its holder releases it or dies.
 //!
-//! Waiting clients ask each node in turn, including followers. Tokens must rise from holder to holder, and nobody may get a
-//! lock before its holder's time is up.
+//! The waiters use each node in turn, including followers. Fencing tokens must increase with each holder, and a waiter
+//! must never get the lock before the holder's TTL has expired.
 
 use super::disk;
 use super::verdict::{Verdict, miss};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Outcome, ensure};
-use crate::http::{Answer, Ask, Connection};
+use crate::http::{Connection, Request, Response};
 use balsa_wire::leases::LockAnswer;
 use std::time::{Duration, Instant};
 
 const NODES: usize = 3;
-/// The limit for the median time from a release to the next holder's answer.
+/// The limit for the median time from a release until the next waiter has the lock.
 const HANDOVER_MAX: Duration = Duration::from_millis(5);
 /// The time to live of locks whose holders die.
 const TTL: Duration = Duration::from_secs(2);
-/// How much later than that the next holder may get its answer.
+/// The maximum delay from the expiry of a dead holder's TTL until the next waiter has the lock.
 const LATE_MAX: Duration = Duration::from_secs(1);
-/// Longer than anything may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// A generous timeout for any request or wait.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Options of the test.
 #[derive(Debug, Clone)]
@@ -72,7 +72,7 @@ async fn run_on(cluster: &Cluster, options: &Options) -> Outcome<Verdict> {
     ))
 }
 
-/// One client releases the lock while another waits: measures the time from sending the release to the other's answer.
+/// Releases the lock while another client waits, and returns the time until that client has acquired it.
 async fn handover(cluster: &Cluster, round: usize) -> Outcome<Duration> {
     let name = format!("/v1/locks/handover/{round}");
     let mut holder = Connection::new(cluster.address(round % NODES));
@@ -81,14 +81,14 @@ async fn handover(cluster: &Cluster, round: usize) -> Outcome<Duration> {
     waits(cluster, &name).await?;
     let path = format!("{name}?token={}", held.token);
     let released_at = Instant::now();
-    let release = Ask { method: "DELETE", path: &path, headers: &[], body: "" };
-    holder.send(release, PATIENCE).await.context("release a lock")?.well(&path)?;
+    let release = Request { method: "DELETE", path: &path, headers: &[], body: "" };
+    holder.send(release, WAIT_TIMEOUT).await.context("release a lock")?.ensure_success(&path)?;
     let (next, got_at) = next.await.context("wait for a lock")??;
     ensure(next.token > held.token, || format!("token {} came after {}", next.token, held.token))?;
     Ok(got_at.duration_since(released_at))
 }
 
-/// A holder goes silent: measures the time from its own request to the next holder's answer.
+/// Lets a holder stop sending keep-alives, and measures the time from its request until the next waiter has the lock.
 async fn death(cluster: &Cluster, round: usize) -> Outcome<Duration> {
     let name = format!("/v1/locks/death/{round}");
     let mut holder = Connection::new(cluster.address(round % NODES));
@@ -106,7 +106,7 @@ async fn death(cluster: &Cluster, round: usize) -> Outcome<Duration> {
     Ok(got_at.duration_since(answered_at))
 }
 
-/// A client that waits for the lock at a node.
+/// Spawns a client that waits for the lock at one node.
 fn wait(
     cluster: &Cluster,
     node: usize,
@@ -115,27 +115,27 @@ fn wait(
     let (address, name) = (cluster.address(node).to_string(), name.to_string());
     tokio::spawn(async move {
         let mut connection = Connection::new(address);
-        let answer = acquire(&mut connection, &name, r#"{"ttl":"20s","wait":"20s"}"#).await?;
+        let response = acquire(&mut connection, &name, r#"{"ttl":"20s","wait":"20s"}"#).await?;
         let got_at = Instant::now();
-        Ok((answer.json()?, got_at))
+        Ok((response.json()?, got_at))
     })
 }
 
-/// Until somebody waits for the lock.
+/// Waits until the lock has a queued waiter.
 async fn waits(cluster: &Cluster, name: &str) -> Outcome<()> {
     let begun = Instant::now();
     loop {
-        let state: balsa_wire::leases::LockState = cluster.ask_well(0, Ask::get(name)).await?.json()?;
+        let state: balsa_wire::leases::LockState = cluster.request_ok(0, Request::get(name)).await?.json()?;
         if state.waiting == 1 {
             return Ok(());
         }
-        ensure(begun.elapsed() < PATIENCE, || format!("nobody came to wait at {name}: {state:?}"))?;
+        ensure(begun.elapsed() < WAIT_TIMEOUT, || format!("nobody came to wait at {name}: {state:?}"))?;
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
-async fn acquire(connection: &mut Connection, name: &str, body: &str) -> Outcome<Answer> {
+async fn acquire(connection: &mut Connection, name: &str, body: &str) -> Outcome<Response> {
     let headers = &[("content-type", "application/json")];
-    let ask = Ask { method: "POST", path: name, headers, body };
-    connection.send(ask, PATIENCE).await.context("ask for a lock")?.well(name)
+    let request = Request { method: "POST", path: name, headers, body };
+    connection.send(request, WAIT_TIMEOUT).await.context("ask for a lock")?.ensure_success(name)
 }

@@ -7,9 +7,9 @@
 use super::disk;
 use super::load::{self, Keys, Operation, Stats, VALUE_BYTES};
 use super::verdict::{Verdict, mib, miss, thousands};
-use crate::cluster::{Cluster, PATIENCE, compare_digests};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, compare_digests};
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::http::{Ask, send};
+use crate::http::{Request, send};
 use crate::process::Process;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 const NODES: usize = 3;
-/// Connections of a load, over all nodes.
+/// The number of connections of a load, summed over all nodes.
 const CONNECTIONS: usize = 192;
 /// The limit for a node's peak resident memory.
 const RESIDENT_BYTES_MAX: u64 = 250 << 20;
@@ -28,7 +28,7 @@ const STALE_AFTER_MAX: Duration = Duration::from_secs(1);
 const LINEARIZABLE_AFTER_MAX: Duration = Duration::from_secs(2);
 /// The number of keys in the small load, with which the large one is compared.
 const FEW_KEYS: u64 = 10_000;
-/// The least speed of the large load compared with the small one.
+/// The minimum write throughput with many keys, relative to the throughput with few keys.
 const SPEED_SHARE_MIN: f64 = 0.6;
 /// The large load is written in this many turns, with a turn of the small load after each.
 const TURNS: u64 = 10;
@@ -159,7 +159,10 @@ async fn ten_million_on(few: &Cluster, many: &mut Cluster, keys: u64, burst: Dur
             format!("{what} are written at less than {SPEED_SHARE_MIN} of the speed among {FEW_KEYS}")
         })
     });
-    Ok(Verdict::of(figures, late(Back { linearizable: Duration::ZERO, ..back }).into_iter().chain(slow)))
+    Ok(Verdict::of(
+        figures,
+        late(RestartTimes { linearizable: Duration::ZERO, ..back }).into_iter().chain(slow),
+    ))
 }
 
 async fn start() -> Outcome<Cluster> {
@@ -193,14 +196,15 @@ fn ensure_resident(bytes: u64) -> Outcome<()> {
     })
 }
 
-/// How soon the slowest node answered after all were killed, counted from the start of its process.
+/// The time that the slowest node took to serve reads after a full-cluster crash, measured from the start of its
+/// process.
 #[derive(Clone, Copy, Debug)]
-struct Back {
+struct RestartTimes {
     stale: Duration,
     linearizable: Duration,
 }
 
-fn late(back: Back) -> [Option<String>; 2] {
+fn late(back: RestartTimes) -> [Option<String>; 2] {
     [("stale", back.stale, STALE_AFTER_MAX), ("linearizable", back.linearizable, LINEARIZABLE_AFTER_MAX)].map(
         |(what, took, most)| {
             miss(took <= most, || {
@@ -211,7 +215,7 @@ fn late(back: Back) -> [Option<String>; 2] {
 }
 
 /// Kills all nodes at once, restarts them, and asks each for the last key until it answers.
-async fn restart(cluster: &mut Cluster, keys: u64) -> Outcome<Back> {
+async fn restart(cluster: &mut Cluster, keys: u64) -> Outcome<RestartTimes> {
     cluster.kill_all()?;
     let mut asking = JoinSet::new();
     for node in 0..cluster.size() {
@@ -220,14 +224,16 @@ async fn restart(cluster: &mut Cluster, keys: u64) -> Outcome<Back> {
         asking.spawn(async move {
             let stale = first_answer(&address, keys - 1, "stale", started).await?;
             let linearizable = first_answer(&address, keys - 1, "linearizable", started).await?;
-            Ok::<Back, Failure>(Back { stale, linearizable })
+            Ok::<RestartTimes, Failure>(RestartTimes { stale, linearizable })
         });
     }
-    let mut back = Back { stale: Duration::ZERO, linearizable: Duration::ZERO };
+    let mut back = RestartTimes { stale: Duration::ZERO, linearizable: Duration::ZERO };
     while let Some(one) = asking.join_next().await {
         let one = one.context("query a restarted node")??;
-        back =
-            Back { stale: back.stale.max(one.stale), linearizable: back.linearizable.max(one.linearizable) };
+        back = RestartTimes {
+            stale: back.stale.max(one.stale),
+            linearizable: back.linearizable.max(one.linearizable),
+        };
     }
     println!(
         "after kill -9 of all nodes, every node answers: stale after {} ms, linearizable after {} ms",
@@ -237,7 +243,7 @@ async fn restart(cluster: &mut Cluster, keys: u64) -> Outcome<Back> {
     cluster.wait_until_all_are_ready().await?;
     let mut states = Vec::new();
     for node in 0..cluster.size() {
-        states.extend(cluster.look(node).await?.map(|seen| (node, seen.store)));
+        states.extend(cluster.cluster_view(node).await?.map(|seen| (node, seen.store)));
     }
     compare_digests(&states)?;
     Ok(back)
@@ -247,16 +253,18 @@ async fn first_answer(address: &str, key: u64, consistency: &str, started: Insta
     let path = format!("/v1/kv/{}?consistency={consistency}&raw", load::key(key));
     let wanted = load::value(key, 0);
     loop {
-        let answer = send(address, Ask::get(&path), Duration::from_secs(5)).await;
+        let response = send(address, Request::get(&path), Duration::from_secs(5)).await;
         let took = started.elapsed();
-        match answer {
-            Ok(answer) if answer.status == 200 => {
-                ensure(answer.body == wanted, || format!("{path} at {address} gave {}", answer.text()))?;
+        match response {
+            Ok(response) if response.status == 200 => {
+                ensure(response.body == wanted, || format!("{path} at {address} gave {}", response.text()))?;
                 return Ok(took);
             }
-            other => ensure(took < PATIENCE, || {
-                let said = other.map_or_else(|error| error.to_string(), |answer| answer.text());
-                format!("{address} did not answer a {consistency} get within {PATIENCE:?}; last: {said}")
+            other => ensure(took < WAIT_TIMEOUT, || {
+                let output = other.map_or_else(|error| error.to_string(), |response| response.text());
+                format!(
+                    "{address} did not answer a {consistency} get within {WAIT_TIMEOUT:?}; last: {output}"
+                )
             })?,
         }
         tokio::time::sleep(Duration::from_millis(2)).await;
@@ -264,7 +272,7 @@ async fn first_answer(address: &str, key: u64, consistency: &str, started: Insta
 }
 
 fn disk_bytes(cluster: &mut Cluster) -> Outcome<u64> {
-    largest(cluster, |process| disk::taken_bytes(&process.recipe().data))
+    largest(cluster, |process| disk::taken_bytes(&process.spec().data))
 }
 
 /// Measures the data directories repeatedly during a load.
@@ -276,7 +284,7 @@ struct DiskWatch {
 impl DiskWatch {
     fn start(cluster: &mut Cluster) -> DiskWatch {
         let folders: Vec<_> =
-            (0..cluster.size()).map(|node| cluster.process(node).recipe().data.clone()).collect();
+            (0..cluster.size()).map(|node| cluster.process(node).spec().data.clone()).collect();
         let peak = Arc::new(AtomicU64::new(0));
         let seen = Arc::clone(&peak);
         let task = tokio::spawn(async move {
@@ -290,7 +298,7 @@ impl DiskWatch {
         DiskWatch { peak, task }
     }
 
-    /// The largest directory size seen.
+    /// Stops measuring, and returns the largest directory size observed.
     async fn stop(self) -> Outcome<u64> {
         self.task.abort();
         match self.task.await {

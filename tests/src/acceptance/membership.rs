@@ -1,13 +1,13 @@
-//! `membership`: a cluster repeatedly grows from one node to five and shrinks back under load, without errors for clients.
+//! The `membership` test: repeatedly grows a cluster from one node to five and shrinks it again under load.
 //!
-//! Each round goes 1→3→5; then a member's disk is wiped, and another member is replaced by a new node at its slot (the old
-//! one comes back too late); then 5→3→1, where the leader is among those removed. From the second round on, new members
-//! start with the disks that they were removed with. No acknowledged write may be lost, none applied twice, and no operation
-//! may fail within its deadline.
+//! Each round grows 1→3→5, wipes one member's disk, replaces another member with a new node in its slot (after which
+//! the old node returns), and shrinks 5→3→1, removing the leader along the way. From the second round on, joining nodes
+//! reuse the disks that they had when they were removed. No acknowledged write may be lost or applied twice, and no
+//! operation may fail within its deadline.
 
 use super::disk;
-use super::failover::ensure_unharmed;
-use crate::cluster::{Cluster, PATIENCE, eventually, free_address};
+use super::failover::ensure_no_failures;
+use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually, free_address};
 use crate::failure::{Context, Failure, Outcome, ensure};
 use balsa_client::failover::{self, Plan};
 use balsa_wire::cluster::Phase;
@@ -53,7 +53,7 @@ pub async fn run(options: &Options) -> Outcome<String> {
     walk.cluster.explain(outcome)
 }
 
-/// The cluster and what has happened to it.
+/// The cluster under test and the history of its membership changes.
 struct Walk {
     cluster: Cluster,
     /// The client address of each slot's member.
@@ -94,7 +94,7 @@ impl Walk {
             println!("longest time without writes {:>6} ms, in: {step}", gap.as_millis());
         }
         self.cluster.wait_until_digests_agree().await?;
-        ensure_unharmed(&report)?;
+        ensure_no_failures(&report)?;
         Ok(format!(
             "{} times 1-3-5-3-1 with a wiped disk and a replaced node, {} writes, 0 lost, 0 twice, 0 errors, longest \
              gap {} ms, longest operation {} ms",
@@ -192,8 +192,8 @@ impl Walk {
     }
 
     async fn wait_until_gone(&self, id: &str) -> Outcome<()> {
-        eventually(&format!("{id} to be replaced"), PATIENCE, async || {
-            let seen = self.cluster.look(0).await?;
+        eventually(&format!("{id} to be replaced"), WAIT_TIMEOUT, async || {
+            let seen = self.cluster.cluster_view(0).await?;
             Ok(seen.filter(|seen| seen.members.iter().all(|member| member.id != id)).map(|_| ()))
         })
         .await?;
@@ -205,7 +205,7 @@ impl Walk {
         let node = self.node(slot)?;
         if leads {
             self.step(format!("round {round}, leadership goes to slot {slot}"));
-            self.cluster.hand_to(node, 0).await?;
+            self.cluster.transfer_leadership_to(node, 0).await?;
         }
         let what = if leads { "the leader" } else { "the member" };
         self.step(format!("round {round}, {what} of slot {slot} is removed"));

@@ -1,9 +1,9 @@
-//! `nemesis`: clusters of three and of five real processes, in turn, under all kinds of faults, while clients use all
-//! operations and record the answers.
+//! The `nemesis` test: Jepsen-style fault injection into clusters of three and five processes, while clients run all
+//! kinds of operations and record a history.
 //!
-//! Each era has a new cluster in its own network namespaces. At its end, the histories are checked, all nodes must hold the
-//! same data, and every acknowledged write must be there. After each fault, the cluster must serve requests again within a
-//! time limit.
+//! The run is divided into *eras*, each with a new cluster in its own network namespaces. At the end of an era, the
+//! history must be linearizable, all nodes must hold the same data, and every acknowledged write must be present. After
+//! each fault, the cluster must serve requests again within a time limit.
 
 use super::disk;
 use super::verdict::thousands;
@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 /// Options of the test.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// No round starts after this time.
+    /// The duration of the run. No new fault starts after it.
     pub duration: Duration,
     /// The shortest and longest time that a fault lasts, in milliseconds.
     pub hold_ms: (u64, u64),
@@ -36,19 +36,19 @@ pub struct Options {
     pub rate: Rate,
     /// Keep all histories, even if nothing is wrong with them.
     pub keep: bool,
-    /// The least number of operations.
+    /// The minimum number of operations that the run must check.
     pub operations_least: u64,
     /// Whether each kind of fault must occur.
     pub every_kind: bool,
 }
 
-/// The duration and the number of operations that the full test requires.
+/// The duration of the full test, in minutes.
 pub const MINUTES: u64 = 30;
-/// See above.
+/// The minimum number of operations that the full test must check.
 pub const OPERATIONS: u64 = 1_000_000;
-/// Places in a network: an era with three nodes sometimes grows to five.
-const PLACES: usize = 5;
-/// Small limits, so that stores flush, logs are released, snapshots are needed, and disks fill up quickly.
+/// The number of nodes that each network must fit. A three-node cluster sometimes grows to five.
+const NETWORK_SIZE: usize = 5;
+/// Small size limits, so that store flushes, log truncation, snapshots and full disks all occur quickly.
 const SMALL: [[&str; 2]; 6] = [
     ["--value-bytes-max", "262144"],
     ["--overlay-bytes", "1048576"],
@@ -96,7 +96,7 @@ pub async fn run(options: &Options) -> Outcome<String> {
             if number % 2 == 1 { ", closed, with a key" } else { "" }
         );
         let key = (number % 2 == 1).then(|| folder.join("cluster.key"));
-        operations += live_through(era, options, began, &folder, &name, key.as_deref(), &mut table).await?;
+        operations += run_era(era, options, began, &folder, &name, key.as_deref(), &mut table).await?;
         eras += 1;
     }
     print_table(&table);
@@ -125,7 +125,7 @@ pub async fn run(options: &Options) -> Outcome<String> {
 }
 
 /// Runs one era, and returns the number of operations checked.
-async fn live_through(
+async fn run_era(
     mut era: Era,
     options: &Options,
     began: Instant,
@@ -134,7 +134,7 @@ async fn live_through(
     key: Option<&Path>,
     table: &mut BTreeMap<Kind, Row>,
 ) -> Outcome<u64> {
-    let network = Network::make(PLACES).await?;
+    let network = Network::make(NETWORK_SIZE).await?;
     let mut arguments = SMALL.concat();
     if let Some(key) = key {
         std::fs::write(key, new_key().context("make a key")?).context("write a key")?;
@@ -178,14 +178,14 @@ async fn live_through(
     outcome.await.map_err(|Failure(why)| {
         let kept = keep_logs(&mut cluster, folder, name);
         let kept = kept.map_or_else(|Failure(why)| why, |()| format!("the logs are in {}", folder.display()));
-        Failure(format!("{why}\n{kept}\n{}", cluster.last_words()))
+        Failure(format!("{why}\n{kept}\n{}", cluster.log_tail()))
     })
 }
 
 /// Saves the nodes' logs, for investigating a failure.
 fn keep_logs(cluster: &mut Cluster, folder: &Path, name: &str) -> Outcome<()> {
     for node in 0..cluster.size() {
-        let log = log_beside(&cluster.process(node).recipe().data);
+        let log = log_beside(&cluster.process(node).spec().data);
         std::fs::copy(&log, folder.join(format!("{name}-node-{node}.log")))
             .context(format!("keep {}", log.display()))?;
     }

@@ -115,7 +115,7 @@ async fn pin(pid: u32, cpu: u32) -> Outcome<()> {
 async fn leader_changes(cluster: &Cluster) -> Outcome<u64> {
     let mut changes = 0;
     for node in 0..NODES {
-        let seen = cluster.look(node).await?;
+        let seen = cluster.cluster_view(node).await?;
         changes += seen.ok_or_else(|| Failure(format!("node {node} does not respond")))?.leader_changes;
     }
     Ok(changes)

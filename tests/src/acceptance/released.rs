@@ -1,8 +1,8 @@
-//! `released`: what was written against a released build keeps working with this one.
+//! The `released` test: checks backward compatibility with every released build.
 //!
-//! `tests/released` has a folder for each release, named after its commit, with what its programs did and left behind. This
-//! build may add to that, but must neither lose nor change anything, except what `corrections.txt` there lists with its reason.
-//! All parts run to their end, so that a run shows every difference.
+//! `tests/released` has a directory for each release, named after its commit, with recorded output, API descriptions
+//! and data. This build may add to that behaviour, but must not remove or change any of it unless `corrections.txt`
+//! lists the difference with a reason. All parts run to completion, so that one run reports every difference.
 
 mod answer;
 mod corrections;
@@ -13,7 +13,7 @@ mod upgrade;
 
 use crate::binary;
 use crate::failure::{Context, Outcome, ensure};
-use crate::leader_stop::How;
+use crate::leader_stop::StopMethod;
 use clap::ValueEnum;
 use corrections::Corrections;
 use serde_json::Value;
@@ -35,13 +35,13 @@ pub struct Options {
 /// A part of the test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Part {
-    /// The API's description, and the chart's values and alerts, have lost nothing
+    /// The OpenAPI document and the chart's values and alerts are backward compatible
     Descriptions,
-    /// Commands, requests and settings give the results that they gave
+    /// Commands, requests and settings produce their recorded results
     Commands,
-    /// Data directories and a backup open whole
+    /// Released data directories and backups open with all their data
     Data,
-    /// A cluster goes to this build and back under load
+    /// A cluster upgrades to this build and rolls back under load
     Upgrade,
 }
 
@@ -80,7 +80,7 @@ pub async fn run(options: &Options) -> Outcome<String> {
     Ok(all_figures.join("; "))
 }
 
-/// Records what this build's programs do, as the transcripts of a release.
+/// Records the output of this build's binaries as the transcripts of a release.
 pub async fn record(release: &str) -> Outcome<String> {
     let commands = transcripts::record(&folder().join(release)).await?;
     Ok(format!("{commands} commands recorded"))
@@ -129,7 +129,8 @@ async fn upgrade(commit: &str, quick: bool) -> Outcome<String> {
     let Some(programs) = binary::released(commit)? else {
         return Ok("SKIPPED the upgrade: tests/released/build has not made its programs".into());
     };
-    let ways: &[How] = if quick { &[How::Terminate] } else { &[How::Terminate, How::Kill] };
+    let ways: &[StopMethod] =
+        if quick { &[StopMethod::Terminate] } else { &[StopMethod::Terminate, StopMethod::Kill] };
     let modes: &[Security] = if commit == FIRST_RELEASE {
         &[Security::Disabled]
     } else if quick {

@@ -1,11 +1,11 @@
-//! `security`: the rows of the security tests that need real processes under load, time, or a network. The script of this name runs
-//! them together with the others.
+//! The `security` test: the security scenarios that need real processes, load, clock changes or a network. The script
+//! `tests/acceptance/security` runs them together with the other security tests.
 
 use super::disk;
-use crate::cluster::{Cluster, Disks, PATIENCE, eventually};
+use crate::cluster::{Cluster, Disks, WAIT_TIMEOUT, eventually};
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::http::{Ask, Connection};
-use crate::keys::{KeyFiles, Load, let_load_in};
+use crate::http::{Connection, Request};
+use crate::keys::{KeyFiles, Load, authorize_load};
 use crate::nemesis::network::Network;
 use balsa_client::WatchEvent;
 use balsa_client::bench::median;
@@ -22,42 +22,43 @@ use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// What is tried.
+/// A security scenario.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Row {
-    /// A running cluster gets a key node by node, and then another one, under load.
+    /// Enable a cluster key with a rolling restart, and then rotate it, under load
     NewKeys,
-    /// Roles change all the time while a caller works that always may.
+    /// Change roles continuously while a client that stays authorized sends requests
     Roles,
-    /// Tokens that come in the clear, and local access.
+    /// Send tokens without TLS, and check local access
     Places,
-    /// Something on the way answers TLS between nodes like a node without a key.
+    /// Attempt a TLS downgrade between peers through a proxy that imitates a node without a key
     Downgrade,
-    /// Clocks are a year off.
+    /// Run nodes whose clocks are off by a year
     Clocks,
-    /// Thousands of bad handshakes.
+    /// Flood the nodes with thousands of invalid TLS handshakes
     Handshakes,
-    /// What thousands of watchers with TLS need of a node's memory.
+    /// Measure a node's memory with thousands of watchers over TLS
     Watchers,
 }
 
-/// Where Debian has the library that shifts a program's clock.
+/// The path of Debian's libfaketime, which shifts a process's clock.
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 const MEMORY_MAX: u64 = 64 << 20;
-/// How many bad handshakes are open at once.
+/// The number of invalid handshakes in one burst, all open at the same time.
 const CROWD: usize = 1_000;
-/// How many such crowds come after the flood, and how much they may add: less than half of the 4 KiB that each connection buffers.
+/// The number of bursts after the flood, and the memory growth allowed for them: less than half of each connection's 4
+/// KiB buffer.
 const LATER_CROWDS: usize = 4;
 const LATER_MEMORY_MAX: u64 = (LATER_CROWDS * CROWD * 2_000) as u64;
-/// How many places on the peers' port a crowd leaves free.
-const PLACES_OF_PEERS: usize = 16;
-/// How late a heartbeat may be in such a crowd.
+/// The number of connections on the peer port that a burst leaves free for real peers.
+const PEER_CONNECTIONS_FREE: usize = 16;
+/// The maximum heartbeat delay during a burst of handshakes.
 const LATE_MS_MAX: f64 = 20.0;
-/// The beginning of a hello.
+/// A truncated TLS ClientHello.
 const HALF_HELLO: &[u8] = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xFC, 3, 3, 7, 7, 7, 7];
 const WATCHER_BYTES_MAX: u64 = 32 << 10;
 
-/// Tries it, and returns its measurements.
+/// Runs one security scenario, and returns its measurements.
 pub async fn run(row: Row, quick: bool) -> Outcome<String> {
     disk::require_real()?;
     match row {
@@ -73,12 +74,12 @@ pub async fn run(row: Row, quick: bool) -> Outcome<String> {
 }
 
 async fn security(cluster: &Cluster, node: usize) -> Outcome<Value> {
-    let told: Value = cluster.ask_well(node, Ask::get("/v1/cluster")).await?.json()?;
+    let told: Value = cluster.request_ok(node, Request::get("/v1/cluster")).await?.json()?;
     Ok(told["security"].clone())
 }
 
 async fn wait_for_security(cluster: &Cluster, what: &str, expected: Value) -> Outcome<()> {
-    eventually(&format!("{what}: {expected}"), PATIENCE, async || {
+    eventually(&format!("{what}: {expected}"), WAIT_TIMEOUT, async || {
         for node in cluster.running() {
             if security(cluster, node).await?[what] != expected {
                 return Ok(None);
@@ -95,10 +96,10 @@ async fn new_keys() -> Outcome<String> {
     let plain = Load::start(&cluster, None)?;
     files.enable()?;
     for node in 0..3 {
-        cluster.restart_in_order(node).await?;
+        cluster.restart_gracefully(node).await?;
     }
     wait_for_security(&cluster, "peers", json!("tls")).await?;
-    let token = let_load_in(&cluster, "load").await?;
+    let token = authorize_load(&cluster, "load").await?;
     let encrypted = Load::start(&cluster, Some((&token, &files.ca())))?;
     let old = std::fs::read_to_string(files.key()).context("read the key")?;
     let new = new_key().context("make a key")?;
@@ -116,7 +117,7 @@ async fn new_keys() -> Outcome<String> {
     ))
 }
 
-async fn closed(arguments: &[&str]) -> Outcome<(Cluster, KeyFiles)> {
+async fn authenticated_cluster(arguments: &[&str]) -> Outcome<(Cluster, KeyFiles)> {
     let files = KeyFiles::new()?;
     let key = files.key();
     let cluster =
@@ -125,27 +126,27 @@ async fn closed(arguments: &[&str]) -> Outcome<(Cluster, KeyFiles)> {
 }
 
 async fn roles(changes: u32) -> Outcome<String> {
-    let (cluster, files) = closed(&[]).await?;
-    let token = let_load_in(&cluster, "load").await?;
+    let (cluster, files) = authenticated_cluster(&[]).await?;
+    let token = authorize_load(&cluster, "load").await?;
     let load = Load::start(&cluster, Some((&token, &files.ca())))?;
     let read_and_write = json!(["read", "write"]);
     for change in 0..changes {
-        // The same rights in other words, and roles and tokens of others.
+        // Rewrite the client's role with equivalent permissions, and change other callers' roles and tokens.
         let prefixes: &[&str] = if change % 2 == 0 { &[""] } else { &["load/", "stop/"] };
         let allow: Vec<Value> =
             prefixes.iter().map(|prefix| json!({ "prefix": prefix, "can": read_and_write })).collect();
         let role = json!({ "allow": allow, "members": ["load", format!("other-{change}")] }).to_string();
         let node = change as usize % 3;
-        cluster.ask_well(node, Ask::put("/v1/roles/load", &role)).await?;
+        cluster.request_ok(node, Request::put("/v1/roles/load", &role)).await?;
         let other = json!({ "name": "other", "ttl": "1s" }).to_string();
-        cluster.ask_well(node, Ask { method: "POST", ..Ask::put("/v1/tokens", &other) }).await?;
+        cluster.request_ok(node, Request { method: "POST", ..Request::put("/v1/tokens", &other) }).await?;
     }
     let report = load.finish(&cluster).await?;
     cluster.wait_until_digests_agree().await?;
     Ok(format!("{changes} changes of roles, {} operations, 0 failed", report.writes.ok + report.reads.ok))
 }
 
-/// The status that curl gets in the namespace of node 0.
+/// Runs curl in the network namespace of node 0, and returns the HTTP status.
 async fn curl(network: &Network, arguments: &[&str]) -> Outcome<String> {
     let runner = network.runner(0);
     let mut command = Command::new(&runner[0]);
@@ -158,18 +159,18 @@ async fn places() -> Outcome<String> {
     let files = KeyFiles::new()?;
     let key = files.key();
     let arguments = ["--cluster-key", crate::binary::text(&key)?, "--local-access", "true"];
-    let mut cluster = Cluster::start_in(Network::make(1).await?, Disks::Sound, 1, &arguments).await?;
-    // It listens on all its addresses, as in a Pod.
+    let mut cluster = Cluster::start_in(Network::make(1).await?, Disks::Normal, 1, &arguments).await?;
+    // The node listens on all interfaces, as it does in a Pod.
     let address = cluster.address(0).to_owned();
     let port = address.rsplit_once(':').map_or("", |(_, port)| port);
     let process = cluster.process(0);
     process.set_argument("--listen", &format!("0.0.0.0:{port}"));
-    process.recipe_mut().arguments.extend(["--advertise".to_owned(), address.clone()]);
-    cluster.restart_in_order(0).await?;
+    process.spec_mut().arguments.extend(["--advertise".to_owned(), address.clone()]);
+    cluster.restart_gracefully(0).await?;
     let network = cluster.network()?;
     let local = format!("http://127.0.0.1:{port}/v1/roles");
-    // This process comes from another address: its token was read by whoever wanted to.
-    let in_clear = cluster.ask(0, Ask::get("/a")).await.context("ask")?;
+    // This process connects from a remote address without TLS, so an eavesdropper could have read its token.
+    let in_clear = cluster.request(0, Request::get("/a")).await.context("ask")?;
     ensure(in_clear.text().contains("credentials_in_clear"), || {
         format!("a token in the clear: {}", in_clear.text())
     })?;
@@ -179,14 +180,14 @@ async fn places() -> Outcome<String> {
     let mut sidecar = Command::new(&runner[0]);
     sidecar.args(&runner[1..]).args(["python3", "-m", "http.server", "--bind", "0.0.0.0", "18080"]);
     let mut sidecar = sidecar.kill_on_drop(true).spawn().context("run a program that listens")?;
-    eventually("strangers to count as such beside it", PATIENCE, async || {
+    eventually("strangers to count as such beside it", WAIT_TIMEOUT, async || {
         Ok((curl(network, &[&local]).await? == "401").then_some(()))
     })
     .await?;
     let mut request = Command::new(&runner[0]);
     let response = request.args(&runner[1..]).args(["curl", "--silent", &local]).output().await;
     let response = String::from_utf8_lossy(&response.context("run curl")?.stdout).into_owned();
-    for explanation in [response, cluster.process(0).said()] {
+    for explanation in [response, cluster.process(0).log()] {
         ensure(explanation.contains("listens on port 18080"), || {
             format!("the listener that suspends local access is not named in: {explanation}")
         })?;
@@ -207,23 +208,24 @@ async fn downgrade() -> Outcome<String> {
     files.enable()?;
     proxy.break_tls(true);
     for node in 0..4 {
-        cluster.restart_in_order(node).await?;
+        cluster.restart_gracefully(node).await?;
     }
     let (_, plain) = proxy.connections();
     ensure(plain > 0 && security(&cluster, 0).await?["peers"] == "mixed", || {
         "nodes do not speak in the clear although they still may".to_owned()
     })?;
     proxy.break_tls(false);
-    cluster.restart_in_order(behind).await?; // open connections stay as they are
+    cluster.restart_gracefully(behind).await?; // Restart the node, because the proxy only affects new connections.
     wait_for_security(&cluster, "peers", json!("tls")).await?;
-    // From now on, never again, also after restarts. The node behind is down meanwhile: if it led, the others could not ask it.
+    // The nodes must never fall back to plaintext again, even after restarts. Keep the node behind the proxy down
+    // meanwhile, because the others could not reach it if it became leader.
     cluster.kill(behind)?;
     let (encrypted, plain) = proxy.connections();
     proxy.break_tls(true);
     for node in 0..3 {
-        cluster.restart_in_order(node).await?;
+        cluster.restart_gracefully(node).await?;
     }
-    eventually("nodes to try TLS in vain", PATIENCE, async || {
+    eventually("nodes to try TLS in vain", WAIT_TIMEOUT, async || {
         Ok((proxy.connections().0 >= encrypted + 20).then_some(()))
     })
     .await?;
@@ -240,10 +242,10 @@ async fn downgrade() -> Outcome<String> {
 
 async fn clocks() -> Outcome<String> {
     ensure(Path::new(FAKETIME).exists(), || format!("{FAKETIME} is missing: install faketime"))?;
-    let (mut cluster, _files) = closed(&[]).await?;
+    let (mut cluster, _files) = authenticated_cluster(&[]).await?;
     cluster.kill_all()?;
     for (node, off) in [(1, "+365d"), (2, "-365d")] {
-        let environment = &mut cluster.process(node).recipe_mut().environment;
+        let environment = &mut cluster.process(node).spec_mut().environment;
         environment.extend([("LD_PRELOAD".into(), FAKETIME.into()), ("FAKETIME".into(), off.into())]);
     }
     for node in 0..3 {
@@ -251,21 +253,25 @@ async fn clocks() -> Outcome<String> {
         cluster.restart(node)?;
     }
     cluster.wait_until_all_are_ready().await?;
-    cluster.ask_well(0, Ask::put("/a", "{\"value\":1}")).await?;
+    cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
     let joined = cluster.join(0)?;
     cluster.wait_until_ready(joined).await?;
     cluster.wait_for_voters(0, 4).await?;
     Ok("founded, joined and served with clocks a year ahead and behind".to_owned())
 }
 
-/// Puts, one after the other, until the deadline. Returns their times.
+/// Sends puts sequentially until the deadline, and returns their latencies.
 async fn good_clients(cluster: &Cluster, until: Instant) -> Outcome<Vec<Duration>> {
     let leader = cluster.wait_for_leader(&cluster.running()).await?;
     let mut connection = Connection::new(cluster.address(leader));
     let mut times = Vec::new();
     while Instant::now() < until {
         let started = Instant::now();
-        connection.send(Ask::put("/a", "{\"value\":1}"), PATIENCE).await.context("put")?.well("put")?;
+        connection
+            .send(Request::put("/a", "{\"value\":1}"), WAIT_TIMEOUT)
+            .await
+            .context("put")?
+            .ensure_success("put")?;
         times.push(started.elapsed());
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
@@ -277,14 +283,15 @@ fn percentile_99(mut times: Vec<Duration>) -> Duration {
     times.get(times.len() * 99 / 100).copied().unwrap_or_default()
 }
 
-/// A node that shows a wrong key. It believes the right one, so that its handshakes go on until they are refused.
+/// Returns the TLS configuration of a peer that presents the wrong cluster key. It trusts the real key, so that its
+/// handshakes proceed until the node rejects them.
 fn impostor(files: &KeyFiles) -> Outcome<PeerTls> {
     let right = std::fs::read_to_string(files.key()).context("read the key")?;
     let keys = ClusterKeys::parse((new_key().context("make a key")? + &right).as_bytes());
     PeerTls::new(&keys.context("parse the keys")?, true).context("use the keys")
 }
 
-/// What it says first.
+/// Captures the impostor's TLS ClientHello.
 async fn hello_of(impostor: &PeerTls) -> Outcome<Vec<u8>> {
     let listener = TcpListener::bind("127.0.0.1:0").await.context("listen")?;
     let address = listener.local_addr().context("listen")?;
@@ -297,14 +304,15 @@ async fn hello_of(impostor: &PeerTls) -> Outcome<Vec<u8>> {
     tokio::join!(hearing, balsa_tls::connect(address, Some(impostor))).0.context("hear a hello")
 }
 
-/// Holds [`CROWD`] handshakes open at one node, until it has closed them all. More of them stall after a complete hello than may be under
-/// way. A new client must get through meanwhile.
+/// Holds [`CROWD`] handshakes open at one node until the node has closed them all. The number that stall after a
+/// complete ClientHello exceeds the node's limit on concurrent handshakes. A new client must still get through.
 async fn crowd(cluster: &Cluster, node: usize, files: &KeyFiles, hello: &[u8]) -> Outcome<()> {
     let mut held = Vec::new();
     while held.len() < CROWD {
         held.push(TcpStream::connect(cluster.address(node)).await.context("connect")?);
         if held.len() % 100 == 0 {
-            cluster.metric(node, "balsa_http_connections").await?; // it has accepted those before
+            // This response proves that the node has accepted the earlier connections.
+            cluster.metric(node, "balsa_http_connections").await?;
         }
     }
     for (number, stream) in held.iter_mut().enumerate() {
@@ -319,16 +327,16 @@ async fn crowd(cluster: &Cluster, node: usize, files: &KeyFiles, hello: &[u8]) -
     let served = timeout(Duration::from_secs(3), async { client.put("new", &1).await }).await;
     served.context("get through the crowd")?.context("put")?;
     for mut stream in held {
-        let ended = timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
+        let ended = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
         ensure(ended.is_ok(), || "the node keeps a stalled handshake open".to_owned())?;
     }
     Ok(())
 }
 
-/// Sends almost as many hellos at once to a node's port for peers as it takes connections, and waits for their answers.
+/// Sends concurrent ClientHellos to a node's peer port, almost up to its connection limit, and waits for the responses.
 async fn crowd_of_peers(cluster: &Cluster, node: usize, hello: &[u8]) -> Outcome<()> {
     let (address, mut held) = (cluster.argument(node, "--peer-listen")?, Vec::new());
-    while held.len() < PeerConfig::default().inbound_connections_max - PLACES_OF_PEERS {
+    while held.len() < PeerConfig::default().inbound_connections_max - PEER_CONNECTIONS_FREE {
         held.push(TcpStream::connect(&address).await.context("connect")?);
         tokio::task::yield_now().await;
     }
@@ -336,14 +344,17 @@ async fn crowd_of_peers(cluster: &Cluster, node: usize, hello: &[u8]) -> Outcome
         stream.write_all(hello).await.context("begin a handshake")?;
     }
     for mut stream in held {
-        let first =
-            timeout(PATIENCE, stream.read_u8()).await.context("wait for a hello")?.context("hear a hello")?;
+        let first = timeout(WAIT_TIMEOUT, stream.read_u8())
+            .await
+            .context("wait for a hello")?
+            .context("hear a hello")?;
         ensure(first == hello[0], || format!("{address} does not answer a hello with its own"))?;
     }
     Ok(())
 }
 
-/// The longest of the reads at a follower during `work`. Each waits for a round of the leader's heartbeats, so none of those is later.
+/// Returns the highest latency of linearizable reads at a follower during `work`. Each read waits for a heartbeat round
+/// of the leader, so this is an upper bound on heartbeat delay.
 async fn longest_wait_for_leader(
     cluster: &Cluster,
     follower: usize,
@@ -351,12 +362,12 @@ async fn longest_wait_for_leader(
 ) -> Outcome<Duration> {
     let (stop, mut stopped) = oneshot::channel::<()>();
     let mut connection = Connection::new(cluster.address(follower));
-    // A task of its own, which does not wait for `work`.
+    // Read in a separate task, so that `work` cannot delay the reads.
     let reading = tokio::spawn(async move {
         let mut longest = Duration::ZERO;
         while timeout(Duration::from_millis(2), &mut stopped).await.is_err() {
             let started = Instant::now();
-            connection.send(Ask::get("/a"), PATIENCE).await.context("get")?.well("get")?;
+            connection.send(Request::get("/a"), WAIT_TIMEOUT).await.context("get")?.ensure_success("get")?;
             longest = longest.max(started.elapsed());
         }
         Ok(longest)
@@ -366,25 +377,26 @@ async fn longest_wait_for_leader(
     reading.await.context("read")?
 }
 
-/// Sends bad handshakes to all ports until the deadline, 10,000 a minute. Returns how many.
+/// Sends 10,000 invalid handshakes a minute to all ports until the deadline, and returns their number.
 async fn flood(addresses: Vec<SocketAddr>, impostor: PeerTls, until: Instant) -> Outcome<usize> {
     let (mut held, mut tried) = (Vec::new(), 0);
     let mut tick = tokio::time::interval(Duration::from_secs(1) / (10_000 / 60 + 1));
     while Instant::now() < until {
         tick.tick().await;
-        // Each kind at each address: a wrong key, half a hello that goes no further, and what is none.
+        // Send each kind of invalid handshake to each address: a wrong key, a truncated ClientHello, and plain HTTP.
         let (kind, address) = (tried % 3, addresses[tried / 3 % addresses.len()]);
         tried += 1;
         if kind == 0 {
             if let Ok((mut stream, _)) = balsa_tls::connect(address, Some(&impostor)).await {
-                let _ = stream.write_all(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n").await; // it may be closed
+                // The node may have closed the connection.
+                let _ = stream.write_all(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n").await;
                 ensure(stream.read_u8().await.is_err(), || format!("{address} answers a wrong key"))?;
             }
             continue;
         }
         let mut stream = TcpStream::connect(address).await.context("connect")?;
         if kind == 1 {
-            let _ = stream.write_all(HALF_HELLO).await; // the node may have closed it
+            let _ = stream.write_all(HALF_HELLO).await; // The node may have closed the connection.
             held.push(stream);
             if held.len() > CROWD {
                 held.remove(0);
@@ -396,7 +408,8 @@ async fn flood(addresses: Vec<SocketAddr>, impostor: PeerTls, until: Instant) ->
     Ok(tried)
 }
 
-/// Puts on a calm cluster, and then through a flood with a crowd. Returns by how much that has multiplied their p99.
+/// Measures puts on an idle cluster and then during a handshake flood with a burst. Returns the factor by which the p99
+/// latency grew.
 async fn slowed_by_flood(
     cluster: &Cluster,
     leader: usize,
@@ -423,30 +436,31 @@ async fn slowed_by_flood(
 
 async fn leader_and_term(cluster: &Cluster) -> Outcome<(usize, u64)> {
     let leader = cluster.wait_for_leader(&cluster.running()).await?;
-    let seen = cluster.look(leader).await?.ok_or_else(|| Failure("the leader does not answer".into()))?;
+    let seen =
+        cluster.cluster_view(leader).await?.ok_or_else(|| Failure("the leader does not answer".into()))?;
     Ok((leader, seen.term))
 }
 
-/// What bad handshakes have done to a cluster.
-struct Harm {
-    /// The factor of the p99 of puts.
+/// The measured impact of invalid handshakes on a cluster.
+struct FloodImpact {
+    /// The factor by which the p99 put latency grew during the flood.
     slowed: f64,
-    /// The longest wait for the leader in the later crowds.
+    /// The longest heartbeat delay during the bursts after the flood.
     late_ms: f64,
-    /// The most that a node's memory has grown.
+    /// The largest memory growth of any node, in bytes.
     grown: u64,
-    /// How much the later crowds have added to the leader's.
+    /// The growth of the leader's memory during the bursts after the flood, in bytes.
     kept: u64,
 }
 
-/// Floods a new cluster, and then sends more crowds to its leader. Fails if there is an election.
-async fn harm_of_handshakes(span: Duration) -> Outcome<Harm> {
-    let (mut cluster, files) = closed(&[]).await?;
+/// Floods a new cluster with handshakes, and then sends more bursts to its leader. Fails if there is an election.
+async fn handshake_flood_impact(span: Duration) -> Outcome<FloodImpact> {
+    let (mut cluster, files) = authenticated_cluster(&[]).await?;
     let (leader, term) = leader_and_term(&cluster).await?;
     let hello = hello_of(&impostor(&files)?).await?;
     let memory = (0..3).map(|node| cluster.process(node).resident_bytes()).collect::<Outcome<Vec<_>>>()?;
     let slowed = slowed_by_flood(&cluster, leader, &files, &hello, span).await?;
-    // The allocator keeps free memory for a while. That it is free shows in that later crowds need no more.
+    // The allocator retains freed memory for a while. If later bursts need no more memory, nothing has leaked.
     let flooded = cluster.process(leader).resident_bytes_peak()?;
     let mut waits = Vec::new();
     for _ in 0..LATER_CROWDS {
@@ -463,14 +477,15 @@ async fn harm_of_handshakes(span: Duration) -> Outcome<Harm> {
         grown = grown.max(cluster.process(node).resident_bytes_peak()?.saturating_sub(*before));
     }
     ensure(leader_and_term(&cluster).await? == (leader, term), || "an election".to_owned())?;
-    Ok(Harm { slowed, late_ms: waits.into_iter().fold(0.0, f64::max), grown, kept })
+    Ok(FloodImpact { slowed, late_ms: waits.into_iter().fold(0.0, f64::max), grown, kept })
 }
 
-/// Disks and processors stall now and then without any flood. So of times the median of several clusters counts, of memory the most.
+/// Runs the handshake flood on several clusters. Disks and CPUs sometimes stall without any flood, so latencies use the
+/// median over the clusters. Memory uses the maximum.
 async fn handshakes(clusters: usize, span: Duration) -> Outcome<String> {
     let mut harms = Vec::new();
     for _ in 0..clusters {
-        harms.push(harm_of_handshakes(span).await?);
+        harms.push(handshake_flood_impact(span).await?);
     }
     let slowed = median(harms.iter().map(|harm| harm.slowed));
     let late_ms = median(harms.iter().map(|harm| harm.late_ms));
@@ -490,8 +505,8 @@ async fn handshakes(clusters: usize, span: Duration) -> Outcome<String> {
 }
 
 async fn watchers(count: usize) -> Outcome<String> {
-    let (mut cluster, files) = closed(&[]).await?;
-    let leader = cluster.wait_for_leader(&cluster.running()).await?; // where the client goes
+    let (mut cluster, files) = authenticated_cluster(&[]).await?;
+    let leader = cluster.wait_for_leader(&cluster.running()).await?; // The client connects to the leader.
     let client = files.administrator(cluster.address(leader))?.build().context("make a client")?;
     client.put("a", &0).await.context("put")?;
     let before = cluster.process(leader).resident_bytes()?;

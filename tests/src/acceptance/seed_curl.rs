@@ -4,10 +4,10 @@
 //! Answers are compared exactly, including revisions, because there are no other writers.
 
 use crate::binary;
-use crate::cluster::{PATIENCE, eventually};
+use crate::cluster::{WAIT_TIMEOUT, eventually};
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::http::{Ask, send};
-use crate::process::{Process, Recipe};
+use crate::http::{Request, send};
+use crate::process::{Process, ProcessSpec};
 use rustix::process::Signal;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ pub async fn run() -> Outcome<String> {
         ["dev", "--nodes", "3", "--base-port", &base_port.to_string(), "--data", binary::text(&data)?];
     let arguments = arguments.map(str::to_string).into();
     let log = folder.path().join("dev.log");
-    let mut dev = Process::new(Recipe {
+    let mut dev = Process::new(ProcessSpec {
         binary: binary::node()?,
         data: data.clone(),
         log,
@@ -40,9 +40,9 @@ pub async fn run() -> Outcome<String> {
     if dev.pid().is_some() {
         // The dev command is interrupted, because a kill would leave its nodes running. Its exit status no longer matters.
         let _ = dev.signal(Signal::INT);
-        let _ = dev.wait_for_end(PATIENCE).await;
+        let _ = dev.wait_for_exit(WAIT_TIMEOUT).await;
     }
-    outcome.map_err(|Failure(why)| Failure(format!("{why}\n--- log of dev:\n{}", dev.last_words(40))))
+    outcome.map_err(|Failure(why)| Failure(format!("{why}\n--- log of dev:\n{}", dev.log_tail(40))))
 }
 
 async fn lines(dev: &mut Process, base_port: u16) -> Outcome<String> {
@@ -65,26 +65,26 @@ async fn lines(dev: &mut Process, base_port: u16) -> Outcome<String> {
         session.put(base_port, "kept", "\"over the restart\"")?;
         dev.signal(Signal::INT)?;
         let stopping = Instant::now();
-        let status = dev.wait_for_end(PATIENCE).await?;
+        let status = dev.wait_for_exit(WAIT_TIMEOUT).await?;
         ensure(status.success(), || format!("dev ended with {status} after Ctrl-C"))?;
         println!("  stopped {:.1} s after Ctrl-C", stopping.elapsed().as_secs_f64());
     }
     Ok(format!("{} correct answers to curl, on {NODES} nodes, before and after a restart", session.compared))
 }
 
-/// Knows what the next answers must be.
+/// A model of the store that predicts the response to each curl command.
 pub(super) struct Session {
     revision: u64,
     compared: u64,
 }
 
 impl Session {
-    /// For a cluster without any writes yet.
+    /// Creates the model of a cluster that has never been written to.
     pub(super) fn new() -> Session {
         Session::at(0)
     }
 
-    /// For a cluster that has no keys, and is at this revision.
+    /// Creates the model of a cluster that has no keys and is at `revision`.
     pub(super) fn at(revision: u64) -> Session {
         Session { revision, compared: 0 }
     }
@@ -112,7 +112,7 @@ impl Session {
         self.expect(&[&url(port, "exampleKey")], ABSENT, &absent)?;
         self.put(port, "exampleKey", "\"exampleValue\"")?;
         self.put(port, "otherKey", "{\"of\":[\"any\",1,null]}")?;
-        // These two keys, and the one that is kept over a restart, if it exists.
+        // The clear deletes these two keys, and the key that survived the restart, if it exists.
         let kept = u64::from(self.has_kept(port)?);
         self.revision += 1;
         let cleared = format!("{{\"deleted\":{},\"revision\":{}}}", 2 + kept, self.revision);
@@ -126,18 +126,18 @@ impl Session {
     fn put(&mut self, port: u16, key: &str, value: &str) -> Outcome<()> {
         self.revision += 1;
         let body = format!("{{\"value\":{value}}}");
-        let answer = format!("{{\"key\":\"{key}\",\"revision\":{}}}", self.revision);
+        let response = format!("{{\"key\":\"{key}\",\"revision\":{}}}", self.revision);
         let line = ["-X", "PUT", "-H", "Content-Type: application/json", "-d", &body, &url(port, key)];
-        self.expect(&line, FOUND, &answer)
+        self.expect(&line, FOUND, &response)
     }
 
-    /// Expects that the key has this value, from its first and the store's last write.
+    /// Checks that the key has this value, was written only once, and was the store's most recent write.
     fn is_there(&mut self, port: u16, key: &str, value: &str) -> Outcome<()> {
         let revision = self.revision;
-        let answer = format!(
+        let response = format!(
             "{{\"key\":\"{key}\",\"value\":{value},\"revision\":{revision},\"create_revision\":{revision},\"version\":1}}"
         );
-        self.expect(&[&url(port, key)], FOUND, &answer)
+        self.expect(&[&url(port, key)], FOUND, &response)
     }
 
     fn has_kept(&self, port: u16) -> Outcome<bool> {
@@ -186,12 +186,13 @@ fn base_port() -> Outcome<u16> {
 
 /// Waits until the node of a `dev` cluster at this port is ready.
 pub(super) async fn wait_until_ready(dev: &mut Process, port: u16) -> Outcome<()> {
-    eventually("a node of the dev cluster to be ready", PATIENCE, async || {
+    eventually("a node of the dev cluster to be ready", WAIT_TIMEOUT, async || {
         if let Some(status) = dev.ended()? {
             return Err(Failure(format!("dev ended ({status})")));
         }
-        let answer = send(&format!("127.0.0.1:{port}"), Ask::get("/readyz"), Duration::from_secs(1)).await;
-        Ok(answer.is_ok_and(|answer| answer.is_success()).then_some(()))
+        let response =
+            send(&format!("127.0.0.1:{port}"), Request::get("/readyz"), Duration::from_secs(1)).await;
+        Ok(response.is_ok_and(|response| response.is_success()).then_some(()))
     })
     .await
 }

@@ -1,14 +1,14 @@
-//! Runs shell scripts on a `dev` cluster that was started for them, as a reader of the documentation would.
+//! Runs shell scripts against a temporary `dev` cluster, as a reader of the documentation would.
 //!
-//! One shell runs all scripts of a page, in a directory of its own. The ports that people know (3000, 3300, 4000, 4300, 5000,
-//! 5300 and those after them) are replaced by free ones, and put back into what the scripts print. The programs are on the
-//! `PATH`, and in `target/release`.
+//! All scripts of a page run in one shell, in a temporary directory. The documented ports (3000, 3300, 4000, 4300,
+//! 5000, 5300 and their successors) are replaced with free ones in the scripts, and mapped back in the output. The
+//! binaries are available on the `PATH` and in `target/release`.
 
 use super::seed_curl::wait_until_ready;
 use crate::binary;
-use crate::cluster::PATIENCE;
+use crate::cluster::WAIT_TIMEOUT;
 use crate::failure::{Context, Failure, Outcome};
-use crate::process::{Process, Recipe};
+use crate::process::{Process, ProcessSpec};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::fs::File;
 use std::net::TcpListener;
@@ -19,26 +19,26 @@ use tokio::process::Command;
 
 const NODES: u16 = 3;
 
-/// What became of a script.
+/// The result of one script.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ran {
-    /// Its exit status; `None`: it did not end, or ended the shell.
+    /// The script's exit status, or `None` if it did not finish or made the shell exit.
     pub status: Option<i32>,
-    /// What it wrote to standard output.
+    /// The script's standard output.
     pub out: String,
-    /// What it wrote to standard error.
+    /// The script's standard error.
     pub err: String,
 }
 
-/// What became of all scripts of a page.
+/// The results of all scripts of a page.
 #[derive(Debug)]
 pub struct Page {
-    /// One for each script.
+    /// The result of each script, in order.
     pub ran: Vec<Ran>,
-    /// How the shell ended; `None`: not in time.
+    /// The shell's exit status, or `None` if it timed out.
     pub shell: Option<ExitStatus>,
-    /// What the shell itself wrote to standard error.
-    pub said: String,
+    /// The standard error of the shell itself.
+    pub output: String,
 }
 
 /// Starts a cluster, runs `prelude` and then each of `scripts` in one shell, and stops the cluster.
@@ -49,7 +49,7 @@ pub async fn run(prelude: &str, scripts: &[String], limit: Duration) -> Outcome<
     let data = folder.path().join("balsa-data");
     let base_port = ports.cluster.to_string();
     let arguments = ["dev", "--nodes", "3", "--base-port", &base_port, "--data", binary::text(&data)?];
-    let mut dev = Process::new(Recipe {
+    let mut dev = Process::new(ProcessSpec {
         binary: binary::node()?,
         data: data.clone(),
         log: folder.path().join("dev.log"),
@@ -61,7 +61,7 @@ pub async fn run(prelude: &str, scripts: &[String], limit: Duration) -> Outcome<
     if dev.pid().is_some() {
         // The dev command is interrupted, because a kill would leave its nodes running. Its exit status no longer matters.
         let _ = dev.signal(Signal::INT);
-        let _ = dev.wait_for_end(PATIENCE).await;
+        let _ = dev.wait_for_exit(WAIT_TIMEOUT).await;
     }
     outcome
 }
@@ -92,15 +92,15 @@ async fn on_cluster(
         .env("PATH", path(folder)?)
         .env("BALSA_ENDPOINTS", ports.endpoints());
     shell.stdin(Stdio::null()).process_group(0).kill_on_drop(true);
-    let said = File::create(folder.join("said")).context("create a file")?;
-    shell.stderr(said);
+    let output = File::create(folder.join("said")).context("create a file")?;
+    shell.stderr(output);
     let mut shell = shell.spawn().context("run bash")?;
     let group = shell.id().and_then(|id| Pid::from_raw(id.cast_signed()));
     let ended = match tokio::time::timeout(limit, shell.wait()).await {
         Ok(status) => Some(status.context("wait for bash")?),
         Err(_) => None,
     };
-    // What a script has left behind would keep its ports. If there is nothing, this does nothing.
+    // Kill any background processes that the scripts left, because they would keep their ports.
     let _ = group.map(|group| kill_process_group(group, Signal::KILL));
     let read = |name: String| {
         let bytes = std::fs::read(folder.join(name)).unwrap_or_default();
@@ -111,7 +111,7 @@ async fn on_cluster(
         out: read(format!("{at}.out")),
         err: read(format!("{at}.err")),
     });
-    Ok(Page { ran: ran.collect(), shell: ended, said: read("said".into()) })
+    Ok(Page { ran: ran.collect(), shell: ended, output: read("said".into()) })
 }
 
 /// Puts the programs where the pages expect them: on the `PATH`, and in Cargo's target directory.
@@ -164,7 +164,7 @@ impl Ports {
         Err(Failure("no free ports for the page's nodes".into()))
     }
 
-    /// Which ports replace which, without the last digit, because a script may compute that.
+    /// Returns the port replacements without their last digit, because a script may compute that digit.
     fn pairs(&self) -> [(&'static str, u16); 6] {
         let [four, five] = self.others.map(|base| base / 10);
         let three = self.cluster / 10;

@@ -1,13 +1,13 @@
-//! `slow-follower`: one follower is dead, or has a disk that stalls repeatedly. Neither may slow down the others much.
+//! The `slow-follower` test: a dead follower, or one whose disk stalls repeatedly, must not slow down the cluster much.
 //!
-//! Clients in a closed loop use all running nodes, including the slow one. Each round has three spans, so that other
-//! changes on the machine affect all alike: all nodes healthy, a follower dead, the same follower slow. The medians over
-//! all rounds are compared. There must be no election, because a slow disk is no reason for one (contract, issue 4).
+//! Closed-loop clients use all running nodes, including the slow one. Each round measures three phases, so that noise
+//! on the machine affects them equally: all nodes healthy, one follower dead, and the same follower slow. The medians
+//! over all rounds are compared. A follower's slow disk must never cause an election.
 
 use super::disk;
 use super::load::{Load, Stats, Workload};
 use super::verdict::{Verdict, median, mib, miss, thousands};
-use crate::cluster::{Cluster, Disks, PATIENCE, eventually};
+use crate::cluster::{Cluster, Disks, WAIT_TIMEOUT, eventually};
 use crate::failure::{Outcome, ensure};
 use std::time::Duration;
 
@@ -129,8 +129,8 @@ async fn span(cluster: &Cluster, at: &[usize], options: &Options) -> Outcome<Sta
 }
 
 async fn term(cluster: &Cluster, node: usize) -> Outcome<u64> {
-    eventually("a node to report its term", PATIENCE, async || {
-        Ok(cluster.look(node).await?.map(|seen| seen.term))
+    eventually("a node to report its term", WAIT_TIMEOUT, async || {
+        Ok(cluster.cluster_view(node).await?.map(|seen| seen.term))
     })
     .await
 }
@@ -141,7 +141,8 @@ async fn catch_up(cluster: &Cluster) -> Outcome<()> {
 
 /// How many entries the slow node's store is behind.
 async fn lag(cluster: &Cluster, leader: usize, victim: usize) -> Outcome<u64> {
-    let applied = async |node| Ok(cluster.look(node).await?.map_or(0, |seen| seen.store.applied_index));
+    let applied =
+        async |node| Ok(cluster.cluster_view(node).await?.map_or(0, |seen| seen.store.applied_index));
     let (behind, ahead) = (applied(victim).await?, applied(leader).await?);
     Ok(ahead.saturating_sub(behind))
 }

@@ -1,9 +1,9 @@
-//! `soak`: overwrites the same keys for a long time. Log, store and memory must reach a plateau, because settings limit what
-//! is kept, not how long a node has been running (contract, promise 5).
+//! The `soak` test: overwrites the same keys for a long time. Log size, store size and memory must plateau, because
+//! they are bounded by settings and must not depend on uptime.
 //!
-//! Every second, the test samples the disk space used by the files and the resident memory of the process. There is a
-//! plateau if the average of the last third of the samples is at most slightly higher than that of the middle third. A
-//! margin is needed because files and memory grow and shrink with every flush and compaction.
+//! Every second, the test samples disk usage and resident memory. A series has plateaued if the mean of its last third
+//! is at most slightly higher than the mean of its middle third. The margin is needed because files and memory grow and
+//! shrink with every flush and compaction.
 
 use super::disk;
 use super::load::{Load, Workload};
@@ -33,9 +33,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const SEGMENT_BYTES: u64 = 16 << 20;
 /// The segment size for a run of a minute; about the smallest possible.
 const SMALL_SEGMENT_BYTES: u64 = 9 << 20;
-/// The same, as an argument.
+/// `SMALL_SEGMENT_BYTES` as a command line argument.
 const SMALL_SEGMENT: &str = "9437184";
-/// Limits on what a node keeps, for a run of a minute: the same kinds of limits as by default.
+/// Reduced retention limits for a one-minute run.
 const SMALL: [&str; 8] = [
     "--history-revisions",
     "2000",
@@ -46,15 +46,15 @@ const SMALL: [&str; 8] = [
     "--log-margin-bytes",
     SMALL_SEGMENT,
 ];
-/// How much more the last third may use, in percent.
+/// The maximum growth from the middle third of the samples to the last third, in percent.
 const GROWTH_MAX_PERCENT: u64 = 5;
-/// Additional margin: a flush more or less, whatever the total size. For the log, whose unit is a segment, the margin is a
-/// whole segment.
+/// An absolute growth margin that covers one flush, regardless of the total size. The log grows in whole segments, so
+/// its margin is one segment.
 const GROWTH_MAX_BYTES: u64 = 2 << 20;
 /// The number of progress lines.
 const LINES: u32 = 20;
 
-/// What is sampled on each node.
+/// The names of the quantities sampled on each node.
 const WATCHED: [&str; 3] = ["log", "store", "memory"];
 
 /// The sample of one second, in bytes: for each node, each of [`WATCHED`].
@@ -116,7 +116,7 @@ fn show(at: Duration, written: u64, sample: &Sample) {
 fn sample(cluster: &mut Cluster) -> Outcome<Sample> {
     let mut sample = Sample::default();
     for (node, bytes) in sample.iter_mut().enumerate() {
-        let data = cluster.process(node).recipe().data.clone();
+        let data = cluster.process(node).spec().data.clone();
         *bytes = [
             disk::taken_bytes(&data.join("log"))?,
             disk::taken_bytes(&data.join("state"))?,
@@ -163,13 +163,13 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_up_and_down_is_a_plateau() {
+    fn oscillation_counts_as_a_plateau() {
         let sawtooth = samples(|second| (40 << 20) + (second % 7) * (2 << 20));
         assert!(evaluate(&sawtooth, SMALL_SEGMENT_BYTES).is_ok());
     }
 
     #[test]
-    fn what_grows_slowly_is_found() {
+    fn detects_slow_growth() {
         // Grows by one percent per second.
         let grows = samples(|second| (100 << 20) + second * (1 << 20));
         let Failure(why) = evaluate(&grows, SMALL_SEGMENT_BYTES).expect_err("it grows");

@@ -1,9 +1,9 @@
-//! `ttl-churn`: keys that end with their time to live must leave no memory behind, on any node.
+//! The `ttl-churn` test: checks that expired keys do not leak memory on any node.
 //!
-//! The same keys end in each round, so the resident memory of a node must not grow from one round to the next. What comes and
-//! goes with every write is brought into the same state before each measurement: no lease is left, and each node has written
-//! out what it held in memory. What is left varies by some MiB from node to node. A leak is on all of them, because they apply
-//! the same entries, so the median counts.
+//! The same keys expire in each round, so a node's resident memory must not grow between rounds. Before each
+//! measurement, the test waits until no lease is left and makes each node flush its store. The remaining memory varies
+//! by a few MiB between nodes. A leak would affect every node, because all apply the same entries, so the test
+//! evaluates the median.
 
 use super::disk;
 use super::leases::gone;
@@ -11,14 +11,14 @@ use super::load::{self, Keys, Operation};
 use super::verdict::{Verdict, mib, miss, thousands};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Outcome, ensure};
-use crate::http::{Ask, Endless};
+use crate::http::{Request, StreamingResponse};
 use std::time::{Duration, Instant};
 
 const NODES: usize = 3;
 const ROUNDS: usize = 3;
 /// Connections that write keys.
 const CONNECTIONS: usize = 96;
-/// The nodes keep little of what has a limit, so that all of it is full before the first measurement.
+/// Small limits, so that every bounded buffer and cache is full before the first measurement.
 const SETTINGS: [&str; 8] = [
     "--history-revisions",
     "2000",
@@ -29,17 +29,17 @@ const SETTINGS: [&str; 8] = [
     "--log-margin-bytes",
     "9437184",
 ];
-/// Entries of this size in total are more than the log keeps.
+/// The count and size of filler entries, which together exceed the log's retention.
 const FILL: (usize, usize) = (12, 1 << 20);
-/// How long a key lasts.
+/// The TTL of each key.
 const TTL: Duration = Duration::from_secs(1);
 /// How much more memory the median node may use after the last round than after the one before.
 const GROWTH_BYTES_MAX: u64 = 3 << 20;
-/// Memory counts as settled if it has not changed for this many looks.
+/// The number of consecutive unchanged samples after which memory counts as settled.
 const LOOKS: usize = 8;
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
-/// Longer than any answer may take, and than memory takes to settle.
-const PATIENCE: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A generous timeout for any request, and for memory to settle.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the test with this number of keys a round, and returns its measurements.
 pub async fn run(keys: u64) -> Outcome<Verdict> {
@@ -76,29 +76,32 @@ async fn run_on(cluster: &mut Cluster, keys: u64) -> Outcome<Verdict> {
     Ok(Verdict::of(figures, [grew]))
 }
 
-/// Has each node write out what its store holds in memory, and release its log: a backup begins with that. The memory itself is
-/// freed by the next time.
+/// Makes each node flush its store and truncate its log by starting a backup. The flushed memory is freed by the next
+/// flush.
 async fn write_out(cluster: &Cluster) -> Outcome<()> {
     let (count, bytes) = FILL;
     let value = format!(r#"{{"value":"{}"}}"#, "v".repeat(bytes - 100));
     for _ in 0..count {
-        cluster.ask_well(0, Ask::put("/v1/kv/last", &value)).await?;
+        cluster.request_ok(0, Request::put("/v1/kv/last", &value)).await?;
     }
     for _ in 0..4 {
-        cluster.ask_well(0, Ask::put("/v1/kv/last", r#"{"value":1}"#)).await?;
+        cluster.request_ok(0, Request::put("/v1/kv/last", r#"{"value":1}"#)).await?;
         for node in 0..NODES {
             let began = Instant::now();
             loop {
-                let backup = Endless::open(cluster.address(node), Ask::get("/v1/backup"), PATIENCE).await;
+                let backup =
+                    StreamingResponse::open(cluster.address(node), Request::get("/v1/backup"), WAIT_TIMEOUT)
+                        .await;
                 let status = backup.context("begin a backup")?.status;
                 if status == 200 {
                     break;
                 }
-                // A node sends two at a time, and takes a moment to notice that nobody reads them.
-                ensure(status == 503 && began.elapsed() < PATIENCE, || {
+                // A node streams at most two backups at a time, and takes a moment to notice that their client has
+                // disconnected.
+                ensure(status == 503 && began.elapsed() < WAIT_TIMEOUT, || {
                     format!("a backup of node {node} was answered {status}")
                 })?;
-                tokio::time::sleep(LOOK_INTERVAL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
@@ -109,14 +112,14 @@ async fn write_out(cluster: &Cluster) -> Outcome<()> {
 async fn settled(cluster: &mut Cluster) -> Outcome<[u64; NODES]> {
     let (began, mut last, mut looks) = (Instant::now(), [0; NODES], 0);
     while looks < LOOKS {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let mut now = [0; NODES];
         for (node, bytes) in now.iter_mut().enumerate() {
             *bytes = cluster.process(node).resident_bytes()?;
         }
         let is_same = now.iter().zip(last).all(|(now, last)| now.abs_diff(last) < 64 << 10);
         (looks, last) = if is_same { (looks + 1, last) } else { (0, now) };
-        ensure(began.elapsed() < PATIENCE, || format!("the nodes' memory does not settle: {now:?}"))?;
+        ensure(began.elapsed() < WAIT_TIMEOUT, || format!("the nodes' memory does not settle: {now:?}"))?;
     }
     Ok(last)
 }

@@ -1,8 +1,8 @@
-//! `user-input`: what people really type, save and send gives the same result as the clean form, or a message that names the
+//! The `user-input` test: realistic input must give the same result as its clean form, or an error that names the
 //! cause.
 //!
-//! Each file in `tests/user-input` is an area: a [`transcript`] of ordinary forms and their results, on a
-//! cluster of its own. All areas are played to their end, so that a run shows everything that is wrong.
+//! Each file in `tests/user-input` covers one area. It is a [`transcript`] of commands and expected results, and runs
+//! on its own cluster. All areas run to completion, so that one run reports every failure.
 
 use super::shell_on_cluster;
 use crate::failure::{Context, Failure, Outcome, ensure};
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// How long the steps of an area may take.
 const AREA_TIME: Duration = Duration::from_secs(120);
 
-/// The start of every shell script: short words for what transcripts do often.
+/// Shell helper functions that are defined before each transcript runs.
 const PRELUDE: &str = include_str!("user_input/prelude.sh");
 
 /// Runs the areas of `tests/user-input`, or of `tests/cli-output`, whose names contain `only`, and returns the measurements.

@@ -1,4 +1,4 @@
-//! The last line of an acceptance test.
+//! The verdict line that ends each acceptance test's output, and helpers for formatting measurements.
 
 use crate::failure::Outcome;
 use std::process::ExitCode;
@@ -12,12 +12,12 @@ pub const EXIT_MISSED: u8 = 3;
 pub enum Verdict {
     /// All measurements are within their limits.
     Pass(String),
-    /// At least one is not: which ones, followed by all measurements.
+    /// At least one measurement missed its limit. The text lists the misses, followed by all measurements.
     Missed(String),
 }
 
 impl Verdict {
-    /// The verdict on `figures`, of which `misses` are outside their limits.
+    /// Builds a verdict from the formatted measurements `figures` and a description of each missed limit.
     pub fn of(figures: String, misses: impl IntoIterator<Item = Option<String>>) -> Verdict {
         let misses: Vec<String> = misses.into_iter().flatten().collect();
         if misses.is_empty() {
@@ -34,7 +34,7 @@ impl From<String> for Verdict {
     }
 }
 
-/// The sentence for a measurement that misses its limit, or `None` if it `holds`.
+/// Returns the description of a missed limit, or `None` if the limit `holds`.
 pub fn miss(holds: bool, sentence: impl FnOnce() -> String) -> Option<String> {
     (!holds).then(sentence)
 }
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_miss_is_told_with_all_figures() {
+    fn a_missed_limit_is_reported_with_all_measurements() {
         let of = |one: u32, other: u32| {
             let misses =
                 [miss(one < 5, || format!("one is {one}")), miss(other < 5, || format!("other is {other}"))];
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_for_people() {
+    fn formats_numbers_and_sizes() {
         for (number, text) in [(0, "0"), (999, "999"), (1_000, "1,000"), (1_234_567, "1,234,567")] {
             assert_eq!(thousands(number), text);
         }

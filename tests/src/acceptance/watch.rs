@@ -1,12 +1,13 @@
-//! `watch`: how quickly watchers hear of a change, and what thousands of watchers cost.
+//! The `watch` test: measures watch latency and the cost of thousands of watchers.
 //!
-//! Each value contains its number and the time when its PUT was sent, so a watcher knows what it missed and how late it is.
+//! Each value contains a sequence number and the time at which its PUT was sent, so a watcher can detect missed events
+//! and compute their latency.
 
 use super::connections::raise_file_limit;
 use super::verdict::{Verdict, mib, miss, thousands};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::http::{Ask, Connection};
+use crate::http::{Connection, Request};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -22,7 +23,7 @@ const CROWD_P99_MAX: Duration = Duration::from_millis(500);
 /// The limit for the memory of a node with ten thousand watchers.
 const MEMORY_MAX: u64 = 250 << 20;
 /// How long it may take to start a watch, and to receive the last change.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many watches are started at once.
 const DIALLED_AT_ONCE: usize = 64;
 /// The histogram of delays has this many buckets of ten microseconds; the last one holds all longer delays.
@@ -32,11 +33,11 @@ const BUCKET: Duration = Duration::from_micros(10);
 /// Options of the test.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The number of watchers in the large crowd; the small one has a tenth of them.
+    /// The number of watchers in the large run. The small run uses a tenth of this number.
     pub watchers: usize,
     /// How long each part lasts.
     pub time: Duration,
-    /// Whether the single watcher's delay must stay within its limits. It mostly consists of the time of two disks, which
+    /// Whether to enforce the latency limits for a single watcher. That latency is dominated by disk syncs, whose speed
     /// varies from hour to hour.
     pub judges_alone: bool,
 }
@@ -58,8 +59,8 @@ pub async fn run(options: &Options) -> Outcome<Verdict> {
     Ok(Verdict::of(format!("alone {alone}; {small}; {large}"), misses))
 }
 
-/// What a crowd of watchers received.
-struct Heard {
+/// Statistics about the events that a group of watchers received.
+struct DeliveryStats {
     watchers: usize,
     events: u64,
     p50: Duration,
@@ -67,7 +68,7 @@ struct Heard {
     memory: u64,
 }
 
-impl Heard {
+impl DeliveryStats {
     fn late(&self, who: &str, p50_max: Duration, p99_max: Duration) -> Option<String> {
         miss(self.p50 <= p50_max && self.p99 <= p99_max, || {
             format!("{who} has delays above p50 {p50_max:?}, p99 {p99_max:?}")
@@ -75,7 +76,7 @@ impl Heard {
     }
 }
 
-impl std::fmt::Display for Heard {
+impl std::fmt::Display for DeliveryStats {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let ms = |time: Duration| time.as_secs_f64() * 1e3;
         write!(
@@ -105,7 +106,7 @@ async fn crowd(
     watchers: usize,
     per_second: u32,
     time: Duration,
-) -> Outcome<Heard> {
+) -> Outcome<DeliveryStats> {
     let address = cluster.address(node).to_string();
     let changes = time.as_secs() * u64::from(per_second);
     let shared = Arc::new(Crowd {
@@ -142,10 +143,10 @@ async fn crowd(
         ticks.tick().await;
         let path = format!("/v1/kv/{}{}", shared.prefix, number % 100);
         let body = format!("{{\"value\":\"{number} {}\"}}", shared.epoch.elapsed().as_micros());
-        let answer = connection.send(Ask::put(&path, &body), PATIENCE).await;
-        let answer =
-            answer.map_err(|error| Failure(format!("PUT number {number} had no answer: {error:?}")))?;
-        ensure(answer.is_success(), || format!("PUT number {number} was answered {}", answer.text()))?;
+        let response = connection.send(Request::put(&path, &body), WAIT_TIMEOUT).await;
+        let response =
+            response.map_err(|error| Failure(format!("PUT number {number} had no answer: {error:?}")))?;
+        ensure(response.is_success(), || format!("PUT number {number} was answered {}", response.text()))?;
         if number % u64::from(per_second) == 0 {
             memory = memory.max(cluster.process(node).resident_bytes()?);
         }
@@ -165,7 +166,7 @@ async fn crowd(
         });
         BUCKET * (bucket.unwrap_or(BUCKETS) as u32 + 1)
     };
-    let heard = Heard { watchers, events, p50: quantile(50), p99: quantile(99), memory };
+    let heard = DeliveryStats { watchers, events, p50: quantile(50), p99: quantile(99), memory };
     println!("  {heard}");
     Ok(heard)
 }
@@ -188,15 +189,15 @@ impl Watcher {
     async fn begin(address: String, prefix: String) -> Outcome<Watcher> {
         let stream = TcpStream::connect(&address).await.context("connect a watcher")?;
         let mut watcher = Watcher { stream, unread: Vec::new() };
-        let ask = format!("GET /v1/watch?prefix={prefix} HTTP/1.1\r\nhost: {address}\r\n\r\n");
-        watcher.stream.write_all(ask.as_bytes()).await.context("request a watch")?;
+        let request = format!("GET /v1/watch?prefix={prefix} HTTP/1.1\r\nhost: {address}\r\n\r\n");
+        watcher.stream.write_all(request.as_bytes()).await.context("request a watch")?;
         let standing = async {
             while !String::from_utf8_lossy(&watcher.unread).contains("event: progress") {
                 watcher.read().await?;
             }
             Outcome::Ok(())
         };
-        timeout(PATIENCE, standing).await.context("wait for a watch to start")??;
+        timeout(WAIT_TIMEOUT, standing).await.context("wait for a watch to start")??;
         let head = String::from_utf8_lossy(&watcher.unread);
         ensure(head.starts_with("HTTP/1.1 200"), || format!("a watch was answered {head}"))?;
         watcher.unread.clear();
@@ -208,7 +209,7 @@ impl Watcher {
         let mut next = 0;
         while next < crowd.changes {
             // The first change may take a while; later ones come faster.
-            timeout(2 * PATIENCE, self.read()).await.context("wait for the next change")??;
+            timeout(2 * WAIT_TIMEOUT, self.read()).await.context("wait for the next change")??;
             let now = crowd.epoch.elapsed();
             while let Some((number, sent)) = self.take()? {
                 ensure(number == next, || format!("a watcher received change {number} instead of {next}"))?;

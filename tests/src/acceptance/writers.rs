@@ -5,7 +5,7 @@
 //! writes are deliberately sent to two nodes, either concurrently or in sequence.
 
 use crate::failure::{Context, Failure, Outcome};
-use crate::http::{Answer, Ask, Connection, NoAnswer};
+use crate::http::{Connection, Request, RequestError, Response};
 use crate::random::Random;
 use balsa_wire::header::{IDEMPOTENCY_KEY, IDEMPOTENCY_REPLAYED};
 use balsa_wire::kv::PutAnswer;
@@ -144,7 +144,7 @@ async fn work(shared: Arc<Shared>, interval: Duration, mut random: Random) -> Ou
 
 /// The result of an attempt.
 enum Attempt {
-    Acknowledged(Answer),
+    Acknowledged(Response),
     NotApplied,
     Unknown,
 }
@@ -168,12 +168,12 @@ async fn write(shared: Arc<Shared>, number: u64, mut random: Random) -> Outcome<
             shared.attempt(number, node, timeout).await?
         };
         match attempt {
-            Attempt::Acknowledged(answer) => {
-                let put: PutAnswer = answer.json()?;
+            Attempt::Acknowledged(response) => {
+                let put: PutAnswer = response.json()?;
                 known = Known::Acknowledged { revision: put.revision };
                 shared.acknowledged.fetch_add(1, Ordering::Relaxed);
                 if number.is_multiple_of(10) {
-                    shared.repeat(number, other, &answer).await?;
+                    shared.repeat(number, other, &response).await?;
                 }
                 break;
             }
@@ -200,7 +200,7 @@ fn both(number: u64, one: Attempt, two: Attempt) -> Outcome<Attempt> {
     })
 }
 
-fn same(number: u64, one: &Answer, two: &Answer) -> Outcome<()> {
+fn same(number: u64, one: &Response, two: &Response) -> Outcome<()> {
     if one.body == two.body && one.status == two.status {
         return Ok(());
     }
@@ -209,24 +209,24 @@ fn same(number: u64, one: &Answer, two: &Answer) -> Outcome<()> {
 
 impl Shared {
     async fn attempt(&self, number: u64, node: u64, timeout: Duration) -> Outcome<Attempt> {
-        let answer = match self.send(number, node, timeout).await {
-            Ok(answer) => answer,
-            Err(NoAnswer::NotSent(_)) => return Ok(Attempt::NotApplied),
-            Err(NoAnswer::Broke(_) | NoAnswer::Late) => return Ok(Attempt::Unknown),
+        let response = match self.send(number, node, timeout).await {
+            Ok(response) => response,
+            Err(RequestError::NotSent(_)) => return Ok(Attempt::NotApplied),
+            Err(RequestError::ConnectionLost(_) | RequestError::TimedOut) => return Ok(Attempt::Unknown),
         };
-        if answer.is_success() {
-            return Ok(Attempt::Acknowledged(answer));
+        if response.is_success() {
+            return Ok(Attempt::Acknowledged(response));
         }
-        let problem: Problem = answer.problem()?;
-        match (answer.status, problem.outcome) {
+        let problem: Problem = response.problem()?;
+        match (response.status, problem.outcome) {
             (503, Some(problem::Outcome::NotApplied)) => Ok(Attempt::NotApplied),
             (504, Some(problem::Outcome::Unknown)) => Ok(Attempt::Unknown),
-            _ => Err(Failure(format!("write {number} was answered {} {}", answer.status, answer.text()))),
+            _ => Err(Failure(format!("write {number} was answered {} {}", response.status, response.text()))),
         }
     }
 
     /// Sends an acknowledged write again: the response must be identical, and marked as a replay.
-    async fn repeat(&self, number: u64, node: u64, first: &Answer) -> Outcome<()> {
+    async fn repeat(&self, number: u64, node: u64, first: &Response) -> Outcome<()> {
         // Without a response, there is nothing to compare.
         let Attempt::Acknowledged(again) = self.attempt(number, node, ATTEMPT).await? else { return Ok(()) };
         self.repeated.fetch_add(1, Ordering::Relaxed);
@@ -239,20 +239,20 @@ impl Shared {
         }
     }
 
-    async fn send(&self, number: u64, node: u64, timeout: Duration) -> Result<Answer, NoAnswer> {
+    async fn send(&self, number: u64, node: u64, timeout: Duration) -> Result<Response, RequestError> {
         let (path, body) = (format!("/{}", key(number)), format!("{{\"value\":{}}}", value(number)));
         let id = format!("request-{number}");
         let headers = [("content-type", "application/json"), (IDEMPOTENCY_KEY, id.as_str())];
-        let ask = Ask { method: "PUT", path: &path, headers: &headers, body: &body };
+        let request = Request { method: "PUT", path: &path, headers: &headers, body: &body };
         let client = usize::try_from(number).unwrap_or_default() % CLIENTS;
         let node = usize::try_from(node).unwrap_or_default();
         let idle = &self.idle[client * self.addresses.len() + node];
         let reused = idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let mut connection = reused.unwrap_or_else(|| Connection::new(&self.addresses[node]));
-        let answer = connection.send(ask, timeout).await;
-        if answer.is_ok() {
+        let response = connection.send(request, timeout).await;
+        if response.is_ok() {
             idle.lock().unwrap_or_else(PoisonError::into_inner).push(connection);
         }
-        answer
+        response
     }
 }

@@ -10,7 +10,7 @@ use balsa_tests::acceptance::{
     watch,
 };
 use balsa_tests::failure::{Context, Failure, Outcome};
-use balsa_tests::leader_stop::How;
+use balsa_tests::leader_stop::StopMethod;
 use balsa_tests::nemesis::clients::Rate;
 use balsa_tests::nemesis::plan::Kind;
 use clap::{Parser, Subcommand};
@@ -158,7 +158,7 @@ enum Test {
         /// The number of rounds [default: 5, quick: 1; with --before: 7 and 3]
         #[arg(long)]
         rounds: Option<u32>,
-        /// Compare only with this balsa-node binary of another build. Puts and gets may be at most 10% slower.
+        /// Compare only with this balsa-node binary of another build. Puts may be at most 3% slower, and gets 5%.
         #[arg(long, value_name = "FILE")]
         before: Option<PathBuf>,
     },
@@ -295,8 +295,8 @@ fn main() -> ExitCode {
             let kills = kills.unwrap_or(if quick { 10 } else { 100 });
             conclude("crash-loop", run(crash_loop::run(&crash_loop::Options { kills, per_second, seed })))
         }
-        Test::Failover { kills } => conclude("failover", strike(How::Kill, quick, kills)),
-        Test::Handover { stops } => conclude("handover", strike(How::Terminate, quick, stops)),
+        Test::Failover { kills } => conclude("failover", strike(StopMethod::Kill, quick, kills)),
+        Test::Handover { stops } => conclude("handover", strike(StopMethod::Terminate, quick, stops)),
         Test::MillionKeys { keys } => {
             let keys = keys.unwrap_or(if quick { 50_000 } else { 1_000_000 });
             conclude("million-keys", run(many_keys::million(keys)))
@@ -419,7 +419,7 @@ fn parse_fault_kind(name: &str) -> Result<Kind, Failure> {
     })
 }
 
-fn strike(how: How, quick: bool, strikes: Option<u32>) -> Outcome<Verdict> {
+fn strike(how: StopMethod, quick: bool, strikes: Option<u32>) -> Outcome<Verdict> {
     let strikes = strikes.unwrap_or(if quick { 5 } else { 20 });
     run(failover::run(&failover::Options { how, strikes }))
 }

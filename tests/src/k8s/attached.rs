@@ -1,4 +1,5 @@
-//! The output of a Pod from now until it ends. It is read as it arrives, because the Pod's log disappears with the Pod.
+//! Captures a Pod's output with `kubectl attach` until the Pod exits. `kubectl logs` would not work, because the log is
+//! deleted with the Pod.
 
 use super::Namespace;
 use crate::failure::{Context, Outcome};
@@ -36,7 +37,8 @@ impl Attached {
         let ended = tokio::time::timeout(END_LIMIT, self.child.wait()).await;
         ended.context("wait for kubectl attach to end with its Pod")?.context("run kubectl attach")?;
         let [stdout, stderr] = &self.files;
-        let said = |file: &NamedTempFile| std::fs::read_to_string(file.path()).context("read a Pod's output");
-        Ok(said(stdout)? + &said(stderr)?)
+        let output =
+            |file: &NamedTempFile| std::fs::read_to_string(file.path()).context("read a Pod's output");
+        Ok(output(stdout)? + &output(stderr)?)
     }
 }

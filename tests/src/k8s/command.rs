@@ -15,7 +15,8 @@ pub async fn run(mut command: Command, input: &str, limit: Duration) -> Outcome<
     let mut stdin = child.stdin.take();
     let exchange = async {
         if let Some(stdin) = &mut stdin {
-            let _ = stdin.write_all(input.as_bytes()).await; // an unread input shows in the exit status
+            // If the command exits without reading its input, its exit status reports the error.
+            let _ = stdin.write_all(input.as_bytes()).await;
         }
         drop(stdin.take());
         child.wait_with_output().await

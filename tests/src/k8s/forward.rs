@@ -33,7 +33,7 @@ impl Forward {
         let port = port.and_then(|port| port.parse().ok());
         let port = port
             .ok_or_else(|| Failure(format!("unexpected output of kubectl port-forward {target}: {line}")))?;
-        // kubectl prints a line for each connection. Nobody needs it, but the pipe must not fill up.
+        // Drain kubectl's output, which has a line for each connection, so that the pipe never fills up.
         tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
         Ok(Forward { port, _child: child })
     }

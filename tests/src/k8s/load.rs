@@ -14,11 +14,11 @@ pub struct Steady {
     pub per_second: u32,
     /// The number of clients.
     pub clients: u32,
-    /// The clients get the addresses of the Service and of the members at slots below this.
+    /// The number of members whose addresses the clients use, in addition to the Service's address.
     pub members: u32,
     /// The Kubernetes node to run on; `None`: any.
     pub node: Option<String>,
-    /// The load speaks TLS, and proves with its service account who it is.
+    /// Whether the load uses TLS and authenticates with its service account token.
     pub has_name: bool,
 }
 
@@ -37,7 +37,7 @@ pub struct LoadReport {
     pub reads: Counts,
     /// The longest time between two acknowledged writes, in ms.
     pub gap_longest_ms: u64,
-    /// Each time of 50 ms or more without an acknowledged write.
+    /// Every period of 50 ms or more without an acknowledged write.
     pub pauses: Vec<Pause>,
     /// The longest operation, in ms.
     pub operation_longest_ms: u64,
@@ -45,7 +45,7 @@ pub struct LoadReport {
     pub lost: Vec<String>,
     /// Writes whose key has an unexpected state, as after being applied twice.
     pub twice: Vec<String>,
-    /// Other contradictions.
+    /// Other responses that contradict the final state of the store.
     pub untrue: Vec<String>,
     /// The first errors.
     pub first_errors: Vec<String>,
@@ -54,22 +54,22 @@ pub struct LoadReport {
 /// Operations by outcome.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct Counts {
-    /// Succeeded.
+    /// The number of operations that succeeded.
     pub ok: u64,
-    /// Not applied.
+    /// The number of operations that failed and were not applied.
     pub not_applied: u64,
-    /// Applied, although the answer was lost.
+    /// The number of operations that were applied although their response was lost.
     pub applied: u64,
-    /// Unknown.
+    /// The number of operations with an unknown outcome.
     pub unknown: u64,
 }
 
-/// A time without an acknowledged write.
+/// A write outage: a period without an acknowledged write.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct Pause {
-    /// When it began, in ms since 1970.
+    /// The start of the outage, in milliseconds since the Unix epoch.
     pub began_unix_ms: u64,
-    /// Its length, in ms.
+    /// The length of the outage, in milliseconds.
     pub ms: u64,
 }
 
@@ -83,7 +83,7 @@ impl LoadReport {
     }
 
     /// Fails if the report is not [consistent](Self::ensure_consistent), or an operation failed within its deadline.
-    pub fn ensure_unharmed(&self) -> Outcome<()> {
+    pub fn ensure_no_failures(&self) -> Outcome<()> {
         self.ensure_consistent()?;
         let errors = |counts: &Counts| counts.not_applied + counts.applied + counts.unknown;
         let failed = errors(&self.writes) + errors(&self.reads);
@@ -106,7 +106,7 @@ fn unix_ms(time: SystemTime) -> u64 {
 #[derive(Debug)]
 pub struct Load<'a> {
     namespace: &'a Namespace,
-    said: Attached,
+    output: Attached,
     pod: String,
     endpoints: String,
     stop: String,
@@ -170,8 +170,8 @@ impl Load<'_> {
             Ok((phase(namespace, pod).await? == "Running").then_some(()))
         })
         .await?;
-        let said = Attached::to(namespace, pod)?;
-        Ok(Load { namespace, said, pod: pod.to_string(), endpoints, stop })
+        let output = Attached::to(namespace, pod)?;
+        Ok(Load { namespace, output, pod: pod.to_string(), endpoints, stop })
     }
 
     /// Stops the load, and returns its report.
@@ -186,9 +186,9 @@ impl Load<'_> {
         if let Err(failure) = ended.await {
             return Err(told.err().unwrap_or(failure));
         }
-        let said = self.said.wait().await?;
-        let line = said.lines().find(|line| line.starts_with('{'));
-        let line = line.ok_or_else(|| Failure(format!("the load printed no report: {said}")))?;
+        let output = self.output.wait().await?;
+        let line = output.lines().find(|line| line.starts_with('{'));
+        let line = line.ok_or_else(|| Failure(format!("the load printed no report: {output}")))?;
         let report = serde_json::from_str(line).context(format!("read the load's report: {line}"))?;
         self.namespace.kubectl(&["delete", "pod", &self.pod, "--wait=false"]).await?;
         Ok(report)

@@ -1,9 +1,9 @@
-//! Balsa on a real Kubernetes cluster, through the tools that its users have: kubectl, helm, the chart, the image.
+//! A harness for testing Balsa on a real Kubernetes cluster with kubectl, helm, the chart and the image.
 //!
-//! [`Lab`] is the cluster and its tools, [`Namespace`] a temporary namespace in it, [`Release`] an installed chart and
-//! queries about it, [`Load`] a Pod with the client's steady load, [`Forward`] a port-forward, [`Prometheus`] a server that
-//! scrapes the release, [`deploy`] the deploy tool, and [`process`] this machine's view of the containers. Nothing here
-//! waits for a fixed time: it polls a condition until a deadline.
+//! [`Lab`] is the Kubernetes cluster and its tools, and [`Namespace`] is a temporary namespace in it. [`Release`] is an
+//! installed chart, [`Load`] is a Pod that generates steady load, and [`Forward`] is a port-forward. [`Prometheus`]
+//! scrapes the release, [`deploy`] runs `balsa-deploy`, and [`process`] inspects container processes from the host. All
+//! waits poll a condition until a deadline.
 
 mod attached;
 mod command;

@@ -33,17 +33,17 @@ impl Namespace {
         Ok(namespace)
     }
 
-    /// Its name.
+    /// Returns the namespace's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The cluster that it is in.
+    /// Returns the Kubernetes cluster that contains the namespace.
     pub fn lab(&self) -> &Lab {
         &self.lab
     }
 
-    /// kubectl in this namespace.
+    /// Runs kubectl in this namespace, and returns its output.
     pub async fn kubectl(&self, arguments: &[&str]) -> Outcome<String> {
         self.lab.kubectl(&[&["--namespace", &self.name], arguments].concat()).await
     }
@@ -57,8 +57,8 @@ impl Namespace {
             &["logs", "--prefix", "--tail", "40", "--selector", NODE_PODS],
             &["logs", "--prefix", "--tail", "40", "--selector", "batch.kubernetes.io/job-name"],
         ] {
-            let said = self.kubectl(arguments).await.unwrap_or_else(|Failure(why)| why);
-            text.push_str(&format!("\n--- kubectl {}\n{}", arguments.join(" "), last_lines(&said, 150)));
+            let output = self.kubectl(arguments).await.unwrap_or_else(|Failure(why)| why);
+            text.push_str(&format!("\n--- kubectl {}\n{}", arguments.join(" "), last_lines(&output, 150)));
         }
         Failure(text)
     }
@@ -76,6 +76,7 @@ impl Drop for Namespace {
         }
         let mut command = self.lab.command("kubectl");
         command.args(["delete", "namespace", &self.name, "--wait=false"]);
-        let _ = command.as_std_mut().stdout(Stdio::null()).stderr(Stdio::null()).status(); // an error cannot be reported any more
+        // `drop` cannot report errors.
+        let _ = command.as_std_mut().stdout(Stdio::null()).stderr(Stdio::null()).status();
     }
 }

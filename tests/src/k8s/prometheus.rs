@@ -5,7 +5,7 @@
 
 use super::Release;
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::http::{Ask, send};
+use crate::http::{Request, send};
 use crate::ports;
 use balsa_wire::percent::encode_segment;
 use serde_json::Value;
@@ -17,7 +17,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
 /// How long an answer may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running Prometheus. Dropping it stops it and removes its data.
 #[derive(Debug)]
@@ -37,9 +37,9 @@ impl Prometheus {
         proxy.args(["proxy", "--port=0"]).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut proxy = proxy.spawn().context("run kubectl proxy")?;
         let stdout = proxy.stdout.take().ok_or_else(|| Failure("kubectl has no output".into()))?;
-        let said = tokio::time::timeout(PATIENCE, BufReader::new(stdout).lines().next_line()).await;
-        let said = said.context("see kubectl proxy start")?.context("read what kubectl proxy says")?;
-        let api = said.as_deref().and_then(|line| line.rsplit(' ').next()).unwrap_or_default().to_string();
+        let output = tokio::time::timeout(WAIT_TIMEOUT, BufReader::new(stdout).lines().next_line()).await;
+        let output = output.context("see kubectl proxy start")?.context("read what kubectl proxy says")?;
+        let api = output.as_deref().and_then(|line| line.rsplit(' ').next()).unwrap_or_default().to_string();
         let file = folder.path().join("prometheus.yml");
         std::fs::write(&file, config(namespace.name(), &api, rules, interval_s)?)
             .context("write its settings")?;
@@ -58,9 +58,9 @@ impl Prometheus {
     }
 
     async fn wait_until_ready(&self) -> Outcome<()> {
-        crate::cluster::eventually("Prometheus to be ready", 3 * PATIENCE, async || {
-            let answer = send(&self.address, Ask::get("/-/ready"), PATIENCE).await;
-            Ok(answer.is_ok_and(|answer| answer.is_success()).then_some(()))
+        crate::cluster::eventually("Prometheus to be ready", 3 * WAIT_TIMEOUT, async || {
+            let response = send(&self.address, Request::get("/-/ready"), WAIT_TIMEOUT).await;
+            Ok(response.is_ok_and(|response| response.is_success()).then_some(()))
         })
         .await
     }
@@ -89,9 +89,10 @@ impl Prometheus {
     }
 
     async fn api(&self, path: &str) -> Outcome<Value> {
-        let answer = send(&self.address, Ask::get(path), PATIENCE).await.context("ask Prometheus")?;
-        ensure(answer.is_success(), || format!("Prometheus answered {path} with {}", answer.text()))?;
-        answer.json()
+        let response =
+            send(&self.address, Request::get(path), WAIT_TIMEOUT).await.context("ask Prometheus")?;
+        ensure(response.is_success(), || format!("Prometheus answered {path} with {}", response.text()))?;
+        response.json()
     }
 }
 

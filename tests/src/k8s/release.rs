@@ -24,19 +24,19 @@ pub struct Release<'a> {
 /// A Pod of the StatefulSet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Pod {
-    /// Its name.
+    /// The Pod's name.
     pub name: String,
-    /// Its unique id: a new Pod with the same name has another.
+    /// The Pod's UID, which differs for a replacement Pod with the same name.
     pub uid: String,
-    /// The Kubernetes node that it is on.
+    /// The Kubernetes node that the Pod is scheduled on.
     pub node: String,
-    /// Its image.
+    /// The image of the Pod's container.
     pub image: String,
     /// The container's id, `containerd://…`, once it has run.
     pub container: Option<String>,
-    /// Whether Kubernetes considers it ready.
+    /// Whether the Pod's `Ready` condition is true.
     pub ready: bool,
-    /// Whether it is being deleted.
+    /// Whether the Pod is terminating.
     pub deleted: bool,
 }
 
@@ -46,7 +46,7 @@ impl Release<'_> {
         Release::install_image(namespace, namespace.lab().image(), settings).await
     }
 
-    /// The same, with another image.
+    /// Installs the chart with these settings and a specific image, without waiting.
     pub async fn install_image<'a>(
         namespace: &'a Namespace,
         image: &'a str,
@@ -57,8 +57,8 @@ impl Release<'_> {
         Ok(release)
     }
 
-    /// An installation with this name that was not made by helm.
-    pub fn found(namespace: &Namespace) -> Release<'_> {
+    /// Returns a handle to an installation that was created by other means, such as `balsa-deploy render`.
+    pub fn existing(namespace: &Namespace) -> Release<'_> {
         Release { namespace, image: namespace.lab().image() }
     }
 
@@ -143,19 +143,21 @@ impl Release<'_> {
         Ok(pods)
     }
 
-    /// What a Pod's node answers to strangers, who come through the API server's proxy.
+    /// Sends an unauthenticated GET to a Pod's node through the API server's proxy, and returns the response body.
     pub async fn stranger(&self, pod: &str, path: &str) -> Outcome<String> {
         let path = format!("/api/v1/namespaces/{}/pods/{pod}:3000/proxy/{path}", self.namespace.name());
         self.namespace.lab().kubectl(&["get", "--raw", &path]).await
     }
 
-    /// Whether a Pod's node answers strangers with a 401. No answer, or another error, is no refusal.
-    pub async fn refuses_stranger(&self, pod: &str, path: &str) -> bool {
+    /// Returns whether a Pod's node rejects an unauthenticated request with a 401. Timeouts and other errors do not
+    /// count.
+    pub async fn rejects_anonymous(&self, pod: &str, path: &str) -> bool {
         self.stranger(pod, path).await.is_err_and(|failure| is_401(&failure))
     }
 
-    /// The view that a Pod's node has of the cluster: what everybody sees, or else who is inside the Pod.
-    pub async fn look(&self, pod: &str) -> Outcome<ClusterAnswer> {
+    /// Returns a node's view of the cluster. Tries an unauthenticated request first, and falls back to a request from
+    /// inside the Pod.
+    pub async fn cluster_view(&self, pod: &str) -> Outcome<ClusterAnswer> {
         let text = match self.stranger(pod, "v1/cluster").await {
             Err(failure) if is_401(&failure) => {
                 self.namespace.kubectl(&["exec", pod, "--", "/balsa", "status", "--output", "json"]).await?
@@ -168,7 +170,7 @@ impl Release<'_> {
     /// The Pod of the leader, and its view of the cluster.
     pub async fn leader(&self) -> Outcome<Option<(Pod, ClusterAnswer)>> {
         for pod in self.pods().await? {
-            if let Ok(seen) = self.look(&pod.name).await
+            if let Ok(seen) = self.cluster_view(&pod.name).await
                 && seen.role == Role::Leader
             {
                 return Ok(Some((pod, seen)));
@@ -184,7 +186,7 @@ impl Release<'_> {
 
     /// Waits until the members are exactly the slots below `count`, all of them healthy voters in ready Pods. Returns the
     /// leader's Pod.
-    pub async fn wait_until_whole(&self, count: u32, patience: Duration) -> Outcome<Pod> {
+    pub async fn wait_until_healthy(&self, count: u32, patience: Duration) -> Outcome<Pod> {
         let slots: BTreeSet<u32> = (0..count).collect();
         eventually(&format!("{count} healthy voters in ready Pods"), patience, async || {
             let pods = self.pods().await?;
@@ -228,7 +230,7 @@ impl Release<'_> {
         eventually("all members to be at one index", patience, async || {
             let mut states = Vec::new();
             for pod in self.pods().await? {
-                match self.look(&pod.name).await {
+                match self.cluster_view(&pod.name).await {
                     Ok(seen) => states.push(seen.store),
                     Err(_) => return Ok(None),
                 }
@@ -246,7 +248,8 @@ impl Release<'_> {
     }
 }
 
-/// Whether kubectl has failed with a 401. It has its own words for that, and does not show those of the answer.
+/// Returns whether kubectl failed with a 401. kubectl prints its own message for that status instead of the response
+/// body.
 pub fn is_401(Failure(why): &Failure) -> bool {
     why.contains("provide credentials")
 }

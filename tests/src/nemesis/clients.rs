@@ -1,9 +1,9 @@
-//! Clients that use all operations on a few keys of a cluster, and record their requests and the answers.
+//! The nemesis workload: clients that run all kinds of operations on a few keys and record a history.
 //!
-//! Five kinds run side by side: plain HTTP that never sends a request twice; etcd's API, likewise; HTTP with idempotency keys, which
-//! retries at any node until the outcome is known; the client crate with sessions; and the client crate with idempotency keys. The
-//! first two only put, because a put with unknown outcome can still be recognised by its value. Other clients compete for a lock
-//! (`locks`), or watch ([`watchers`]).
+//! Five kinds of client run concurrently: plain HTTP without retries, the etcd API without retries, HTTP with
+//! idempotency keys that retries on any node until the outcome is known, the client crate with sessions, and the client
+//! crate with idempotency keys. The first two write only with puts, because a put with an unknown outcome can still be
+//! identified by its unique value. Additional clients compete for a lock (`locks`) or watch the keys ([`watchers`]).
 
 mod crate_client;
 mod etcd_client;
@@ -35,10 +35,10 @@ const KEYS: usize = 6;
 /// One in this many values is larger by this many bytes, so that stores flush and logs are released.
 const LARGE_EVERY: u64 = 40;
 const LARGE_BYTES: usize = 8_000;
-/// A client gives up on an operation after this time.
+/// The deadline of an operation, including retries.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// The number of clients, and how much they do.
+/// The number of clients and their request rate.
 #[derive(Clone, Copy, Debug)]
 pub struct Rate {
     /// The number of clients; a multiple of five.
@@ -52,7 +52,7 @@ pub struct Rate {
 pub struct Clients {
     shared: Arc<Shared>,
     working: JoinSet<Outcome<Vec<Operation>>>,
-    lockers: JoinSet<Outcome<locks::Told>>,
+    lockers: JoinSet<Outcome<locks::LockHistory>>,
     watchers: Watchers,
 }
 
@@ -61,9 +61,9 @@ pub struct Clients {
 pub struct Recorded {
     /// All operations.
     pub operations: Vec<Operation>,
-    /// Who held the lock, and when.
+    /// Each acquisition of the lock, with its holder and time.
     pub held: Vec<Held>,
-    /// What the lock's holders wrote.
+    /// The fenced writes of the lock's holders.
     pub fenced: Vec<Fenced>,
     /// The watchers, which still have to receive the last changes.
     pub watchers: Watchers,
@@ -73,9 +73,10 @@ pub struct Recorded {
 struct Shared {
     /// The client addresses of the nodes, including those that may be added later.
     addresses: Vec<String>,
-    /// The same for etcd's API.
+    /// The etcd API addresses of the nodes, including nodes that may be added later.
     etcd_addresses: Vec<String>,
-    /// Whether the store has a revision. Before that, etcd's API would make one without any write, which no history could explain.
+    /// Whether the store has been written to. Until then, the etcd API would create a revision without a write, which
+    /// the history checker could not explain.
     has_revision: AtomicBool,
     began: Instant,
     stop: AtomicBool,
@@ -90,7 +91,7 @@ struct Shared {
 
 /// The outcome of an operation.
 #[derive(Debug)]
-struct Told {
+struct OperationResult {
     outcome: Known,
     /// Including the values that were read or deleted.
     kind: Kind,
@@ -98,35 +99,44 @@ struct Told {
     key_revision: Option<u64>,
 }
 
-impl Told {
-    /// The operation never took place.
-    fn nothing(kind: Kind) -> Told {
-        Told { outcome: Known::NotApplied, kind, revision: None, key_revision: None }
+impl OperationResult {
+    /// Returns the outcome of an operation that was definitely not applied.
+    fn nothing(kind: Kind) -> OperationResult {
+        OperationResult { outcome: Known::NotApplied, kind, revision: None, key_revision: None }
     }
 
-    /// The operation may have taken place. For a read, this does not matter.
-    fn doubt(kind: Kind) -> Told {
+    /// Returns the outcome of an operation that may have been applied. A read with an unknown outcome has no effect.
+    fn doubt(kind: Kind) -> OperationResult {
         let outcome = match kind {
             Kind::Get { .. } => Known::NotApplied,
             _ => Known::Unknown,
         };
-        Told { outcome, ..Told::nothing(kind) }
+        OperationResult { outcome, ..OperationResult::nothing(kind) }
     }
 
-    fn condition_failed(kind: Kind, current_revision: Option<u64>) -> Told {
-        Told { outcome: Known::ConditionFailed, key_revision: current_revision, ..Told::nothing(kind) }
+    fn condition_failed(kind: Kind, current_revision: Option<u64>) -> OperationResult {
+        OperationResult {
+            outcome: Known::ConditionFailed,
+            key_revision: current_revision,
+            ..OperationResult::nothing(kind)
+        }
     }
 
-    fn wrote(kind: Kind, revision: u64) -> Told {
-        Told { outcome: Known::Ok, revision: Some(revision), ..Told::nothing(kind) }
+    fn wrote(kind: Kind, revision: u64) -> OperationResult {
+        OperationResult { outcome: Known::Ok, revision: Some(revision), ..OperationResult::nothing(kind) }
     }
 
-    /// `item` is the value and its revision.
-    fn read(kind: Kind, item: Option<(String, u64)>) -> Told {
-        let Kind::Get { key, .. } = kind else { return Told::nothing(kind) };
+    /// Returns the outcome of a read. `item` is the value and its revision, if the key exists.
+    fn read(kind: Kind, item: Option<(String, u64)>) -> OperationResult {
+        let Kind::Get { key, .. } = kind else { return OperationResult::nothing(kind) };
         let (value, revision) = item.unzip();
         let kind = Kind::Get { key, value: value.map(Into::into) };
-        Told { outcome: Known::Ok, kind, revision: None, key_revision: Some(revision.unwrap_or(0)) }
+        OperationResult {
+            outcome: Known::Ok,
+            kind,
+            revision: None,
+            key_revision: Some(revision.unwrap_or(0)),
+        }
     }
 }
 
@@ -211,7 +221,7 @@ impl Clients {
         Duration::from_nanos(open.max(self.shared.gap_ns.load(Ordering::Relaxed)))
     }
 
-    /// The start of the time in histories.
+    /// Returns the instant that the history's timestamps are relative to.
     pub fn began(&self) -> Instant {
         self.shared.began
     }
@@ -229,7 +239,7 @@ impl Clients {
             all.operations.extend(one.context("join the clients")??);
         }
         while let Some(one) = self.lockers.join_next().await {
-            let locks::Told { held, fenced, operations } = one.context("join the clients")??;
+            let locks::LockHistory { held, fenced, operations } = one.context("join the clients")??;
             all.held.extend(held);
             all.fenced.extend(fenced);
             all.operations.extend(operations);
@@ -243,7 +253,7 @@ impl Shared {
         self.began.elapsed().as_nanos() as u64
     }
 
-    fn count(&self, told: &Told) {
+    fn count(&self, told: &OperationResult) {
         self.has_revision.fetch_or(told.revision > Some(0), Ordering::Relaxed);
         if matches!(told.outcome, Known::Ok | Known::ConditionFailed) {
             self.operations.fetch_add(1, Ordering::Relaxed);
@@ -291,10 +301,12 @@ impl Client {
         let (kind, condition) = self.draw(at);
         let call_ns = self.shared.now_ns();
         let told = match &mut self.way {
-            Way::Http(http) => http.ask(kind, condition.as_ref()).await?,
-            Way::Etcd(_) if !self.shared.has_revision.load(Ordering::Relaxed) => Told::nothing(kind),
-            Way::Etcd(http) => etcd_client::ask(http, kind, condition.as_ref()).await?,
-            Way::Crate(client) => client.ask(kind, condition.as_ref()).await?,
+            Way::Http(http) => http.request(kind, condition.as_ref()).await?,
+            Way::Etcd(_) if !self.shared.has_revision.load(Ordering::Relaxed) => {
+                OperationResult::nothing(kind)
+            }
+            Way::Etcd(http) => etcd_client::request(http, kind, condition.as_ref()).await?,
+            Way::Crate(client) => client.request(kind, condition.as_ref()).await?,
         };
         let return_ns = self.shared.now_ns();
         self.shared.count(&told);
@@ -339,7 +351,7 @@ impl Client {
         txn::draw(keys, condition, &mut random, || self.value().into())
     }
 
-    /// Either a condition that holds unless another client was faster, or one that usually fails.
+    /// Generates a precondition: either one that holds unless another client wrote first, or one that usually fails.
     fn condition(&mut self, at: usize) -> Option<Condition> {
         Some(match (self.random.below(4), self.seen[at]) {
             (0, _) => Condition::Exists,

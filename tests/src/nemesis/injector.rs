@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 /// Once a fault has ended, all nodes must be ready and writes acknowledged again within this time.
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
-/// This many acknowledged writes prove it.
+/// The number of acknowledged writes that shows that the cluster has recovered.
 const WRITES_AGAIN: u64 = 20;
 /// While there is a connected majority, the time without acknowledged writes must not exceed this. It is much longer than
 /// normal: the acceptance test `failover` measures speed.
@@ -56,7 +56,7 @@ pub struct Injector<'a> {
 }
 
 impl<'a> Injector<'a> {
-    /// For a cluster whose nodes are all running.
+    /// Creates an injector for a cluster whose nodes are all running.
     pub fn new(cluster: &'a mut Cluster, clients: &'a Clients) -> Injector<'a> {
         let members = cluster.running();
         Injector { cluster, clients, members, snapshot_restarts: SnapshotRestarts::default() }
@@ -137,7 +137,7 @@ impl<'a> Injector<'a> {
                 )
             })?;
             if self.clients.failed() {
-                return Ok(()); // their errors are reported when they are joined
+                return Ok(()); // The clients' errors are reported when their tasks are joined.
             }
             tokio::time::sleep(LOOK).await;
         }
@@ -147,7 +147,7 @@ impl<'a> Injector<'a> {
         }
         let mut states = Vec::new();
         for node in &self.members {
-            states.extend(self.cluster.look(*node).await?.map(|seen| (*node, seen.store)));
+            states.extend(self.cluster.cluster_view(*node).await?.map(|seen| (*node, seen.store)));
         }
         compare_digests(&states)
     }
@@ -159,8 +159,8 @@ impl<'a> Injector<'a> {
             if ended.is_none() && self.cluster.process(node).pid().is_some() {
                 continue;
             }
-            let said = self.cluster.process(node).last_words(1);
-            return Err(Failure(format!("{what}: node {node} ended unexpectedly ({ended:?}): {said}")));
+            let output = self.cluster.process(node).log_tail(1);
+            return Err(Failure(format!("{what}: node {node} ended unexpectedly ({ended:?}): {output}")));
         }
         Ok(())
     }
@@ -170,7 +170,7 @@ impl<'a> Injector<'a> {
         crate::cluster::eventually("a leader", RECOVERY_MAX, async || {
             let mut leader = None;
             for node in &self.members {
-                let Some(seen) = self.cluster.look(*node).await? else { continue };
+                let Some(seen) = self.cluster.cluster_view(*node).await? else { continue };
                 if seen.role == Role::Leader && leader.is_none_or(|(term, _)| seen.term > term) {
                     leader = Some((seen.term, *node));
                 }

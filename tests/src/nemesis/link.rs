@@ -17,7 +17,7 @@ const PIECES_MAX: usize = 64;
 
 /// The condition of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Weather {
+pub struct LinkState {
     /// Whether data gets through.
     pub cut: Cut,
     /// The delay of all data.
@@ -40,28 +40,28 @@ pub enum Cut {
 
 /// A directed link. Clones refer to the same link.
 #[derive(Clone, Debug)]
-pub struct Link(watch::Sender<Weather>);
+pub struct Link(watch::Sender<LinkState>);
 
 impl Default for Link {
     fn default() -> Link {
-        Link(watch::Sender::new(Weather::default()))
+        Link(watch::Sender::new(LinkState::default()))
     }
 }
 
 impl Link {
     /// Sets the condition of the link.
-    pub fn set(&self, weather: Weather) {
-        self.0.send_replace(weather);
+    pub fn set(&self, link_state: LinkState) {
+        self.0.send_replace(link_state);
     }
 
     /// Removes all faults from the link.
     pub fn heal(&self) {
-        self.set(Weather::default());
+        self.set(LinkState::default());
     }
 
     /// Cuts the link silently.
     pub fn cut(&self) {
-        self.set(Weather { cut: Cut::Silent, ..Weather::default() });
+        self.set(LinkState { cut: Cut::Silent, ..LinkState::default() });
     }
 }
 
@@ -76,7 +76,7 @@ pub struct Route {
     pub target: String,
 }
 
-/// A connection ends at once in both directions.
+/// An error that closes both directions of a connection immediately.
 struct Broke;
 
 /// A piece in transit; empty: the end of the stream.
@@ -90,7 +90,7 @@ pub async fn forward(near: TcpStream, route: Route) {
             passes(&mut link.0.subscribe()).await?;
         }
         let far = TcpStream::connect(&route.target).await.map_err(|_| Broke)?;
-        let _ = (near.set_nodelay(true), far.set_nodelay(true)); // without it, connections are only slower
+        let _ = (near.set_nodelay(true), far.set_nodelay(true)); // A failure here only affects latency.
         let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
         tokio::try_join!(pipe(near_in, far_out, &route.there), pipe(far_in, near_out, &route.back))
     };
@@ -103,12 +103,12 @@ pub async fn forward(near: TcpStream, route: Route) {
 
 async fn broken(link: &Link) {
     // The sender lives as long as the link.
-    let _ = link.0.subscribe().wait_for(|weather| weather.cut == Cut::Broken).await;
+    let _ = link.0.subscribe().wait_for(|link_state| link_state.cut == Cut::Broken).await;
 }
 
 /// Waits until data gets through.
-async fn passes(weather: &mut watch::Receiver<Weather>) -> Result<(), Broke> {
-    weather.wait_for(|weather| weather.cut == Cut::Whole).await.map(|_| ()).map_err(|_| Broke)
+async fn passes(link_state: &mut watch::Receiver<LinkState>) -> Result<(), Broke> {
+    link_state.wait_for(|link_state| link_state.cut == Cut::Whole).await.map(|_| ()).map_err(|_| Broke)
 }
 
 async fn pipe(from: OwnedReadHalf, to: OwnedWriteHalf, link: &Link) -> Result<(), Broke> {
@@ -130,16 +130,16 @@ async fn take(mut from: OwnedReadHalf, pieces: mpsc::Sender<Piece>) -> Result<()
 async fn give(
     mut pieces: mpsc::Receiver<Piece>,
     mut to: OwnedWriteHalf,
-    mut weather: watch::Receiver<Weather>,
+    mut link_state: watch::Receiver<LinkState>,
 ) -> Result<(), Broke> {
     while let Some((came, piece)) = pieces.recv().await {
-        let Weather { delay, bytes_per_second, .. } = *weather.borrow();
+        let LinkState { delay, bytes_per_second, .. } = *link_state.borrow();
         let slow = bytes_per_second.map(|rate| Duration::from_secs(1) * piece.len() as u32 / rate.max(1));
         let due = (came + delay).max(Instant::now() + slow.unwrap_or_default());
         if due > Instant::now() {
             tokio::time::sleep_until(due).await;
         }
-        passes(&mut weather).await?;
+        passes(&mut link_state).await?;
         match piece.is_empty() {
             true => to.shutdown().await.map_err(|_| Broke)?,
             false => to.write_all(&piece).await.map_err(|_| Broke)?,

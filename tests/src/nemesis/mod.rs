@@ -1,9 +1,10 @@
-//! The nemesis: faults on real processes, while clients record the answers, which are then checked.
+//! The nemesis: Jepsen-style fault injection into real processes, with a checked history of client operations.
 //!
-//! [`plan`] is pure: it derives from a seed which faults occur, on which nodes, and for how long. The rest acts: [`network`]
-//! and [`link`] are between the nodes, [`small_disk`] and [`power`] below them; [`clients`] send operations and keep a
-//! history; [`injector`] causes and heals faults; [`verify`] checks the history and compares the nodes. The acceptance test
-//! `nemesis` (`acceptance/nemesis.rs`) combines them. `docs/internals/fault-injection.md` explains how to run it.
+//! [`plan`] derives the kind, victims and duration of each fault from a seed, without I/O. [`network`] and [`link`]
+//! control traffic between nodes, and [`small_disk`] and [`power`] control their storage. [`clients`] send operations
+//! and record the history, [`injector`] applies and heals the faults, and [`verify`] checks the history and compares
+//! the nodes. The `nemesis` acceptance test (`acceptance/nemesis.rs`) combines these modules.
+//! `docs/internals/fault-injection.md` explains how to run it.
 
 pub mod plan;
 

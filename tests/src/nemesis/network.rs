@@ -47,7 +47,7 @@ pub struct Network {
     size: usize,
     /// Indexed by sender, then by receiver.
     links: Vec<Vec<Link>>,
-    // When dropped, they accept no more connections, and end the existing ones.
+    // Dropping the proxies stops accepting connections and closes the open ones.
     proxies: JoinSet<()>,
 }
 

@@ -21,7 +21,7 @@ macro_rules! kinds {
         }
 
         impl Kind {
-            /// All of them.
+            /// All kinds of faults.
             pub const ALL: &[Kind] = &[$(Kind::$name,)*];
 
             /// The name for output and the command line.
@@ -43,9 +43,9 @@ kinds! {
     KillAll = "kill-all";
     /// One node is stopped (SIGSTOP), and later continues as if no time had passed.
     PauseOne = "pause-one";
-    /// The same for the leader.
+    /// The leader is paused with SIGSTOP, and later resumes as if no time had passed.
     PauseLeader = "pause-leader";
-    /// What one node sends to another does not arrive.
+    /// Messages from one node to another are dropped in one direction only.
     CutOneWay = "cut-one-way";
     /// Two nodes cannot reach each other, but the others can reach both.
     CutBothWays = "cut-both-ways";
@@ -154,7 +154,8 @@ impl Plan {
                 let other = self.random.below(at as u64 + 1) as usize;
                 self.deck.swap(at, other);
             }
-            // On top of the deck, so that even a short run has it, and later faults hit a store that came from a snapshot.
+            // Schedule this fault first, so that even a short run includes it and later faults hit a store installed
+            // from a snapshot.
             self.deck.sort_by_key(|kind| *kind == Kind::SnapshotRestarts);
         }
         self.deck.pop().unwrap_or(Kind::KillOne)
@@ -185,7 +186,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn a_seed_is_a_schedule() {
+    fn the_seed_determines_the_schedule() {
         let eras = |seed| Plan::new(seed, Kind::ALL, (100, 200)).take(5).collect::<Vec<_>>();
         assert_eq!(eras(7), eras(7));
         assert_ne!(eras(7), eras(8));
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn all_kinds_come_before_any_comes_again() {
+    fn every_kind_occurs_before_any_repeats() {
         let eras = Plan::new(3, Kind::ALL, (100, 200)).take(4);
         let kinds: Vec<Kind> = eras.flat_map(|era| era.rounds).map(|round| round.kind).collect();
         for whole in kinds.chunks_exact(Kind::ALL.len()) {

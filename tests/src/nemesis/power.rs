@@ -1,12 +1,12 @@
-//! Simulates a power loss for a process that was killed: undoes changes to its files that were not synced.
+//! Simulates a power loss for a killed process by undoing the file changes that it had not synced.
 //!
-//! The library that injects disk faults has recorded the files' old content before each write, and each sync
-//! (`tests/disk-faults`). Once the process is dead, all changes that no sync has made durable are undone, the last one first.
-//! Then a random part of them is redone, sector by sector, like on a disk that had written some of its cache in an order of
-//! its own. Changes of names are undone in the same way, if they were recorded (`names`).
+//! The disk fault library (`tests/disk-faults`) records each sync, and the old file contents before each write. After
+//! the process has died, all unsynced changes are undone in reverse order. A random subset of their sectors is then
+//! reapplied, like on a disk that had flushed part of its cache out of order. Directory entries are rolled back in the
+//! same way if they were recorded (`names`).
 //!
-//! In the log, some of the physical blocks that were being written are then lost as a whole, with whatever else was in them.
-//! All other files are written through the page cache, which gives the disk whole blocks.
+//! In the log, some of the physical blocks that were being written are also destroyed entirely (torn writes). All other
+//! files are written through the page cache, which only writes whole blocks.
 
 mod names;
 
@@ -20,7 +20,7 @@ use std::time::SystemTime;
 
 /// The size in bytes that some disks write atomically.
 const SECTOR_BYTES: u64 = 512;
-/// The size in bytes that all others write atomically, if they get it as a whole.
+/// The physical block size in bytes. Other disks write a block atomically if they receive it whole.
 const BLOCK_BYTES: u64 = balsa_log::files::BLOCK_BYTES as u64;
 /// The directory of the log.
 const LOG: &str = "log";
@@ -35,11 +35,11 @@ type Id = (u64, u64);
 pub struct Loss {
     /// Writes and changes of length that no sync had made durable.
     pub unsynced: u64,
-    /// Sectors of these writes that were lost, and sectors that were kept all the same.
+    /// The number of sectors of unsynced writes that were lost.
     pub lost: u64,
-    /// See above.
+    /// The number of sectors of unsynced writes that survived.
     pub kept: u64,
-    /// Names that were not synced, and were lost.
+    /// The number of unsynced directory entries that were lost.
     pub names: u64,
     /// Physical blocks of the log that were lost as a whole.
     pub torn: u64,
@@ -70,7 +70,7 @@ pub fn lose(data: &Path, records: &Path, random: &mut Random) -> Outcome<Loss> {
     ensure(!records.is_empty(), || {
         "nothing was recorded before the power loss: the library is not loaded".into()
     })?;
-    // First, because a file whose removal is undone may have unsynced data.
+    // Roll back directory entries first, because a file whose deletion is undone may have unsynced data.
     let names = if kept_names.is_dir() { names::lose(data, &kept_names, random)? } else { 0 };
     let mut synced: HashMap<Id, u64> = HashMap::new();
     for record in &records {
@@ -97,7 +97,7 @@ pub fn lose(data: &Path, records: &Path, random: &mut Random) -> Outcome<Loss> {
         record.undo(&open[&record.file]).context("undo an unsynced write")?;
     }
     let mut loss = Loss { unsynced: unsynced.len() as u64, names, ..Loss::default() };
-    // Almost nothing of the cache was written, about half, or nearly everything.
+    // Choose how much of the cache reached the disk: almost none, about half, or nearly all.
     let per_mille = *random.pick(&[0, 30, 500, 970]);
     for record in &unsynced {
         record.redo(&open[&record.file], per_mille, random, &mut loss).context("redo an unsynced write")?;
@@ -195,8 +195,8 @@ impl Record<'_> {
         }
     }
 
-    /// Fills some of the blocks that a write touched with garbage, and returns how many. A block that was written as a whole
-    /// and with the content that it had stays.
+    /// Overwrites some of the blocks that a write touched with garbage, and returns their number. A block that was
+    /// rewritten whole with unchanged contents is never damaged.
     fn tear(&self, file: &File, random: &mut Random) -> std::io::Result<u64> {
         let Change::Write { offset, old, new } = &self.change else { return Ok(0) };
         let (end, length) = (offset + new.len() as u64, file.metadata()?.len());

@@ -40,7 +40,7 @@ impl SmallDisk {
     pub fn fill(&self) -> Outcome<()> {
         let path = self.at.join(BALLAST);
         let ballast = File::create(&path).context(format!("create {}", path.display()))?;
-        // Free space is fragmented, and describing the ballast needs some of it.
+        // Free space is fragmented, and the ballast file's own metadata uses some of it.
         let mut length = 0;
         for step in [1 << 20, 64 << 10, 4 << 10] {
             while fallocate(&ballast, FallocateFlags::empty(), length, step).is_ok() {
@@ -63,7 +63,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Detach it, because somebody may still be using it. Errors cannot be handled here.
+        // Unmount lazily, because a process may still be using the file system. `drop` cannot report errors.
         #[cfg(target_os = "linux")]
         let _ = rustix::mount::unmount(&self.at, rustix::mount::UnmountFlags::DETACH);
         let _ = std::fs::remove_file(&self.image);

@@ -1,10 +1,10 @@
-//! Checks an era: the recorded operations must be linearizable, watchers must have received the actual changes, each of the
-//! lock's tokens must have had one holder, and all nodes must have the same state.
+//! Verifies the results of one nemesis cluster: the history must be linearizable, watchers must have received exactly
+//! the applied changes, each fencing token must have had one holder, and all nodes must have the same state.
 //!
-//! The watchers' events are part of the history, too, because they tell which value a key had at a revision. This helps to
-//! find which write of unknown outcome created a revision, and is checked against the replay of all others.
+//! Watch events are added to the history, because they reveal a key's value at a revision. This identifies the
+//! revisions created by writes with an unknown outcome, and checks the events against the replayed history.
 
-use super::clients::watchers::{Heard, PREFIX};
+use super::clients::watchers::{ObservedEvent, PREFIX};
 use super::clients::{Clients, Recorded, keys, read_at};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Failure, Outcome, ensure};
@@ -15,7 +15,7 @@ use balsa_check::{History, Kind, Operation, Outcome as Known, Verdict, check, lo
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// In the history, the final reads have client numbers from here on, and all events of watchers have this one.
+/// Reserved client numbers in the history: the first one for the final reads, and the one for all watch events.
 const READERS: u64 = 1_000;
 const WATCHER: u64 = 2_000;
 
@@ -30,9 +30,9 @@ pub struct Verified {
     pub holders: usize,
     /// The number of changes that watchers received.
     pub heard: usize,
-    /// The index at which all nodes are.
+    /// The applied index that all nodes have reached.
     pub index: u64,
-    /// Their digest at this index.
+    /// The state digest that all nodes have at that index.
     pub digest: String,
 }
 
@@ -54,7 +54,7 @@ pub async fn verify(
     }
     let (index, digest) = cluster.wait_until_digests_agree().await?;
     let unknown = operations.iter().filter(|one| one.is_write() && one.counts() && !one.is_decided()).count();
-    let revision = cluster.look(cluster.running()[0]).await?.map_or(0, |seen| seen.store.revision);
+    let revision = cluster.cluster_view(cluster.running()[0]).await?.map_or(0, |seen| seen.store.revision);
     let last = operations.iter().flat_map(|one| [one.revision, one.key_revision]).flatten().max();
     ensure(last <= Some(revision), || {
         format!("a client was told revision {last:?}, but the nodes are at {revision}")
@@ -71,7 +71,7 @@ pub async fn verify(
     let mut heard = 0;
     for (number, watcher) in watched.iter().enumerate() {
         verify_watcher(&changes, watcher).map_err(|wrong| Failure(format!("watcher {number}: {wrong}")))?;
-        heard += watcher.iter().filter(|heard| matches!(heard, Heard::Change { .. })).count();
+        heard += watcher.iter().filter(|heard| matches!(heard, ObservedEvent::Change { .. })).count();
     }
     Ok(Verified { operations: verified, unknown, holders: held.len(), heard, index, digest })
 }
@@ -105,10 +105,10 @@ fn verify_history(history: &History, folder: &Path, name: &str) -> Outcome<Chang
 }
 
 /// The watchers' events as reads at exactly these revisions; each change once, at the time it was first received.
-fn as_reads(watched: &[Vec<Heard>]) -> impl Iterator<Item = Operation> {
+fn as_reads(watched: &[Vec<ObservedEvent>]) -> impl Iterator<Item = Operation> {
     let mut first: BTreeMap<(u64, &Text, &Option<Text>), u64> = BTreeMap::new();
     for heard in watched.iter().flatten() {
-        if let Heard::Change { revision, key, value, at_ns } = heard {
+        if let ObservedEvent::Change { revision, key, value, at_ns } = heard {
             let first_ns = first.entry((*revision, key, value)).or_insert(*at_ns);
             *first_ns = (*first_ns).min(*at_ns);
         }
@@ -125,18 +125,18 @@ fn as_reads(watched: &[Vec<Heard>]) -> impl Iterator<Item = Operation> {
     })
 }
 
-fn verify_watcher(changes: &Changes<Text, Text>, heard: &[Heard]) -> Result<(), Wrong> {
+fn verify_watcher(changes: &Changes<Text, Text>, heard: &[ObservedEvent]) -> Result<(), Wrong> {
     let wants = |key: &Text, _: bool| key.starts_with(PREFIX);
     let mut watcher = Watcher::new(0);
     for one in heard {
         match one {
-            Heard::Compacted(oldest) => watcher = Watcher::new(*oldest),
-            Heard::Change { revision, key, value, .. } => {
+            ObservedEvent::Compacted(oldest) => watcher = Watcher::new(*oldest),
+            ObservedEvent::Change { revision, key, value, .. } => {
                 watcher.event(changes, wants, *revision, key, value.as_ref())?;
             }
-            Heard::End(revision) => watcher.end(changes, wants, *revision)?,
-            Heard::Progress(revision) => watcher.progress(changes, wants, *revision)?,
-            Heard::Broke => watcher.broke(),
+            ObservedEvent::End(revision) => watcher.end(changes, wants, *revision)?,
+            ObservedEvent::Progress(revision) => watcher.progress(changes, wants, *revision)?,
+            ObservedEvent::Broke => watcher.broke(),
         }
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! Who may do what, on real processes: each caller is judged as itself at every node, and loses its rights everywhere at once.
+//! Authorization tests with real processes. Every node must authorize a request as its original caller, and a
+//! revocation must take effect on all nodes at once.
 
 mod effects;
 
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 use std::fs;
 use tokio::process::Command;
 
-/// A closed cluster, and the folder of its key.
+/// Starts a cluster with authentication enabled, and returns it with the directory of its cluster key.
 async fn authenticated_cluster() -> Outcome<(Cluster, tempfile::TempDir)> {
     let folder = tempfile::tempdir().unwrap();
     let key = folder.path().join("cluster.key");
@@ -25,7 +26,7 @@ async fn set_admin_token(cluster: &Cluster, method: &str, path: &str, body: &Val
     cluster.request_ok(0, Request { method, path, headers: &[], body: &body.to_string() }).await?.json()
 }
 
-/// The header of a caller with this name.
+/// Creates a token for `name`, and returns it as an `authorization` header value.
 async fn token(cluster: &Cluster, name: &str) -> Outcome<String> {
     let made = set_admin_token(cluster, "POST", "/v1/tokens", &json!({ "name": name })).await?;
     Ok(format!("Bearer {}", made["token"].as_str().unwrap()))
@@ -44,7 +45,7 @@ async fn request(
 }
 
 #[tokio::test]
-async fn a_caller_is_judged_as_itself_through_every_node_until_its_right_is_revoked() -> Outcome<()> {
+async fn every_node_authorizes_the_original_caller_until_revocation() -> Outcome<()> {
     let (cluster, _folder) = authenticated_cluster().await?;
     let rules = json!({ "allow": [{ "prefix": "a/", "can": ["read", "write"] }], "members": ["web"] });
     set_admin_token(&cluster, "PUT", "/v1/roles/shop", &rules).await?;
@@ -75,17 +76,19 @@ async fn a_caller_is_judged_as_itself_through_every_node_until_its_right_is_revo
         watches.push(watch);
     }
 
-    // From the answer on, no node does anything for it.
+    // Once the revocation is acknowledged, no node may serve the caller.
     set_admin_token(&cluster, "DELETE", "/v1/tokens?name=web", &json!({})).await?;
     for node in 0..3 {
         for method in ["PUT", "GET"] {
             let mut refused = request(&cluster, node, &web, method, "/v1/kv/a/1").await?;
-            // A follower that has not applied the revocation yet passes a write on, which is then refused at its place in the log.
+            // A follower that has not applied the revocation yet forwards the write, which is then rejected when its
+            // log entry is applied.
             if method == "PUT"
                 && refused.status == 403
                 && refused.text().contains("while this write was pending")
             {
-                cluster.request_ok(node, Request::get("/v1/kv/a/1")).await?; // after this read, it has
+                // After this linearizable read, the node has applied the revocation.
+                cluster.request_ok(node, Request::get("/v1/kv/a/1")).await?;
                 refused = request(&cluster, node, &web, method, "/v1/kv/a/1").await?;
             }
             assert_eq!(refused.status, 401, "{node} {method} {}", refused.text());
@@ -151,7 +154,7 @@ async fn the_audit_log_tells_administrators_apart() -> Outcome<()> {
 }
 
 #[tokio::test]
-async fn a_token_is_revoked_by_its_text_which_no_log_repeats() -> Outcome<()> {
+async fn revoking_a_token_by_its_secret_does_not_log_the_secret() -> Outcome<()> {
     let (mut cluster, _folder) = authenticated_cluster().await?;
     let leaked = token(&cluster, "web").await?;
     let leaked = leaked.trim_start_matches("Bearer ");
@@ -165,9 +168,9 @@ async fn a_token_is_revoked_by_its_text_which_no_log_repeats() -> Outcome<()> {
     Ok(())
 }
 
-/// Whatever else is not ready yet, nobody without a name gets more than a refusal.
+/// A node must reject unauthenticated requests as soon as its port is open, even while it is still starting.
 #[tokio::test]
-async fn strangers_are_refused_from_the_first_open_port_on() -> Outcome<()> {
+async fn anonymous_requests_are_rejected_during_startup() -> Outcome<()> {
     let (mut cluster, _folder) = authenticated_cluster().await?;
     cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
     for node in 0..3 {
@@ -195,7 +198,7 @@ async fn strangers_are_refused_from_the_first_open_port_on() -> Outcome<()> {
 }
 
 #[tokio::test]
-async fn a_blank_node_joins_by_the_key_alone_and_is_as_closed() -> Outcome<()> {
+async fn an_empty_node_joins_with_the_key_and_requires_authentication() -> Outcome<()> {
     let (mut cluster, _folder) = authenticated_cluster().await?;
     let new = cluster.join(0)?;
     cluster.wait_until_ready(new).await?;

@@ -1,9 +1,9 @@
 //! Backs up a real cluster while it is being written to, and restores the backup.
 
 use balsa_tests::backup;
-use balsa_tests::cluster::{Cluster, PATIENCE, eventually};
+use balsa_tests::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::{Context, Outcome, ensure};
-use balsa_tests::http::{Ask, Connection};
+use balsa_tests::http::{Connection, Request};
 use balsa_wire::kv::{Item, PutAnswer};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,24 +26,24 @@ async fn write(address: String, writer: u64, stop: Arc<AtomicBool>) -> Outcome<W
         }
         let key = format!("w{writer}-{}", value % KEYS_EACH);
         let (path, body) = (format!("/{key}"), format!("{{\"value\":{value}}}"));
-        let answer = connection.send(Ask::put(&path, &body), PATIENCE).await.context("put")?;
-        ensure(answer.is_success(), || answer.text())?;
-        let put: PutAnswer = answer.json()?;
+        let response = connection.send(Request::put(&path, &body), WAIT_TIMEOUT).await.context("put")?;
+        ensure(response.is_success(), || response.text())?;
+        let put: PutAnswer = response.json()?;
         written.entry(key).or_default().push((put.revision, value));
     }
     Ok(written)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_from_a_follower_under_load_lives_again_with_all_it_held() -> Outcome<()> {
+async fn a_follower_backup_under_load_restores_completely() -> Outcome<()> {
     let cluster = Cluster::start(3, &[]).await?;
     let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
     let follower = (leader + 1) % 3;
-    let once = Ask {
+    let once = Request {
         headers: &[("Idempotency-Key", "k"), ("Content-Type", "application/json")],
-        ..Ask::put("/v1/kv/once", "{\"value\":1}")
+        ..Request::put("/v1/kv/once", "{\"value\":1}")
     };
-    let first = cluster.ask_well(0, once).await?.text();
+    let first = cluster.request_ok(0, once).await?.text();
 
     let stop = Arc::new(AtomicBool::new(false));
     let writing: Vec<_> = (0..WRITERS)
@@ -56,7 +56,7 @@ async fn a_backup_from_a_follower_under_load_lives_again_with_all_it_held() -> O
     let file = folder.path().join("balsa.backup");
     let mut kept = None;
     for _ in 0..4 {
-        let asked_at = cluster.ask_well(leader, Ask::get("/v1/kv/once")).await?;
+        let asked_at = cluster.request_ok(leader, Request::get("/v1/kv/once")).await?;
         let at_least: u64 = asked_at.header("balsa-revision").and_then(|text| text.parse().ok()).unwrap();
         let taken = backup::take(cluster.address(follower), &file).await?;
         assert!(taken.backup.revision >= at_least, "{taken:?} is older than the request, {at_least}");
@@ -78,7 +78,7 @@ async fn a_backup_from_a_follower_under_load_lives_again_with_all_it_held() -> O
     assert!(done.contains("a cluster of one"), "{done}");
     restored.restart(0)?;
     restored.wait_until_ready(0).await?;
-    let seen = restored.look(0).await?.unwrap();
+    let seen = restored.cluster_view(0).await?.unwrap();
     assert_eq!(seen.store.digest, kept.backup.digest);
     assert!(
         seen.store.revision >= kept.backup.revision + LEAP,
@@ -90,33 +90,33 @@ async fn a_backup_from_a_follower_under_load_lives_again_with_all_it_held() -> O
     let mut keys = 1; // the key of `once`
     for (key, writes) in &written {
         let before = writes.iter().rfind(|(revision, _)| *revision <= kept.backup.revision);
-        let answer = restored.ask(0, Ask::get(&format!("/{key}"))).await.context("get")?;
+        let response = restored.request(0, Request::get(&format!("/{key}"))).await.context("get")?;
         match before {
             Some((revision, value)) => {
-                let item: Item = answer.json()?;
+                let item: Item = response.json()?;
                 assert_eq!((item.revision, item.json().ok()), (*revision, Some(*value)), "{key}");
                 keys += 1;
             }
-            None => assert_eq!(answer.status, 404, "{key}"),
+            None => assert_eq!(response.status, 404, "{key}"),
         }
     }
     assert_eq!(kept.backup.keys, keys);
-    assert_eq!(restored.ask_well(0, once).await?.text(), first, "a retry must get the same answer");
+    assert_eq!(restored.request_ok(0, once).await?.text(), first, "a retry must get the same answer");
 
-    // Other nodes can join it.
+    // Other nodes can join the restored cluster.
     let joined = restored.join(0)?;
     restored.wait_for_voters(0, 2).await?;
-    let written = restored.ask_well(joined, Ask::put("/new", "{\"value\":1}")).await?;
+    let written = restored.request_ok(joined, Request::put("/new", "{\"value\":1}")).await?;
     assert!(written.json::<PutAnswer>()?.revision > LEAP);
     restored.wait_until_digests_agree().await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_at_rest_has_the_digest_of_every_node_and_a_bad_one_is_refused() -> Outcome<()> {
+async fn an_idle_backup_matches_every_node_and_a_corrupt_one_is_rejected() -> Outcome<()> {
     let cluster = Cluster::start(3, &[]).await?;
     for number in 0..10 {
-        cluster.ask_well(0, Ask::put(&format!("/key-{number}"), "{\"value\":1}")).await?;
+        cluster.request_ok(0, Request::put(&format!("/key-{number}"), "{\"value\":1}")).await?;
     }
     let (index, digest) = cluster.wait_until_digests_agree().await?;
     let folder = tempfile::tempdir().context("create a directory")?;
@@ -142,28 +142,28 @@ async fn a_backup_at_rest_has_the_digest_of_every_node_and_a_bad_one_is_refused(
         assert!(refused.0.contains(word), "{refused}");
         let refused = backup::verify(&bad).await.unwrap_err();
         assert!(refused.0.contains(word), "{refused}");
-        let data = restored.process(0).recipe().data.clone();
+        let data = restored.process(0).spec().data.clone();
         assert_eq!(std::fs::read_dir(&data).context("look")?.count(), 0, "the directory must still be empty");
     }
     Ok(())
 }
 
-/// So slow that the backup is in progress for as long as the test needs.
+/// A rate limit that keeps a backup in progress for as long as the test needs.
 const SLOW: [&str; 2] = ["--backup-bytes-per-second", "65536"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_dies_leaves_no_file_that_looks_whole() -> Outcome<()> {
+async fn a_node_crash_leaves_no_partial_backup_file() -> Outcome<()> {
     let mut cluster = Cluster::start(1, &SLOW).await?;
     let body = format!("{{\"value\":\"{}\"}}", "x".repeat(500_000));
     for number in 0..6 {
-        cluster.ask_well(0, Ask::put(&format!("/key-{number}"), &body)).await?;
+        cluster.request_ok(0, Request::put(&format!("/key-{number}"), &body)).await?;
     }
     let folder = tempfile::tempdir().context("create a directory")?;
     let file = folder.path().join("balsa.backup");
     let (address, into) = (format!("http://{}", cluster.address(0)), file.clone());
     let taking = tokio::spawn(async move { backup::run(&["--endpoints", &address], &into).await });
     let partial = folder.path().join("balsa.backup.partial");
-    eventually("a backup in progress", PATIENCE, async || {
+    eventually("a backup in progress", WAIT_TIMEOUT, async || {
         Ok(std::fs::metadata(&partial).is_ok_and(|found| found.len() > 0).then_some(()))
     })
     .await?;
@@ -176,14 +176,14 @@ async fn a_node_that_dies_leaves_no_file_that_looks_whole() -> Outcome<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_node_starts_on_a_restore_that_was_cut_off() -> Outcome<()> {
+async fn no_node_starts_on_an_interrupted_restore() -> Outcome<()> {
     let mut cluster = backup::blank().await?;
-    let data = cluster.process(0).recipe().data.clone();
+    let data = cluster.process(0).spec().data.clone();
     std::fs::write(data.join("restoring.json"), "{}").context("write a record")?;
     cluster.restart(0)?;
-    let status = cluster.process(0).wait_for_end(PATIENCE).await?;
+    let status = cluster.process(0).wait_for_exit(WAIT_TIMEOUT).await?;
     assert!(!status.success());
-    let said = cluster.process(0).last_words(3);
-    assert!(said.contains("restore --yes"), "{said}");
+    let output = cluster.process(0).log_tail(3);
+    assert!(output.contains("restore --yes"), "{output}");
     Ok(())
 }

@@ -38,13 +38,15 @@ async fn the_bench_reports_what_it_did() -> Outcome<()> {
         assert!(case["server_cpu_s_per_100k"].is_f64(), "{case}");
         assert!(case["p50_us"].as_u64() <= case["max_us"].as_u64(), "{case}");
     }
-    // It wrote exactly 60 keys, each with the value that puts write.
+    // The benchmark wrote exactly 60 keys, each with the expected value.
     for node in 0..3 {
-        let answer = cluster.ask_well(node, balsa_tests::http::Ask::get("/v1/kv/bench/00059")).await?;
-        let item: serde_json::Value = answer.json()?;
+        let response =
+            cluster.request_ok(node, balsa_tests::http::Request::get("/v1/kv/bench/00059")).await?;
+        let item: serde_json::Value = response.json()?;
         assert_eq!(item["value"].as_str().map(str::len), Some(254));
     }
-    let beyond = cluster.ask(0, balsa_tests::http::Ask::get("/v1/kv/bench/00060")).await.context("ask")?;
+    let beyond =
+        cluster.request(0, balsa_tests::http::Request::get("/v1/kv/bench/00060")).await.context("ask")?;
     assert_eq!(beyond.status, 404);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Certificates that the operator provides, and replaces while the node runs.
+//! Tests of operator-provided TLS certificates, including replacing them while the node runs.
 
 use balsa_tests::binary;
 use balsa_tests::cluster::{Cluster, OWN_ADDRESS, WAIT_TIMEOUT, eventually};
@@ -12,7 +12,7 @@ use std::process::Stdio;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
-/// A folder with the cluster key, its `ca.crt`, and whatever is made here.
+/// A temporary directory with the cluster key, its `ca.crt`, and the certificates that a test generates.
 struct Files(KeyFiles);
 
 impl Files {
@@ -20,7 +20,7 @@ impl Files {
         self.0.key().with_file_name(name)
     }
 
-    /// Writes NAME.crt.
+    /// Generates a certificate authority and writes it to `NAME.crt`.
     fn authority(&self, name: &str) -> Issuer<'static, KeyPair> {
         let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
         params.distinguished_name.push(DnType::CommonName, name);
@@ -39,7 +39,7 @@ impl Files {
         fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
     }
 
-    /// Replaces a file by others, saved as on Windows.
+    /// Replaces a file with the concatenation of other files, encoded as Windows editors save them.
     fn replace(&self, name: &str, by: &[&str]) {
         let text: String = by.iter().map(|name| fs::read_to_string(self.path(name)).unwrap()).collect();
         fs::write(self.path(name), format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
@@ -75,7 +75,7 @@ impl Files {
 }
 
 #[tokio::test]
-async fn the_last_good_own_certificate_is_shown_for_its_names_until_it_ends() -> Outcome<()> {
+async fn the_last_valid_certificate_is_served_until_it_expires() -> Outcome<()> {
     let files = Files(KeyFiles::new()?);
     let (old, new) = (files.authority("old"), files.authority("new"));
     files.issue("tls", &old, 3000);
@@ -87,7 +87,7 @@ async fn the_last_good_own_certificate_is_shown_for_its_names_until_it_ends() ->
     assert!(files.is_served(&trusting("old")).await && !files.is_served(&trusting("ca")).await);
     assert!(files.is_served(&format!("--cacert ca.crt https://{address}/livez")).await, "by another name");
 
-    // A client that trusts only the operator's authority fails by that name, and the log says why.
+    // A client that trusts only the operator's CA cannot connect under that host name, and the node logs the reason.
     eventually("the reason in the log", WAIT_TIMEOUT, async || {
         assert!(!files.is_served(&format!("--cacert old.crt https://{address}/livez")).await);
         Ok(cluster.process(0).log().contains("do not include the node's address 127.0.0.1").then_some(()))
@@ -98,7 +98,8 @@ async fn the_last_good_own_certificate_is_shown_for_its_names_until_it_ends() ->
     let next = fs::read(files.path("next.crt")).unwrap();
     for (content, why) in [(&next[..200], "is incomplete"), (&next[..], "the key does not fit")] {
         fs::write(files.path("tls.crt"), content).unwrap();
-        eventually(why, WAIT_TIMEOUT, async || Ok(cluster.process(0).log().contains(why).then_some(()))).await?;
+        eventually(why, WAIT_TIMEOUT, async || Ok(cluster.process(0).log().contains(why).then_some(())))
+            .await?;
         assert!(files.is_served(&trusting("old")).await, "{why}");
         let metrics = cluster.request_ok(0, Request::get("/metrics")).await?.text();
         assert!(metrics.contains("\nbalsa_certificates_unusable 1\n"));
@@ -115,7 +116,7 @@ async fn the_last_good_own_certificate_is_shown_for_its_names_until_it_ends() ->
 }
 
 #[tokio::test]
-async fn what_openssl_makes_is_accepted_or_rejected_with_the_real_reason() -> Outcome<()> {
+async fn openssl_certificates_are_accepted_or_rejected_with_the_cause() -> Outcome<()> {
     let version = Command::new("openssl").arg("version").output().await;
     if !version.is_ok_and(|version| version.stdout.starts_with(b"OpenSSL 3")) {
         eprintln!("skipped: OpenSSL 3 is not installed");
@@ -176,7 +177,7 @@ async fn the_client_accepts_a_server_certificate_that_is_itself_trusted() -> Out
 }
 
 #[tokio::test]
-async fn a_client_certificate_counts_only_while_it_lasts_and_its_authority_is_named() -> Outcome<()> {
+async fn a_client_certificate_must_be_unexpired_and_from_a_configured_ca() -> Outcome<()> {
     let files = Files(KeyFiles::new()?);
     let (old, new) = (files.authority("old"), files.authority("new"));
     for (name, issuer, last_year) in [("of-old", &old, 3000), ("of-new", &new, 3000), ("ended", &old, 2001)] {

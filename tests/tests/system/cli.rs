@@ -82,7 +82,7 @@ async fn the_manual_has_every_command() -> Outcome<()> {
 }
 
 #[tokio::test]
-async fn a_reader_that_goes_away_is_no_error_and_no_noise() -> Outcome<()> {
+async fn a_closed_pipe_is_not_an_error() -> Outcome<()> {
     for command in ["man", "completion bash", "--help"] {
         let (_, _, err) = sh(&format!("$balsa {command} | true"), "").await?;
         assert_eq!(err, "", "{command}");
@@ -97,7 +97,8 @@ async fn a_reader_that_goes_away_is_no_error_and_no_noise() -> Outcome<()> {
     Ok(())
 }
 
-/// A node without a leader holds a write until its deadline. The client must wait for that, and then report the truth.
+/// A node without a leader holds a write until its deadline. The client must wait that long, and then report that the
+/// write was not applied.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_a_write_is_known_not_to_be_applied() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
@@ -158,7 +159,7 @@ async fn pipes_and_exit_codes_with_a_cluster() -> Outcome<()> {
         // This must also work if the tests themselves were started by `nohup`.
         ("env --default-signal=HUP $balsa lock l -- sh -c 'kill -HUP $PPID; while :; do :; done'", 143, ""),
         ("trap '' HUP; $balsa lock l -- sh -c 'kill -HUP $PPID; exit 3'", 3, ""),
-        // No place in the queue is left behind, either.
+        // The client also leaves no entry in the lock's queue.
         (
             "$balsa lock l -- sh -c '$balsa lock l --ttl 10m --wait 10m -- true & \
              until $balsa -o json lease list | grep -q 600000; do :; done; kill $!; wait $!'; $balsa lock l -- true",
@@ -201,7 +202,7 @@ async fn pipes_and_exit_codes_with_a_cluster() -> Outcome<()> {
         assert_eq!(code, Some(0), "{command}: {err}");
         assert!(!said.contains('\x1b') && err.is_empty(), "{command}: {said}{err}");
     }
-    // A terminal gets both.
+    // On a terminal, the output has colours and progress messages.
     let script = "script -qec \"$balsa members\" /dev/null";
     if sh("command -v script", "").await?.0 == Some(0) {
         let (code, said, err) = sh(script, &endpoint).await?;
@@ -212,7 +213,8 @@ async fn pipes_and_exit_codes_with_a_cluster() -> Outcome<()> {
     Ok(())
 }
 
-/// A supervisor that started it again would start it at another revision.
+/// `balsa watch` must survive a cluster restart, because a supervisor would restart it at a later revision and miss
+/// events.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_outlives_its_cluster_and_misses_nothing() -> Outcome<()> {
     let mut cluster = Cluster::start(1, &[]).await?;
@@ -255,7 +257,7 @@ async fn endpoints_of_two_clusters_are_rejected() -> Outcome<()> {
 async fn backups_and_data_directories_are_private() -> Outcome<()> {
     use std::os::unix::fs::PermissionsExt;
     let mut cluster = Cluster::start(1, &[]).await?;
-    let (directory, data) = (tempfile::tempdir().unwrap(), cluster.process(0).recipe().data.clone());
+    let (directory, data) = (tempfile::tempdir().unwrap(), cluster.process(0).spec().data.clone());
     let script = format!(
         "umask 022; cd {:?}; touch b.partial; $balsa backup b >&2 && {:?} restore b --data r --yes >&2 && \
          test -d r/state && find b r {data:?}/* -perm /077",
@@ -265,7 +267,7 @@ async fn backups_and_data_directories_are_private() -> Outcome<()> {
     let (code, readable, err) = sh(&script, &format!("http://{}", cluster.address(0))).await?;
     assert_eq!((code, readable.as_str()), (Some(0), ""), "{err}");
 
-    // As an older release left them.
+    // Reset the permissions to those that an older release created.
     cluster.kill(0)?;
     let parts = ["log", "state"].map(|part| data.join(part));
     parts.iter().for_each(|part| std::fs::set_permissions(part, PermissionsExt::from_mode(0o755)).unwrap());
@@ -277,7 +279,7 @@ async fn backups_and_data_directories_are_private() -> Outcome<()> {
 
 #[tokio::test]
 async fn a_node_survives_sighup_and_a_log_that_nobody_reads() -> Outcome<()> {
-    use balsa_tests::http::Ask;
+    use balsa_tests::http::Request;
     use rustix::process::Signal;
     use std::io::Write;
     let mut cluster = Cluster::start(1, &[]).await?;
@@ -289,13 +291,13 @@ async fn a_node_survives_sighup_and_a_log_that_nobody_reads() -> Outcome<()> {
     let mut pipe = std::fs::File::options().read(true).write(true).open(&path).context("open the pipe")?;
     rustix::fs::fcntl_setfl(&pipe, rustix::fs::OFlags::NONBLOCK).context("configure the pipe")?;
     while pipe.write(b"\n").is_ok() {}
-    cluster.process(0).recipe_mut().runner =
+    cluster.process(0).spec_mut().runner =
         ["sh", "-c", "exec \"$@\" 2>\"$0\"", path.to_str().unwrap()].map(String::from).into();
     cluster.restart(0)?;
     cluster.wait_until_ready(0).await?;
     cluster.process(0).signal(Signal::HUP)?;
-    cluster.ask_well(0, Ask::put("/a", "{\"value\":1}")).await?;
+    cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
     cluster.process(0).signal(Signal::TERM)?;
-    assert!(cluster.process(0).wait_for_end(balsa_tests::cluster::PATIENCE).await?.success());
+    assert!(cluster.process(0).wait_for_exit(balsa_tests::cluster::WAIT_TIMEOUT).await?.success());
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Nodes that prove to each other by the cluster key that they belong together.
+//! Tests of mutual authentication between peers with the cluster key.
 
 use balsa_client::Client;
 use balsa_tests::cluster::{Cluster, WAIT_TIMEOUT, eventually};
@@ -25,7 +25,7 @@ impl Settings {
         self.folder.path().join(name)
     }
 
-    /// Nodes that start from now on have this key, or none.
+    /// Sets or removes the cluster key in the settings. This takes effect when a node next starts.
     fn key(&self, name: Option<&str>) {
         let settings = name.map_or("{}".to_owned(), |name| {
             if !self.path(name).exists() {
@@ -41,8 +41,8 @@ impl Settings {
     }
 }
 
-/// Whether the node speaks only with those that have the key.
-fn is_closed(cluster: &Cluster, node: usize) -> bool {
+/// Returns whether the node only accepts peers that have the cluster key.
+fn requires_peer_key(cluster: &Cluster, node: usize) -> bool {
     let data = cluster.argument(node, "--data").unwrap();
     Path::new(&data).join("peers-have-key").exists()
 }
@@ -55,11 +55,11 @@ async fn wait_for_log(cluster: &mut Cluster, node: usize, text: &str) -> Outcome
 }
 
 #[tokio::test]
-async fn a_cluster_founded_with_a_key_takes_only_nodes_that_have_it() -> Outcome<()> {
+async fn a_cluster_with_a_key_rejects_nodes_without_it() -> Outcome<()> {
     let settings = Settings::new();
     settings.key(Some("ours"));
     let mut cluster = settings.start(3).await?;
-    assert!((0..3).all(|node| is_closed(&cluster, node)), "from the first moment on");
+    assert!((0..3).all(|node| requires_peer_key(&cluster, node)), "from the first moment on");
     cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
 
     settings.key(Some("another"));
@@ -72,7 +72,7 @@ async fn a_cluster_founded_with_a_key_takes_only_nodes_that_have_it() -> Outcome
     wait_for_log(&mut cluster, without, "requires authentication").await?;
     cluster.request_ok(1, Request::put("/a", "{\"value\":2}")).await?;
 
-    // With the right one, it goes on.
+    // With the correct key, the node continues.
     settings.key(Some("ours"));
     cluster.kill(without)?;
     cluster.restart(without)?;
@@ -81,7 +81,7 @@ async fn a_cluster_founded_with_a_key_takes_only_nodes_that_have_it() -> Outcome
 }
 
 #[tokio::test]
-async fn strangers_who_pretend_to_be_nodes_are_named_but_cannot_fill_the_log() -> Outcome<()> {
+async fn unauthenticated_peers_are_logged_with_a_rate_limit() -> Outcome<()> {
     let settings = Settings::new();
     settings.key(Some("ours"));
     let mut cluster = settings.start(1).await?;
@@ -127,18 +127,18 @@ async fn a_running_cluster_gets_a_key_node_by_node_and_then_keeps_it() -> Outcom
     let mut cluster = settings.start(3).await?;
     settings.key(Some("ours"));
     for node in 0..3 {
-        assert!((0..3).all(|node| !is_closed(&cluster, node)), "some have no key yet");
+        assert!((0..3).all(|node| !requires_peer_key(&cluster, node)), "some have no key yet");
         cluster.restart_gracefully(node).await?;
         for by in 0..3 {
             cluster.request_ok(by, Request::put("/a", &format!("{{\"value\":{node}}}"))).await?;
         }
     }
     eventually("all to close", WAIT_TIMEOUT, async || {
-        Ok((0..3).all(|node| is_closed(&cluster, node)).then_some(()))
+        Ok((0..3).all(|node| requires_peer_key(&cluster, node)).then_some(()))
     })
     .await?;
 
-    // Settings that lose the key part nobody.
+    // Removing the key from the settings must not disconnect a node from its peers.
     settings.key(None);
     for node in 0..3 {
         cluster.restart_gracefully(node).await?;
@@ -146,7 +146,7 @@ async fn a_running_cluster_gets_a_key_node_by_node_and_then_keeps_it() -> Outcom
     cluster.request_ok(0, Request::put("/a", "{\"value\":3}")).await?;
     cluster.wait_until_digests_agree().await?;
 
-    // A file that is no key is named.
+    // The error for an invalid key file includes the file's name.
     cluster.process(0).signal(Signal::TERM)?;
     cluster.process(0).wait_for_exit(WAIT_TIMEOUT).await?;
     fs::write(settings.path("ours"), "secret").context("write a wrong key")?;
@@ -158,7 +158,7 @@ async fn a_running_cluster_gets_a_key_node_by_node_and_then_keeps_it() -> Outcom
 }
 
 #[tokio::test]
-async fn a_crowd_of_calls_shares_few_connections_and_holds_up_no_lease() -> Outcome<()> {
+async fn concurrent_calls_share_connections_and_do_not_delay_keep_alives() -> Outcome<()> {
     const CALLS: usize = 600;
     let files = KeyFiles::new()?;
     let cluster = Cluster::start(1, &["--cluster-key", files.key().to_str().unwrap()]).await?;

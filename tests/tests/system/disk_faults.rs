@@ -39,14 +39,15 @@ async fn a_follower_whose_syncs_stall_causes_no_election_and_costs_no_write() ->
     let leader = cluster.wait_for_leader(&all).await?;
     let term = cluster.cluster_view(leader).await?.map(|seen| seen.term);
     let slow = (leader + 1) % NODES;
-    // Longer than any election timeout: a node that waits for its disk must not conclude that its leader is silent.
+    // Stall for longer than any election timeout. A node that is waiting for its disk must not conclude that the leader
+    // has failed.
     let stall = Duration::from_millis(4_500);
     cluster.disk(slow).stall(stall)?;
     let started = Instant::now();
     write(&cluster, &all, "slow", 60).await?;
     let took = started.elapsed();
     assert!(took < 10 * stall, "60 writes took {took:?}: they waited for the slow disk");
-    // Its disk really stalls: it does not apply what the disk has not confirmed.
+    // Confirm that the disk really stalls: the node does not apply entries that it has not synced.
     let behind = cluster.cluster_view(slow).await?.map_or(0, |seen| seen.store.applied_index);
     let ahead = cluster.cluster_view(leader).await?.map_or(0, |seen| seen.store.applied_index);
     assert!(behind < ahead, "the slow node is at {behind}, the leader at {ahead}: its disk is not slow");
@@ -82,9 +83,9 @@ async fn the_slow_request_log_attributes_a_slow_disk_to_commit() -> Outcome<()> 
     Ok(())
 }
 
-/// The leader waits for its disk outside its engine's turns.
+/// The leader must wait for its disk without blocking the engine's event loop.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_answers_reads_while_its_disk_holds_up_a_lone_write() -> Outcome<()> {
+async fn a_leader_serves_reads_while_a_write_waits_for_its_disk() -> Outcome<()> {
     // Engine and clients share a thread, and the stall is too short to cost the leader its leadership.
     let arguments =
         ["--client-threads", "0", "--election-timeout-ms", "10000", "--request-timeout-ms", "20000"];
@@ -118,8 +119,8 @@ async fn a_leader_whose_syncs_stall_is_replaced_and_nothing_is_lost() -> Outcome
     write(&cluster, &all, "before", 20).await?;
     cluster.disk(leader).stall(Duration::from_secs(4))?;
     let rest: Vec<usize> = all.into_iter().filter(|node| *node != leader).collect();
-    // The followers receive this write at once, so it commits without the leader's disk. But its answer has to wait for
-    // that.
+    // The followers receive this write immediately, so it commits without the leader's disk. The response still waits
+    // for that disk.
     let late = async { cluster.request(rest[0], Request::put("/while", "{\"value\":1}")).await };
     let replaced = eventually("another leader than the one whose disk stalls", WAIT_TIMEOUT, async || {
         for node in &rest {
@@ -156,7 +157,7 @@ async fn a_single_voter_keeps_leading_through_a_short_stall() -> Outcome<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_sync_fails_stops_and_tries_it_never_again() -> Outcome<()> {
+async fn a_failed_sync_stops_the_node_and_is_never_retried() -> Outcome<()> {
     let mut cluster = Cluster::start_on(Disks::Faulty, NODES, &[]).await?;
     let all = [0, 1, 2];
     let leader = cluster.wait_for_leader(&all).await?;
@@ -173,9 +174,9 @@ async fn a_node_whose_sync_fails_stops_and_tries_it_never_again() -> Outcome<()>
     verify(&cluster, &all, "without", 20).await
 }
 
-/// If a machine hangs, its kernel no longer answers, but no connection breaks. Only the silence shows it.
+/// When a machine hangs, its connections stay open, so only missing heartbeats reveal the failure.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_falls_silent_is_replaced_and_answers_nothing_stale_when_it_wakes() -> Outcome<()> {
+async fn a_hung_leader_is_replaced_and_serves_no_stale_reads() -> Outcome<()> {
     let mut cluster = Cluster::start(NODES, &["--request-timeout-ms", "20000"]).await?;
     let all = [0, 1, 2];
     let leader = cluster.wait_for_leader(&all).await?;
@@ -194,9 +195,9 @@ async fn a_leader_that_falls_silent_is_replaced_and_answers_nothing_stale_when_i
     cluster.wait_until_digests_agree().await.map(|_| ())
 }
 
-/// Large values and busy processors are no reason for an election either (hazard 45).
+/// Large values and CPU contention must not cause an election (hazard 45).
 #[tokio::test(flavor = "multi_thread")]
-async fn large_values_on_a_slow_disk_and_busy_processors_elect_nobody() -> Outcome<()> {
+async fn large_values_slow_disks_and_busy_cpus_cause_no_election() -> Outcome<()> {
     let cluster = Cluster::start_on(Disks::Faulty, NODES, &TIMEOUTS).await?;
     let all = [0, 1, 2];
     let leader = cluster.wait_for_leader(&all).await?;

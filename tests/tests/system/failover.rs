@@ -1,13 +1,13 @@
-//! The client crate's failover test with three real processes: users of the client do not notice that the leader was
-//! stopped, and lose nothing.
+//! Runs the client crate's failover test on three real processes. Stopping the leader must not fail a request or lose a
+//! write.
 
 use balsa_client::Client;
 use balsa_client::failover::{self, LeaderProbe, Striker};
-use balsa_tests::cluster::{Cluster, PATIENCE, eventually};
+use balsa_tests::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::{Context, Outcome};
-use balsa_tests::leader_stop::{How, LeaderStopper, plan};
+use balsa_tests::leader_stop::{LeaderStopper, StopMethod, plan};
 
-async fn strike(how: How) -> Outcome<()> {
+async fn strike(how: StopMethod) -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
     let plan = plan(&cluster);
     let report = failover::run(&plan, &mut LeaderStopper::new(&mut cluster, how)).await;
@@ -21,12 +21,12 @@ async fn strike(how: How) -> Outcome<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_leader_is_replaced_and_no_client_notices() -> Outcome<()> {
-    strike(How::Kill).await
+    strike(StopMethod::Kill).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_told_to_stop_is_replaced_and_no_client_notices() -> Outcome<()> {
-    strike(How::Terminate).await
+async fn a_terminated_leader_is_replaced_without_client_errors() -> Outcome<()> {
+    strike(StopMethod::Terminate).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -34,7 +34,7 @@ async fn the_probe_tells_a_handover_from_a_crash() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
     let client = Client::builder().endpoints(plan(&cluster).endpoints).build().context("build a client")?;
     let probe_leader = async || {
-        let leader = eventually("a leader", PATIENCE, async || {
+        let leader = eventually("a leader", WAIT_TIMEOUT, async || {
             let status = client.status().await.context("read the status")?;
             Ok(status.members.into_iter().find(|member| member.leader && member.slot == status.slot))
         });
@@ -49,12 +49,12 @@ async fn the_probe_tells_a_handover_from_a_crash() -> Outcome<()> {
     assert!(!probe.has_restarted().await);
 
     let (leader, probe) = probe_leader().await?;
-    let mut striker = LeaderStopper::new(&mut cluster, How::Kill);
+    let mut striker = LeaderStopper::new(&mut cluster, StopMethod::Kill);
     striker.strike(&leader).await.context("kill the leader")?;
     assert!(!probe.saw_handover().await);
     assert!(!probe.has_restarted().await);
     striker.heal(&leader).await.context("restart the node")?;
-    eventually("the probe to see the restart", PATIENCE, async || {
+    eventually("the probe to see the restart", WAIT_TIMEOUT, async || {
         Ok(probe.has_restarted().await.then_some(()))
     })
     .await?;

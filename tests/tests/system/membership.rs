@@ -1,9 +1,9 @@
 //! Real processes that join and leave: scaling under load, removed nodes, and disks that return or are lost.
 
 use balsa_tests::acceptance::membership::{Load, Options, run};
-use balsa_tests::cluster::{Cluster, LONG_TIMEOUTS, PATIENCE, eventually};
+use balsa_tests::cluster::{Cluster, LONG_TIMEOUTS, WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::Outcome;
-use balsa_tests::http::Ask;
+use balsa_tests::http::Request;
 use balsa_wire::cluster::Phase;
 use balsa_wire::problem::{Code, Outcome as Truth, Problem};
 use rustix::process::Signal;
@@ -11,20 +11,20 @@ use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn from_one_to_five_and_back_and_no_client_notices() -> Outcome<()> {
-    let said = run(&Options { rounds: 1, load: Load { per_second: 40, clients: 4 } }).await?;
-    println!("{said}");
+    let output = run(&Options { rounds: 1, load: Load { per_second: 40, clients: 4 } }).await?;
+    println!("{output}");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_node_that_was_removed_while_it_was_away_joins_again_under_another_identity() -> Outcome<()> {
+async fn a_node_removed_while_down_rejoins_with_a_new_identity() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
-    cluster.ask_well(0, Ask::put("/a", "{\"value\":1}")).await?;
+    cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
     let old = cluster.identity(2).await?;
     cluster.kill(2)?;
     cluster.remove(0, &old).await?;
     cluster.wait_for_voters(0, 2).await?;
-    cluster.ask_well(0, Ask::put("/a", "{\"value\":2}")).await?;
+    cluster.request_ok(0, Request::put("/a", "{\"value\":2}")).await?;
 
     cluster.restart(2)?;
     let joined = cluster.wait_for_voters(0, 3).await;
@@ -34,7 +34,7 @@ async fn a_node_that_was_removed_while_it_was_away_joins_again_under_another_ide
     assert_eq!(cluster.set_aside(2)?, [format!("removed-{old:0>16}")]);
     cluster.wait_until_digests_agree().await?;
 
-    // It keeps this identity.
+    // The node keeps its new identity.
     cluster.kill(2)?;
     cluster.restart(2)?;
     cluster.wait_until_ready(2).await?;
@@ -43,51 +43,51 @@ async fn a_node_that_was_removed_while_it_was_away_joins_again_under_another_ide
 }
 
 #[tokio::test]
-async fn a_node_that_is_removed_while_it_runs_serves_nothing_and_says_who_does() -> Outcome<()> {
+async fn a_removed_node_rejects_requests_and_names_the_members() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &LONG_TIMEOUTS).await?;
-    cluster.ask_well(0, Ask::put("/a", "{\"value\":1}")).await?;
+    cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
     let old = cluster.identity(2).await?;
     // The node that is removed receives the request itself.
     cluster.remove(2, &old).await?;
     let seen = cluster.wait_for_phase(2, Phase::Removed).await?;
     assert!(seen.waiting_for.is_some_and(|waits| waits.contains("removed from the cluster")));
     assert_eq!(seen.leader, None);
-    let put = Ask::put("/a", "{\"value\":2}");
-    for ask in [put, Ask::get("/a"), Ask::get("/a?consistency=stale")] {
-        let is_write = ask.method == "PUT";
-        let answer = cluster.ask(2, ask).await.unwrap();
-        let problem: Problem = answer.json()?;
-        assert_eq!((answer.status, problem.code), (503, Code::Removed));
+    let put = Request::put("/a", "{\"value\":2}");
+    for request in [put, Request::get("/a"), Request::get("/a?consistency=stale")] {
+        let is_write = request.method == "PUT";
+        let response = cluster.request(2, request).await.unwrap();
+        let problem: Problem = response.json()?;
+        assert_eq!((response.status, problem.code), (503, Code::Removed));
         assert_eq!(problem.outcome, is_write.then_some(Truth::NotApplied));
         assert!(problem.detail.contains(cluster.address(0)), "{}", problem.detail);
     }
-    let ready = cluster.ask(2, Ask::get("/readyz")).await.unwrap();
+    let ready = cluster.request(2, Request::get("/readyz")).await.unwrap();
     assert_eq!(ready.status, 503);
     assert!(ready.text().contains("was removed from the cluster"), "{}", ready.text());
-    assert_eq!(cluster.ask(2, Ask::get("/livez")).await.map_or(0, |answer| answer.status), 200);
+    assert_eq!(cluster.request(2, Request::get("/livez")).await.map_or(0, |response| response.status), 200);
     cluster.wait_for_voters(1, 2).await?;
 
     // After a restart, it joins. The others were not disturbed.
-    let term = cluster.look(0).await?.map(|seen| seen.term);
+    let term = cluster.cluster_view(0).await?.map(|seen| seen.term);
     cluster.process(2).signal(Signal::TERM)?;
-    assert!(cluster.process(2).wait_for_end(PATIENCE).await?.success());
+    assert!(cluster.process(2).wait_for_exit(WAIT_TIMEOUT).await?.success());
     cluster.restart(2)?;
     cluster.wait_for_voters(0, 3).await?;
     assert_ne!(cluster.identity(2).await?, old);
-    assert_eq!(cluster.look(0).await?.map(|seen| seen.term), term);
+    assert_eq!(cluster.cluster_view(0).await?.map(|seen| seen.term), term);
     cluster.wait_until_digests_agree().await.map(|_| ())
 }
 
 #[tokio::test]
-async fn any_node_tells_of_all_members() -> Outcome<()> {
+async fn any_node_reports_all_members() -> Outcome<()> {
     let cluster = Cluster::start(3, &[]).await?;
     for node in 0..3 {
         let seen = cluster.wait_for_voters(node, 3).await?;
         let slots: Vec<u32> = seen.members.iter().map(|member| member.slot).collect();
         assert_eq!(slots, [0, 1, 2]);
         assert_eq!(seen.members.iter().filter(|member| member.leader).count(), 1);
-        eventually("all versions", PATIENCE, async || {
-            let seen = cluster.look(node).await?;
+        eventually("all versions", WAIT_TIMEOUT, async || {
+            let seen = cluster.cluster_view(node).await?;
             let own = seen.as_ref().map(|seen| seen.version.clone());
             Ok(seen.filter(|seen| seen.members.iter().all(|member| member.version == own)).map(|_| ()))
         })
@@ -106,22 +106,25 @@ async fn a_disk_of_another_cluster_stops_the_node() -> Outcome<()> {
     let initial = cluster_peers(&cluster).await?;
     other.process(1).set_argument("--initial-peers", &initial);
     other.restart(1)?;
-    let status = other.process(1).wait_for_end(PATIENCE).await?;
+    let status = other.process(1).wait_for_exit(WAIT_TIMEOUT).await?;
     assert!(!status.success());
-    let said = other.process(1).last_words(3);
-    assert!(said.contains("belongs to cluster") && said.contains("use another data directory"), "{said}");
+    let output = other.process(1).log_tail(3);
+    assert!(
+        output.contains("belongs to cluster") && output.contains("use another data directory"),
+        "{output}"
+    );
 
-    // A node that needs no other reports it, and serves data that no other has.
+    // A node that is a quorum by itself only reports the problem, and keeps serving its unique data.
     let mut alone = Cluster::start(1, &[]).await?;
-    alone.ask_well(0, Ask::put("/a", "{\"value\":1}")).await?;
+    alone.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
     alone.kill(0)?;
     alone.process(0).set_argument("--initial-peers", &initial);
     alone.restart(0)?;
-    eventually("a message about it", PATIENCE, async || {
-        Ok(alone.last_words().contains("but its peers are members of").then_some(()))
+    eventually("a message about it", WAIT_TIMEOUT, async || {
+        Ok(alone.log_tail().contains("but its peers are members of").then_some(()))
     })
     .await?;
-    alone.ask_well(0, Ask::get("/a")).await.map(|_| ())
+    alone.request_ok(0, Request::get("/a")).await.map(|_| ())
 }
 
 async fn cluster_peers(cluster: &Cluster) -> Outcome<String> {
@@ -130,22 +133,23 @@ async fn cluster_peers(cluster: &Cluster) -> Outcome<String> {
     Ok(peers.collect::<Vec<_>>().join(","))
 }
 
-/// Waits until there are three voters, one of them at `address`, and old members no longer count. A membership is visible as
-/// soon as it is in the log, but earlier ones count until its last entry has committed, which is before any later write.
-/// Writes `/a`.
+/// Waits until there are three voters, one of them at `address`, and the membership change has committed. A new
+/// membership is visible as soon as it is appended, but the old one counts until the change commits. Writing `/a`
+/// ensures that it has.
 async fn wait_until_settled(cluster: &Cluster, address: &str) -> Outcome<()> {
-    eventually("the change of members to be over", PATIENCE, async || {
+    eventually("the change of members to be over", WAIT_TIMEOUT, async || {
         let seen = cluster.wait_for_voters(0, 3).await?;
         let is_there = seen.members.iter().any(|member| member.client_address == address);
         Ok((is_there && seen.commit_index == seen.last_index).then_some(()))
     })
     .await?;
-    cluster.ask_well(0, Ask::put("/a", "{\"value\":1}")).await.map(|_| ())
+    cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await.map(|_| ())
 }
 
-/// Hazard 20: a single founder has no other founder to ask whether a cluster exists. But the members contact it.
+/// Hazard 20: a sole initial member has no peer to ask whether a cluster exists, so it relies on the existing members
+/// contacting it.
 #[tokio::test]
-async fn the_only_founder_that_lost_its_disk_founds_no_second_cluster() -> Outcome<()> {
+async fn a_wiped_sole_initial_member_does_not_bootstrap_again() -> Outcome<()> {
     let mut cluster = Cluster::start(1, &["--founding-wait-ms", "2500"]).await?;
     cluster.wait_until_ready(0).await?;
     for _ in 1..3 {
@@ -157,14 +161,14 @@ async fn the_only_founder_that_lost_its_disk_founds_no_second_cluster() -> Outco
     cluster.wipe(0)?;
     cluster.restart(0)?;
     cluster.wait_until_ready(0).await?;
-    cluster.ask_well(0, Ask::get("/a")).await?;
+    cluster.request_ok(0, Request::get("/a")).await?;
     assert_ne!(cluster.identity(0).await?, old);
     cluster.wait_for_voters(1, 3).await?;
     cluster.wait_until_digests_agree().await.map(|_| ())
 }
 
 #[tokio::test]
-async fn a_lost_disk_heals_though_a_founder_is_where_nobody_answers() -> Outcome<()> {
+async fn a_wiped_node_rejoins_while_an_initial_peer_is_unreachable() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
     cluster.wait_until_all_are_ready().await?;
     // By now, slot 1 has another address.
@@ -180,17 +184,18 @@ async fn a_lost_disk_heals_though_a_founder_is_where_nobody_answers() -> Outcome
 }
 
 #[tokio::test]
-async fn a_leader_that_gives_up_by_itself_has_handed_over_to_nobody() -> Outcome<()> {
+async fn stepping_down_does_not_count_as_a_leadership_transfer() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
     let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
     let others: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
     for node in &others {
         cluster.process(*node).signal(Signal::STOP)?;
     }
-    let ask = Ask { method: "POST", path: "/v1/cluster/transfer-leadership", headers: &[], body: "{}" };
-    let mut told = vec![cluster.ask(leader, ask).await.map(|answer| answer.status).ok()];
-    while cluster.look(leader).await?.is_some_and(|seen| seen.leader.is_some()) {
-        told.push(cluster.ask(leader, ask).await.map(|answer| answer.status).ok());
+    let request =
+        Request { method: "POST", path: "/v1/cluster/transfer-leadership", headers: &[], body: "{}" };
+    let mut told = vec![cluster.request(leader, request).await.map(|response| response.status).ok()];
+    while cluster.cluster_view(leader).await?.is_some_and(|seen| seen.leader.is_some()) {
+        told.push(cluster.request(leader, request).await.map(|response| response.status).ok());
     }
     for node in &others {
         cluster.process(*node).signal(Signal::CONT)?;
@@ -199,7 +204,7 @@ async fn a_leader_that_gives_up_by_itself_has_handed_over_to_nobody() -> Outcome
     Ok(())
 }
 
-/// The membership has its old address, and the leader can only record the new one after reaching it.
+/// The membership still has the node's old address, and the leader can only record the new one after reaching the node.
 #[tokio::test]
 async fn a_member_that_comes_back_at_another_address_is_reached_there() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
@@ -217,12 +222,12 @@ async fn a_member_that_comes_back_at_another_address_is_reached_there() -> Outco
     cluster.wait_until_ready(moves).await?;
     cluster.kill(leader)?;
     cluster.wait_for_leader(&[moves, stays]).await?;
-    cluster.ask_well(stays, Ask::put("/a", "{\"value\":1}")).await.map(|_| ())
+    cluster.request_ok(stays, Request::put("/a", "{\"value\":1}")).await.map(|_| ())
 }
 
-/// Its own settings name no other node.
+/// The node's settings list no other node to contact.
 #[tokio::test]
-async fn the_only_founder_joins_again_though_it_was_removed_long_ago() -> Outcome<()> {
+async fn a_sole_initial_member_rejoins_long_after_its_removal() -> Outcome<()> {
     let mut cluster = Cluster::start(1, &[]).await?;
     for _ in 1..3 {
         cluster.join(0)?;
@@ -234,10 +239,10 @@ async fn the_only_founder_joins_again_though_it_was_removed_long_ago() -> Outcom
     cluster.wait_for_voters(1, 2).await?;
     cluster.kill(0)?;
     let failed_dials = async || -> Outcome<Option<String>> {
-        let metrics = cluster.ask_well(1, Ask::get("/metrics")).await?.text();
+        let metrics = cluster.request_ok(1, Request::get("/metrics")).await?.text();
         Ok(metrics.lines().find(|line| line.starts_with("balsa_peer_dial_failures_total")).map(str::to_owned))
     };
-    eventually("nobody to look for it any more", PATIENCE, async || {
+    eventually("nobody to look for it any more", WAIT_TIMEOUT, async || {
         let before = failed_dials().await?;
         tokio::time::sleep(Duration::from_secs(2)).await; // longer than the longest pause between two dials
         Ok((before.is_some() && before == failed_dials().await?).then_some(()))

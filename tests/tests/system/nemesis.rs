@@ -1,11 +1,12 @@
-//! The parts of the nemesis work as described: cut links, and power loss. The nemesis itself is an acceptance test.
+//! Tests of the nemesis's own fault injection: cut links and simulated power loss. The nemesis itself runs as an
+//! acceptance test.
 
 use balsa_tests::binary;
 use balsa_tests::cluster::{Cluster, Disks};
 use balsa_tests::disk_faults::{FaultyDisk, environment};
 use balsa_tests::failure::{Context, Outcome};
-use balsa_tests::http::Ask;
-use balsa_tests::nemesis::link::{Cut, Link, Route, Weather, forward};
+use balsa_tests::http::Request;
+use balsa_tests::nemesis::link::{Cut, Link, LinkState, Route, forward};
 use balsa_tests::nemesis::power::lose;
 use balsa_tests::random::Random;
 use balsa_wire::kv::Item;
@@ -42,7 +43,7 @@ async fn next(from: &mut TcpStream) -> Outcome<String> {
 }
 
 #[tokio::test]
-async fn a_link_that_is_cut_holds_one_direction_back_and_gives_it_on_when_it_is_whole() -> Outcome<()> {
+async fn a_cut_link_buffers_one_direction_until_it_heals() -> Outcome<()> {
     let (there, back) = (Link::default(), Link::default());
     let (mut near, mut far) = connected(&there, &back).await?;
     near.write_all(b"one").await.context("write")?;
@@ -56,7 +57,7 @@ async fn a_link_that_is_cut_holds_one_direction_back_and_gives_it_on_when_it_is_
     let early = far.try_read(&mut buffer);
     assert!(early.is_err(), "data passed a cut link: {early:?}");
 
-    there.set(Weather { delay: Duration::from_millis(30), ..Weather::default() });
+    there.set(LinkState { delay: Duration::from_millis(30), ..LinkState::default() });
     let healed = Instant::now();
     near.write_all(b", three").await.context("write")?;
     let mut all = String::new();
@@ -73,7 +74,7 @@ async fn a_link_that_is_cut_holds_one_direction_back_and_gives_it_on_when_it_is_
 async fn connections_over_a_broken_link_end() -> Outcome<()> {
     let (there, back) = (Link::default(), Link::default());
     let (mut near, mut far) = connected(&there, &back).await?;
-    back.set(Weather { cut: Cut::Broken, ..Weather::default() });
+    back.set(LinkState { cut: Cut::Broken, ..LinkState::default() });
     for end in [&mut near, &mut far] {
         let read = end.read(&mut [0; 8]).await;
         assert!(matches!(read, Ok(0) | Err(_)), "{read:?}");
@@ -83,9 +84,9 @@ async fn connections_over_a_broken_link_end() -> Outcome<()> {
 
 /// A file of the log.
 const IN_LOG: &str = "log/1.log";
-/// Names the directory in which the process writes that will lose power.
+/// The environment variable that tells the child process which directory to write to before its simulated power loss.
 const WRITES_IN: &str = "BALSA_TEST_WRITES_IN";
-const TEST: &str = "nemesis::what_was_synced_survives_the_loss_of_power_and_the_rest_does_so_by_chance";
+const TEST: &str = "nemesis::power_loss_keeps_synced_data_and_drops_unsynced_data_at_random";
 
 /// Writes a file that is synced, and one that is not; and a file of the log, of which one sector is synced and the next one
 /// is not.
@@ -105,7 +106,7 @@ fn write_some(data: &Path) -> Outcome<()> {
 }
 
 #[test]
-fn what_was_synced_survives_the_loss_of_power_and_the_rest_does_so_by_chance() -> Outcome<()> {
+fn power_loss_keeps_synced_data_and_drops_unsynced_data_at_random() -> Outcome<()> {
     if let Some(data) = std::env::var_os(WRITES_IN) {
         return write_some(Path::new(&data));
     }
@@ -153,19 +154,20 @@ async fn acknowledged_writes_survive_all_nodes_losing_power() -> Outcome<()> {
     }
     for number in 0..60 {
         let (key, body) = (format!("/key-{number}"), format!("{{\"value\":{number}}}"));
-        cluster.ask_well(number % 3, Ask::put(&key, &body)).await?;
+        cluster.request_ok(number % 3, Request::put(&key, &body)).await?;
     }
     cluster.kill_all()?;
     let mut random = Random::new(1);
     for node in 0..3 {
         let disk = cluster.disk(node);
-        lose(&cluster.process(node).recipe().data, &disk.records(), &mut random)?;
+        lose(&cluster.process(node).spec().data, &disk.records(), &mut random)?;
         disk.heal()?;
         cluster.restart(node)?;
     }
     cluster.wait_until_all_are_ready().await?;
     for number in 0..60 {
-        let item: Item = cluster.ask_well(number % 3, Ask::get(&format!("/key-{number}"))).await?.json()?;
+        let item: Item =
+            cluster.request_ok(number % 3, Request::get(&format!("/key-{number}"))).await?.json()?;
         assert_eq!((item.json::<usize>().ok(), item.version), (Some(number), 1));
     }
     cluster.wait_until_digests_agree().await.map(|_| ())

@@ -1,12 +1,12 @@
-//! Power is lost at each of many calls to the disk. Of the unsynced data, some sectors are kept and others are lost, and so
-//! are names of files and directories that were created, renamed or removed.
+//! Crash consistency tests that simulate a power loss at each of many disk calls. A random subset of the unsynced
+//! sectors and directory entries survives.
 //!
-//! - The store with its embedded engine starts blank, flushes, installs a snapshot, and continues. It must open again, have
-//!   everything that was reported durable, and match the log's entries.
-//! - A node starts for the first time. It must start again, and serve requests.
+//! - The store with its embedded engine starts empty, flushes, installs a snapshot and continues. It must reopen,
+//!   contain everything that it reported as durable, and match the log's entries.
+//! - A node starts for the first time. It must restart and serve requests.
 //!
-//! Calls that write, truncate or sync are counted from the third on, because there is nothing to lose before. With
-//! `BALSA_TORTURE_CALLS=1` every call is tried, otherwise every ninth.
+//! The tests interrupt writes, truncations and syncs from the third call on, because there is nothing to lose earlier.
+//! They try every ninth call, or every call with `BALSA_TORTURE_CALLS=1`.
 
 use balsa_store::command::{self, Clear, Command, Delete, Operation, Put};
 use balsa_store::{DiskRows, MemoryRows, Store, StoreConfig};
@@ -22,14 +22,14 @@ use std::path::Path;
 use std::process::Command as Process;
 use std::sync::Arc;
 
-/// Names the directory of the store to the process that works on it.
+/// The environment variable that passes the store's directory to the child process.
 const WORKS_IN: &str = "BALSA_TEST_STORE_IN";
-const TEST: &str = "power::what_was_durable_survives_the_loss_of_power_at_any_call";
-/// The end of the message with which disk-faults ends a process.
+const TEST: &str = "power::durable_data_survives_power_loss_at_any_call";
+/// The end of the message that the disk fault library prints when it terminates a process.
 const AS_TOLD: &str = "as ordered";
 /// Entries between two flushes.
 const PART: u64 = 60;
-/// The part that arrives as a snapshot.
+/// The number of the group of entries that is installed as a snapshot.
 const SNAPSHOT: u64 = 3;
 const PARTS: u64 = 6;
 
@@ -39,7 +39,7 @@ fn entry(index: u64) -> Bytes {
     let operation = match index % 20 {
         7 => Operation::Delete(Delete { key, ..Delete::default() }),
         13 if index % 100 == 53 => Operation::Clear(Clear {}),
-        // Too large to be stored in a row of keys.
+        // This value is too large to be stored inline with its key.
         17 => Operation::Put(Put { key, value: vec![index as u8; 3_000].into(), ..Put::default() }),
         _ => Operation::Put(Put { key, value: index.to_string().into(), ..Put::default() }),
     };
@@ -71,7 +71,7 @@ fn in_memory(until: u64) -> Outcome<Store> {
     Ok(store)
 }
 
-/// The work of the process whose disk is controlled. It prints what is durable.
+/// Runs the store workload in the child process, and prints each index that becomes durable.
 fn work(folder: &Path) -> Outcome<()> {
     let engine = Arc::new(DiskRows::open(folder).context("open")?);
     let mut store = Store::open(engine, StoreConfig::default()).context("open")?;
@@ -93,12 +93,12 @@ fn work(folder: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// How a process that worked on a store has ended.
+/// The result of a child process that ran the store workload.
 struct Worked {
     is_done: bool,
-    /// The index that it reported as durable.
+    /// The last index that the process reported as durable.
     durable: u64,
-    /// Its other output.
+    /// The rest of the process's output.
     words: String,
 }
 
@@ -153,7 +153,7 @@ fn at_each_call(mut attempt: impl FnMut(u64, &Path) -> Outcome<bool>) -> Outcome
 }
 
 #[test]
-fn what_was_durable_survives_the_loss_of_power_at_any_call() -> Outcome<()> {
+fn durable_data_survives_power_loss_at_any_call() -> Outcome<()> {
     if let Some(folder) = std::env::var_os(WORKS_IN) {
         return work(Path::new(&folder));
     }
@@ -181,7 +181,7 @@ fn what_was_durable_survives_the_loss_of_power_at_any_call() -> Outcome<()> {
 
 /// A failed sync may or may not have written its data. Everything before it must be there in either case.
 #[test]
-fn what_was_durable_survives_a_disk_that_fails_at_any_call() -> Outcome<()> {
+fn durable_data_survives_a_disk_error_at_any_call() -> Outcome<()> {
     let cases = at_each_call(|call, data| {
         FaultyDisk::of(data).fail_at(call)?;
         let Worked { is_done, durable, words } = work_apart(data)?;
@@ -209,10 +209,10 @@ async fn a_node_that_loses_power_at_any_call_of_its_first_start_starts_again() -
         disk.keep_before_until(call)?;
         cluster.restart(0)?;
         let Err(Failure(words)) = cluster.wait_until_ready(0).await else {
-            break; // it got past this call
+            break; // The node finished starting before it reached this call.
         };
         ensure(words.contains(AS_TOLD), || format!("the node failed before call {call}: {words}"))?;
-        lose(&cluster.process(0).recipe().data.clone(), &disk.records(), &mut Random::new(call))?;
+        lose(&cluster.process(0).spec().data.clone(), &disk.records(), &mut Random::new(call))?;
         disk.heal()?;
         cluster.restart(0)?;
         let started = cluster.wait_until_ready(0).await;

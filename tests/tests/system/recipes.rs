@@ -6,14 +6,14 @@ mod exclusion;
 use balsa_client::Client;
 use balsa_client::wire::problem::Code;
 use balsa_client::wire::txn::OpResult;
-use balsa_tests::cluster::{Cluster, PATIENCE, eventually};
+use balsa_tests::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::{Context, Outcome};
-use balsa_tests::http::{Ask, Connection};
+use balsa_tests::http::{Connection, Request};
 use balsa_wire::leases::LockState;
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 
-/// Longer than any test, so that nothing ends because of its time to live.
+/// A TTL longer than any test, so that nothing expires by accident.
 const TTL: Duration = Duration::from_secs(600);
 
 async fn cluster() -> Outcome<(Cluster, Client)> {
@@ -28,23 +28,23 @@ async fn waiting_for(client: &Client, name: &str) -> Outcome<(bool, u64)> {
 }
 
 async fn is_free(client: &Client, name: &str) -> Outcome<()> {
-    eventually("the lock to be free", PATIENCE, async || {
+    eventually("the lock to be free", WAIT_TIMEOUT, async || {
         Ok((waiting_for(client, name).await? == (false, 0)).then_some(()))
     })
     .await
 }
 
 #[tokio::test]
-async fn who_gives_up_waiting_leaves_no_place_and_no_lock() -> Outcome<()> {
+async fn a_cancelled_waiter_leaves_no_queue_entry_or_lock() -> Outcome<()> {
     let (_cluster, client) = cluster().await?;
     let session = client.session(TTL).await.context("open a session")?;
     for of_session in [false, true] {
         let held = client.lock("l").ttl(TTL).await.context("lock")?;
-        let mut asking = client.lock("l").ttl(TTL).wait(PATIENCE);
+        let mut asking = client.lock("l").ttl(TTL).wait(WAIT_TIMEOUT);
         if of_session {
             asking = asking.session(&session);
         }
-        let queued = eventually("a place in the queue", PATIENCE, async || {
+        let queued = eventually("a place in the queue", WAIT_TIMEOUT, async || {
             Ok((waiting_for(&client, "l").await? == (true, 1)).then_some(()))
         });
         tokio::select! {
@@ -60,7 +60,7 @@ async fn who_gives_up_waiting_leaves_no_place_and_no_lock() -> Outcome<()> {
 }
 
 #[tokio::test]
-async fn a_lock_is_lost_with_its_session_and_with_its_time() -> Outcome<()> {
+async fn a_lock_is_lost_when_its_session_ends_or_its_ttl_expires() -> Outcome<()> {
     let (_cluster, client) = cluster().await?;
     let session = client.session(TTL).await.context("open a session")?;
     let lock = client.lock("l").session(&session).await.context("lock")?;
@@ -77,7 +77,8 @@ async fn a_lock_is_lost_with_its_session_and_with_its_time() -> Outcome<()> {
     drop(lock);
     is_free(&client, "l").await?;
 
-    // The only thread is busy for longer than the lock lasts, so nothing here could keep it alive, or notice its end.
+    // Block the only thread for longer than the lock's TTL, so that the client can neither renew the lock nor notice
+    // its expiry.
     let short = Duration::from_millis(300);
     let (begun, lock) = (Instant::now(), client.lock("l").ttl(short).await.context("lock")?);
     while begun.elapsed() < 3 * short {
@@ -93,7 +94,7 @@ async fn a_lock_is_refused_while_it_is_held() -> Outcome<()> {
     let held = client.lock("l").ttl(TTL).await.context("lock")?;
     let refused = client.lock("l").await.map(|lock| lock.token());
     assert_eq!(refused.unwrap_err().cause().code(), Some(Code::LockBusy));
-    let next = client.lock("l").wait(PATIENCE).into_future();
+    let next = client.lock("l").wait(WAIT_TIMEOUT).into_future();
     let (released, next) = tokio::join!(held.release(), next);
     released.context("release")?;
     assert!(!next.context("wait for the lock")?.is_lost());
@@ -101,7 +102,7 @@ async fn a_lock_is_refused_while_it_is_held() -> Outcome<()> {
 }
 
 #[tokio::test]
-async fn a_transaction_does_what_its_conditions_say() -> Outcome<()> {
+async fn a_transaction_runs_the_branch_that_its_conditions_select() -> Outcome<()> {
     let (_cluster, client) = cluster().await?;
     for is_first in [true, false] {
         let txn = client.txn().if_absent("a").put("a", &1).otherwise().get("a");
@@ -115,7 +116,7 @@ async fn a_transaction_does_what_its_conditions_say() -> Outcome<()> {
 }
 
 #[tokio::test]
-async fn a_range_is_all_of_its_pages() -> Outcome<()> {
+async fn a_range_read_returns_all_pages() -> Outcome<()> {
     let (_cluster, client) = cluster().await?;
     for n in 0..5 {
         client.put(format!("k/{n}"), &n).await.context("put")?;
@@ -126,18 +127,20 @@ async fn a_range_is_all_of_its_pages() -> Outcome<()> {
     Ok(())
 }
 
-/// Otherwise, the client might get the lock and never know.
+/// A waiter must get an error when its node is partitioned, because it might otherwise be granted the lock without ever
+/// learning of it.
 #[tokio::test]
-async fn who_waits_for_a_lock_hears_that_the_node_is_cut_off() -> Outcome<()> {
+async fn a_lock_waiter_gets_an_error_when_its_node_is_partitioned() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &["--request-timeout-ms", "2000"]).await?;
     let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
-    let ask = |body| Ask { method: "POST", path: "/v1/locks/l", headers: &[], body };
-    cluster.ask_well(leader, ask("{\"ttl\":\"10m\"}")).await?;
+    let request = |body| Request { method: "POST", path: "/v1/locks/l", headers: &[], body };
+    cluster.request_ok(leader, request("{\"ttl\":\"10m\"}")).await?;
     let address = cluster.address(leader).to_owned();
-    let waiting =
-        tokio::spawn(async move { Connection::new(address).send(ask("{\"wait\":\"10m\"}"), PATIENCE).await });
-    eventually("a place in the queue", PATIENCE, async || {
-        let state: LockState = cluster.ask_well(leader, Ask::get("/v1/locks/l")).await?.json()?;
+    let waiting = tokio::spawn(async move {
+        Connection::new(address).send(request("{\"wait\":\"10m\"}"), WAIT_TIMEOUT).await
+    });
+    eventually("a place in the queue", WAIT_TIMEOUT, async || {
+        let state: LockState = cluster.request_ok(leader, Request::get("/v1/locks/l")).await?.json()?;
         Ok((state.waiting == 1).then_some(()))
     })
     .await?;
@@ -145,14 +148,14 @@ async fn who_waits_for_a_lock_hears_that_the_node_is_cut_off() -> Outcome<()> {
         cluster.kill(node)?;
     }
     let told = waiting.await.context("wait for the lock")?;
-    assert_eq!(told.map(|answer| answer.status).ok(), Some(504));
+    assert_eq!(told.map(|response| response.status).ok(), Some(504));
     Ok(())
 }
 
-/// The node was paused while its waiting client got the lock. The node has not seen this yet, but must not consider the wait
-/// over.
+/// The lock is granted to a waiter while that waiter's node is paused. When the node resumes, it must not treat the
+/// wait as timed out and release the lock.
 #[tokio::test]
-async fn a_node_that_wakes_late_takes_no_lock_from_its_holder() -> Outcome<()> {
+async fn a_resumed_node_does_not_release_a_granted_lock() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
     let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
     let sleeper = (leader + 1) % 3;
@@ -162,10 +165,10 @@ async fn a_node_that_wakes_late_takes_no_lock_from_its_holder() -> Outcome<()> {
     let wait = Duration::from_secs(3);
     let waiting = tokio::spawn(async move {
         let body = "{\"ttl\":\"10m\",\"wait\":\"3s\"}";
-        let ask = Ask { method: "POST", path: "/v1/locks/l", headers: &[], body };
-        Connection::new(address).send(ask, PATIENCE).await
+        let request = Request { method: "POST", path: "/v1/locks/l", headers: &[], body };
+        Connection::new(address).send(request, WAIT_TIMEOUT).await
     });
-    eventually("a place in the queue", PATIENCE, async || {
+    eventually("a place in the queue", WAIT_TIMEOUT, async || {
         Ok((waiting_for(&client, "l").await? == (true, 1)).then_some(()))
     })
     .await?;
@@ -175,25 +178,26 @@ async fn a_node_that_wakes_late_takes_no_lock_from_its_holder() -> Outcome<()> {
     tokio::time::sleep_until((queued + wait).into()).await;
     cluster.process(sleeper).signal(Signal::CONT)?;
     let told = waiting.await.context("wait for the lock")?;
-    assert_eq!(told.map(|answer| answer.status).ok(), Some(200));
+    assert_eq!(told.map(|response| response.status).ok(), Some(200));
     assert_eq!(waiting_for(&client, "l").await?, (true, 0), "the holder lost the lock");
     Ok(())
 }
 
-/// Otherwise, each waiting client would delay the stop, and be disconnected in the end.
+/// A node must cancel lock waits when it shuts down. Each waiter would otherwise delay the shutdown and be disconnected
+/// anyway.
 #[tokio::test]
-async fn a_node_that_stops_waits_for_nobody_who_waits_for_a_lock() -> Outcome<()> {
+async fn lock_waiters_do_not_delay_shutdown() -> Outcome<()> {
     let (mut cluster, client) = cluster().await?;
     let _held = client.lock("l").ttl(TTL).await.context("lock")?;
-    let ask = Ask { method: "POST", path: "/v1/locks/l", headers: &[], body: "{\"wait\":\"10m\"}" };
+    let request = Request { method: "POST", path: "/v1/locks/l", headers: &[], body: "{\"wait\":\"10m\"}" };
     let address = cluster.address(0).to_owned();
-    let waiting = tokio::spawn(async move { Connection::new(address).send(ask, PATIENCE).await });
-    eventually("a place in the queue", PATIENCE, async || {
+    let waiting = tokio::spawn(async move { Connection::new(address).send(request, WAIT_TIMEOUT).await });
+    eventually("a place in the queue", WAIT_TIMEOUT, async || {
         Ok((waiting_for(&client, "l").await? == (true, 1)).then_some(()))
     })
     .await?;
     cluster.process(0).signal(Signal::TERM)?;
     let told = waiting.await.context("wait for the lock")?;
-    assert_eq!(told.map(|answer| answer.status).ok(), Some(504));
+    assert_eq!(told.map(|response| response.status).ok(), Some(504));
     Ok(())
 }

@@ -1,26 +1,27 @@
-//! The quorum is lost for good, and a survivor continues as a new cluster, with real processes.
+//! Tests of disaster recovery with real processes: after a permanent loss of quorum, a survivor continues as a new
+//! cluster.
 
-use balsa_tests::cluster::{Cluster, PATIENCE};
+use balsa_tests::cluster::{Cluster, WAIT_TIMEOUT};
 use balsa_tests::failure::Outcome;
-use balsa_tests::http::Ask;
+use balsa_tests::http::Request;
 use balsa_wire::cluster::Phase;
 use balsa_wire::kv::{Item, PutAnswer};
 
 const LEAP: u64 = 1_000_000_000_000;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_survivor_goes_on_with_all_it_has_and_lost_members_join_it() -> Outcome<()> {
+async fn a_recovered_survivor_keeps_its_data_and_other_nodes_rejoin() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
     for value in 1..=3 {
-        cluster.ask_well(0, Ask::put("/a", &format!("{{\"value\":{value}}}"))).await?;
+        cluster.request_ok(0, Request::put("/a", &format!("{{\"value\":{value}}}"))).await?;
     }
-    let once = Ask {
+    let once = Request {
         headers: &[("Idempotency-Key", "k"), ("Content-Type", "application/json")],
-        ..Ask::put("/v1/kv/b", "{\"value\":1}")
+        ..Request::put("/v1/kv/b", "{\"value\":1}")
     };
-    let first = cluster.ask_well(0, once).await?.text();
+    let first = cluster.request_ok(0, once).await?.text();
     cluster.wait_until_digests_agree().await?;
-    let old = cluster.look(2).await?.and_then(|seen| seen.cluster);
+    let old = cluster.cluster_view(2).await?.and_then(|seen| seen.cluster);
 
     cluster.kill_all()?;
     cluster.wipe(0)?; // one disk is lost, and another belongs to the old cluster
@@ -41,13 +42,13 @@ async fn a_survivor_goes_on_with_all_it_has_and_lost_members_join_it() -> Outcom
     let joined = cluster.wait_for_voters(2, 3).await?;
     assert_eq!(joined.cluster, seen.cluster);
     for node in 0..3 {
-        let item: Item = cluster.ask_well(node, Ask::get("/a")).await?.json()?;
+        let item: Item = cluster.request_ok(node, Request::get("/a")).await?.json()?;
         assert_eq!((item.json::<u64>().ok(), item.version), (Some(3), 3), "node {node}");
         assert!(item.revision < LEAP, "a key must keep its revision");
-        let again = cluster.ask_well(node, once).await?;
+        let again = cluster.request_ok(node, once).await?;
         assert_eq!(again.text(), first, "a retry must get the same answer");
     }
-    let written = cluster.ask_well(1, Ask::put("/c", "{\"value\":1}")).await?;
+    let written = cluster.request_ok(1, Request::put("/c", "{\"value\":1}")).await?;
     assert!(written.json::<PutAnswer>()?.revision > LEAP);
 
     // Data that was set aside is deleted on request, while the nodes are running.
@@ -63,16 +64,16 @@ async fn a_survivor_goes_on_with_all_it_has_and_lost_members_join_it() -> Outcom
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_node_starts_on_a_recovery_that_was_cut_off() -> Outcome<()> {
+async fn no_node_starts_on_an_interrupted_recovery() -> Outcome<()> {
     let mut cluster = Cluster::start(1, &[]).await?;
     cluster.kill(0)?;
-    let record = cluster.process(0).recipe().data.join("recovering.json");
+    let record = cluster.process(0).spec().data.join("recovering.json");
     std::fs::write(&record, "{}").unwrap();
     cluster.restart(0)?;
-    let status = cluster.process(0).wait_for_end(PATIENCE).await?;
+    let status = cluster.process(0).wait_for_exit(WAIT_TIMEOUT).await?;
     assert!(!status.success());
-    let said = cluster.process(0).last_words(3);
-    assert!(said.contains("recover --yes"), "{said}");
+    let output = cluster.process(0).log_tail(3);
+    assert!(output.contains("recover --yes"), "{output}");
     std::fs::remove_file(&record).unwrap();
     cluster.restart(0)?;
     cluster.wait_for_phase(0, Phase::Running).await.map(|_| ())

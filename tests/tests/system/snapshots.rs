@@ -1,7 +1,7 @@
 //! Snapshots between real processes: a node joins far behind while writes continue, over connections that break.
 
 use balsa_tests::acceptance::load::{self, Keys, Operation};
-use balsa_tests::cluster::{Cluster, PATIENCE, eventually};
+use balsa_tests::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::{Context, Outcome};
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ async fn a_snapshot_over_a_link_that_breaks_is_resumed_while_writes_go_on() -> O
         let overwrite = Keys::Random { below: KEYS, duration: Duration::from_secs(6) };
         tokio::spawn(async move { load::run(&address, 4, Operation::Put { round: 0 }, overwrite).await })
     };
-    eventually("the snapshot to reach the pause", PATIENCE, async || {
+    eventually("the snapshot to reach the pause", WAIT_TIMEOUT, async || {
         Ok((proxy.bulk_bytes() >= PAUSE_AT).then_some(()))
     })
     .await?;
@@ -67,7 +67,7 @@ async fn a_snapshot_over_a_link_that_breaks_is_resumed_while_writes_go_on() -> O
     );
     assert_eq!(cluster.metric(joined, "balsa_snapshots_total{event=\"received\"}").await?, 1);
     assert_eq!(cluster.metric(0, "balsa_leader_changes_total").await?, 1, "there was an election");
-    eventually("the snapshot transfer to end", PATIENCE, async || {
+    eventually("the snapshot transfer to end", WAIT_TIMEOUT, async || {
         let out = cluster.metric(0, "balsa_snapshots_in_progress{direction=\"out\"}").await?;
         Ok((out == 0).then_some(()))
     })

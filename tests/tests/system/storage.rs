@@ -1,26 +1,26 @@
-//! What clients see if there is no space: a 507 for requests that need some. Everything else works, and puts work again once
-//! there is space.
+//! Tests of full disks and quotas. Requests that need space get a 507, all other requests keep working, and puts
+//! succeed again once space is freed.
 
 use balsa_log::{Disk as _, RealDisk};
 use balsa_tests::binary;
-use balsa_tests::cluster::{Cluster, PATIENCE, eventually, free_address};
+use balsa_tests::cluster::{Cluster, WAIT_TIMEOUT, eventually, free_address};
 use balsa_tests::failure::{Context, Failure, Outcome, ensure};
-use balsa_tests::http::{Answer, Ask};
+use balsa_tests::http::{Request, Response};
 use balsa_wire::problem::{Code, Outcome as Truth};
 
 const NODES: usize = 3;
 
-fn delete(path: &str) -> Ask<'_> {
-    Ask { method: "DELETE", path, headers: &[], body: "" }
+fn delete(path: &str) -> Request<'_> {
+    Request { method: "DELETE", path, headers: &[], body: "" }
 }
 
 /// Whether a write was refused because there is no space. Any other answer must be a success.
-fn is_full(answer: Answer, what: &str) -> Outcome<bool> {
-    if answer.status != 507 {
-        answer.well(what)?;
+fn is_full(response: Response, what: &str) -> Outcome<bool> {
+    if response.status != 507 {
+        response.ensure_success(what)?;
         return Ok(false);
     }
-    let problem = answer.problem()?;
+    let problem = response.problem()?;
     ensure(problem.code == Code::StorageFull && problem.outcome == Some(Truth::NotApplied), || {
         format!("{what} was refused with {problem:?}")
     })?;
@@ -30,31 +30,32 @@ fn is_full(answer: Answer, what: &str) -> Outcome<bool> {
 /// Puts to each node in turn, until there is no space.
 async fn put_until_full(cluster: &Cluster, body: &str) -> Outcome<()> {
     let mut number = 0;
-    eventually("a put to be refused for lack of space", PATIENCE, async || {
+    eventually("a put to be refused for lack of space", WAIT_TIMEOUT, async || {
         number += 1;
         let path = format!("/v1/kv/{}", number % 100);
-        let answer = cluster.ask(number % NODES, Ask::put(&path, body)).await.context("put")?;
-        Ok(is_full(answer, &path)?.then_some(()))
+        let response = cluster.request(number % NODES, Request::put(&path, body)).await.context("put")?;
+        Ok(is_full(response, &path)?.then_some(()))
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_disks_that_are_nearly_full_deletes_and_reads_go_on_and_puts_are_told_why() -> Outcome<()> {
+async fn nearly_full_disks_reject_puts_but_allow_reads_and_deletes() -> Outcome<()> {
     let free = RealDisk.free_bytes(&binary::scratch()?).context("measure the free space")?;
-    // More than is free, but half of it is less.
+    // Require more free space than the disk has, but less than twice as much.
     let headroom = (free / 2 * 3).to_string();
     let mut cluster = Cluster::start(NODES, &["--disk-headroom-bytes", &headroom]).await?;
     cluster.wait_until_all_are_ready().await?;
     let outcome = async {
         put_until_full(&cluster, r#"{"value":1}"#).await?;
         for node in 0..NODES {
-            cluster.ask_well(node, Ask::get("/v1/kv?count_only=true")).await?;
-            cluster.ask_well(node, delete(&format!("/v1/kv/{node}"))).await?;
-            let answer = cluster.ask(node, Ask::put("/x", r#"{"value":1}"#)).await.context("put")?;
-            ensure(is_full(answer, "put of x")?, || format!("node {node} accepts puts"))?;
-            eventually("all members to report full disks", PATIENCE, async || {
-                let seen = cluster.look(node).await?;
+            cluster.request_ok(node, Request::get("/v1/kv?count_only=true")).await?;
+            cluster.request_ok(node, delete(&format!("/v1/kv/{node}"))).await?;
+            let response =
+                cluster.request(node, Request::put("/x", r#"{"value":1}"#)).await.context("put")?;
+            ensure(is_full(response, "put of x")?, || format!("node {node} accepts puts"))?;
+            eventually("all members to report full disks", WAIT_TIMEOUT, async || {
+                let seen = cluster.cluster_view(node).await?;
                 Ok(seen.filter(|seen| {
                     let why = seen.storage_full.as_deref().unwrap_or_default();
                     why.contains("nearly full") && seen.members.iter().all(|member| member.disk_low)
@@ -62,7 +63,7 @@ async fn with_disks_that_are_nearly_full_deletes_and_reads_go_on_and_puts_are_to
             })
             .await?;
         }
-        cluster.ask_well(0, Ask { method: "POST", path: "/clear", headers: &[], body: "" }).await?;
+        cluster.request_ok(0, Request { method: "POST", path: "/clear", headers: &[], body: "" }).await?;
         Ok(())
     };
     let outcome = outcome.await;
@@ -70,26 +71,26 @@ async fn with_disks_that_are_nearly_full_deletes_and_reads_go_on_and_puts_are_to
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quota_that_is_met_is_told_and_clears_itself_once_enough_was_deleted() -> Outcome<()> {
+async fn an_exceeded_quota_is_reported_and_clears_after_deletes() -> Outcome<()> {
     let arguments = ["--quota-bytes", "8000000", "--overlay-bytes", "4194304"];
     let mut cluster = Cluster::start(NODES, &arguments).await?;
     cluster.wait_until_all_are_ready().await?;
     let outcome = async {
         let body = format!(r#"{{"value":"{}"}}"#, "v".repeat(200_000));
         put_until_full(&cluster, &body).await?;
-        cluster.ask_well(1, Ask { method: "POST", path: "/clear", headers: &[], body: "" }).await?;
-        let now = cluster.ask_well(1, Ask::get("/v1/kv?count_only=true")).await?;
+        cluster.request_ok(1, Request { method: "POST", path: "/clear", headers: &[], body: "" }).await?;
+        let now = cluster.request_ok(1, Request::get("/v1/kv?count_only=true")).await?;
         let revision = now.header("balsa-revision").ok_or(Failure("no revision".into()))?.to_string();
-        let compact = Ask {
+        let compact = Request {
             method: "POST",
             path: "/v1/compact",
             headers: &[("content-type", "application/json")],
             body: &format!(r#"{{"revision":{revision}}}"#),
         };
-        cluster.ask_well(2, compact).await?;
-        eventually("a put to succeed again", PATIENCE, async || {
-            let answer = cluster.ask(0, Ask::put("/x", r#"{"value":1}"#)).await.context("put")?;
-            Ok((!is_full(answer, "put of x")?).then_some(()))
+        cluster.request_ok(2, compact).await?;
+        eventually("a put to succeed again", WAIT_TIMEOUT, async || {
+            let response = cluster.request(0, Request::put("/x", r#"{"value":1}"#)).await.context("put")?;
+            Ok((!is_full(response, "put of x")?).then_some(()))
         })
         .await
     };
@@ -97,9 +98,9 @@ async fn a_quota_that_is_met_is_told_and_clears_itself_once_enough_was_deleted()
     cluster.explain(outcome)
 }
 
-/// As if the log output went to a full disk, or to a reader that has ended.
+/// Simulates log output that goes to a full disk or a closed pipe.
 #[tokio::test]
-async fn a_node_that_can_write_no_log_serves_and_leaves_nothing_behind_that_names_it() -> Outcome<()> {
+async fn a_node_keeps_working_when_its_log_output_fails() -> Outcome<()> {
     let folder = tempfile::tempdir_in(binary::scratch()?).context("create a directory")?;
     let [clients, peers] = [free_address()?, free_address()?];
     let script = "\
@@ -109,7 +110,7 @@ async fn a_node_that_can_write_no_log_serves_and_leaves_nothing_behind_that_name
     let mut command = tokio::process::Command::new("bash");
     command.args(["-c", script]).current_dir(folder.path()).env("node", binary::node()?);
     command.env("clients", clients).env("peers", peers).kill_on_drop(true);
-    let ended = tokio::time::timeout(PATIENCE, command.output()).await.context("wait for a node")?;
+    let ended = tokio::time::timeout(WAIT_TIMEOUT, command.output()).await.context("wait for a node")?;
     let ended = ended.context("run bash")?;
     ensure(ended.status.success(), || format!("{ended:?}"))
 }

@@ -1,7 +1,7 @@
-//! The client's watch with three real processes: it misses nothing when nodes go away.
+//! Tests of the client's watch with three real processes. It must not miss events when nodes fail.
 
 use balsa_client::{Client, WatchError, WatchEvent};
-use balsa_tests::cluster::{Cluster, PATIENCE};
+use balsa_tests::cluster::{Cluster, WAIT_TIMEOUT};
 use balsa_tests::failure::{Context, Failure, Outcome, ensure};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ fn gone() -> Failure {
 
 fn client(cluster: &Cluster, nodes: &[usize]) -> Outcome<Client> {
     let endpoints = nodes.iter().map(|node| cluster.address(*node).to_string());
-    Client::builder().endpoints(endpoints).timeout(PATIENCE).build().context("build a client")
+    Client::builder().endpoints(endpoints).timeout(WAIT_TIMEOUT).build().context("build a client")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -29,8 +29,9 @@ async fn a_watch_outlives_its_nodes_and_misses_nothing() -> Outcome<()> {
             let mut watch = watcher.watch_prefix("watched/").from(1).prev();
             let (mut heard, mut newest) = (0, 0);
             while heard < ROUNDS * CHANGES_A_ROUND {
-                let event =
-                    tokio::time::timeout(PATIENCE, watch.next()).await.context("receive the next change")?;
+                let event = tokio::time::timeout(WAIT_TIMEOUT, watch.next())
+                    .await
+                    .context("receive the next change")?;
                 let event = event.context("continue a watch")?;
                 ensure(event.revision() >= newest, || format!("{event:?} comes after {newest}"))?;
                 let is_change = !matches!(event, WatchEvent::Progress { .. });
@@ -65,7 +66,7 @@ async fn a_watch_outlives_its_nodes_and_misses_nothing() -> Outcome<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_compacted_is_told_and_what_is_left_can_be_read() -> Outcome<()> {
+async fn compaction_is_reported_and_remaining_history_is_readable() -> Outcome<()> {
     let cluster = Cluster::start(1, &[]).await?;
     let client = client(&cluster, &[0])?;
     for number in 0..5 {
@@ -81,7 +82,7 @@ async fn what_is_compacted_is_told_and_what_is_left_can_be_read() -> Outcome<()>
     assert!(client.get("a").at_revision(newest - 2).await.is_err());
 
     let mut watch = client.watch_key("a").from(newest);
-    let waiting = tokio::time::timeout(PATIENCE, async {
+    let waiting = tokio::time::timeout(WAIT_TIMEOUT, async {
         loop {
             if let WatchEvent::Put { item, .. } = watch.next().await? {
                 return Ok::<_, WatchError>(item.revision);

@@ -1,7 +1,9 @@
-//! `docs`: every command in the documentation does what the page says, on a cluster that was started as in the README.
+//! The `docs` test: runs every command in the documentation on a cluster started as in the README, and checks its
+//! output.
 //!
-//! Each page has a new cluster, and one shell that runs all its steps ([`shell_on_cluster`]). `curl` fails if the status is
-//! an error, and stops reading an endless answer after a second. A failed step ends the page and the test.
+//! Each page gets a new cluster and one shell for all its steps ([`shell_on_cluster`]). `curl` is wrapped so that it
+//! fails on an error status and stops reading a streaming response after one second. The first failed step fails the
+//! test.
 
 pub mod page;
 
@@ -26,7 +28,7 @@ const PAGES: [&str; 10] = [
 /// How long the steps of a page may take.
 const PAGE_TIME: Duration = Duration::from_secs(120);
 
-/// The start of every shell script.
+/// Shell code that runs before the steps of each page.
 const PRELUDE: &str = r#"set -e
 trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT
 curl() {
@@ -62,7 +64,7 @@ async fn run_page(page: &str) -> Outcome<(usize, usize, usize)> {
     let text = std::fs::read_to_string(root.join(page)).context("read it")?;
     let (steps, shown) = page::steps(&text)?;
     let scripts: Vec<String> = steps.iter().map(|step| step.script.clone()).collect();
-    // The page may give the cluster's folder a name.
+    // The page may refer to the cluster's directory by name.
     let data = text.split_once("dev --data ").and_then(|(_, rest)| rest.split(['`', ' ', '\n']).next());
     let link = data.map_or_else(String::new, |data| format!("ln -s balsa-data {data}\n"));
     let ran = shell_on_cluster::run(&format!("{PRELUDE}{link}"), &scripts, PAGE_TIME).await?;
@@ -83,6 +85,6 @@ async fn run_page(page: &str) -> Outcome<(usize, usize, usize)> {
         }
     }
     let status = ran.shell.ok_or_else(|| Failure("the steps did not end".into()))?;
-    ensure(status.success(), || format!("the shell ended with {status}: {}", ran.said))?;
+    ensure(status.success(), || format!("the shell ended with {status}: {}", ran.output))?;
     Ok((steps.len(), compared, shown))
 }

@@ -1,8 +1,9 @@
-//! Splits a page of the documentation into steps: what a reader would type, and the output shown. Pure.
+//! Parses a documentation page into steps, each a command with its expected output.
 //!
-//! Each code fence must say what it is, so that no command is forgotten: `sh run` is run, as are programs in other languages
-//! (`INTERPRETERS`); `sh shown` is only for readers (another tool, a build, another machine). An `output` fence directly after a block shows what it prints, where `…`
-//! matches any text within a line. In tables, each cell of the columns `Balsa`, `balsa` and `curl` is run.
+//! Every code fence must be tagged, so that no command goes untested by accident. `sh run` blocks are executed, as are
+//! programs in the languages of `INTERPRETERS`. `sh shown` blocks are skipped, for example because they need another
+//! tool or machine. An `output` fence directly after a block gives its expected output, in which `…` matches any text
+//! within a line. In tables, each cell of the columns `Balsa`, `balsa` and `curl` is executed.
 
 use crate::failure::{Failure, Outcome, ensure};
 
@@ -27,7 +28,7 @@ const INTERPRETERS: [(&str, &str); 3] = [
     ("go run", "{ cat >main.go && go run main.go; }"),
 ];
 
-/// The steps of a page, and the number of blocks that are only shown.
+/// Parses a page. Returns its steps and the number of skipped `shown` blocks.
 pub fn steps(page: &str) -> Outcome<(Vec<Step>, usize)> {
     let (mut steps, mut shown) = (Vec::<Step>::new(), 0);
     let mut lines = page.lines().enumerate().peekable();
@@ -103,7 +104,8 @@ fn codes(cell: &str) -> impl Iterator<Item = String> {
     cell.split('`').skip(1).step_by(2).map(|code| format!("{code}\n"))
 }
 
-/// Whether `said` matches the output shown, where `…` matches any text within a line.
+/// Returns whether a command's output matches the documented output `shown`, in which `…` matches any text within a
+/// line.
 pub fn matches(shown: &str, said: &str) -> bool {
     let (shown, said): (Vec<&str>, Vec<&str>) = (shown.lines().collect(), said.lines().collect());
     shown.len() == said.len() && shown.iter().zip(&said).all(|(shown, said)| line_matches(shown, said))
@@ -167,7 +169,7 @@ text `balsa x`
     }
 
     #[test]
-    fn what_is_not_said_is_an_error() {
+    fn untagged_fences_are_errors() {
         for page in ["```sh\na\n```\n", "```\na\n```\n", "```sh run\na\n", "```output\na\n```\n"] {
             assert!(steps(page).is_err(), "{page}");
         }

@@ -1,5 +1,5 @@
-//! Changes of values while a member is down, under load. No request may fail, each rejection or wait must be explained, and a
-//! repair must go through.
+//! Changes Helm values under load while a member is down. No request may fail, Helm must explain each rejection or
+//! wait, and a change that repairs the member must be accepted.
 
 use super::{CALM_WRITES, MEMBERS, ROLLOUT_LIMIT};
 use crate::cluster::eventually;
@@ -19,7 +19,7 @@ pub(super) async fn run(release: &Release<'_>) -> Outcome<String> {
     while_drained(release, MEMBERS - 1, async || highest_pod_is_down(release).await).await?;
     repair(release).await?;
     let report = load.finish().await?;
-    report.ensure_unharmed()?;
+    report.ensure_no_failures()?;
     Ok(format!("changes with a member down: {} writes", report.writes.ok))
 }
 
@@ -99,7 +99,7 @@ async fn while_drained(
 
 async fn wait_for_rollout(release: &Release<'_>) -> Outcome<()> {
     release.wait_for_rollout(ROLLOUT_LIMIT).await?;
-    release.wait_until_whole(MEMBERS, ROLLOUT_LIMIT).await.map(drop)
+    release.wait_until_healthy(MEMBERS, ROLLOUT_LIMIT).await.map(drop)
 }
 
 fn ensure_rejected(outcome: Outcome<()>, reason: &str) -> Outcome<()> {

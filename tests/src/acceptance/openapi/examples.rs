@@ -1,15 +1,16 @@
-//! Sends the examples in the OpenAPI document to a node, and checks the answers against the document.
+//! Sends the OpenAPI document's examples to a node, and validates the responses against the document.
 //!
-//! Values that only an answer provides (a lease, a lock's token, a member) are passed on through the document's links.
+//! Values that only a response can provide, such as a lease ID, a lock token or a member ID, are passed between
+//! requests through the document's links.
 
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::http::{Ask, Endless, send};
+use crate::http::{Request, StreamingResponse, send};
 use balsa_wire::percent::encode_segment;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An operation of the document.
 struct Operation<'a> {
@@ -36,7 +37,8 @@ pub(super) async fn run(address: &str, document: &Value) -> Outcome<u64> {
     Ok(sent)
 }
 
-/// The order of the examples: what an example reads must have been written, and not deleted yet.
+/// Returns an operation's sort key. The examples are ordered so that each one reads data that has been written and not
+/// yet deleted.
 fn turn(operation: &Operation<'_>) -> u32 {
     match (operation.method.as_str(), operation.path) {
         (_, "/clear") => 9,
@@ -101,20 +103,21 @@ impl Operation<'_> {
         let written = body.map(Value::to_string).unwrap_or_default();
         let headers: &[(&str, &str)] =
             if body.is_some() { &[("content-type", "application/json")] } else { &[] };
-        let ask = Ask { method: &self.method, path, headers, body: &written };
+        let request = Request { method: &self.method, path, headers, body: &written };
         if self.says["responses"]["200"]["content"].get("text/event-stream").is_some() {
             return first_event(address, path).await;
         }
-        let answer = send(address, ask, PATIENCE).await.context(format!("send {path} {written}"))?;
-        let status = answer.status.to_string();
+        let response =
+            send(address, request, WAIT_TIMEOUT).await.context(format!("send {path} {written}"))?;
+        let status = response.status.to_string();
         let says = resolve(document, &self.says["responses"][&status]);
-        let what = || format!("{path} {written} was answered {status} {}", answer.text());
+        let what = || format!("{path} {written} was answered {status} {}", response.text());
         ensure(says.is_object(), || format!("{}, a status that the document does not list", what()))?;
-        // Its example shows that a learner without data cannot be promoted.
+        // This operation's example shows that a learner without data cannot be promoted.
         let refused = self.says["operationId"] == "promoteMember" && status == "409";
-        ensure(answer.is_success() || refused, what)?;
+        ensure(response.is_success() || refused, what)?;
         if let Some(content) = says.get("content") {
-            let is = answer.header("content-type").unwrap_or_default();
+            let is = response.header("content-type").unwrap_or_default();
             let is_there = members(content).any(|(kind, _)| kind == is || kind == "*/*");
             ensure(is_there, || format!("{path} has the type `{is}`, which the document does not list"))?;
         }
@@ -122,7 +125,7 @@ impl Operation<'_> {
             let to = link["operationId"].as_str().unwrap_or_default();
             for (name, place) in members(&link["parameters"]) {
                 let value = match place.as_str().and_then(|place| place.split_once('#')) {
-                    Some(("$response.body", pointer)) => answer.json::<Value>()?.pointer(pointer).map(text),
+                    Some(("$response.body", pointer)) => response.json::<Value>()?.pointer(pointer).map(text),
                     Some(("$request.body", pointer)) => body.and_then(|body| body.pointer(pointer)).map(text),
                     _ => None,
                 };
@@ -134,13 +137,14 @@ impl Operation<'_> {
     }
 }
 
-/// The start of an endless answer must be an event.
+/// Checks that a streaming response starts with an event.
 async fn first_event(address: &str, path: &str) -> Outcome<()> {
-    let mut answer =
-        Endless::open(address, Ask::get(path), PATIENCE).await.context(format!("ask for {path}"))?;
-    let first = answer.next(PATIENCE).await.unwrap_or_default();
-    ensure(answer.status == 200 && first.starts_with(b"id:"), || {
-        format!("{path} was answered {} {}", answer.status, String::from_utf8_lossy(&first))
+    let mut response = StreamingResponse::open(address, Request::get(path), WAIT_TIMEOUT)
+        .await
+        .context(format!("ask for {path}"))?;
+    let first = response.next(WAIT_TIMEOUT).await.unwrap_or_default();
+    ensure(response.status == 200 && first.starts_with(b"id:"), || {
+        format!("{path} was answered {} {}", response.status, String::from_utf8_lossy(&first))
     })
 }
 
@@ -148,7 +152,7 @@ fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().into_iter().flat_map(Map::iter)
 }
 
-/// Follows a reference.
+/// Resolves a `$ref` within the document.
 fn resolve<'a>(document: &'a Value, value: &'a Value) -> &'a Value {
     let reference =
         value.get("$ref").and_then(Value::as_str).and_then(|reference| reference.strip_prefix('#'));

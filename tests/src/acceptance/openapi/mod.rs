@@ -7,7 +7,7 @@ mod examples;
 
 use crate::cluster::Cluster;
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::http::Ask;
+use crate::http::Request;
 use crate::keys::KeyFiles;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ pub struct Options {
 /// Runs the test, and returns its measurements.
 pub async fn run(options: &Options) -> Outcome<String> {
     let program = program();
-    // Some requests wait for something that never happens, so a short timeout saves time.
+    // Use a short request timeout, because some generated requests wait for a condition that never occurs.
     let files = KeyFiles::new()?;
     let key = files.key();
     let arguments = ["--request-timeout-ms", "1000", "--cluster-key", crate::binary::text(&key)?];
@@ -44,12 +44,12 @@ async fn on_cluster(
     token: &str,
     options: &Options,
 ) -> Outcome<String> {
-    let document: Value = cluster.ask_well(0, Ask::get("/openapi.json")).await?.json()?;
+    let document: Value = cluster.request_ok(0, Request::get("/openapi.json")).await?.json()?;
     let operations = document["paths"].as_object().into_iter().flatten();
     let operations: usize =
         operations.filter_map(|(_, methods)| methods.as_object()).map(|all| all.len()).sum();
     // One of the examples adds a member that does not exist, and then no write can raise the feature level any more.
-    cluster.ask_well(0, Ask::put("/v1/kv/brief?ttl=1s", "{\"value\":1}")).await?;
+    cluster.request_ok(0, Request::put("/v1/kv/brief?ttl=1s", "{\"value\":1}")).await?;
     let sent = examples::run(cluster.address(0), &document).await?;
     println!("{operations} operations; {sent} requests from the document's examples answered as described");
 
@@ -94,10 +94,10 @@ async fn schemathesis(cluster: &Cluster, program: &Path, token: &str, options: &
 
 /// The ids of all members, separated by spaces.
 async fn members(cluster: &Cluster) -> Outcome<String> {
-    let answer: Value = cluster.ask_well(0, Ask::get("/v1/cluster")).await?.json()?;
-    let ids = answer["members"].as_array().into_iter().flatten().filter_map(|member| member["id"].as_str());
+    let response: Value = cluster.request_ok(0, Request::get("/v1/cluster")).await?.json()?;
+    let ids = response["members"].as_array().into_iter().flatten().filter_map(|member| member["id"].as_str());
     let ids = ids.collect::<Vec<_>>().join(" ");
-    ensure(!ids.is_empty(), || format!("no members in {answer}"))?;
+    ensure(!ids.is_empty(), || format!("no members in {response}"))?;
     Ok(ids)
 }
 

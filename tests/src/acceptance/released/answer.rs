@@ -1,6 +1,7 @@
-//! Whether an output or answer still has everything that a released build gave. Pure.
+//! Compares a command's output or a response with the one recorded from a released build.
 //!
-//! JSON may have gained members. Everything else must be the same, except where the recorded one has `…`.
+//! JSON objects may gain fields. Everything else must match exactly, except where the recording contains the wildcard
+//! `…`.
 
 use crate::acceptance::docs::page;
 use serde_json::Value;
@@ -17,13 +18,13 @@ pub(super) fn is_kept(recorded: &str, found: &str) -> bool {
     recorded.lines().count() == found.lines().count() && recorded.lines().zip(found.lines()).all(line_is_kept)
 }
 
-/// The recorded lines that are gone.
+/// Returns the recorded lines that are missing from the output.
 pub(super) fn lost_lines(recorded: &str, found: &str) -> Vec<String> {
     let is_lost = |line: &&str| !found.lines().any(|found| found == *line);
     recorded.lines().filter(is_lost).map(|line| format!("{line} is gone")).collect()
 }
 
-/// The first place where a JSON value lacks what was recorded.
+/// Returns the first location at which a JSON value differs from the recording, ignoring added fields.
 pub(super) fn difference(recorded: &Value, found: &Value) -> Option<String> {
     let within = |at: String, inner: Option<String>| inner.map(|what| format!("{at}{what}"));
     match (recorded, found) {
@@ -46,7 +47,7 @@ fn shortened(value: &Value) -> String {
     value.to_string().chars().take(100).collect()
 }
 
-/// What two recordings of the same have in common, with `…` for the rest.
+/// Merges two recordings of the same command, replacing the parts that differ with `…`.
 pub(super) fn common(first: &str, second: &str) -> String {
     if first.lines().count() != second.lines().count() {
         return format!("{ANY}\n");
@@ -84,7 +85,7 @@ fn common_words(one: &str, other: &str) -> String {
     both.map(|(one, other)| if one == other { one } else { ANY }).collect::<Vec<_>>().join(" ")
 }
 
-/// An object or array.
+/// Parses a line if it is a JSON object or array.
 fn json(line: &str) -> Option<Value> {
     serde_json::from_str(line).ok().filter(|value: &Value| value.is_object() || value.is_array())
 }
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_may_have_gained_members_and_nothing_else_may_have_changed() {
+    fn json_may_only_gain_fields() {
         let recorded = "{\"a\":[{\"b\":1}],\"id\":\"…\"}\ntext … here\n";
         assert!(is_kept(recorded, "{\"id\":7,\"new\":0,\"a\":[{\"b\":1,\"c\":2}]}\ntext is here\n"));
         for broken in [
@@ -118,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_between_two_recordings_is_left_open() {
+    fn varying_output_becomes_a_wildcard() {
         let one = "{\"id\":\"ab\",\"n\":[1,2]}\nterm  3 of x\nsame\n";
         let other = "{\"id\":\"cd\",\"n\":[1,3]}\nterm  4 of x\nsame\n";
         let both = common(one, other);

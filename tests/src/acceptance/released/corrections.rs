@@ -1,11 +1,11 @@
-//! What this build does differently from a released one on purpose: `tests/released/corrections.txt`, which describes its
-//! format. Pure.
+//! Parses `tests/released/corrections.txt`, the list of intentional differences from released builds. The file's header
+//! describes its format.
 
 use crate::failure::{Context, Failure, Outcome, ensure};
 use crate::transcript::{self, Step};
 use std::path::Path;
 
-/// The corrections, and which of them were needed.
+/// The listed corrections, and a record of which ones have matched a difference.
 #[derive(Debug, Default)]
 pub(super) struct Corrections {
     commands: Vec<(Step, Needed)>,
@@ -15,7 +15,7 @@ pub(super) struct Corrections {
 type Needed = bool;
 
 impl Corrections {
-    /// Reads the file in this folder.
+    /// Reads `corrections.txt` from this directory.
     pub(super) fn open(folder: &Path) -> Outcome<Corrections> {
         let path = folder.join("corrections.txt");
         let text = std::fs::read_to_string(&path).context(format!("read {}", path.display()))?;
@@ -44,14 +44,14 @@ impl Corrections {
         Ok(all)
     }
 
-    /// Whether this result of a command is a correction.
+    /// Returns whether a correction lists this result for this command.
     pub(super) fn expect(&mut self, command: &str, result: &str) -> bool {
         let found =
             self.commands.iter_mut().find(|(step, _)| step.command == command && step.matches(result));
         found.map(|(_, needed)| *needed = true).is_some()
     }
 
-    /// The differences that are no corrections.
+    /// Returns the differences that no correction covers.
     pub(super) fn sift(&mut self, differences: Vec<String>) -> Vec<String> {
         let is_new = |difference: &String| {
             let found = self.differences.iter_mut().find(|(known, _)| known == difference);
@@ -60,7 +60,7 @@ impl Corrections {
         differences.into_iter().filter(is_new).collect()
     }
 
-    /// The corrections that nothing has needed so far.
+    /// Returns the corrections that have not matched any difference.
     pub(super) fn unneeded(&self) -> Vec<String> {
         let commands = self.commands.iter().filter(|(_, needed)| !needed);
         let differences = self.differences.iter().filter(|(_, needed)| !needed);

@@ -1,13 +1,15 @@
-//! What a release left behind opens whole: the data directories of its three nodes, of which one was killed, and its backup.
+//! Checks that this build reads the data of a release: the data directories of three nodes, one of which was killed,
+//! and a backup.
 //!
-//! A release with feature level 3 also left its cluster key, and responses of etcd's API and to callers with a token.
+//! For a release with feature level 3, the fixtures also include the cluster key, and recorded responses from the etcd
+//! API and for token-authenticated callers.
 
 use super::answer;
 use crate::backup;
 use crate::binary;
-use crate::cluster::{Cluster, OWN_ADDRESS, PATIENCE};
+use crate::cluster::{Cluster, OWN_ADDRESS, WAIT_TIMEOUT};
 use crate::failure::{Context, Outcome, ensure};
-use crate::http::{Ask, send};
+use crate::http::{Request, send};
 use balsa_tls::{ClusterKeys, jwt};
 use serde::Deserialize;
 use serde_json::Value;
@@ -17,12 +19,13 @@ use std::process::Command;
 /// The number of data directories in `data.tar.xz`: `data/node-1` and so on.
 const NODES: usize = 3;
 
-/// A request, and what every node of the release answered.
+/// A request and the response that every node of the release gave.
 #[derive(Deserialize)]
 struct Answered {
     method: String,
     path: String,
-    /// The `Balsa-Session` of a write that the release had already applied: the answer is the recorded one.
+    /// The `Balsa-Session` header of a write that the release had already applied. Repeating the write must return the
+    /// recorded response.
     #[serde(default)]
     session: String,
     /// The caller's token; `None`: an administrator.
@@ -38,11 +41,11 @@ impl Answered {
     }
 }
 
-/// Opens both with this build. Returns what was compared, and the differences.
+/// Opens a release's data directories and backup with this build. Returns a summary and the differences.
 pub(super) async fn open(release: &Path) -> Outcome<(String, Vec<String>)> {
     let file = release.join("answers.json");
     if !file.exists() {
-        return Ok(("no data of its own".into(), Vec::new())); // it wrote the format of the release before
+        return Ok(("no data of its own".into(), Vec::new())); // This release wrote the same format as the previous one.
     }
     let answers = std::fs::read(&file).context(format!("read {}", file.display()))?;
     let mut answers: Vec<Answered> =
@@ -68,7 +71,7 @@ pub(super) async fn open(release: &Path) -> Outcome<(String, Vec<String>)> {
     for node in 0..NODES {
         cluster.wipe(node)?;
         let released = unpacked.path().join(format!("node-{}", node + 1));
-        std::fs::rename(released, &cluster.process(node).recipe().data).context("move a data directory")?;
+        std::fs::rename(released, &cluster.process(node).spec().data).context("move a data directory")?;
         cluster.restart(node)?;
     }
     let ready = cluster.wait_until_all_are_ready().await;
@@ -114,7 +117,7 @@ async fn compare(
             &[("content-type", "application/json"), ("balsa-session", session), ("authorization", &bearer)];
         let address =
             cluster.argument(node, if path.starts_with("/v3/") { "--etcd-listen" } else { "--listen" })?;
-        let found = send(&address, Ask { method, path, headers, body }, PATIENCE).await;
+        let found = send(&address, Request { method, path, headers, body }, WAIT_TIMEOUT).await;
         let found = found.context(format!("{method} {path} at {whose}"))?;
         let difference = answer::difference(answer, &found.json()?);
         differences.extend(difference.map(|what| format!("{whose}, {method} {path}: {what}")));

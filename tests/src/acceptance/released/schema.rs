@@ -1,21 +1,21 @@
-//! Whether a description in JSON Schema or OpenAPI still allows and promises all that a released one did. Pure.
+//! Detects breaking changes between two versions of a JSON Schema or OpenAPI document.
 //!
-//! What clients send may be limited no further; what they are answered must have all that it had. Texts for people do not
-//! count. Patterns cannot be compared, so a changed one counts as a difference.
+//! Request schemas must not become stricter, and response schemas must not lose anything. Descriptions are ignored.
+//! Regular expressions cannot be compared semantically, so any changed pattern counts as a difference.
 
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
-/// Who writes what a schema describes.
+/// The side that produces the data that a schema describes, which determines the direction of compatibility.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum By {
+enum Producer {
     Client,
     Node,
 }
 
-/// What an OpenAPI document has lost.
+/// Returns the breaking changes between two OpenAPI documents.
 pub(super) fn lost_by_api(released: &Value, today: &Value) -> Vec<String> {
-    let mut both = Both::new(released, today);
+    let mut both = Comparison::new(released, today);
     for (path, operations) in members(&released["paths"]) {
         for (method, operation) in members(operations) {
             both.operation(
@@ -25,34 +25,34 @@ pub(super) fn lost_by_api(released: &Value, today: &Value) -> Vec<String> {
             );
         }
     }
-    // Events are described here only.
+    // Compare the event schemas explicitly, because no other part of the document refers to them.
     for (name, schema) in members(&released["components"]["schemas"]) {
-        if [By::Client, By::Node].iter().all(|by| !both.seen.contains(&(name.clone(), *by))) {
-            both.schema(name, By::Node, schema, &today["components"]["schemas"][name]);
+        if [Producer::Client, Producer::Node].iter().all(|by| !both.seen.contains(&(name.clone(), *by))) {
+            both.schema(name, Producer::Node, schema, &today["components"]["schemas"][name]);
         }
     }
     both.lost
 }
 
-/// What a schema for what clients write has lost.
+/// Returns the breaking changes between two schemas of client input.
 pub(super) fn lost_by_schema(place: &str, released: &Value, today: &Value) -> Vec<String> {
-    let mut both = Both::new(released, today);
-    both.schema(place, By::Client, released, today);
+    let mut both = Comparison::new(released, today);
+    both.schema(place, Producer::Client, released, today);
     both.lost
 }
 
-/// Both documents, and what is missing in the newer one.
-struct Both<'a> {
+/// The released and the current document, with the breaking changes found so far.
+struct Comparison<'a> {
     released: &'a Value,
     today: &'a Value,
-    /// The named schemas that were compared: once is enough.
-    seen: BTreeSet<(String, By)>,
+    /// The named schemas that have already been compared.
+    seen: BTreeSet<(String, Producer)>,
     lost: Vec<String>,
 }
 
-impl<'a> Both<'a> {
-    fn new(released: &'a Value, today: &'a Value) -> Both<'a> {
-        Both { released, today, seen: BTreeSet::new(), lost: Vec::new() }
+impl<'a> Comparison<'a> {
+    fn new(released: &'a Value, today: &'a Value) -> Comparison<'a> {
+        Comparison { released, today, seen: BTreeSet::new(), lost: Vec::new() }
     }
 
     fn ensure(&mut self, holds: bool, place: &str, what: &str) {
@@ -74,7 +74,7 @@ impl<'a> Both<'a> {
             let place = format!("{place}, {}", name(parameter));
             match now.iter().find(|now| name(now) == name(parameter)) {
                 None => self.ensure(false, &place, "is gone"),
-                Some(now) => self.schema(&place, By::Client, &parameter["schema"], &now["schema"]),
+                Some(now) => self.schema(&place, Producer::Client, &parameter["schema"], &now["schema"]),
             }
         }
         for parameter in now.iter().filter(|now| now["required"] == true) {
@@ -84,7 +84,7 @@ impl<'a> Both<'a> {
         let (body, new_body) = (&released["requestBody"], &today["requestBody"]);
         let needed = new_body["required"] == true && body["required"] != true;
         self.ensure(!needed, place, "now requires a body");
-        self.content(place, By::Client, &body["content"], &new_body["content"]);
+        self.content(place, Producer::Client, &body["content"], &new_body["content"]);
         for (status, response) in members(&released["responses"]) {
             let place = format!("{place}, {status}");
             let now = resolve(self.today, &today["responses"][status]);
@@ -97,11 +97,11 @@ impl<'a> Both<'a> {
                 let is_kept = members(&now["headers"]).any(|(now, _)| now.eq_ignore_ascii_case(header));
                 self.ensure(is_kept, &place, &format!("has lost the header {header}"));
             }
-            self.content(&place, By::Node, &response["content"], &now["content"]);
+            self.content(&place, Producer::Node, &response["content"], &now["content"]);
         }
     }
 
-    fn content(&mut self, place: &str, by: By, released: &'a Value, today: &'a Value) {
+    fn content(&mut self, place: &str, by: Producer, released: &'a Value, today: &'a Value) {
         for (kind, content) in members(released) {
             match today.get(kind) {
                 None => self.ensure(false, place, &format!("has lost the type {kind}")),
@@ -111,7 +111,7 @@ impl<'a> Both<'a> {
     }
 
     /// Compares two schemas. Named ones are compared once, under their own name.
-    fn schema(&mut self, place: &str, by: By, released: &'a Value, today: &'a Value) {
+    fn schema(&mut self, place: &str, by: Producer, released: &'a Value, today: &'a Value) {
         let named = released["$ref"].as_str().and_then(|path| path.rsplit('/').next());
         if named.is_some_and(|name| !self.seen.insert((name.to_owned(), by))) {
             return;
@@ -140,13 +140,13 @@ impl<'a> Both<'a> {
         }
         let required = |schema: &'a Value| elements(&schema["required"]).iter().collect::<Vec<_>>();
         match by {
-            By::Client => {
+            Producer::Client => {
                 for name in required(today).iter().filter(|name| !required(released).contains(name)) {
                     self.ensure(false, &format!("{place}.{}", text(name)), "is now required");
                 }
                 self.limits(place, released, today);
             }
-            By::Node => {
+            Producer::Node => {
                 for name in required(released).iter().filter(|name| !required(today).contains(name)) {
                     self.ensure(false, &format!("{place}.{}", text(name)), "may now be missing");
                 }
@@ -157,12 +157,14 @@ impl<'a> Both<'a> {
         }
     }
 
-    /// Each alternative must still be there, whatever its place. Of those that are not, the one at the same place tells more.
-    fn alternatives(&mut self, place: &str, by: By, released: &'a [Value], today: &'a [Value]) {
+    /// Checks that each released alternative still exists, in any position. For a missing one, reports the differences
+    /// from the alternative now in its position.
+    fn alternatives(&mut self, place: &str, by: Producer, released: &'a [Value], today: &'a [Value]) {
         for (at, alternative) in released.iter().enumerate() {
             let place = format!("{place}/{at}");
             let try_with = |now: &'a Value| {
-                let mut both = Both { seen: self.seen.clone(), ..Both::new(self.released, self.today) };
+                let mut both =
+                    Comparison { seen: self.seen.clone(), ..Comparison::new(self.released, self.today) };
                 both.schema(&place, by, alternative, now);
                 both
             };
@@ -178,7 +180,7 @@ impl<'a> Both<'a> {
         }
     }
 
-    /// What clients send must not be limited further.
+    /// Checks that no constraint on client input has become stricter.
     fn limits(&mut self, place: &str, released: &Value, today: &Value) {
         let (types, now) = (kinds(released), kinds(today));
         let is_kept = now.is_empty() || (!types.is_empty() && types.is_subset(&now));
@@ -205,7 +207,7 @@ impl<'a> Both<'a> {
                         || released.get("const").is_some()
                         || (text(&released["type"]) == "boolean" && has_both)
                 }
-                _ => true, // compared above, or a text for people
+                _ => true, // Already compared above, or a description.
             };
             let was = was.map_or("not limited".to_owned(), Value::to_string);
             self.ensure(is_kept, place, &format!("has another {keyword}: was {was}, and is {limit}"));
@@ -267,7 +269,7 @@ mod tests {
         })
     }
 
-    /// What is lost when the value at a place is another one; null: none.
+    /// Returns the breaking changes caused by setting `place` to `value`. Null removes the value.
     fn lost(place: &str, value: Value) -> Vec<String> {
         let mut today = api();
         let (parent, name) = place.rsplit_once('/').unwrap();
@@ -281,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn additions_are_free() {
+    fn additions_are_compatible() {
         for (place, value) in [
             ("/paths/~1new", json!({"get": {}})),
             ("/components/schemas/Item/description", json!("Another text.")),
@@ -298,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn losses_are_found() {
+    fn detects_breaking_changes() {
         for (place, value, what) in [
             ("/paths/~1kv", Value::Null, "GET /kv is gone"),
             (

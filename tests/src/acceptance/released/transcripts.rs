@@ -1,8 +1,9 @@
-//! What the programs of a release print when nobody watches: [transcripts](crate::transcript) of its commands, played with
-//! this build.
+//! Replays a release's recorded [transcripts](crate::transcript) with this build, to check that output for scripts is
+//! unchanged.
 //!
-//! Only standard output and the exit status count, since scripts read those. What goes to standard error is for people, unless
-//! a command redirects it. A command that ends in `| among` prints facts, one a line, to which a later build may add.
+//! Only standard output and the exit status are compared, because scripts depend on those. Standard error is ignored
+//! unless a command redirects it. A command that ends in `| among` prints one fact per line, and later builds may print
+//! additional lines.
 
 use super::answer;
 use super::corrections::Corrections;
@@ -15,10 +16,10 @@ use std::time::Duration;
 
 /// How long the steps of a transcript may take.
 const TIME: Duration = Duration::from_secs(120);
-/// How often a transcript is played to find out what differs each time.
+/// The number of times that a transcript is run while recording, to detect output that varies between runs.
 const RECORDINGS: usize = 3;
 
-/// The start of every shell script.
+/// Shell code that runs before each transcript.
 const PRELUDE: &str = include_str!("prelude.sh");
 
 /// Plays the transcripts of a release. Returns how many commands were run, and the differences.
@@ -27,13 +28,13 @@ pub(super) async fn play(release: &Path, corrections: &mut Corrections) -> Outco
     for path in files(release)? {
         let (_, steps) = read(&path)?;
         commands += steps.len();
-        for (step, (result, said)) in steps.iter().zip(results(&steps).await?) {
+        for (step, (result, output)) in steps.iter().zip(results(&steps).await?) {
             if step.command.ends_with("| among\n") {
                 differences.extend(answer::lost_lines(&step.expected, &result));
             } else if !answer::is_kept(&step.expected, &result) && !corrections.expect(&step.command, &result)
             {
                 differences.push(format!(
-                    "{}, line {}: {}\n$ {}--- released:\n{}--- this build:\n{result}--- on standard error:\n{said}",
+                    "{}, line {}: {}\n$ {}--- released:\n{}--- this build:\n{result}--- on standard error:\n{output}",
                     path.display(),
                     step.line,
                     step.about,
@@ -85,7 +86,7 @@ fn read(path: &Path) -> Outcome<(String, Vec<Step>)> {
     Ok((text, steps))
 }
 
-/// The result of each step on a new cluster, and what it wrote to standard error.
+/// Runs the steps on a new cluster, and returns each step's result and standard error.
 async fn results(steps: &[Step]) -> Outcome<Vec<(String, String)>> {
     let (deploy, facts) = (binary::deploy()?, super::folder().join("facts.py"));
     let programs =
@@ -95,7 +96,7 @@ async fn results(steps: &[Step]) -> Outcome<Vec<(String, String)>> {
     Ok(page.ran.into_iter().map(|ran| (transcript::result(&ran.out, ran.status), ran.err)).collect())
 }
 
-/// The transcript with these results in place of its own.
+/// Returns the transcript with its expected results replaced by `results`.
 fn with_results(text: &str, results: &[String]) -> String {
     let (mut new, mut results) = (String::new(), results.iter());
     let mut lines = text.lines().peekable();

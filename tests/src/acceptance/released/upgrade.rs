@@ -1,14 +1,15 @@
-//! A cluster goes from a released build to this one and back, node by node, without a failed request.
+//! Performs a rolling upgrade from a released build to this one and a rolling rollback, neither of which may fail a
+//! request.
 //!
-//! Two loads run meanwhile: this build's client crate, and the released command line tool. Each restarted node also
+//! Two loads run meanwhile, one from this build's client crate and one from the released CLI. Each restarted node also
 //! flushes and compacts its store, so that each build opens tables that the other one wrote.
 
-use crate::acceptance::failover::ensure_unharmed;
+use crate::acceptance::failover::ensure_no_failures;
 use crate::binary;
-use crate::cluster::{Cluster, Disks, OWN_ADDRESS, PATIENCE, eventually};
+use crate::cluster::{Cluster, Disks, OWN_ADDRESS, WAIT_TIMEOUT, eventually};
 use crate::failure::{Context, Failure, Outcome, ensure};
-use crate::http::{Ask, send};
-use crate::leader_stop::How;
+use crate::http::{Request, send};
+use crate::leader_stop::StopMethod;
 use balsa_client::failover::{self, Plan};
 use balsa_tls::{ClusterKeys, ca_certificates, new_key};
 use rustix::process::Signal;
@@ -39,8 +40,12 @@ pub(super) enum Security {
     Enabled,
 }
 
-/// Goes there and back once for each way to stop the nodes.
-pub(super) async fn there_and_back(programs: &Path, ways: &[How], security: Security) -> Outcome<String> {
+/// Upgrades and rolls back once for each method of stopping the nodes.
+pub(super) async fn there_and_back(
+    programs: &Path,
+    ways: &[StopMethod],
+    security: Security,
+) -> Outcome<String> {
     let (old, new) = (programs.join("balsa-node"), binary::node()?);
     let key = tempfile::NamedTempFile::new().context("create a file for the cluster key")?;
     let mut settings = SETTINGS.to_vec();
@@ -48,7 +53,7 @@ pub(super) async fn there_and_back(programs: &Path, ways: &[How], security: Secu
         std::fs::write(&key, new_key().context("make a cluster key")?).context("write the cluster key")?;
         settings.extend(["--cluster-key", binary::text(key.path())?, "--etcd-listen", OWN_ADDRESS]);
     }
-    let mut cluster = Cluster::start_build(old.clone(), Disks::Sound, NODES, &settings).await?;
+    let mut cluster = Cluster::start_build(old.clone(), Disks::Normal, NODES, &settings).await?;
     let addresses: Vec<String> = (0..NODES).map(|node| cluster.address(node).to_owned()).collect();
     let mut released = Command::new(programs.join("balsa"));
     match security {
@@ -68,12 +73,12 @@ pub(super) async fn there_and_back(programs: &Path, ways: &[How], security: Secu
     let report = report.await.context("run the load");
     let report = cluster.explain(report)?;
     println!("{report}");
-    cluster.ask_well(0, Ask::put(&format!("/v1/kv/{END}"), "{\"value\":1}")).await?;
-    let released = tokio::time::timeout(PATIENCE, released.wait_with_output()).await;
+    cluster.request_ok(0, Request::put(&format!("/v1/kv/{END}"), "{\"value\":1}")).await?;
+    let released = tokio::time::timeout(WAIT_TIMEOUT, released.wait_with_output()).await;
     let released = released.context("wait for the released balsa")?.context("wait for the released balsa")?;
-    let agreed = ensure_unharmed(&report).and(ensure(released.status.success(), || {
-        let said = [released.stdout, released.stderr].concat();
-        format!("the released balsa saw errors: {}", String::from_utf8_lossy(&said))
+    let agreed = ensure_no_failures(&report).and(ensure(released.status.success(), || {
+        let output = [released.stdout, released.stderr].concat();
+        format!("the released balsa saw errors: {}", String::from_utf8_lossy(&output))
     }));
     cluster.explain(agreed)?;
     Ok(format!(
@@ -92,11 +97,11 @@ async fn grant_access(cluster: &Cluster, key: &Path) -> Outcome<[(&'static str, 
         prefixes.iter().map(|prefix| json!({"prefix": prefix, "can": ["read", "write"]})).collect()
     };
     let anonymous = json!({"allow": allow(&["failover-test/", "etcd"])});
-    cluster.ask_well(0, Ask::put("/v1/roles/anonymous", &anonymous.to_string())).await?;
+    cluster.request_ok(0, Request::put("/v1/roles/anonymous", &anonymous.to_string())).await?;
     let load = json!({"allow": allow(&["load/", END]), "members": ["released"]});
-    cluster.ask_well(0, Ask::put("/v1/roles/load", &load.to_string())).await?;
-    let request = Ask { method: "POST", ..Ask::put("/v1/tokens", r#"{"name":"released"}"#) };
-    let created: Value = cluster.ask_well(0, request).await?.json()?;
+    cluster.request_ok(0, Request::put("/v1/roles/load", &load.to_string())).await?;
+    let request = Request { method: "POST", ..Request::put("/v1/tokens", r#"{"name":"released"}"#) };
+    let created: Value = cluster.request_ok(0, request).await?.json()?;
 
     let keys = ClusterKeys::parse(&std::fs::read(key).context("read the cluster key")?);
     let ca = ca_certificates(&keys.context("parse the cluster key")?).context("derive the CA certificate")?;
@@ -113,7 +118,7 @@ async fn grant_access(cluster: &Cluster, key: &Path) -> Outcome<[(&'static str, 
 async fn go(
     cluster: &mut Cluster,
     builds: &[&PathBuf],
-    ways: &[How],
+    ways: &[StopMethod],
     security: Security,
 ) -> Outcome<Vec<Instant>> {
     let mut stops = Vec::new();
@@ -122,14 +127,14 @@ async fn go(
             for node in 0..NODES {
                 stops.push(Instant::now());
                 match how {
-                    How::Kill => cluster.kill(node)?,
-                    How::Terminate => {
+                    StopMethod::Kill => cluster.kill(node)?,
+                    StopMethod::Terminate => {
                         cluster.process(node).signal(Signal::TERM)?;
-                        let status = cluster.process(node).wait_for_end(PATIENCE).await?;
+                        let status = cluster.process(node).wait_for_exit(WAIT_TIMEOUT).await?;
                         ensure(status.success(), || format!("node {node} ended with {status} on SIGTERM"))?;
                     }
                 }
-                cluster.process(node).recipe_mut().binary.clone_from(build);
+                cluster.process(node).spec_mut().binary.clone_from(build);
                 cluster.restart(node)?;
                 cluster.wait_until_ready(node).await?;
                 cluster.wait_for_voters(node, NODES).await?;
@@ -149,7 +154,7 @@ async fn go(
 async fn fill_overlay(cluster: &Cluster, node: usize) -> Outcome<()> {
     let body = json!({"value": "x".repeat(FILLER_BYTES)}).to_string();
     for write in 0..FILLER_WRITES {
-        cluster.ask_well(node, Ask::put(&format!("/v1/kv/filler/{}", write % 10), &body)).await?;
+        cluster.request_ok(node, Request::put(&format!("/v1/kv/filler/{}", write % 10), &body)).await?;
     }
     Ok(())
 }
@@ -158,18 +163,18 @@ async fn fill_overlay(cluster: &Cluster, node: usize) -> Outcome<()> {
 async fn write_through_etcd_api(cluster: &Cluster, node: usize) -> Outcome<()> {
     let put = json!({"request_put": {"key": "ZXRjZA==", "value": "/wA="}});
     let body = json!({"success": [{"request_txn": {"success": [put]}}]}).to_string();
-    let request = Ask { method: "POST", ..Ask::put("/v3/kv/txn", &body) };
-    let response = send(&cluster.argument(node, "--etcd-listen")?, request, PATIENCE).await;
-    response.context("write through etcd's API")?.well("a transaction of etcd's API")?;
+    let request = Request { method: "POST", ..Request::put("/v3/kv/txn", &body) };
+    let response = send(&cluster.argument(node, "--etcd-listen")?, request, WAIT_TIMEOUT).await;
+    response.context("write through etcd's API")?.ensure_success("a transaction of etcd's API")?;
     Ok(())
 }
 
 /// Waits until all nodes publish the same digest of their state at the same index, whatever build each of them runs.
 async fn agree(cluster: &Cluster) -> Outcome<()> {
-    eventually("all nodes to publish the same digest", PATIENCE, async || {
+    eventually("all nodes to publish the same digest", WAIT_TIMEOUT, async || {
         let mut digests = BTreeSet::new();
         for node in 0..NODES {
-            let metrics = cluster.ask_well(node, Ask::get("/metrics")).await?.text();
+            let metrics = cluster.request_ok(node, Request::get("/metrics")).await?.text();
             let newest =
                 metrics.lines().filter(|line| line.starts_with("balsa_digest") && line.contains(NEWEST));
             digests.insert(newest.map(str::to_owned).collect::<Vec<_>>());

@@ -1,6 +1,6 @@
 //! A client that uses the client crate, which retries by itself.
 
-use super::{DEADLINE, Told, txn};
+use super::{DEADLINE, OperationResult, txn};
 use crate::failure::{Context, Failure, Outcome};
 use balsa_check::{Condition, Kind};
 use balsa_client::wire::problem::{Code, Outcome as Truth};
@@ -23,50 +23,57 @@ impl CrateClient {
         Ok(CrateClient(client.context("build a client")?))
     }
 
-    pub(super) async fn ask(&mut self, kind: Kind, condition: Option<&Condition>) -> Outcome<Told> {
+    pub(super) async fn request(
+        &mut self,
+        kind: Kind,
+        condition: Option<&Condition>,
+    ) -> Outcome<OperationResult> {
         match &kind {
             Kind::Get { key, .. } => match self.0.get(&**key).await {
                 Ok(item) => {
                     let item =
                         item.map(|item| (item.value.map(|value| value.get().to_string()), item.revision));
-                    Ok(Told::read(kind, item.map(|(value, revision)| (value.unwrap_or_default(), revision))))
+                    Ok(OperationResult::read(
+                        kind,
+                        item.map(|(value, revision)| (value.unwrap_or_default(), revision)),
+                    ))
                 }
-                Err(_) => Ok(Told::nothing(kind)),
+                Err(_) => Ok(OperationResult::nothing(kind)),
             },
             Kind::Put { key, value } => {
                 let value = RawValue::from_string(value.to_string()).context("write a value")?;
                 let put = self.0.put(&**key, &*value);
-                let answer = match condition {
+                let response = match condition {
                     Some(Condition::Revision(revision)) => put.if_revision(*revision),
                     Some(Condition::Absent) => put.if_absent(),
                     Some(Condition::Exists) => put.if_exists(),
                     _ => put,
                 };
-                told(kind, answer.await.map(|answer| answer.revision), |kind| kind)
+                told(kind, response.await.map(|response| response.revision), |kind| kind)
             }
             Kind::Delete { key, .. } => {
                 let delete = self.0.delete(&**key);
-                let answer = match condition {
+                let response = match condition {
                     Some(Condition::Revision(revision)) => delete.if_revision(*revision),
                     Some(Condition::Exists) => delete.if_exists(),
                     _ => delete,
                 };
-                let answer = answer.await;
-                let deleted = answer.as_ref().ok().map(|answer| answer.deleted);
-                told(kind, answer.map(|answer| answer.revision), |kind| match kind {
+                let response = response.await;
+                let deleted = response.as_ref().ok().map(|response| response.deleted);
+                told(kind, response.map(|response| response.revision), |kind| match kind {
                     Kind::Delete { key, .. } => Kind::Delete { key, deleted },
                     other => other,
                 })
             }
             Kind::Clear { .. } => {
-                let answer = self.0.clear().await;
-                let deleted = answer.as_ref().ok().map(|answer| answer.deleted);
-                told(kind, answer.map(|answer| answer.revision), |_| Kind::Clear { deleted })
+                let response = self.0.clear().await;
+                let deleted = response.as_ref().ok().map(|response| response.deleted);
+                told(kind, response.map(|response| response.revision), |_| Kind::Clear { deleted })
             }
             Kind::Txn(asked) => {
-                let answer = self.0.txn().request(txn::request(asked)?).await;
-                let revision = answer.as_ref().map(|answer| answer.revision).map_err(Clone::clone);
-                let done = answer.ok().map(|answer| txn::told(asked.clone(), answer)).transpose()?;
+                let response = self.0.txn().request(txn::request(asked)?).await;
+                let revision = response.as_ref().map(|response| response.revision).map_err(Clone::clone);
+                let done = response.ok().map(|response| txn::told(asked.clone(), response)).transpose()?;
                 told(kind, revision, |kind| done.map_or(kind, Kind::Txn))
             }
             Kind::Append { .. } => Err(Failure("Balsa does not support appends".into())),
@@ -74,19 +81,25 @@ impl CrateClient {
     }
 }
 
-fn told(kind: Kind, answer: Result<u64, WriteError>, with: impl FnOnce(Kind) -> Kind) -> Outcome<Told> {
-    let error = match answer {
-        Ok(revision) => return Ok(Told::wrote(with(kind), revision)),
+fn told(
+    kind: Kind,
+    response: Result<u64, WriteError>,
+    with: impl FnOnce(Kind) -> Kind,
+) -> Outcome<OperationResult> {
+    let error = match response {
+        Ok(revision) => return Ok(OperationResult::wrote(with(kind), revision)),
         Err(error) => error,
     };
     match (error.outcome(), error.cause().code()) {
-        (_, Some(Code::PreconditionFailed)) => Ok(Told::condition_failed(kind, error.current_revision())),
-        // Unexpected: the answer is unreadable, or calls the request malformed, which none of these requests is.
+        (_, Some(Code::PreconditionFailed)) => {
+            Ok(OperationResult::condition_failed(kind, error.current_revision()))
+        }
+        // This is a test failure: the response was unreadable, or rejected a valid request as malformed.
         (Truth::Applied, _)
         | (_, Some(Code::RequestMismatch | Code::Internal | Code::InvalidJson | Code::InvalidCondition)) => {
             Err(Failure(format!("{kind:?} was answered: {error}")))
         }
-        (Truth::NotApplied, _) => Ok(Told::nothing(kind)),
-        (Truth::Unknown, _) => Ok(Told::doubt(kind)),
+        (Truth::NotApplied, _) => Ok(OperationResult::nothing(kind)),
+        (Truth::Unknown, _) => Ok(OperationResult::doubt(kind)),
     }
 }

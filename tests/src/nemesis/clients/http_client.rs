@@ -1,8 +1,8 @@
 //! A plain HTTP client, which may use any node.
 
-use super::{DEADLINE, Told, txn};
+use super::{DEADLINE, OperationResult, txn};
 use crate::failure::{Context, Failure, Outcome};
-use crate::http::{Answer, Ask, Connection, NoAnswer};
+use crate::http::{Connection, Request, RequestError, Response};
 use crate::random::Random;
 use balsa_check::{Condition, Kind, Operation, Outcome as Known};
 use balsa_wire::header::IDEMPOTENCY_KEY;
@@ -11,7 +11,7 @@ use balsa_wire::problem::{Code, Outcome as Truth, Problem};
 use balsa_wire::txn::TxnAnswer;
 use std::time::{Duration, Instant};
 
-/// How long to wait for an answer: for clients that retry, and for those that do not.
+/// The timeouts for one attempt: for clients that retry, and for clients that do not.
 const ATTEMPT: Duration = Duration::from_secs(2);
 const ONLY_ATTEMPT: Duration = Duration::from_secs(6);
 /// The shortest and longest pause between attempts, in milliseconds. It doubles each time.
@@ -29,24 +29,24 @@ pub(super) struct HttpClient {
 
 /// The result of one attempt, or of all.
 pub(super) enum Attempt<T> {
-    Told(T),
+    Completed(T),
     NotApplied,
     Unknown,
 }
 
-impl Attempt<Told> {
+impl Attempt<OperationResult> {
     /// The outcome of an operation of this kind.
-    pub(super) fn told(self, kind: Kind) -> Told {
+    pub(super) fn told(self, kind: Kind) -> OperationResult {
         match self {
-            Attempt::Told(told) => told,
-            Attempt::NotApplied => Told::nothing(kind),
-            Attempt::Unknown => Told::doubt(kind),
+            Attempt::Completed(told) => told,
+            Attempt::NotApplied => OperationResult::nothing(kind),
+            Attempt::Unknown => OperationResult::doubt(kind),
         }
     }
 }
 
 /// A request, which is the same at every attempt.
-pub(super) struct Request {
+pub(super) struct OwnedRequest {
     pub(super) method: &'static str,
     pub(super) path: String,
     pub(super) body: String,
@@ -64,29 +64,33 @@ impl HttpClient {
         self.sends_again
     }
 
-    pub(super) async fn ask(&mut self, kind: Kind, condition: Option<&Condition>) -> Outcome<Told> {
+    pub(super) async fn request(
+        &mut self,
+        kind: Kind,
+        condition: Option<&Condition>,
+    ) -> Outcome<OperationResult> {
         let request = request(&kind, condition, self.random.chance(500))?;
-        Ok(self.settle(request, |answer| read(answer, &kind)).await?.told(kind))
+        Ok(self.settle(request, |response| read(response, &kind)).await?.told(kind))
     }
 
     /// Retries until the outcome is known or the deadline has passed.
     pub(super) async fn settle<T>(
         &mut self,
-        mut request: Request,
-        read: impl Fn(&Answer) -> Outcome<Attempt<T>>,
+        mut request: OwnedRequest,
+        read: impl Fn(&Response) -> Outcome<Attempt<T>>,
     ) -> Outcome<Attempt<T>> {
         if self.sends_again {
             self.asked += 1;
             request.headers.push((IDEMPOTENCY_KEY, format!("{:x}-{}", self.name, self.asked)));
         }
-        let patience = if self.sends_again { ATTEMPT } else { ONLY_ATTEMPT };
+        let timeout = if self.sends_again { ATTEMPT } else { ONLY_ATTEMPT };
         let began = Instant::now();
         let mut in_doubt = false;
         let mut pause_ms = PAUSE_MS.0;
         loop {
             let node = self.random.below(self.connections.len() as u64) as usize;
-            match attempt(&mut self.connections[node], &request, &read, patience).await? {
-                Attempt::Told(told) => return Ok(Attempt::Told(told)),
+            match attempt(&mut self.connections[node], &request, &read, timeout).await? {
+                Attempt::Completed(told) => return Ok(Attempt::Completed(told)),
                 Attempt::Unknown => in_doubt = true,
                 Attempt::NotApplied => {}
             }
@@ -101,7 +105,7 @@ impl HttpClient {
 }
 
 /// With `shorthand`, the request uses the shorthand paths at the root if possible.
-fn request(kind: &Kind, condition: Option<&Condition>, shorthand: bool) -> Outcome<Request> {
+fn request(kind: &Kind, condition: Option<&Condition>, shorthand: bool) -> Outcome<OwnedRequest> {
     let mut headers = vec![("content-type", "application/json".to_string())];
     match condition {
         None => {}
@@ -128,65 +132,72 @@ fn request(kind: &Kind, condition: Option<&Condition>, shorthand: bool) -> Outco
     if method == "GET" {
         headers.clear();
     }
-    Ok(Request { method, path, body, headers })
+    Ok(OwnedRequest { method, path, body, headers })
 }
 
 async fn attempt<T>(
     connection: &mut Connection,
-    request: &Request,
-    read: impl Fn(&Answer) -> Outcome<Attempt<T>>,
-    patience: Duration,
+    request: &OwnedRequest,
+    read: impl Fn(&Response) -> Outcome<Attempt<T>>,
+    timeout: Duration,
 ) -> Outcome<Attempt<T>> {
     let headers: Vec<(&str, &str)> =
         request.headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
-    let ask = Ask { method: request.method, path: &request.path, headers: &headers, body: &request.body };
-    match connection.send(ask, patience).await {
-        Ok(answer) => read(&answer),
-        Err(NoAnswer::NotSent(_)) => Ok(Attempt::NotApplied),
-        Err(NoAnswer::Broke(_) | NoAnswer::Late) => Ok(Attempt::Unknown),
+    let ask = Request { method: request.method, path: &request.path, headers: &headers, body: &request.body };
+    match connection.send(ask, timeout).await {
+        Ok(response) => read(&response),
+        Err(RequestError::NotSent(_)) => Ok(Attempt::NotApplied),
+        Err(RequestError::ConnectionLost(_) | RequestError::TimedOut) => Ok(Attempt::Unknown),
     }
 }
 
-fn read(answer: &Answer, kind: &Kind) -> Outcome<Attempt<Told>> {
+fn read(response: &Response, kind: &Kind) -> Outcome<Attempt<OperationResult>> {
     let kind = kind.clone();
-    if answer.is_success() {
-        return Ok(Attempt::Told(match kind {
+    if response.is_success() {
+        return Ok(Attempt::Completed(match kind {
             Kind::Get { .. } => {
-                let item: Item = answer.json()?;
+                let item: Item = response.json()?;
                 let value = item.value.map(|value| value.get().to_string()).unwrap_or_default();
-                Told::read(kind, Some((value, item.revision)))
+                OperationResult::read(kind, Some((value, item.revision)))
             }
-            Kind::Put { .. } | Kind::Append { .. } => Told::wrote(kind, answer.json::<PutAnswer>()?.revision),
+            Kind::Put { .. } | Kind::Append { .. } => {
+                OperationResult::wrote(kind, response.json::<PutAnswer>()?.revision)
+            }
             Kind::Delete { key, .. } => {
-                let answer: DeleteAnswer = answer.json()?;
-                Told::wrote(Kind::Delete { key, deleted: Some(answer.deleted) }, answer.revision)
+                let response: DeleteAnswer = response.json()?;
+                OperationResult::wrote(
+                    Kind::Delete { key, deleted: Some(response.deleted) },
+                    response.revision,
+                )
             }
             Kind::Clear { .. } => {
-                let answer: ClearAnswer = answer.json()?;
-                Told::wrote(Kind::Clear { deleted: Some(answer.deleted) }, answer.revision)
+                let response: ClearAnswer = response.json()?;
+                OperationResult::wrote(Kind::Clear { deleted: Some(response.deleted) }, response.revision)
             }
             Kind::Txn(asked) => {
-                let answer: TxnAnswer = answer.json()?;
-                let revision = answer.revision;
-                Told::wrote(Kind::Txn(txn::told(asked, answer)?), revision)
+                let response: TxnAnswer = response.json()?;
+                let revision = response.revision;
+                OperationResult::wrote(Kind::Txn(txn::told(asked, response)?), revision)
             }
         }));
     }
-    let problem: Problem = answer.problem()?;
-    match (answer.status, problem.code, problem.outcome) {
+    let problem: Problem = response.problem()?;
+    match (response.status, problem.code, problem.outcome) {
         (404, Code::KeyNotFound, _) if matches!(kind, Kind::Get { .. }) => {
-            Ok(Attempt::Told(Told::read(kind, None)))
+            Ok(Attempt::Completed(OperationResult::read(kind, None)))
         }
-        (412, _, _) => Ok(Attempt::Told(Told::condition_failed(kind, problem.current_revision))),
+        (412, _, _) => {
+            Ok(Attempt::Completed(OperationResult::condition_failed(kind, problem.current_revision)))
+        }
         (503 | 504, _, None) if matches!(kind, Kind::Get { .. }) => Ok(Attempt::NotApplied),
-        _ => trouble(answer, problem.outcome)
-            .ok_or_else(|| Failure(format!("{kind:?} was answered {} {}", answer.status, answer.text()))),
+        _ => trouble(response, problem.outcome)
+            .ok_or_else(|| Failure(format!("{kind:?} was answered {} {}", response.status, response.text()))),
     }
 }
 
-/// What an error during a fault says about a write.
-pub(super) fn trouble<T>(answer: &Answer, outcome: Option<Truth>) -> Option<Attempt<T>> {
-    match (answer.status, outcome) {
+/// Classifies an error response to a write as not applied or unknown.
+pub(super) fn trouble<T>(response: &Response, outcome: Option<Truth>) -> Option<Attempt<T>> {
+    match (response.status, outcome) {
         (503 | 507, Some(Truth::NotApplied)) => Some(Attempt::NotApplied),
         (504, Some(Truth::Unknown)) => Some(Attempt::Unknown),
         _ => None,
@@ -198,9 +209,10 @@ pub async fn read_at(address: &str, client: u64, key: &str, began: Instant) -> O
     let kind = Kind::Get { key: key.into(), value: None };
     let request = request(&kind, None, false)?;
     let call_ns = began.elapsed().as_nanos() as u64;
-    let read_it = |answer: &Answer| read(answer, &kind);
+    let read_it = |response: &Response| read(response, &kind);
     let read = attempt(&mut Connection::new(address), &request, read_it, DEADLINE).await;
-    let Attempt::Told(Told { kind, key_revision, .. }) = read.context(format!("read {key} at {address}"))?
+    let Attempt::Completed(OperationResult { kind, key_revision, .. }) =
+        read.context(format!("read {key} at {address}"))?
     else {
         return Err(Failure(format!(
             "{address} does not answer a read of {key}, although all faults have ended"

@@ -1,10 +1,10 @@
-//! Clients that compete for a lock, and write a key that only its holder may write: each write names the client's token.
-//! Some are too slow, and have lost the lock when they write; some never release it.
+//! Nemesis clients that compete for a lock and write to a key protected by the lock's fencing token. Some deliberately
+//! write after their lock has expired, and some never release it.
 
-use super::http_client::{Attempt, HttpClient, Request, trouble};
+use super::http_client::{Attempt, HttpClient, OwnedRequest, trouble};
 use super::{Known, Shared};
 use crate::failure::{Context, Failure, Outcome};
-use crate::http::Answer;
+use crate::http::Response;
 use crate::random::Random;
 use balsa_check::locks::{Fenced, Held};
 use balsa_check::{Kind, Operation};
@@ -27,7 +27,7 @@ const PAUSE_MS: (u64, u64) = (20, 400);
 
 /// What a client recorded.
 #[derive(Debug, Default)]
-pub(super) struct Told {
+pub(super) struct LockHistory {
     pub(super) held: Vec<Held>,
     pub(super) fenced: Vec<Fenced>,
     /// The writes, as operations of the history.
@@ -42,8 +42,8 @@ pub(super) struct LockClient {
 }
 
 impl LockClient {
-    pub(super) async fn work(mut self) -> Outcome<Told> {
-        let mut told = Told::default();
+    pub(super) async fn work(mut self) -> Outcome<LockHistory> {
+        let mut told = LockHistory::default();
         while !self.shared.stop.load(Ordering::Relaxed) {
             if let Err(failure) = self.hold(&mut told).await {
                 self.shared.failed.store(true, Ordering::Relaxed);
@@ -59,7 +59,7 @@ impl LockClient {
     }
 
     /// Tries to get the lock, writes a few times, and then releases it or not.
-    async fn hold(&mut self, told: &mut Told) -> Outcome<()> {
+    async fn hold(&mut self, told: &mut LockHistory) -> Outcome<()> {
         let asked = AcquireLock {
             ttl: Some(format!("{TTL_MS}ms")),
             wait: Some("1s".to_string()),
@@ -68,7 +68,7 @@ impl LockClient {
         let path = format!("/v1/locks/{LOCK}");
         let call_ns = self.shared.now_ns();
         let place = self.http.settle(post(path, &asked)?, read::<LockAnswer>).await?;
-        let Attempt::Told(Some(LockAnswer { token, .. })) = place else { return Ok(()) };
+        let Attempt::Completed(Some(LockAnswer { token, .. })) = place else { return Ok(()) };
         told.held.push(Held { token, call_ns, return_ns: self.shared.now_ns() });
         for nth in 0..self.random.below(5) {
             if self.random.chance(200) {
@@ -80,14 +80,14 @@ impl LockClient {
         }
         if self.random.chance(700) {
             let path = format!("/v1/locks/{LOCK}?token={token}");
-            let release = Request { method: "DELETE", path, body: String::new(), headers: Vec::new() };
+            let release = OwnedRequest { method: "DELETE", path, body: String::new(), headers: Vec::new() };
             self.http.settle(release, read::<serde_json::Value>).await?;
         }
         Ok(())
     }
 
     /// Writes with a token, and returns whether it was still valid.
-    async fn write(&mut self, token: u64, nth: u64, told: &mut Told) -> Outcome<bool> {
+    async fn write(&mut self, token: u64, nth: u64, told: &mut LockHistory) -> Outcome<bool> {
         let value = format!("\"{token}-{nth}\"");
         let raw = RawValue::from_string(value.clone()).context("write a value")?;
         let put = PutOp { key: FENCED.to_string(), value: Some(raw), ..PutOp::default() };
@@ -95,10 +95,10 @@ impl LockClient {
         let asked =
             TxnRequest { conditions: vec![of_lock], then: vec![Op::Put(put)], ..TxnRequest::default() };
         let call_ns = self.shared.now_ns();
-        let answer = self.http.settle(post("/v1/txn".to_string(), &asked)?, read::<TxnAnswer>).await?;
-        let (outcome, revision) = match answer {
-            Attempt::Told(Some(answer)) if answer.succeeded => (Known::Ok, Some(answer.revision)),
-            Attempt::Told(_) | Attempt::NotApplied => (Known::NotApplied, None),
+        let response = self.http.settle(post("/v1/txn".to_string(), &asked)?, read::<TxnAnswer>).await?;
+        let (outcome, revision) = match response {
+            Attempt::Completed(Some(response)) if response.succeeded => (Known::Ok, Some(response.revision)),
+            Attempt::Completed(_) | Attempt::NotApplied => (Known::NotApplied, None),
             Attempt::Unknown => (Known::Unknown, None),
         };
         told.fenced.extend(revision.map(|revision| Fenced { token, revision }));
@@ -116,20 +116,21 @@ impl LockClient {
     }
 }
 
-fn post(path: String, body: &impl Serialize) -> Outcome<Request> {
+fn post(path: String, body: &impl Serialize) -> Outcome<OwnedRequest> {
     let body = serde_json::to_string(body).context("write a request")?;
     let headers = vec![("content-type", "application/json".to_string())];
-    Ok(Request { method: "POST", path, body, headers })
+    Ok(OwnedRequest { method: "POST", path, body, headers })
 }
 
-/// `None`: somebody else has the lock.
-fn read<T: serde::de::DeserializeOwned>(answer: &Answer) -> Outcome<Attempt<Option<T>>> {
-    if answer.is_success() {
-        return Ok(Attempt::Told(Some(answer.json()?)));
+/// Parses a lock response. Returns `None` if another client holds the lock.
+fn read<T: serde::de::DeserializeOwned>(response: &Response) -> Outcome<Attempt<Option<T>>> {
+    if response.is_success() {
+        return Ok(Attempt::Completed(Some(response.json()?)));
     }
-    if answer.status == 409 {
-        return Ok(Attempt::Told(None));
+    if response.status == 409 {
+        return Ok(Attempt::Completed(None));
     }
-    trouble(answer, answer.problem()?.outcome)
-        .ok_or_else(|| Failure(format!("a lock's client was answered {} {}", answer.status, answer.text())))
+    trouble(response, response.problem()?.outcome).ok_or_else(|| {
+        Failure(format!("a lock's client was answered {} {}", response.status, response.text()))
+    })
 }

@@ -1,4 +1,4 @@
-//! Transactions: draws them, converts them to API requests, and reads the answers.
+//! Generates random transactions, converts them to API requests, and parses the responses.
 
 use crate::failure::{Context, Failure, Outcome};
 use crate::random::Random;
@@ -68,13 +68,13 @@ fn raw(value: &str) -> Outcome<Box<RawValue>> {
 }
 
 /// The transaction with the results from the answer.
-pub(super) fn told(mut asked: Txn, answer: TxnAnswer) -> Outcome<Txn> {
-    asked.succeeded = Some(answer.succeeded);
-    let done = if answer.succeeded { &mut asked.then } else { &mut asked.otherwise };
-    if done.len() != answer.results.len() {
-        return Err(Failure(format!("{} results for {done:?}", answer.results.len())));
+pub(super) fn told(mut asked: Txn, response: TxnAnswer) -> Outcome<Txn> {
+    asked.succeeded = Some(response.succeeded);
+    let done = if response.succeeded { &mut asked.then } else { &mut asked.otherwise };
+    if done.len() != response.results.len() {
+        return Err(Failure(format!("{} results for {done:?}", response.results.len())));
     }
-    for (step, result) in done.iter_mut().zip(answer.results) {
+    for (step, result) in done.iter_mut().zip(response.results) {
         match (step, result) {
             (Step::Get { value, .. }, OpResult::Get(item)) => {
                 *value = item.and_then(|item| item.value).map(|value| value.get().into());

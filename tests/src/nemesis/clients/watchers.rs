@@ -1,9 +1,9 @@
-//! Watchers: each must receive all changes of the clients' keys, from any node, over any number of connections, each by
-//! Balsa's API or by etcd's. They record the events, and `verify` checks them.
+//! Nemesis watchers. Each must receive every change to the clients' keys, while it reconnects to random nodes through
+//! the native API or the etcd API. The watchers record their events, and `verify` checks them.
 
 use super::{Shared, etcd_client};
 use crate::failure::{Context, Failure, Outcome};
-use crate::http::{Ask, Endless};
+use crate::http::{Request, StreamingResponse};
 use crate::random::Random;
 use balsa_check::history::Text;
 use balsa_client::sse::{Event, Parser};
@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 /// The prefix that they watch.
 pub const PREFIX: &str = "key-";
-/// A node must send something more often than this.
+/// The longest time that a watch stream may go without data.
 const SILENCE_MAX: Duration = Duration::from_secs(8);
 /// Watchers close connections after a random time, so that watches continue elsewhere.
 const HOLD_MS: (u64, u64) = (2_000, 30_000);
@@ -27,7 +27,7 @@ const LATE_MAX: Duration = Duration::from_secs(30);
 
 /// An event that a watcher received.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Heard {
+pub enum ObservedEvent {
     /// The watch starts again after this revision, because earlier ones are compacted.
     Compacted(u64),
     /// A key was set or deleted.
@@ -54,7 +54,7 @@ pub enum Heard {
 pub struct Watchers {
     /// Watchers stop once they have received everything up to this revision.
     until: Arc<AtomicU64>,
-    working: JoinSet<Outcome<Vec<Heard>>>,
+    working: JoinSet<Outcome<Vec<ObservedEvent>>>,
 }
 
 impl Watchers {
@@ -71,7 +71,7 @@ impl Watchers {
     }
 
     /// Waits until each watcher has received everything up to this revision, and returns their events.
-    pub async fn finish(mut self, revision: u64) -> Outcome<Vec<Vec<Heard>>> {
+    pub async fn finish(mut self, revision: u64) -> Outcome<Vec<Vec<ObservedEvent>>> {
         self.until.store(revision, Ordering::Relaxed);
         let mut all = Vec::new();
         let gather = async {
@@ -92,11 +92,11 @@ struct Watcher {
     random: Random,
     /// Everything up to this revision has arrived.
     after: u64,
-    heard: Vec<Heard>,
+    heard: Vec<ObservedEvent>,
 }
 
 impl Watcher {
-    async fn work(mut self) -> Outcome<Vec<Heard>> {
+    async fn work(mut self) -> Outcome<Vec<ObservedEvent>> {
         while !self.has_enough() {
             let by_etcd = self.random.chance(500) && self.shared.has_revision.load(Ordering::Relaxed);
             let watched = if by_etcd { self.watch_by_etcd().await } else { self.watch().await };
@@ -104,7 +104,7 @@ impl Watcher {
                 self.shared.failed.store(true, Ordering::Relaxed);
                 return Err(failure);
             }
-            self.heard.push(Heard::Broke);
+            self.heard.push(ObservedEvent::Broke);
             tokio::time::sleep(PAUSE).await;
         }
         Ok(self.heard)
@@ -119,39 +119,47 @@ impl Watcher {
         let address = self.random.pick(&self.shared.addresses).clone();
         let path = format!("/v1/watch?prefix={PREFIX}&from=1");
         let last = self.after.to_string();
-        let ask = Ask { method: "GET", path: &path, headers: &[("last-event-id", last.as_str())], body: "" };
-        let Ok(answer) = Endless::open(&address, ask, SILENCE_MAX).await else { return Ok(()) };
-        if answer.status != 200 {
-            return self.refused(answer).await;
+        let request =
+            Request { method: "GET", path: &path, headers: &[("last-event-id", last.as_str())], body: "" };
+        let Ok(response) = StreamingResponse::open(&address, request, SILENCE_MAX).await else {
+            return Ok(());
+        };
+        if response.status != 200 {
+            return self.refused(response).await;
         }
         let mut parser = Parser::default();
-        self.listen(answer, |watcher, piece| {
+        self.listen(response, |watcher, piece| {
             parser.take(piece).into_iter().try_for_each(|event| watcher.hear(event))
         })
         .await
     }
 
-    /// The same by etcd's API.
+    /// Watches on one connection through the etcd API.
     async fn watch_by_etcd(&mut self) -> Outcome<()> {
         let address = self.random.pick(&self.shared.etcd_addresses).clone();
-        let ask = Ask {
+        let request = Request {
             method: "POST",
             path: "/v3/watch",
             headers: &[],
             body: &etcd_client::watch(PREFIX, self.after),
         };
-        let Ok(answer) = Endless::open(&address, ask, SILENCE_MAX).await else { return Ok(()) };
-        if answer.status != 200 {
-            return self.refused(answer).await;
+        let Ok(response) = StreamingResponse::open(&address, request, SILENCE_MAX).await else {
+            return Ok(());
+        };
+        if response.status != 200 {
+            return self.refused(response).await;
         }
         let mut text = Vec::new();
-        self.listen(answer, |watcher, piece| {
+        self.listen(response, |watcher, piece| {
             text.extend_from_slice(piece);
             while let Some(end) = text.iter().position(|byte| *byte == b'\n') {
                 let line = serde_json::from_slice(text.drain(..=end).as_slice())
                     .context("read a line of a watch")?;
                 for heard in etcd_client::heard(&line, watcher.shared.now_ns())? {
-                    if let Heard::End(after) | Heard::Progress(after) | Heard::Compacted(after) = heard {
+                    if let ObservedEvent::End(after)
+                    | ObservedEvent::Progress(after)
+                    | ObservedEvent::Compacted(after) = heard
+                    {
                         watcher.after = after;
                     }
                     watcher.heard.push(heard);
@@ -162,28 +170,28 @@ impl Watcher {
         .await
     }
 
-    /// Gives the pieces of an answer to `take`, for a while.
+    /// Passes the chunks of a streaming response to `take` for a limited time.
     async fn listen(
         &mut self,
-        mut answer: Endless,
+        mut response: StreamingResponse,
         mut take: impl FnMut(&mut Watcher, &[u8]) -> Outcome<()>,
     ) -> Outcome<()> {
         let end = Instant::now() + Duration::from_millis(self.random.between(HOLD_MS.0, HOLD_MS.1));
         while Instant::now() < end
             && !self.has_enough()
-            && let Some(piece) = answer.next(SILENCE_MAX).await
+            && let Some(piece) = response.next(SILENCE_MAX).await
         {
             take(self, &piece)?;
         }
         Ok(())
     }
 
-    async fn refused(&mut self, mut answer: Endless) -> Outcome<()> {
+    async fn refused(&mut self, mut response: StreamingResponse) -> Outcome<()> {
         let mut body = Vec::new();
-        while let Some(piece) = answer.next(SILENCE_MAX).await {
+        while let Some(piece) = response.next(SILENCE_MAX).await {
             body.extend_from_slice(&piece);
         }
-        match (answer.status, serde_json::from_slice::<Problem>(&body)) {
+        match (response.status, serde_json::from_slice::<Problem>(&body)) {
             (503, _) => Ok(()),
             (410, Ok(Problem { oldest_revision: Some(oldest), .. })) => {
                 self.begin_anew(oldest);
@@ -197,7 +205,7 @@ impl Watcher {
 
     fn begin_anew(&mut self, oldest: u64) {
         self.after = oldest;
-        self.heard.push(Heard::Compacted(oldest));
+        self.heard.push(ObservedEvent::Compacted(oldest));
     }
 
     fn hear(&mut self, event: Event) -> Outcome<()> {
@@ -208,16 +216,16 @@ impl Watcher {
                 let item: Item = serde_json::from_str(data).context(format!("read {data}"))?;
                 let value = item.value.map(|value| value.get().into());
                 let (revision, key) = (item.revision, item.key.into());
-                self.heard.push(Heard::Change { revision, key, value, at_ns });
+                self.heard.push(ObservedEvent::Change { revision, key, value, at_ns });
             }
             "delete" => {
                 let told: DeleteEvent = serde_json::from_str(data).context(format!("read {data}"))?;
                 let (revision, key) = (told.revision, told.key.into());
-                self.heard.push(Heard::Change { revision, key, value: None, at_ns });
+                self.heard.push(ObservedEvent::Change { revision, key, value: None, at_ns });
             }
             "progress" => {
                 let told: ProgressEvent = serde_json::from_str(data).context(format!("read {data}"))?;
-                self.heard.push(Heard::Progress(told.revision));
+                self.heard.push(ObservedEvent::Progress(told.revision));
                 self.after = self.after.max(told.revision);
                 return Ok(());
             }
@@ -230,7 +238,7 @@ impl Watcher {
         }
         if let Some(id) = event.id {
             let id = id.parse().context(format!("read the id `{id}`"))?;
-            self.heard.push(Heard::End(id));
+            self.heard.push(ObservedEvent::End(id));
             self.after = self.after.max(id);
         }
         Ok(())

@@ -1,14 +1,14 @@
-//! Faults of disks: full, failing, stalling, or without power.
+//! Disk faults: full disks, I/O errors, stalls and power loss.
 
 use super::{Injector, names};
-use crate::cluster::PATIENCE;
+use crate::cluster::WAIT_TIMEOUT;
 use crate::failure::{Context, Outcome, ensure};
 use crate::nemesis::plan::Kind;
 use crate::nemesis::power::{Loss, lose};
 use crate::random::Random;
 use std::time::Duration;
 
-/// How long syncs stall: both less and more than a leader may take.
+/// The durations of sync stalls, both below and above the point at which a leader steps down.
 const STALLS_MS: [u64; 4] = [30, 150, 600, 2_000];
 
 impl Injector<'_> {
@@ -24,7 +24,7 @@ impl Injector<'_> {
         Ok(format!("{}: disk full", names(&victims)))
     }
 
-    /// A node that cannot rely on its disk must stop.
+    /// Injects I/O errors, and checks that the node exits, as it must when it cannot trust its disk.
     pub(super) async fn fail_disk(&mut self, kind: Kind, victim: usize, hold: Duration) -> Outcome<String> {
         let what = match kind {
             Kind::WriteErrors => "writes fail",
@@ -34,7 +34,7 @@ impl Injector<'_> {
             Kind::WriteErrors => self.cluster.disk(victim).fail_writes()?,
             _ => self.cluster.disk(victim).fail_syncs()?,
         }
-        let status = self.cluster.process(victim).wait_for_end(PATIENCE).await;
+        let status = self.cluster.process(victim).wait_for_exit(WAIT_TIMEOUT).await;
         let status = status.context(format!("see node {victim} stop, whose {what}"))?;
         ensure(!status.success(), || format!("node {victim}, whose {what}, ended without an error"))?;
         self.hold(hold).await;
@@ -68,7 +68,7 @@ impl Injector<'_> {
         let mut all = Loss::default();
         for victim in &victims {
             let records = self.cluster.disk(*victim).records();
-            let data = self.cluster.process(*victim).recipe().data.clone();
+            let data = self.cluster.process(*victim).spec().data.clone();
             let loss = lose(&data, &records, random)?;
             all.unsynced += loss.unsynced;
             all.lost += loss.lost;

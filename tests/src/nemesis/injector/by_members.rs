@@ -1,9 +1,10 @@
-//! Not faults, but work of an operator: transferring leadership, replacing disks, growing and shrinking the cluster.
+//! Operator actions that the nemesis treats as faults: leadership transfers, disk replacement, and growing and
+//! shrinking the cluster.
 
 use super::{Injector, names};
-use crate::cluster::{PATIENCE, eventually};
+use crate::cluster::{WAIT_TIMEOUT, eventually};
 use crate::failure::Outcome;
-use crate::http::Ask;
+use crate::http::Request;
 use std::time::{Duration, Instant};
 
 /// The smaller and the larger size of a cluster that changes.
@@ -17,9 +18,10 @@ impl Injector<'_> {
         let (began, mut times) = (Instant::now(), 0);
         while began.elapsed() < hold {
             let node = self.leader().await?;
-            let ask = Ask { method: "POST", ..Ask::put("/v1/cluster/transfer-leadership", "{}") };
+            let request = Request { method: "POST", ..Request::put("/v1/cluster/transfer-leadership", "{}") };
             // An aborted transfer is repeated.
-            let handed = self.cluster.ask(node, ask).await.is_ok_and(|answer| answer.is_success());
+            let handed =
+                self.cluster.request(node, request).await.is_ok_and(|response| response.is_success());
             times += u32::from(handed);
             self.hold(BETWEEN_TRANSFERS).await;
         }
@@ -32,8 +34,8 @@ impl Injector<'_> {
         self.cluster.kill(victim)?;
         self.cluster.wipe(victim)?;
         self.cluster.restart(victim)?;
-        eventually(&format!("node {victim} to be replaced"), PATIENCE, async || {
-            let seen = self.cluster.look(by).await?;
+        eventually(&format!("node {victim} to be replaced"), WAIT_TIMEOUT, async || {
+            let seen = self.cluster.cluster_view(by).await?;
             Ok(seen.filter(|seen| seen.members.iter().all(|member| member.id != old)).map(|_| ()))
         })
         .await?;

@@ -2,7 +2,7 @@
 
 use super::{Injector, between, names};
 use crate::failure::Outcome;
-use crate::nemesis::link::{Cut, Weather};
+use crate::nemesis::link::{Cut, LinkState};
 use crate::nemesis::plan::{Kind, Round};
 use crate::random::Random;
 use std::time::{Duration, Instant};
@@ -18,23 +18,23 @@ const BREAK_EVERY_MS: u64 = 800;
 type Links = Vec<(usize, usize)>;
 
 impl Injector<'_> {
-    /// Disturbs the network as the round says, and heals it.
+    /// Applies the round's network fault, and then heals the network.
     pub(super) async fn disturb(&self, round: &Round, one: usize, random: &mut Random) -> Outcome<String> {
         let what = match round.kind {
             Kind::BreakConnections => self.break_connections(round.hold, random).await?,
             Kind::Delays => {
                 for (from, to) in self.all_links() {
                     let delay = between(random, DELAY_MS.0, DELAY_MS.1);
-                    self.network()?.link(from, to).set(Weather { delay, ..Weather::default() });
+                    self.network()?.link(from, to).set(LinkState { delay, ..LinkState::default() });
                 }
                 self.hold(round.hold).await;
                 "all links delayed".to_string()
             }
             Kind::Throttle => {
                 let leader = self.leader().await?;
-                let weather = Weather { bytes_per_second: Some(THROTTLED), ..Weather::default() };
+                let link_state = LinkState { bytes_per_second: Some(THROTTLED), ..LinkState::default() };
                 for (from, to) in self.touching(leader) {
-                    self.network()?.link(from, to).set(weather);
+                    self.network()?.link(from, to).set(link_state);
                 }
                 self.hold(round.hold).await;
                 format!("node {leader}, the leader, throttled")
@@ -87,8 +87,8 @@ impl Injector<'_> {
         })
     }
 
-    /// Each node can only reach its two neighbours in a circle. Three nodes are all neighbours, so there the leader and
-    /// another node are cut off from each other.
+    /// Returns the links to cut for a ring topology, in which each node reaches only its two neighbours. Three nodes
+    /// already form a ring, so in that case the link between the leader and one follower is cut.
     async fn circle(&self) -> Outcome<(Links, String)> {
         let size = self.members.len();
         if size <= 3 {
@@ -111,7 +111,7 @@ impl Injector<'_> {
         while began.elapsed() < hold {
             for cut in [Cut::Broken, Cut::Whole] {
                 for (from, to) in self.all_links() {
-                    self.network()?.link(from, to).set(Weather { cut, ..Weather::default() });
+                    self.network()?.link(from, to).set(LinkState { cut, ..LinkState::default() });
                 }
                 self.hold(between(random, 1, BREAK_EVERY_MS)).await;
             }

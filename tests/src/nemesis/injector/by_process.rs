@@ -1,13 +1,13 @@
-//! Faults of processes: killed, paused, restarted, or with a wrong clock.
+//! Process faults: kills, pauses, restarts and clock skew.
 
 use super::{Injector, names};
-use crate::cluster::PATIENCE;
+use crate::cluster::WAIT_TIMEOUT;
 use crate::failure::{Outcome, ensure};
 use crate::random::Random;
 use rustix::process::Signal;
 use std::time::Duration;
 
-/// Errors of the clock in milliseconds, from a moment to years.
+/// The clock offsets to inject, in milliseconds. They range from seconds to years.
 const SHIFTS_MS: [i64; 4] = [1_500, 60_000, 3_600_000, 100_000_000_000];
 
 impl Injector<'_> {
@@ -27,7 +27,7 @@ impl Injector<'_> {
     /// Stops a node with SIGTERM, and checks that it exits successfully.
     pub(super) async fn terminate(&mut self, node: usize) -> Outcome<()> {
         self.cluster.process(node).signal(Signal::TERM)?;
-        let status = self.cluster.process(node).wait_for_end(PATIENCE).await?;
+        let status = self.cluster.process(node).wait_for_exit(WAIT_TIMEOUT).await?;
         ensure(status.success(), || format!("node {node} ended with {status} on SIGTERM"))
     }
 
@@ -47,8 +47,7 @@ impl Injector<'_> {
         Ok("all nodes restarted in turn".into())
     }
 
-    /// The clock becomes wrong while the node is running, stays wrong across its next start, and is right again after the
-    /// one after that.
+    /// Skews a running node's wall clock, keeps the skew across one restart, and removes it for the next restart.
     pub(super) async fn shift_clock(
         &mut self,
         victim: usize,

@@ -1,10 +1,10 @@
 //! Restarts of a member while it receives a snapshot, and after it has installed one.
 
 use super::Injector;
-use crate::cluster::{PATIENCE, eventually, eventually_at};
+use crate::cluster::{WAIT_TIMEOUT, eventually, eventually_at};
 use crate::failure::{Outcome, ensure};
-use crate::http::Ask;
-use crate::nemesis::link::{Cut, Weather};
+use crate::http::Request;
+use crate::nemesis::link::{Cut, LinkState};
 use crate::random::Random;
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ const FILLER_BYTES: usize = 250_000;
 /// How many such writes are sent between two checks of the members' logs.
 const FILLERS_PER_CHECK: usize = 8;
 /// The links to the receiver, on which even a small snapshot takes long enough to interrupt.
-const SLOW: Weather =
-    Weather { cut: Cut::Whole, delay: Duration::from_millis(200), bytes_per_second: Some(1 << 20) };
+const SLOW: LinkState =
+    LinkState { cut: Cut::Whole, delay: Duration::from_millis(200), bytes_per_second: Some(1 << 20) };
 /// The snapshot of a store of this size has several chunks.
 const SEVERAL_CHUNKS_BYTES: u64 = 1 << 20;
 
@@ -76,14 +76,14 @@ impl Injector<'_> {
                 break;
             }
             // Otherwise the transfer could finish while the node shuts down.
-            self.set_links_to(victim, Weather { cut: Cut::Broken, ..Weather::default() })?;
+            self.set_links_to(victim, LinkState { cut: Cut::Broken, ..LinkState::default() })?;
             self.stop(victim, stop).await?;
             self.set_links_to(victim, SLOW)?;
             self.cluster.restart(victim)?;
             // The restart interrupted the snapshot only if the node still needs one.
             self.snapshot_restarts.during += u32::from(self.wait_until_receiving(victim, 0).await?);
         }
-        self.set_links_to(victim, Weather::default())
+        self.set_links_to(victim, LinkState::default())
     }
 
     /// Fills the log until all other members have released the entries that the stopped member `absent` lacks.
@@ -93,25 +93,26 @@ impl Injector<'_> {
         let filler = "x".repeat(FILLER_BYTES);
         let mut missed = None;
         let what = format!("the log to be released beyond node {absent}");
-        eventually_at(Duration::ZERO, &what, PATIENCE, async || {
+        eventually_at(Duration::ZERO, &what, WAIT_TIMEOUT, async || {
             let leader = self.leader().await?;
-            let Some(seen) = self.cluster.look(leader).await? else { return Ok(None) };
+            let Some(seen) = self.cluster.cluster_view(leader).await? else { return Ok(None) };
             let missed = *missed.get_or_insert(seen.last_index + 1);
             let mut is_released = true;
             for node in self.members.iter().filter(|node| **node != absent) {
-                is_released &= self.cluster.look(*node).await?.is_some_and(|seen| seen.first_index > missed);
+                is_released &=
+                    self.cluster.cluster_view(*node).await?.is_some_and(|seen| seen.first_index > missed);
             }
             if is_released {
                 return Ok(Some(()));
             }
-            let put = Ask { headers: &headers, ..Ask::put("/v1/kv/filler", &filler) };
+            let put = Request { headers: &headers, ..Request::put("/v1/kv/filler", &filler) };
             for _ in 0..FILLERS_PER_CHECK {
-                let Ok(answer) = self.cluster.ask(leader, put).await else { break };
-                ensure(answer.status == 412 || answer.status >= 500, || {
+                let Ok(response) = self.cluster.request(leader, put).await else { break };
+                ensure(response.status == 412 || response.status >= 500, || {
                     format!(
                         "a write whose precondition fails was answered {} {}",
-                        answer.status,
-                        answer.text()
+                        response.status,
+                        response.text()
                     )
                 })?;
             }
@@ -124,7 +125,7 @@ impl Injector<'_> {
     /// ready first.
     async fn wait_until_receiving(&mut self, node: usize, received_bytes: u64) -> Outcome<bool> {
         let what = format!("node {node} to receive a snapshot");
-        eventually(&what, PATIENCE, async || {
+        eventually(&what, WAIT_TIMEOUT, async || {
             self.all_run(&what)?;
             // A node that is still starting does not answer.
             let at_least =
@@ -132,8 +133,8 @@ impl Injector<'_> {
             if at_least(RECEIVED_BYTES, received_bytes).await && at_least(RECEIVING, 1).await {
                 return Ok(Some(true));
             }
-            let ready = self.cluster.ask(node, Ask::get("/readyz")).await;
-            Ok(ready.is_ok_and(|answer| answer.is_success()).then_some(false))
+            let ready = self.cluster.request(node, Request::get("/readyz")).await;
+            Ok(ready.is_ok_and(|response| response.is_success()).then_some(false))
         })
         .await
     }
@@ -145,10 +146,10 @@ impl Injector<'_> {
         }
     }
 
-    fn set_links_to(&self, node: usize, weather: Weather) -> Outcome<()> {
+    fn set_links_to(&self, node: usize, link_state: LinkState) -> Outcome<()> {
         let network = self.network()?;
         for from in self.members.iter().filter(|from| **from != node) {
-            network.link(*from, node).set(weather);
+            network.link(*from, node).set(link_state);
         }
         Ok(())
     }

@@ -1,8 +1,8 @@
-//! Undoes changes of names whose directory was not synced afterwards: files and directories that were created, renamed or
-//! removed.
+//! Rolls back unsynced directory entries: creations, renames and deletions that were not followed by a sync of their
+//! directory.
 //!
-//! The library that injects disk faults has recorded the names in each directory at its last sync (`tests/disk-faults`, `dir_entries`).
-//! Recording must have begun when there were no names yet, so a directory that was never synced has none.
+//! The disk fault library records each directory's entries at its last sync (`tests/disk-faults`, `dir_entries`).
+//! Recording must start on an empty tree, so a directory that was never synced counts as empty.
 
 use crate::failure::{Context, Outcome};
 use crate::random::Random;
@@ -12,14 +12,14 @@ use std::path::Path;
 
 const FOLDER: &str = "folder";
 
-/// What has a name, as in the records: `file-INODE-BORN` or `folder-INODE-BORN`.
+/// Identifies a file or directory in the records, as `file-INODE-BORN` or `folder-INODE-BORN`.
 type Id = String;
 type Names = BTreeMap<String, Id>;
 
-/// Undoes all changes of names below `data` that were not synced, except for a random part. `kept` is the folder with the
-/// records. Returns the number of names that were undone.
+/// Rolls back the unsynced directory entries below `data`, except for a random subset. `kept` is the directory that
+/// holds the records. Returns the number of entries rolled back.
 pub(super) fn lose(data: &Path, kept: &Path, random: &mut Random) -> Outcome<u64> {
-    // Nothing had reached the disk, about half, or nearly everything.
+    // Choose how many changes reached the disk: none, about half, or nearly all.
     let per_mille = *random.pick(&[0, 500, 970]);
     let mut loss = Loss { kept, per_mille, random, undone: 0 };
     loss.undo(data, &id(data)?)?;
@@ -28,7 +28,7 @@ pub(super) fn lose(data: &Path, kept: &Path, random: &mut Random) -> Outcome<u64
 
 struct Loss<'a> {
     kept: &'a Path,
-    /// How likely it is that a change of a name had reached the disk.
+    /// The probability, in thousandths, that a directory change had reached the disk.
     per_mille: u64,
     random: &'a mut Random,
     undone: u64,
@@ -45,7 +45,7 @@ impl Loss<'_> {
             .filter(|_| !self.random.chance(self.per_mille))
             .map(|name| (*name).clone())
             .collect();
-        // A file that was renamed has its old name or the new one.
+        // A renamed file must end up with either its old name or its new name.
         for (old, id) in synced.iter().filter(|(old, _)| changed.contains(old)) {
             match names.iter().find(|(new, new_id)| *new_id == id && changed.contains(new)) {
                 Some((new, _)) if undone.contains(new) => drop(undone.insert(old.clone())),
@@ -83,7 +83,8 @@ impl Loss<'_> {
         }
     }
 
-    /// Keeps a file, because it may have another name; all that is in a directory is lost with it.
+    /// Removes a directory entry. A file is preserved, because it may have another name. A directory is deleted with
+    /// its contents.
     fn remove(&self, path: &Path, id: &str) -> std::io::Result<()> {
         if id.starts_with(FOLDER) {
             return std::fs::remove_dir_all(path);

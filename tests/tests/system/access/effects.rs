@@ -1,12 +1,14 @@
-//! Authorization by effect: random requests by callers whose roles and tokens keep changing.
+//! A randomized authorization test that checks the effects of requests while the callers' roles and tokens keep
+//! changing.
 //!
-//! The test keeps its own record of who may do what. After each request it compares the keys and locks with those before, and
-//! searches the response for key names and values. It does not predict responses, so it needs no copy of the node's rules.
+//! The test keeps its own model of each caller's permissions. After each request, it compares the keys and locks with
+//! their previous state, and searches the response for leaked key names and values. It does not predict responses, so
+//! it does not duplicate the node's authorization rules.
 
 use balsa_store::command::lease_id;
-use balsa_tests::cluster::{Cluster, OWN_ADDRESS, PATIENCE, eventually};
+use balsa_tests::cluster::{Cluster, OWN_ADDRESS, WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::{Context, Outcome};
-use balsa_tests::http::{self, Answer, Ask};
+use balsa_tests::http::{self, Request, Response};
 use balsa_tests::keys::KeyFiles;
 use balsa_tests::random::Random;
 use balsa_wire::{base64, header};
@@ -55,12 +57,12 @@ struct Caller {
     token: String,
 }
 
-/// A request for a lock. Its index in [`Run::contenders`] is what it calls itself.
+/// A request for a lock. It uses its index in [`Run::contenders`] as its holder name.
 struct Contender {
     caller: Caller,
     key: Option<&'static str>,
     /// The response, if the request had to wait.
-    waiting: Option<JoinHandle<Option<Answer>>>,
+    waiting: Option<JoinHandle<Option<Response>>>,
 }
 
 /// The keys and locks, as an administrator sees them.
@@ -103,11 +105,13 @@ async fn send(
     path: &str,
     body: &str,
     owner: usize,
-) -> Option<Answer> {
+) -> Option<Response> {
     let (bearer, owner) = (format!("Bearer {}", caller.token), owner.to_string());
     let headers =
         [("authorization", &bearer[..]), ("content-type", "application/json"), (header::OWNER, &owner)];
-    http::send(address, Ask { method, path, headers: &headers, body }, Duration::from_secs(600)).await.ok()
+    http::send(address, Request { method, path, headers: &headers, body }, Duration::from_secs(600))
+        .await
+        .ok()
 }
 
 impl Run {
@@ -221,7 +225,7 @@ impl Run {
         let (address, sender, index) =
             (self.cluster.address(0).to_owned(), caller.clone(), self.contenders.len());
         let waiting = tokio::spawn(async move { send(&address, &sender, "POST", &path, &body, index).await });
-        eventually("the request to be answered or queued", PATIENCE, async || {
+        eventually("the request to be answered or queued", WAIT_TIMEOUT, async || {
             let is_queued =
                 self.look().await?.holders.get(lock).is_some_and(|holder| holder.waiting > queued);
             Ok((is_queued || waiting.is_finished()).then_some(()))
@@ -239,7 +243,8 @@ impl Run {
     ) -> Outcome<()> {
         let allow = if can.is_empty() { json!([]) } else { json!([{ "prefix": prefix, "can": can }]) };
         let path = format!("/v1/roles/{name}-{}", &prefix[..1]);
-        super::administer(&self.cluster, "PUT", &path, &json!({ "allow": allow, "members": [name] })).await?;
+        super::set_admin_token(&self.cluster, "PUT", &path, &json!({ "allow": allow, "members": [name] }))
+            .await?;
         self.granted.retain(|grant| (grant.0, grant.1) != (name, prefix));
         self.granted.extend(can.iter().map(|permission| (name, prefix, *permission)));
         Ok(())
@@ -257,7 +262,7 @@ impl Run {
         for _ in others..self.random.between(1, 3) as usize {
             self.add_token(caller.name).await?;
         }
-        super::administer(&self.cluster, "DELETE", &format!("/v1/tokens/{}", caller.token), &json!({}))
+        super::set_admin_token(&self.cluster, "DELETE", &format!("/v1/tokens/{}", caller.token), &json!({}))
             .await?;
         self.callers.retain(|it| it.token != caller.token);
         let is_waiting = |it: &Contender| it.waiting.as_ref().is_some_and(|task| !task.is_finished());
@@ -269,7 +274,8 @@ impl Run {
 
     /// Returns the revision of the store and of each key. `at` is empty, or a parameter that selects a past revision.
     async fn list(&self, at: &str) -> Outcome<(u64, BTreeMap<String, u64>)> {
-        let page: Value = self.cluster.ask_well(0, Ask::get(&format!("/v1/kv?prefix={at}"))).await?.json()?;
+        let page: Value =
+            self.cluster.request_ok(0, Request::get(&format!("/v1/kv?prefix={at}"))).await?.json()?;
         let entry =
             |item: &Value| (item["key"].as_str().unwrap().to_owned(), item["revision"].as_u64().unwrap());
         Ok((
@@ -281,7 +287,7 @@ impl Run {
     async fn look(&self) -> Outcome<State> {
         let (revision, revisions) = self.list("").await?;
         let mut state = State { revision, revisions, holders: BTreeMap::new() };
-        let locks: Value = self.cluster.ask_well(0, Ask::get("/v1/locks")).await?.json()?;
+        let locks: Value = self.cluster.request_ok(0, Request::get("/v1/locks")).await?.json()?;
         for lock in locks["locks"].as_array().unwrap() {
             let contender = lock["owner"].as_str().unwrap().parse().unwrap();
             let (token, waiting) = (lock["token"].as_u64().unwrap(), lock["waiting"].as_u64().unwrap());
@@ -292,7 +298,7 @@ impl Run {
         Ok(state)
     }
 
-    fn check_response(&mut self, caller: &Caller, request: &str, answer: &Answer) {
+    fn check_response(&mut self, caller: &Caller, request: &str, answer: &Response) {
         assert!(answer.status < 500, "{request}: {}", answer.text());
         if answer.status == 403 {
             self.seen.push("403");
@@ -334,7 +340,7 @@ impl Run {
                 ));
             }
             written_by_holders.extend(key);
-            // The node may still look at the holder's permissions, so they must not change before it has answered.
+            // The node may still check the holder's permissions, so they must not change until it has responded.
             let answer = waiting.await.context("wait for the lock")?.unwrap();
             self.leases.extend(answer.json::<Value>()?["lease"].as_u64().map(|lease| (holder.name, lease)));
         }

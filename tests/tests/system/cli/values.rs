@@ -4,9 +4,9 @@
 //! The property test is seeded. Set `PROPTEST_RNG_SEED`, as for all property tests, to try other keys and values.
 
 use balsa_client::Client;
-use balsa_tests::cluster::{Cluster, OWN_ADDRESS, PATIENCE};
+use balsa_tests::cluster::{Cluster, OWN_ADDRESS, WAIT_TIMEOUT};
 use balsa_tests::failure::{Context, Outcome};
-use balsa_tests::http::{Answer, Ask, send};
+use balsa_tests::http::{Request, Response, send};
 use balsa_tests::random::Random;
 use balsa_tests::{backup, binary};
 use balsa_wire::base64::{decode, encode};
@@ -147,18 +147,22 @@ impl Store {
         std::fs::write(self.directory.path().join("file"), bytes).context("write a file")
     }
 
-    async fn http(&self, method: &str, path: &str, body: &str) -> Outcome<Answer> {
-        let ask = Ask { method, path, headers: &[("content-type", "application/json")], body };
-        self.cluster.ask(0, ask).await.context(path)
+    async fn http(&self, method: &str, path: &str, body: &str) -> Outcome<Response> {
+        let request = Request { method, path, headers: &[("content-type", "application/json")], body };
+        self.cluster.request(0, request).await.context(path)
     }
 
-    async fn etcd(&self, call: &str, body: &Value) -> Outcome<Answer> {
-        let ask =
-            Ask { method: "POST", path: &format!("/v3/kv/{call}"), headers: &[], body: &body.to_string() };
-        send(&self.cluster.argument(0, "--etcd-listen")?, ask, PATIENCE).await.context(call)
+    async fn etcd(&self, call: &str, body: &Value) -> Outcome<Response> {
+        let request = Request {
+            method: "POST",
+            path: &format!("/v3/kv/{call}"),
+            headers: &[],
+            body: &body.to_string(),
+        };
+        send(&self.cluster.argument(0, "--etcd-listen")?, request, WAIT_TIMEOUT).await.context(call)
     }
 
-    async fn etcd_put(&self, key: &str, value: &[u8]) -> Outcome<Answer> {
+    async fn etcd_put(&self, key: &str, value: &[u8]) -> Outcome<Response> {
         self.etcd("put", &json!({"key": encode(key.as_bytes()), "value": encode(value)})).await
     }
 
@@ -203,7 +207,7 @@ impl Store {
                 return self.sh("$balsa import '' file --format items", "").await.map(drop);
             }
         };
-        response.well(&format!("{way:?}")).map(drop)
+        response.ensure_success(&format!("{way:?}")).map(drop)
     }
 
     /// Reads the keys below a prefix through both APIs, which must agree.
@@ -324,9 +328,9 @@ async fn check_edit_and_undo(store: &Store, expected: &State) -> Outcome<()> {
 async fn check_undo_of_a_deleted_tree(store: &Store, expected: &State) -> Outcome<()> {
     let revision = store.revision().await?;
     let items: Vec<Item> = store.client.range().prefix(PREFIX).await.context("read a range")?;
-    store.etcd("deleterange", &etcd_range(PREFIX)).await?.well("a deletion")?;
+    store.etcd("deleterange", &etcd_range(PREFIX)).await?.ensure_success("a deletion")?;
     store.sh("$balsa undo --prefix v/ --to $1", &revision.to_string()).await?;
-    // Keys that had a lease come back only by name.
+    // `undo` restores a key that had a lease only if the key is named explicitly.
     for item in items.iter().filter(|item| item.lease.is_some()) {
         store.sh(r#"$balsa undo "$1""#, &item.key).await?;
     }
@@ -336,7 +340,7 @@ async fn check_undo_of_a_deleted_tree(store: &Store, expected: &State) -> Outcom
 #[tokio::test]
 async fn edit_and_undo_keep_the_lease_of_an_etcd_value() -> Outcome<()> {
     let store = Store::start(&[]).await?;
-    store.etcd_put("k", b"a").await?.well("a put")?;
+    store.etcd_put("k", b"a").await?.ensure_success("a put")?;
     let script = "lease=$($balsa lease grant 10m | cut -f1); $balsa put k 1 --lease $lease >&2
         $balsa undo k >&2; $balsa edit k >&2; $balsa -o json get k";
     let item: Item = serde_json::from_str(&store.sh(script, "").await?.0).context("parse an item")?;
@@ -364,7 +368,7 @@ async fn a_shell_reads_an_env_export_as_it_was_stored() -> Outcome<()> {
     store.sh("$balsa import copy/ env --plain", "").await?;
     assert_eq!(store.state("copy/").await?["TEXT"].bytes, text.as_bytes());
 
-    store.etcd_put("v/BYTES", b"\xff").await?.well("a put")?;
+    store.etcd_put("v/BYTES", b"\xff").await?.ensure_success("a put")?;
     let script =
         "$balsa put v/NUMBER 1 >&2; $balsa export v/ --format env >env; $balsa import v/ env --prune";
     let (receipt, warning) = store.sh(script, "").await?;
@@ -420,9 +424,9 @@ async fn the_value_limit_applies_to_every_way_in_and_ignores_escapes() -> Outcom
 async fn undo_restores_the_largest_values_that_the_defaults_allow() -> Outcome<()> {
     // A debug build on a busy machine takes seconds to decode megabytes of JSON.
     let store = Store::start(&["--request-timeout-ms", "20000"]).await?;
-    store.etcd_put("v/etcd", &vec![0xff; (1536 << 10) - 100]).await?.well("a put")?;
+    store.etcd_put("v/etcd", &vec![0xff; (1536 << 10) - 100]).await?.ensure_success("a put")?;
     let body = format!(r#"{{"value":"{}"}}"#, "\\u0436".repeat((1 << 19) - 1));
-    store.http("PUT", "/v1/kv/v/escaped", &body).await?.well("a put")?;
+    store.http("PUT", "/v1/kv/v/escaped", &body).await?.ensure_success("a put")?;
     let before = store.state(PREFIX).await?;
     store
         .sh(
@@ -440,7 +444,7 @@ async fn exporting_a_mebibyte_of_any_depth_needs_less_than_100_mb() -> Outcome<(
     for depth in [7, 15, 1_000, (1 << 19) - 1] {
         let elements = vec!["1"; (1 << 19) - depth].join(",");
         let body = format!(r#"{{"value":{}{elements}{}}}"#, "[".repeat(depth), "]".repeat(depth));
-        store.http("PUT", "/v1/kv/v/deep", &body).await?.well("a put")?;
+        store.http("PUT", "/v1/kv/v/deep", &body).await?.ensure_success("a put")?;
         // The limit is in KiB, and includes the stacks of threads.
         store
             .sh(
@@ -456,7 +460,7 @@ async fn exporting_a_mebibyte_of_any_depth_needs_less_than_100_mb() -> Outcome<(
 async fn a_terminal_gets_text_and_no_escape_sequences() -> Outcome<()> {
     let store = Store::start(&[]).await?;
     let key = "k\x1b[31m\u{9b}";
-    store.etcd_put(key, "one\n\x1b]0;title\x07".as_bytes()).await?.well("a put")?;
+    store.etcd_put(key, "one\n\x1b]0;title\x07".as_bytes()).await?.ensure_success("a put")?;
     store.save(
         json!({"then": [{"range": {"prefix": "k"}}, {"put": {"key": format!("{key}2"), "value": 1}}]})
             .to_string(),

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tempfile::TempDir;
 
-/// The current state.
+/// The fake API server's objects and active faults.
 #[derive(Clone, Debug)]
-pub(crate) struct Now {
+pub(crate) struct ServerState {
     pub(crate) replicas: u32,
     pub(crate) being_deleted: bool,
     pub(crate) missing: bool,
@@ -22,7 +22,7 @@ pub(crate) struct Now {
     pub(crate) mark: Option<Value>,
     /// The next write of the mark succeeds, but its answer is lost.
     pub(crate) loses_an_answer: bool,
-    /// Somebody else writes this mark just before the next write.
+    /// A bootstrap mark that a competing node writes just before the next write.
     pub(crate) rival: Option<Value>,
     /// The data of the Secret kv-key and the ConfigMap kv-ca, by name. Each change makes a new version.
     pub(crate) objects: BTreeMap<String, Value>,
@@ -35,19 +35,19 @@ pub(crate) struct Now {
 
 /// The fake server.
 pub(crate) struct ApiServer {
-    state: Arc<Mutex<Now>>,
+    state: Arc<Mutex<ServerState>>,
     pub(crate) url: String,
     /// The directory of the service account.
     pub(crate) account: TempDir,
 }
 
-/// Signed by this Kubernetes cluster.
+/// A service account token signed by the fake Kubernetes cluster.
 const TOKEN: &str =
     "eyJhbGciOiAiUlMyNTYifQ.eyJpc3MiOiAiaHR0cHM6Ly9rdWJlcm5ldGVzIiwgInN1YiI6ICJzIiwgImV4cCI6IDF9.e30";
 
 impl ApiServer {
     pub(crate) async fn start(replicas: u32) -> ApiServer {
-        let state = Now {
+        let state = ServerState {
             replicas,
             being_deleted: false,
             missing: false,
@@ -76,7 +76,7 @@ impl ApiServer {
         ApiServer { state, url, account }
     }
 
-    pub(crate) fn state(&self) -> MutexGuard<'_, Now> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, ServerState> {
         self.state.lock().unwrap()
     }
 
@@ -87,15 +87,15 @@ impl ApiServer {
     }
 }
 
-type Shared = State<Arc<Mutex<Now>>>;
-type Answer = (StatusCode, String);
+type Shared = State<Arc<Mutex<ServerState>>>;
+type Response = (StatusCode, String);
 
-fn status(code: StatusCode, message: &str) -> Answer {
+fn status(code: StatusCode, message: &str) -> Response {
     (code, json!({"kind": "Status", "message": message}).to_string())
 }
 
 /// Refuses requests like the real server.
-fn refused(state: &Now, headers: &HeaderMap) -> Option<Answer> {
+fn refused(state: &ServerState, headers: &HeaderMap) -> Option<Response> {
     let token = headers.get("authorization").and_then(|value| value.to_str().ok());
     if token != Some(&format!("Bearer {TOKEN}")) {
         return Some(status(StatusCode::UNAUTHORIZED, "who are you?"));
@@ -103,7 +103,7 @@ fn refused(state: &Now, headers: &HeaderMap) -> Option<Answer> {
     state.silent.then(|| status(StatusCode::SERVICE_UNAVAILABLE, "not now"))
 }
 
-async fn stateful_set(State(state): Shared, headers: HeaderMap) -> Answer {
+async fn stateful_set(State(state): Shared, headers: HeaderMap) -> Response {
     let mut state = state.lock().unwrap();
     state.looks += 1;
     if let Some(refusal) = refused(&state, &headers) {
@@ -119,8 +119,8 @@ async fn stateful_set(State(state): Shared, headers: HeaderMap) -> Answer {
     (StatusCode::OK, json!({"metadata": metadata, "spec": {"replicas": state.replicas}}).to_string())
 }
 
-/// As the real server, which has no other representation.
-async fn account_keys(State(state): Shared, headers: HeaderMap) -> Answer {
+/// Serves the JWKS document. Like the real API server, it only offers the JWKS media type.
+async fn account_keys(State(state): Shared, headers: HeaderMap) -> Response {
     if state.lock().unwrap().lacks_jwks {
         return status(StatusCode::NOT_FOUND, "not found");
     }
@@ -132,12 +132,16 @@ async fn account_keys(State(state): Shared, headers: HeaderMap) -> Answer {
     })
 }
 
-async fn object(State(state): Shared, Path((_, name)): Path<(String, String)>, headers: HeaderMap) -> Answer {
+async fn object(
+    State(state): Shared,
+    Path((_, name)): Path<(String, String)>,
+    headers: HeaderMap,
+) -> Response {
     let state = state.lock().unwrap();
     refused(&state, &headers).unwrap_or_else(|| read_object(&state, &name))
 }
 
-fn read_object(state: &Now, name: &str) -> Answer {
+fn read_object(state: &ServerState, name: &str) -> Response {
     let metadata = json!({"resourceVersion": state.version.to_string()});
     (StatusCode::OK, json!({"metadata": metadata, "data": state.objects.get(name)}).to_string())
 }
@@ -147,7 +151,7 @@ async fn change_object(
     Path((_, name)): Path<(String, String)>,
     headers: HeaderMap,
     body: Bytes,
-) -> Answer {
+) -> Response {
     let mut state = state.lock().unwrap();
     if let Some(refusal) = refused(&state, &headers) {
         return refusal;
@@ -161,7 +165,7 @@ async fn change_object(
     read_object(&state, &name)
 }
 
-fn config_map(state: &Now) -> Answer {
+fn config_map(state: &ServerState) -> Response {
     let mut object = json!({"metadata": {"resourceVersion": state.version.to_string()}});
     if let Some(data) = &state.mark {
         object["data"] = data.clone();
@@ -169,12 +173,12 @@ fn config_map(state: &Now) -> Answer {
     (StatusCode::OK, object.to_string())
 }
 
-async fn mark(State(state): Shared, headers: HeaderMap) -> Answer {
+async fn mark(State(state): Shared, headers: HeaderMap) -> Response {
     let state = state.lock().unwrap();
     refused(&state, &headers).unwrap_or_else(|| config_map(&state))
 }
 
-async fn leave_mark(State(state): Shared, headers: HeaderMap, body: Bytes) -> Answer {
+async fn leave_mark(State(state): Shared, headers: HeaderMap, body: Bytes) -> Response {
     let mut state = state.lock().unwrap();
     if let Some(refusal) = refused(&state, &headers) {
         return refusal;

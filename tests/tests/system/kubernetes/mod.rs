@@ -1,12 +1,12 @@
-//! Real processes with a fake Kubernetes API server: membership follows the StatefulSet, but nothing is derived from a
-//! missing answer, and a blank disk never founds a second cluster.
+//! Tests of real nodes against a fake Kubernetes API server. Membership must follow the StatefulSet, an API server
+//! outage must not change anything, and a node with an empty disk must never bootstrap a second cluster.
 
 mod api_server;
 
 use api_server::ApiServer;
-use balsa_tests::cluster::{Cluster, PATIENCE, eventually};
+use balsa_tests::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::{Context, Outcome};
-use balsa_tests::http::{Answer, Ask};
+use balsa_tests::http::{Request, Response};
 use balsa_wire::cluster::{ClusterAnswer, Health, Phase, Role};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -18,13 +18,13 @@ async fn start(nodes: usize) -> Outcome<(ApiServer, Cluster)> {
     Ok((api, cluster))
 }
 
-/// A leader that has looked this often has acted on what it saw.
+/// The number of StatefulSet reads after which a leader must have acted on the result.
 const ENOUGH: u64 = 8;
 
-/// Waits until the StatefulSet was read this many more times. Each node that looks does so once a second.
+/// Waits until the nodes have read the StatefulSet `count` more times. Each polling node reads it once a second.
 async fn looks(api: &ApiServer, count: u64) -> Outcome<()> {
     let before = api.state().looks;
-    eventually("looks at the StatefulSet", PATIENCE, async || {
+    eventually("looks at the StatefulSet", WAIT_TIMEOUT, async || {
         Ok((api.state().looks >= before + count).then_some(()))
     })
     .await
@@ -33,8 +33,8 @@ async fn looks(api: &ApiServer, count: u64) -> Outcome<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn members_follow_the_replicas_down_and_up_again() -> Outcome<()> {
     let (api, cluster) = start(3).await?;
-    cluster.ask_well(0, Ask::put("/a", "{\"value\":1}")).await?;
-    cluster.hand_to(2, 0).await?; // the leader is among those removed
+    cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
+    cluster.transfer_leadership_to(2, 0).await?; // the leader is among those removed
     let old = [cluster.identity(1).await?, cluster.identity(2).await?];
 
     api.state().replicas = 1;
@@ -42,7 +42,8 @@ async fn members_follow_the_replicas_down_and_up_again() -> Outcome<()> {
     for node in [1, 2] {
         cluster.wait_for_phase(node, Phase::Removed).await?;
     }
-    // Their Pods were never stopped. An API server that does not answer does not say that they are wanted again.
+    // The removed nodes keep running. While the API server is down, they must not assume that the StatefulSet includes
+    // them again.
     api.state().silent = true;
     looks(&api, 3 * 3).await?;
     api.state().silent = false;
@@ -50,23 +51,23 @@ async fn members_follow_the_replicas_down_and_up_again() -> Outcome<()> {
     for (node, old) in [1, 2].into_iter().zip(&old) {
         assert_eq!(&cluster.wait_for_phase(node, Phase::Removed).await?.node.unwrap_or_default(), old);
     }
-    // Once they are, they join with a new identity on the same disks.
+    // Once the StatefulSet includes them again, they rejoin with new identities on the same disks.
     api.state().replicas = 3;
     cluster.wait_for_voters(0, 3).await?;
     for (node, old) in [1, 2].into_iter().zip(old) {
         assert_ne!(cluster.identity(node).await?, old);
     }
     cluster.wait_until_digests_agree().await?;
-    let read = cluster.ask_well(2, Ask::get("/a")).await?.text();
+    let read = cluster.request_ok(2, Request::get("/a")).await?.text();
     assert!(read.contains("\"value\":1"), "{read}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_says_nothing_removes_nobody() -> Outcome<()> {
+async fn no_member_is_removed_without_a_clear_replica_count() -> Outcome<()> {
     let (api, cluster) = start(3).await?;
     let before = ids(&cluster.wait_for_voters(0, 3).await?);
-    api.state().replicas = 1; // somebody's mistake
+    api.state().replicas = 1; // Simulate an operator's mistake.
     looks(&api, 2).await?;
     api.state().replicas = 0;
     looks(&api, 2).await?;
@@ -82,18 +83,18 @@ async fn what_says_nothing_removes_nobody() -> Outcome<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_would_cost_the_quorum_waits() -> Outcome<()> {
+async fn a_removal_that_would_lose_the_quorum_waits() -> Outcome<()> {
     let (api, mut cluster) = start(3).await?;
-    cluster.hand_to(0, 0).await?;
+    cluster.transfer_leadership_to(0, 0).await?;
     cluster.kill(1)?;
-    eventually("the leader to miss slot 1", PATIENCE, async || {
-        let seen = cluster.look(0).await?;
+    eventually("the leader to miss slot 1", WAIT_TIMEOUT, async || {
+        let seen = cluster.cluster_view(0).await?;
         Ok(seen.filter(|seen| seen.members[1].health == Health::Unreachable).map(|_| ()))
     })
     .await?;
     api.state().replicas = 2;
     looks(&api, ENOUGH).await?;
-    let seen = cluster.look(0).await?.map(|seen| seen.members.len());
+    let seen = cluster.cluster_view(0).await?.map(|seen| seen.members.len());
     assert_eq!(seen, Some(3), "without slot 2, only one of two would answer");
     cluster.restart(1)?;
     cluster.wait_for_voters(0, 2).await?;
@@ -101,14 +102,14 @@ async fn what_would_cost_the_quorum_waits() -> Outcome<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_founded_cluster_leaves_its_mark_and_a_lost_disk_heals() -> Outcome<()> {
+async fn bootstrap_writes_the_mark_and_a_lost_disk_rejoins() -> Outcome<()> {
     let (api, mut cluster) = start(3).await?;
     let id = cluster.wait_for_voters(0, 3).await?.cluster;
     assert_eq!(
         api.state().mark.clone().map(|mark| mark["cluster"].as_str().map(str::to_owned)),
         Some(id.clone())
     );
-    cluster.ask_well(1, Ask::put("/a", "{\"value\":1}")).await?;
+    cluster.request_ok(1, Request::put("/a", "{\"value\":1}")).await?;
     let lost = cluster.identity(0).await?;
     cluster.kill(0)?;
     cluster.wipe(0)?;
@@ -116,20 +117,22 @@ async fn a_founded_cluster_leaves_its_mark_and_a_lost_disk_heals() -> Outcome<()
     let seen = cluster.wait_for_voters(0, 3).await?;
     assert_eq!(seen.cluster, id);
     assert!(!ids(&seen).contains(&lost));
-    // If somebody deletes the mark, the next leader writes it again, also one that has led before.
+    // If the bootstrap mark is deleted, the next leader writes it again, even if that node has been leader before.
     let first = cluster.wait_for_leader(&[0, 1, 2]).await?;
     for next in [(first + 1) % 3, first] {
         looks(&api, 2).await?; // the leader has found the mark
         api.state().mark = None;
-        cluster.hand_to(next, 0).await?;
-        eventually("the mark to be there again", PATIENCE, async || Ok(api.state().mark.clone().map(|_| ())))
-            .await?;
+        cluster.transfer_leadership_to(next, 0).await?;
+        eventually("the mark to be there again", WAIT_TIMEOUT, async || {
+            Ok(api.state().mark.clone().map(|_| ()))
+        })
+        .await?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_was_given_up_stops_and_does_not_come_back() -> Outcome<()> {
+async fn an_abandoned_cluster_stops_and_cannot_restart() -> Outcome<()> {
     let (api, mut cluster) = start(3).await?;
     let own = cluster.wait_for_voters(0, 3).await?.cluster.unwrap_or_default();
     let mark = json!({"cluster": "00000000000000bb", "given_up": format!("0000000000000007,{own}")});
@@ -140,25 +143,26 @@ async fn a_cluster_that_was_given_up_stops_and_does_not_come_back() -> Outcome<(
         if node == 2 {
             cluster.restart(node)?;
         }
-        let status = cluster.process(node).wait_for_end(PATIENCE).await?;
-        let said = cluster.process(node).last_words(3);
-        assert!(!status.success() && said.contains("was given up"), "node {node}: {said}");
+        let status = cluster.process(node).wait_for_exit(WAIT_TIMEOUT).await?;
+        let output = cluster.process(node).log_tail(3);
+        assert!(!status.success() && output.contains("was given up"), "node {node}: {output}");
     }
-    // A majority is restarted: its leader must not mistake the mark for its own.
+    // Restart a majority. Its leader must not mistake the bootstrap mark for that of its own cluster.
     for node in 0..3 {
         cluster.restart(node)?;
     }
     for node in 0..3 {
-        cluster.process(node).wait_for_end(PATIENCE).await?;
+        cluster.process(node).wait_for_exit(WAIT_TIMEOUT).await?;
     }
     assert_eq!(api.state().mark, Some(mark));
-    // A node with an interrupted recovery reports who must finish it, because another cluster may be in use by now.
-    let record = cluster.process(0).recipe().data.join("recovering.json");
+    // A node with an interrupted recovery names the command that must finish it, because another cluster may be active
+    // by now.
+    let record = cluster.process(0).spec().data.join("recovering.json");
     std::fs::write(&record, "{}").unwrap();
     cluster.restart(0)?;
-    cluster.process(0).wait_for_end(PATIENCE).await?;
-    let said = cluster.process(0).last_words(3);
-    assert!(said.contains("finish it with `kubectl balsa recover --yes`"), "{said}");
+    cluster.process(0).wait_for_exit(WAIT_TIMEOUT).await?;
+    let output = cluster.process(0).log_tail(3);
+    assert!(output.contains("finish it with `kubectl balsa recover --yes`"), "{output}");
     std::fs::remove_file(&record).unwrap();
     api.state().mark = None;
     for node in 0..3 {
@@ -168,43 +172,46 @@ async fn a_cluster_that_was_given_up_stops_and_does_not_come_back() -> Outcome<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_blank_disk_founds_nothing_where_a_cluster_was_founded() -> Outcome<()> {
+async fn an_empty_disk_does_not_bootstrap_when_the_mark_exists() -> Outcome<()> {
     let (api, mut cluster) = start(1).await?;
     let mark = api.state().mark.clone();
     cluster.kill(0)?;
     cluster.wipe(0)?;
     cluster.restart(0)?;
-    let seen =
-        eventually("the node with the blank disk to report what it is waiting for", PATIENCE, async || {
-            let seen = cluster.look(0).await?;
+    let seen = eventually(
+        "the node with the blank disk to report what it is waiting for",
+        WAIT_TIMEOUT,
+        async || {
+            let seen = cluster.cluster_view(0).await?;
             Ok(seen
                 .filter(|seen| seen.waiting_for.as_ref().is_some_and(|waits| waits.contains("founded here"))))
-        })
-        .await?;
+        },
+    )
+    .await?;
     assert_eq!((seen.phase, seen.node), (Phase::Founding, None));
     assert!(seen.waiting_for.unwrap().contains("ConfigMap kv-founding"));
     assert_eq!(api.state().mark, mark);
-    let ready = cluster.ask(0, Ask::get("/readyz")).await.unwrap();
+    let ready = cluster.request(0, Request::get("/readyz")).await.unwrap();
     assert_eq!(ready.status, 503);
     assert!(ready.text().contains("recover or restore"), "{}", ready.text());
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_founded_while_the_api_server_does_not_answer() -> Outcome<()> {
+async fn no_bootstrap_while_the_api_server_is_down() -> Outcome<()> {
     let (api, mut cluster) = start(1).await?;
     cluster.kill(0)?;
     cluster.wipe(0)?;
     api.state().mark = None;
     api.state().silent = true;
     cluster.restart(0)?;
-    eventually("the node with the blank disk to report what it is waiting for", PATIENCE, async || {
-        let seen = cluster.look(0).await?;
+    eventually("the node with the blank disk to report what it is waiting for", WAIT_TIMEOUT, async || {
+        let seen = cluster.cluster_view(0).await?;
         let waits = seen.and_then(|seen| seen.waiting_for);
         Ok(waits.filter(|waits| waits.contains("was founded here before (")).map(|_| ()))
     })
     .await?;
-    // The mark that it then writes is its own, even if the answer is lost.
+    // The node must recognize the bootstrap mark that it wrote, even if the response to the write was lost.
     api.state().loses_an_answer = true;
     api.state().silent = false;
     cluster.wait_for_voters(0, 1).await?;
@@ -214,7 +221,7 @@ async fn nothing_is_founded_while_the_api_server_does_not_answer() -> Outcome<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_that_found_at_the_same_time_only_one_leaves_its_mark() -> Outcome<()> {
+async fn only_one_concurrent_bootstrap_writes_the_mark() -> Outcome<()> {
     let (api, mut cluster) = start(1).await?;
     cluster.kill(0)?;
     cluster.wipe(0)?;
@@ -222,8 +229,8 @@ async fn of_two_that_found_at_the_same_time_only_one_leaves_its_mark() -> Outcom
     api.state().mark = None;
     api.state().rival = Some(rival.clone());
     cluster.restart(0)?;
-    eventually("the node with the blank disk to see the other's mark", PATIENCE, async || {
-        let waits = cluster.look(0).await?.and_then(|seen| seen.waiting_for);
+    eventually("the node with the blank disk to see the other's mark", WAIT_TIMEOUT, async || {
+        let waits = cluster.cluster_view(0).await?.and_then(|seen| seen.waiting_for);
         Ok(waits.filter(|waits| waits.contains("00000000000000bb, which was founded here")).map(|_| ()))
     })
     .await?;
@@ -232,37 +239,37 @@ async fn of_two_that_found_at_the_same_time_only_one_leaves_its_mark() -> Outcom
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slot_beyond_the_founders_joins() -> Outcome<()> {
+async fn a_slot_beyond_the_initial_members_joins() -> Outcome<()> {
     let (api, mut cluster) = start(1).await?;
     api.state().replicas = 2;
-    cluster.add_beyond_founders(1)?;
+    cluster.add_non_initial_member(1)?;
     let seen = cluster.wait_for_voters(0, 2).await?;
     assert_eq!(seen.members.iter().map(|member| member.slot).collect::<Vec<_>>(), [0, 1]);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn before_a_pod_stops_it_hands_over_and_waits_only_where_it_was_scaled_in() -> Outcome<()> {
+async fn pre_stop_transfers_leadership_and_awaits_removal_only_on_scale_down() -> Outcome<()> {
     let (api, cluster) = start(3).await?;
-    // Services need 5 s to forget a Pod that comes back. An API server that does not answer may know more in 10 s.
+    // The hook waits 5 s for Services to drop a Pod that will return, and up to 10 s for an unresponsive API server.
     type Change = fn(&ApiServer);
     let changes: [(Change, u64); 3] =
         [(|_| {}, 5), (|api| api.state().replicas = 0, 0), (|api| api.state().silent = true, 10)];
     for (change, wait_s) in changes {
         change(&api);
-        cluster.hand_to(2, 0).await?;
+        cluster.transfer_leadership_to(2, 0).await?;
         let started = Instant::now();
-        let said = cluster.pre_stop(2).await?;
-        assert!(said.contains("has handed over leadership"), "{said}");
+        let output = cluster.pre_stop(2).await?;
+        assert!(output.contains("has handed over leadership"), "{output}");
         let (took, wait) = (started.elapsed(), Duration::from_secs(wait_s));
         assert!((wait..wait + Duration::from_secs(5)).contains(&took), "{took:?} instead of {wait:?}");
-        assert_ne!(cluster.look(2).await?.map(|seen| seen.role), Some(Role::Leader));
+        assert_ne!(cluster.cluster_view(2).await?.map(|seen| seen.role), Some(Role::Leader));
         cluster.wait_for_voters(0, 3).await?;
     }
     api.state().silent = false;
     api.state().replicas = 2;
-    let said = cluster.pre_stop(2).await?;
-    assert!(said.contains("its member was removed"), "{said}");
+    let output = cluster.pre_stop(2).await?;
+    assert!(output.contains("its member was removed"), "{output}");
     cluster.wait_for_phase(2, Phase::Removed).await?;
     cluster.wait_for_voters(0, 2).await?;
     Ok(())
@@ -273,18 +280,18 @@ fn ids(seen: &ClusterAnswer) -> Vec<String> {
 }
 
 async fn security(cluster: &Cluster) -> Outcome<Value> {
-    let told: Value = cluster.ask_well(0, Ask::get("/v1/cluster")).await?.json()?;
+    let told: Value = cluster.request_ok(0, Request::get("/v1/cluster")).await?.json()?;
     Ok(told["security"].clone())
 }
 
-/// It looks as if the Kubernetes cluster had signed it, with a key that nobody knows.
+/// A token that claims to be issued by the Kubernetes cluster, but is signed with an unknown key.
 const FOREIGN_TOKEN: &str = "Bearer eyJhbGciOiAiUlMyNTYiLCAia2lkIjogImsifQ.eyJpc3MiOiAiaHR0cHM6Ly9rdWJlcm5ldGVzIiwgInN1YiI6ICJzIiwgImV4cCI6IDF9.e30";
 
-/// Nodes that are given an empty Secret, and what more the chart would set.
+/// Starts nodes with an empty key Secret and the additional arguments `more`, as the chart would.
 async fn start_with_secret(api: &ApiServer, more: &[&str]) -> Outcome<Cluster> {
     let secret = ["--kubernetes-key", "kv-key", "--kubernetes-audience", "kv.ns.svc"];
     let cluster = Cluster::start(3, &[&api.arguments(), &secret[..], more].concat()).await?;
-    eventually("the key and the certificate are published", PATIENCE, async || {
+    eventually("the key and the certificate are published", WAIT_TIMEOUT, async || {
         let state = api.state();
         let has = |name: &str, member: &str| {
             state.objects.get(name).is_some_and(|data| data[member].as_str().is_some())
@@ -296,25 +303,30 @@ async fn start_with_secret(api: &ApiServer, more: &[&str]) -> Outcome<Cluster> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn founders_agree_on_a_key_in_the_secret_and_serve_everybody_unless_told_otherwise() -> Outcome<()> {
+async fn initial_members_share_a_key_and_allow_anonymous_access_by_default() -> Outcome<()> {
     let api = ApiServer::start(3).await;
     let roles =
         r#"{"shop": {"allow": [{"prefix": "shop/", "can": ["read"]}], "members": ["kubernetes:ns/*"]}}"#;
     let mut cluster = start_with_secret(&api, &["--roles", roles]).await?;
     cluster.wait_for_voters(0, 3).await?;
-    cluster.ask_well(0, Ask::put("/a", "{\"value\":1}")).await?;
+    cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
     let security = security(&cluster).await?;
     assert_eq!((&security["peers"], &security["anonymous"]), (&json!("tls"), &json!("everything")));
-    eventually("the declared role", PATIENCE, async || {
-        Ok(cluster.ask(1, Ask::get("/v1/roles/shop")).await.ok().filter(Answer::is_success).map(drop))
+    eventually("the declared role", WAIT_TIMEOUT, async || {
+        Ok(cluster
+            .request(1, Request::get("/v1/roles/shop"))
+            .await
+            .ok()
+            .filter(Response::is_success)
+            .map(drop))
     })
     .await?;
-    let refused = cluster.ask(1, Ask::put("/v1/roles/shop", "{}")).await.context("ask")?;
+    let refused = cluster.request(1, Request::put("/v1/roles/shop", "{}")).await.context("ask")?;
     assert!(refused.status == 409 && refused.text().contains("declared"), "{}", refused.text());
 
-    // A lost Secret gets its key back, and a node starts without the API server.
+    // The nodes restore the key into a deleted Secret, and a node can start while the API server is down.
     let key = api.state().objects.remove("kv-key");
-    eventually("the same key", PATIENCE, async || {
+    eventually("the same key", WAIT_TIMEOUT, async || {
         Ok((api.state().objects.get("kv-key") == key.as_ref()).then_some(()))
     })
     .await?;
@@ -322,12 +334,16 @@ async fn founders_agree_on_a_key_in_the_secret_and_serve_everybody_unless_told_o
     cluster.kill(2)?;
     cluster.restart(2)?;
     cluster.wait_for_voters(2, 3).await?;
-    // What such a node cannot check is not refused for good; others know that nobody has this key.
+    // A node that cannot verify a token returns a temporary error. The other nodes know that its signing key does not
+    // exist.
     let token = [("authorization", FOREIGN_TOKEN)];
     for (node, status) in [(2, 503), (0, 401)] {
-        eventually("the verdict on a token", PATIENCE, async || {
-            let answer = cluster.ask(node, Ask { headers: &token, ..Ask::get("/a") }).await.context("ask")?;
-            Ok((answer.status == status).then_some(()))
+        eventually("the verdict on a token", WAIT_TIMEOUT, async || {
+            let response = cluster
+                .request(node, Request { headers: &token, ..Request::get("/a") })
+                .await
+                .context("ask")?;
+            Ok((response.status == status).then_some(()))
         })
         .await?;
         api.state().silent = false;
@@ -343,18 +359,17 @@ async fn without_a_jwks_endpoint_callers_learn_why_and_a_file_replaces_it() -> O
     let file = api.account.path().join("jwks.json");
     std::fs::write(&file, r#"{"keys":[]}"#).context("write the keys")?;
     cluster.kill(1)?;
-    cluster
-        .process(1)
-        .recipe_mut()
-        .arguments
-        .extend(["--kubernetes-jwks".into(), file.display().to_string()]);
+    cluster.process(1).spec_mut().arguments.extend(["--kubernetes-jwks".into(), file.display().to_string()]);
     cluster.restart(1)?;
     cluster.wait_until_ready(1).await?;
     let token = [("authorization", FOREIGN_TOKEN)];
     for (node, status, why) in [(0, 503, "kubernetes_jwks"), (1, 401, "knows the key")] {
-        eventually(why, PATIENCE, async || {
-            let answer = cluster.ask(node, Ask { headers: &token, ..Ask::get("/a") }).await.context("ask")?;
-            Ok((answer.status == status && answer.text().contains(why)).then_some(()))
+        eventually(why, WAIT_TIMEOUT, async || {
+            let response = cluster
+                .request(node, Request { headers: &token, ..Request::get("/a") })
+                .await
+                .context("ask")?;
+            Ok((response.status == status && response.text().contains(why)).then_some(()))
         })
         .await?;
     }
@@ -364,10 +379,10 @@ async fn without_a_jwks_endpoint_callers_learn_why_and_a_file_replaces_it() -> O
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_without_a_key_stays_as_it_is() -> Outcome<()> {
     let (api, mut cluster) = start(3).await?;
-    cluster.ask_well(0, Ask::put("/a", "{\"value\":1}")).await?;
+    cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
     for node in 0..3 {
         cluster.kill(node)?;
-        cluster.process(node).recipe_mut().arguments.extend(["--kubernetes-key", "kv-key"].map(String::from));
+        cluster.process(node).spec_mut().arguments.extend(["--kubernetes-key", "kv-key"].map(String::from));
         cluster.restart(node)?;
         cluster.wait_for_voters(node, 3).await?;
     }

@@ -4,7 +4,7 @@
 use super::{cluster, waiting_for};
 use balsa_client::Client;
 use balsa_tests::binary;
-use balsa_tests::cluster::{PATIENCE, eventually};
+use balsa_tests::cluster::{WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::{Context, Outcome};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use std::process::Stdio;
@@ -99,17 +99,17 @@ fn start(address: &str, subcommand: &str, name: &str, script: &str) -> Outcome<C
 /// Waits until the command runs, and returns its process.
 async fn command_of(balsa: &mut Child) -> Outcome<Pid> {
     let mut lines = BufReader::new(balsa.stdout.as_mut().unwrap()).lines();
-    let line = tokio::time::timeout(PATIENCE, lines.next_line()).await.context("wait for the command")?;
+    let line = tokio::time::timeout(WAIT_TIMEOUT, lines.next_line()).await.context("wait for the command")?;
     Ok(Pid::from_raw(line.unwrap().expect("the command starts").parse().unwrap()).unwrap())
 }
 
 async fn exit_code(mut balsa: Child) -> Outcome<Option<i32>> {
-    let status = tokio::time::timeout(PATIENCE, balsa.wait()).await.context("wait for balsa")?;
+    let status = tokio::time::timeout(WAIT_TIMEOUT, balsa.wait()).await.context("wait for balsa")?;
     Ok(status.context("wait for balsa")?.code())
 }
 
 async fn wait_for_queue(client: &Client, name: &str, waiting: u64) -> Outcome<()> {
-    eventually("the length of the queue", PATIENCE, async || {
+    eventually("the length of the queue", WAIT_TIMEOUT, async || {
         Ok((waiting_for(client, name).await? == (true, waiting)).then_some(()))
     })
     .await
@@ -137,7 +137,7 @@ async fn lose(client: Client, node: String, subcommand: &str, loss: Loss) -> Out
             client.revoke_lease(holder.lease).await.context("revoke")?;
         }
         Loss::Expiry | Loss::Partition => {
-            let _next = client.lock(name.clone()).wait(PATIENCE).await.context("take over")?;
+            let _next = client.lock(name.clone()).wait(WAIT_TIMEOUT).await.context("take over")?;
             assert!(!is_running(), "{name}: the command runs next to the new holder");
         }
     }
