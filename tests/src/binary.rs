@@ -74,14 +74,14 @@ const DISK_FAULTS: Artifact = Artifact {
     debug: false,
 };
 
-/// A directory on a real disk for the files of test runs, below Cargo's target directory.
+/// Returns a directory on a real disk for the files of test runs, below Cargo's target directory.
 pub fn scratch() -> Outcome<PathBuf> {
     let folder = profile_folder()?.join("runs");
     std::fs::create_dir_all(&folder).context(format!("create {}", folder.display()))?;
     Ok(folder)
 }
 
-/// The directory with `balsa` and `balsa-node` of a released commit, if `tests/released/build` has made it.
+/// Returns the directory with `balsa` and `balsa-node` of a released commit, if `tests/released/build` has made it.
 pub fn released(commit: &str) -> Outcome<Option<PathBuf>> {
     let folder = profile_folder()?.with_file_name("released").join(commit);
     Ok(folder.join("balsa-node").is_file().then_some(folder))
@@ -98,7 +98,7 @@ fn find(artifact: &Artifact) -> Outcome<PathBuf> {
     built(artifact)
 }
 
-/// The library that injects disk faults into a process; built at most once per process.
+/// Returns the library that injects disk faults into a process; built at most once per process.
 pub fn disk_faults() -> Outcome<PathBuf> {
     static FOUND: OnceLock<Outcome<PathBuf>> = OnceLock::new();
     let library = || {
@@ -111,7 +111,7 @@ pub fn disk_faults() -> Outcome<PathBuf> {
     FOUND.get_or_init(library).clone()
 }
 
-/// The path of a built file; builds it if necessary.
+/// Returns the path of a built file; builds it if necessary.
 fn built(artifact: &Artifact) -> Outcome<PathBuf> {
     let mut folder = profile_folder()?;
     if artifact.debug {
@@ -175,7 +175,7 @@ fn is_fresh(binary: &Path, sources: &[&str]) -> bool {
     all.iter().all(|source| modified(source).is_ok_and(|modified| modified <= built))
 }
 
-/// The sources that Cargo has listed.
+/// Returns the sources that Cargo has listed.
 fn listed_sources(binary: &Path) -> Option<Vec<PathBuf>> {
     let listed = std::fs::read_to_string(binary.with_extension("d")).ok()?;
     let (_, sources) = listed.split_once(": ")?;
@@ -194,7 +194,7 @@ fn add_files(path: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-/// A path as text, for arguments.
+/// Returns a path as text, for arguments.
 pub(crate) fn text(path: &Path) -> Outcome<&str> {
     path.to_str().ok_or_else(|| Failure(format!("{} is not UTF-8", path.display())))
 }

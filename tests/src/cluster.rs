@@ -162,7 +162,7 @@ impl Cluster {
         self.add_at(address, peer_address, place)
     }
 
-    /// The address at which node number `node` serves its peers.
+    /// Returns the address at which node number `node` serves its peers.
     fn peer_address(&self, node: usize) -> Outcome<String> {
         match &self.network {
             None => free_address(),
@@ -244,7 +244,7 @@ impl Cluster {
         self.add(&peer_address, &place)
     }
 
-    /// The value of an argument that a node was started with.
+    /// Returns the value of an argument that a node was started with.
     pub fn argument(&self, node: usize, name: &str) -> Outcome<String> {
         let arguments = &self.nodes[node].process.spec().arguments;
         let at = arguments.iter().position(|argument| argument == name);
@@ -309,12 +309,12 @@ impl Cluster {
         Ok(self.nodes.len() - 1)
     }
 
-    /// The number of nodes, running or not.
+    /// Returns the number of nodes, running or not.
     pub fn size(&self) -> usize {
         self.nodes.len()
     }
 
-    /// A node's client address, as `host:port`.
+    /// Returns a node's client address, as `host:port`.
     pub fn address(&self, node: usize) -> &str {
         &self.nodes[node].address
     }
@@ -324,24 +324,24 @@ impl Cluster {
         self.nodes.iter().map(|node| node.address.clone()).collect()
     }
 
-    /// A node's process.
+    /// Returns a node's process.
     pub fn process(&mut self, node: usize) -> &mut Process {
         &mut self.nodes[node].process
     }
 
-    /// A node's disk, in a cluster on [`Disks::Faulty`] or [`Disks::Small`].
+    /// Returns a node's disk, in a cluster on [`Disks::Faulty`] or [`Disks::Small`].
     pub fn disk(&self, node: usize) -> FaultyDisk {
         assert_ne!(self.disks, Disks::Normal, "this kind of disk cannot be controlled");
         FaultyDisk::of(&self.nodes[node].process.spec().data)
     }
 
-    /// A node's own file system, in a cluster on [`Disks::Small`].
+    /// Returns a node's own file system, in a cluster on [`Disks::Small`].
     pub fn small_disk(&self, node: usize) -> Outcome<&SmallDisk> {
         let disk = self.nodes[node].small_disk.as_ref();
         disk.ok_or_else(|| Failure(format!("node {node} has no file system of its own")))
     }
 
-    /// The network between the nodes, if the cluster has its own.
+    /// Returns the network between the nodes, if the cluster has its own.
     pub fn network(&self) -> Outcome<&Network> {
         self.network.as_ref().ok_or_else(|| Failure("all nodes are on loopback".into()))
     }
@@ -372,7 +372,7 @@ impl Cluster {
         self.wait_until_ready(node).await
     }
 
-    /// The nodes whose processes were started and not killed.
+    /// Returns the nodes whose processes were started and not killed.
     pub fn running(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|node| self.nodes[*node].process.pid().is_some()).collect()
     }
@@ -403,7 +403,7 @@ impl Cluster {
         self.request(node, request).await.context(&what)?.ensure_success(&what)
     }
 
-    /// The value of a node's metric, by its name with its labels.
+    /// Returns the value of a node's metric, by its name with its labels.
     pub async fn metric(&self, node: usize, name: &str) -> Outcome<u64> {
         let text = self.request_ok(node, Request::get("/metrics")).await?.text();
         let value =
@@ -489,7 +489,7 @@ impl Cluster {
         outcome.map_err(|Failure(why)| Failure(format!("{why}\n{}", self.log_tail())))
     }
 
-    /// The nodes' last log lines, for a failure's report.
+    /// Returns the nodes' last log lines, for a failure's report.
     pub fn log_tail(&self) -> String {
         let mut text = String::new();
         for (number, node) in self.nodes.iter().enumerate() {
@@ -504,7 +504,7 @@ impl Cluster {
     }
 }
 
-/// A free address that this process has not used before.
+/// Returns a free address that this process has not used before.
 pub fn free_address() -> Outcome<String> {
     Ok(format!("127.0.0.1:{}", ports::free()?))
 }

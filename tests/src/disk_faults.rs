@@ -19,7 +19,7 @@ const EIO: u32 = 5;
 const ENOSPC: u32 = 28;
 
 impl FaultyDisk {
-    /// The disk with the data directory `data`, of a process that was started with [`environment`].
+    /// Returns the disk with the data directory `data`, of a process that was started with [`environment`].
     pub fn of(data: &Path) -> FaultyDisk {
         FaultyDisk { file: data.with_extension("disk") }
     }
@@ -69,7 +69,7 @@ impl FaultyDisk {
         self.tell(&format!("fails_at_call {call}\n"))
     }
 
-    /// The file with these records; see [`crate::nemesis::power`].
+    /// Returns the file with these records; see [`crate::nemesis::power`].
     pub fn records(&self) -> PathBuf {
         self.file.with_extension("before")
     }

@@ -28,7 +28,7 @@ pub enum RequestError {
     #[error("the connection was lost: {0}")]
     ConnectionLost(String),
     /// The request timed out. It may have arrived, and may still take effect.
-    #[error("no answer in time")]
+    #[error("no response in time")]
     TimedOut,
 }
 
@@ -51,7 +51,7 @@ impl Response {
 
     /// Fails unless the status is 2xx. `what` names the request in the error.
     pub fn ensure_success(self, what: &str) -> Outcome<Response> {
-        ensure(self.is_success(), || format!("{what} was answered {} {}", self.status, self.text()))?;
+        ensure(self.is_success(), || format!("{what} failed with {} {}", self.status, self.text()))?;
         Ok(self)
     }
 
@@ -67,7 +67,11 @@ impl Response {
 
     /// Returns the body as JSON.
     pub fn json<T: DeserializeOwned>(&self) -> Outcome<T> {
-        serde_json::from_slice(&self.body).context(format!("read the answer {} {}", self.status, self.text()))
+        serde_json::from_slice(&self.body).context(format!(
+            "parse the response {} {}",
+            self.status,
+            self.text()
+        ))
     }
 
     /// Returns the body as a problem document.

@@ -65,7 +65,7 @@ impl Striker for LeaderStopper<'_> {
     }
 }
 
-/// A plan of the failover test for all nodes of a cluster.
+/// Returns a plan of the failover test for all nodes of a cluster.
 pub fn plan(cluster: &Cluster) -> Plan {
     Plan::new(cluster.addresses())
 }

@@ -26,7 +26,7 @@ impl Cluster {
         .await
     }
 
-    /// Asks node `by` to remove the member with this id.
+    /// Removes the member with this ID through node `by`.
     pub async fn remove(&self, by: usize, id: &str) -> Outcome<()> {
         let path = format!("/v1/cluster/members/{id}");
         self.request_ok(by, Request { method: "DELETE", ..Request::get(&path) }).await.map(|_| ())

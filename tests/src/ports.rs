@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 const FIRST: u32 = 10_000;
 const COUNT: u32 = 22_000;
 
-/// A port that was free a moment ago, and that this process has not used before.
+/// Returns a port that was free a moment ago and that this process has not used before.
 ///
-/// Each process starts searching at another port, so parallel runs seldom collide. If the port turns out to be taken, ask
-/// for another.
+/// Each process starts its search at a different port, so parallel test runs rarely collide. If the port turns out to
+/// be taken, call this function again.
 pub fn free() -> Outcome<u16> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let start = std::process::id().wrapping_mul(7_919) % COUNT;

@@ -41,7 +41,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// A process that has not been started yet.
+    /// Returns a process that has not been started yet.
     pub fn new(spec: ProcessSpec) -> Process {
         Process { spec, child: None }
     }
@@ -171,7 +171,7 @@ impl Drop for Process {
     }
 }
 
-/// An exit status as text.
+/// Returns an exit status as text.
 pub fn describe(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit code {code}"),
@@ -180,7 +180,7 @@ pub fn describe(status: ExitStatus) -> String {
     }
 }
 
-/// The path of a node's log, next to its data directory.
+/// Returns the path of a node's log, next to its data directory.
 pub fn log_beside(data: &Path) -> PathBuf {
     data.with_extension("log")
 }

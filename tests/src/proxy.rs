@@ -82,7 +82,7 @@ impl Proxy {
         self.shared.pause_at.send_replace(bytes);
     }
 
-    /// The number of cuts still to come.
+    /// Returns the number of cuts still to come.
     pub fn cuts_left(&self) -> usize {
         self.shared.cuts.lock().unwrap_or_else(PoisonError::into_inner).len()
     }

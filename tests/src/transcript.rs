@@ -48,7 +48,8 @@ pub fn steps(text: &str) -> Outcome<Vec<Step>> {
     Ok(steps)
 }
 
-/// What a command printed, in the form of [`Step::expected`]. Empty lines are left out, because they separate steps.
+/// Formats a command's output and exit status like [`Step::expected`]. Empty lines are omitted, because they separate
+/// steps in a transcript.
 pub fn result(printed: &str, status: Option<i32>) -> String {
     let lines = printed.lines().filter(|line| !line.is_empty());
     let mut text: String = lines.map(|line| format!("{line}\n")).collect();
@@ -61,7 +62,7 @@ pub fn result(printed: &str, status: Option<i32>) -> String {
 }
 
 impl Step {
-    /// Whether this is the expected result.
+    /// Returns whether this is the expected result.
     pub fn matches(&self, result: &str) -> bool {
         page::matches(&self.expected, result)
     }

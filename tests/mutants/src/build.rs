@@ -141,7 +141,7 @@ fn groups(package: &'static str, target: &str, executable: &Path, folder: &Path)
 }
 
 impl Span {
-    /// The locations of the span itself, and of the macro calls that it comes from.
+    /// Returns the locations of the span itself, and of the macro calls that it comes from.
     fn places(&self) -> Vec<(String, usize)> {
         let mut places = vec![(self.file_name.clone(), self.byte_start)];
         let mut span = self;

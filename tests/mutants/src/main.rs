@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use trial::Trial;
 use weave::Woven;
 
-/// A package whose own tests are run on its mutants.
+/// A package to mutate. Only the package's own tests are run against its mutants.
 struct Package {
     name: &'static str,
     folder: &'static str,
@@ -75,7 +75,7 @@ struct Arguments {
     /// Only mutants that survived the last time, or were never tried
     #[arg(long)]
     survivors: bool,
-    /// The program cargo-mutants
+    /// Path of the cargo-mutants binary
     #[arg(long, value_name = "FILE")]
     tool: PathBuf,
     /// The directory for all builds, and for the outcome of each mutant
@@ -250,7 +250,7 @@ impl BuildTrees<'_> {
     }
 }
 
-/// Returns whether this group of tests is run on each mutant.
+/// Returns whether this test group is run against each mutant.
 fn is_selected(test: &TestGroup) -> bool {
     let package = PACKAGES.iter().find(|package| package.name == test.package);
     package.is_some_and(|package| !package.left_out.contains(&test.name.as_str()))

@@ -74,7 +74,8 @@ impl Position {
     }
 }
 
-/// All mutants of a package's `files` (patterns), as listed by the program `tool` for the tree `root`.
+/// Runs cargo-mutants (`tool`) in the tree `root`, and returns the mutants of the package's `files`, which may be
+/// patterns.
 pub(crate) fn list(tool: &Path, root: &Path, package: &str, files: &[&str]) -> Result<Vec<Mutant>, String> {
     let mut command = Command::new(tool);
     command.current_dir(root).args(["mutants", "--list", "--json", "--no-config", "--package", package]);
@@ -104,7 +105,8 @@ fn with_keys(mut mutants: Vec<Mutant>) -> Vec<Mutant> {
 pub(crate) mod tests {
     use super::*;
 
-    /// The mutant that changes `from` to `to` in `function` (or in a constant) of `text`.
+    /// Builds a mutant that replaces `from` with `to` in `function` of `text`, or in a constant if `function` is
+    /// `None`.
     pub(crate) fn mutant(text: &str, function: Option<&str>, from: &str, to: &str) -> Mutant {
         let span = |part: &str| {
             let position = |byte: usize| {

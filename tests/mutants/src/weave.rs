@@ -28,7 +28,7 @@ pub(crate) struct Woven {
 }
 
 impl Woven {
-    /// The mutant whose copy contains this byte.
+    /// Returns the mutant whose copy contains this byte.
     pub(crate) fn mutant_at(&self, byte: usize) -> Option<u32> {
         let (_, &(end, number)) = self.copies.range(..=byte).next_back()?;
         (byte < end).then_some(number)
@@ -99,7 +99,7 @@ pub(crate) fn replace(text: &str, mutant: &Mutant) -> String {
     text
 }
 
-/// The start of the body of the function that starts at `start`, including its comments and attributes.
+/// Returns the start of the body of the function that starts at `start`, including its comments and attributes.
 fn body_start(text: &str, start: usize) -> usize {
     let mut at = start;
     for line in text[start..].split_inclusive('\n') {

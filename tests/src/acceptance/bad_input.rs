@@ -109,7 +109,7 @@ async fn all(cluster: &mut Cluster, options: &Options) -> Outcome<String> {
     ))
 }
 
-/// Repeats all cases: memory must not grow without bound.
+/// Repeats all invalid requests, and checks that the nodes' memory stays bounded.
 async fn repeat(cluster: &mut Cluster, cases: &[Case], rounds: u64) -> Outcome<String> {
     let mut grown_most = 0;
     let mut sent = 0;
@@ -140,7 +140,7 @@ async fn repeat(cluster: &mut Cluster, cases: &[Case], rounds: u64) -> Outcome<S
 }
 
 impl Case {
-    /// Sends the request, checks the answer, and returns its detail.
+    /// Sends the invalid request, checks the error response, and returns its `detail`.
     async fn check(&self, connection: &mut Connection) -> Outcome<String> {
         let request =
             Request { method: self.method, path: &self.path, headers: &self.headers, body: &self.body };

@@ -144,7 +144,7 @@ impl Threshold {
     }
 }
 
-/// All measurements that have a limit.
+/// Returns all measurements that have a limit.
 fn evaluate(report: &Report, sync: Duration) -> Vec<Threshold> {
     let find = |target, load: Load| report.find(target, load.op, load.connections);
     let mut thresholds = Vec::new();

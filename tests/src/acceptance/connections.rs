@@ -25,7 +25,7 @@ const IDLE_ROUNDS: usize = 6;
 /// How much more memory the later rounds may need than the earlier ones, in percent. This detects a leak of a third of a
 /// connection's cost.
 const GROWTH_MAX_PERCENT: u64 = 15;
-/// A node with this many connections must still answer a request within this time.
+/// The time within which a node must serve a request while it holds all the idle connections.
 const SERVES_WITHIN: Duration = Duration::from_secs(1);
 /// How many connections are opened at once.
 const DIALLED_AT_ONCE: usize = 64;
@@ -100,7 +100,7 @@ const INCOMPLETE_REQUESTS: [IncompleteRequest; 7] = [
     },
 ];
 
-/// Sends all incomplete requests at once, and returns a line about each answer.
+/// Sends all incomplete requests concurrently, and returns a summary line for each response.
 pub async fn incomplete_requests(address: &str) -> Outcome<Vec<String>> {
     let mut asking = JoinSet::new();
     for (at, half) in INCOMPLETE_REQUESTS.iter().enumerate() {
@@ -208,7 +208,8 @@ pub async fn idle(cluster: &mut Cluster, count: usize) -> Outcome<String> {
     Ok(format!("{} idle connections held in {} and answered", thousands(count as u64), mib(last)))
 }
 
-/// Later rounds must not need more memory than earlier ones, because they hold the same connections.
+/// Checks that later rounds need no more memory than earlier ones, since each round holds the same number of
+/// connections.
 fn stops_growing(peaks: &[u64]) -> Outcome<()> {
     let peak = |of: &[u64]| of.iter().copied().max().unwrap_or_default();
     let (early, late) = peaks.split_at(peaks.len() / 2);

@@ -285,7 +285,7 @@ impl Findings {
             }
             404 => {}
             status => {
-                return Err(Failure(format!("reading {key} was answered {status} {}", response.text())));
+                return Err(Failure(format!("reading {key} got the response {status} {}", response.text())));
             }
         }
         Ok(())

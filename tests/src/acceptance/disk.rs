@@ -24,7 +24,7 @@ pub fn require_real() -> Outcome<()> {
     })
 }
 
-/// The disk space used by a directory, in bytes. Files may disappear while this runs.
+/// Returns the disk space used by a directory, in bytes. Files may disappear while this runs.
 pub fn taken_bytes(folder: &Path) -> Outcome<u64> {
     let gone = |error: &std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
     let what = || format!("inspect {}", folder.display());

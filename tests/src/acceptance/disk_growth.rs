@@ -1,4 +1,4 @@
-//! `disk-growth`: the store returns the disk space of compacted history and of deleted keys.
+//! The `disk-growth` test: the store returns the disk space of compacted history and of deleted keys.
 //!
 //! For each [`Shape`], a single node is loaded with incompressible values, which are then overwritten five times in random order
 //! while history is compacted. After every round, the data directory must return to at most twice its size after the initial

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 /// The timeout for a request to etcd.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The cluster. Dropping it kills the processes and removes the data.
+/// A running etcd cluster. Dropping it kills the processes and removes their data.
 #[derive(Debug)]
 pub struct Etcd {
     nodes: Vec<Node>,
@@ -37,7 +37,7 @@ pub fn find() -> Option<PathBuf> {
     })
 }
 
-/// The binary's version.
+/// Returns the binary's version.
 pub fn version(binary: &Path) -> Outcome<String> {
     let said = Command::new(binary).arg("--version").output();
     let said = said.context(format!("ask {} for its version", binary.display()))?;
@@ -45,7 +45,7 @@ pub fn version(binary: &Path) -> Outcome<String> {
 }
 
 impl Etcd {
-    /// Starts the cluster, and waits until every node answers.
+    /// Starts an etcd cluster, and waits until every node responds.
     pub async fn start(binary: &Path, nodes: usize) -> Outcome<Etcd> {
         let folder = tempfile::Builder::new().prefix("etcd-").tempdir_in(binary::scratch()?);
         let mut etcd = Etcd { nodes: Vec::new(), folder: folder.context("create a directory for etcd")? };
@@ -88,12 +88,12 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// The nodes' client addresses, as `host:port`.
+    /// Returns the nodes' client addresses, as `host:port`.
     pub fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.address.clone()).collect()
     }
 
-    /// The process ids.
+    /// Returns the process ids.
     pub fn pids(&self) -> Vec<u32> {
         self.nodes.iter().map(|node| node.child.id()).collect()
     }

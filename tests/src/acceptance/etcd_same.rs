@@ -261,7 +261,7 @@ impl Pair {
         txn.into()
     }
 
-    /// A random call: its path, and its body.
+    /// Returns a random call: its path, and its body.
     fn call(&mut self) -> (&'static str, Value) {
         let random = &mut self.random;
         match random.below(1000) {
@@ -314,7 +314,7 @@ impl Pair {
     }
 }
 
-/// The events of a watch up to a revision.
+/// Returns the events of a watch up to a revision.
 async fn events(address: &str, create: &Value, until: u64) -> Outcome<Vec<Value>> {
     let text = create.to_string();
     let request = Request { method: "POST", ..Request::put("/v3/watch", &text) };

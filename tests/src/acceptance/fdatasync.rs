@@ -48,7 +48,7 @@ impl Probe {
         Ok(median(self.took[first..].iter().copied()))
     }
 
-    /// The median of all measurements.
+    /// Returns the median of all measurements.
     pub fn median(&self) -> Duration {
         median(self.took.iter().copied())
     }

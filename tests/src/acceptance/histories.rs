@@ -1,4 +1,4 @@
-//! `histories`: the checker's verdicts on histories from other projects, and the time it needs for a large history.
+//! The `histories` test: the checker's verdicts on histories from other projects, and the time it needs for a large history.
 //!
 //! `BALSA_TESTDATA` names the directory with the histories. Without it, the test fails, because it has nothing to check.
 

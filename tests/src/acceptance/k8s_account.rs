@@ -35,7 +35,7 @@ async fn run_a_node(namespace: &Namespace) -> Outcome<String> {
         namespace.kubectl(&["get", "configmap", &mark, "--output", "jsonpath={.data.cluster}"]).await?;
     ensure(marked == id, || format!("cluster {id} was founded, but the mark says {marked:?}"))?;
 
-    // A leader reads its StatefulSet every second, and logs what changes.
+    // The leader reads its StatefulSet every second, and logs each change.
     let mut told = 0;
     told = tells(&mut cluster, told, "there is no such StatefulSet").await?;
     account.write("token", "not a token")?;

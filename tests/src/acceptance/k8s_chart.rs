@@ -360,7 +360,7 @@ fn is_recorded(record: &Path, rendered: &str) -> Outcome<bool> {
     Ok(recorded == rendered)
 }
 
-/// The files with values, sorted.
+/// Returns the files with values, sorted.
 fn value_sets() -> Outcome<Vec<PathBuf>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("k8s/values");
     let entries = std::fs::read_dir(&folder).context(format!("list {}", folder.display()))?;

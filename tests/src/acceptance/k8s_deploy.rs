@@ -168,7 +168,7 @@ async fn put(namespace: &Namespace) -> Outcome<()> {
     let written =
         send(&format!("127.0.0.1:{}", forward.port()), Request::put("/key", VALUE), WAIT_TIMEOUT).await;
     let written = written.context("write a key")?;
-    ensure(written.is_success(), || format!("a write was answered with {}", written.text()))
+    ensure(written.is_success(), || format!("a write got the response {}", written.text()))
 }
 
 async fn ensure_kept(namespace: &Namespace) -> Outcome<()> {

@@ -19,7 +19,7 @@ pub struct Options {
     pub deletions: u32,
 }
 
-/// The limit for the median time without writes after kill -9.
+/// The limit for the median write outage after SIGKILL.
 const GAP_MEDIAN_MAX_MS: u64 = 600;
 /// How long the cluster may take to be healthy again. Kubernetes delays the restart of a container that keeps being killed.
 const HEAL_LIMIT: Duration = Duration::from_secs(240);
@@ -145,7 +145,7 @@ async fn wait_until_elected(release: &Release<'_>, old: &Pod, term: u64, at: Sys
     Ok(())
 }
 
-/// The longest time without writes after each fault, in ms.
+/// Returns the longest time without writes after each fault, in ms.
 fn gaps(report: &LoadReport, strikes: &[SystemTime]) -> Vec<u64> {
     let ends = strikes.iter().skip(1).copied().chain([SystemTime::now()]);
     strikes.iter().zip(ends).map(|(from, to)| report.pause_between(*from, to)).collect()

@@ -139,7 +139,7 @@ async fn drain(release: &Release<'_>) -> Outcome<()> {
     report.await?.ensure_no_failures()
 }
 
-/// A node with a member, and the node that runs the cluster's DNS.
+/// Returns a node with a member, and the node that runs the cluster's DNS.
 async fn nodes_to_cut(release: &Release<'_>) -> Outcome<Vec<String>> {
     let lab = release.namespace().lab();
     let path = "jsonpath={.items[*].spec.nodeName}";

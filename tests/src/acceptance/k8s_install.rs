@@ -1,4 +1,4 @@
-//! `k8s-install`: a new user's first steps on Kubernetes.
+//! The `k8s-install` test: a new user's first steps on Kubernetes.
 //!
 //! 1. The README's `helm install`, and at once `helm test --logs`. Three voters must be ready in time. The test must replace one
 //!    Pod at a time, with no failed request. The README's curl commands must work through a port-forward to each Pod.
@@ -108,7 +108,7 @@ async fn run_kind_up(namespace: &Namespace, state: &Path) -> Outcome<String> {
     run_command(command, "", TEST_LIMIT).await
 }
 
-/// Runs `test`, and compares its log with what happened to the Pods.
+/// Runs the failover test, and checks its log against the Pod deletions that a Kubernetes watch observed.
 async fn check_failover_test(
     namespace: &Namespace,
     kills: usize,

@@ -1,4 +1,4 @@
-//! `k8s-metrics`: a real Prometheus scrapes a running cluster. The nodes' metrics must pass `promtool check metrics`, and
+//! The `k8s-metrics` test: a real Prometheus scrapes a running cluster. The nodes' metrics must pass `promtool check metrics`, and
 //! the alerts `promtool check rules` and `test rules`. Every expression in the alerts and the dashboard must have data, and
 //! no alert may fire in a healthy cluster. With the documented configuration, Prometheus must find three nodes, and five after
 //! the cluster is scaled.

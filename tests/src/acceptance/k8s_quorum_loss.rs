@@ -1,4 +1,4 @@
-//! `k8s-quorum-loss`: two of three members and their volumes are lost. Readiness, status and an alert must report it in
+//! The `k8s-quorum-loss` test: two of three members and their volumes are lost. Readiness, status and an alert must report it in
 //! time, and `recover` must restore service with all data that the survivor had.
 
 use crate::cluster::eventually;

@@ -79,7 +79,7 @@ async fn scale_to_zero_and_back(release: &Release<'_>) -> Outcome<Duration> {
     Ok(started.elapsed())
 }
 
-/// The members' ids, and the revision and digest of their data. There are no writes meanwhile.
+/// Returns the members' ids, and the revision and digest of their data. There are no writes meanwhile.
 async fn state(release: &Release<'_>) -> Outcome<(Vec<String>, u64, String)> {
     release.wait_until_digests_agree(WAIT_TIMEOUT).await?;
     let seen = release.wait_for_leader(WAIT_TIMEOUT).await?;

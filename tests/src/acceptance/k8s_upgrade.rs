@@ -79,7 +79,7 @@ async fn watch_upgrade(release: &Release<'_>, image: &str, level: u32) -> Outcom
     }
 }
 
-/// Whether the level is above `level` while a Pod still has another image.
+/// Returns whether the level is above `level` while a Pod still has another image.
 async fn rises_early(release: &Release<'_>, image: &str, level: u32) -> Outcome<bool> {
     let Some((_, seen)) = release.leader().await? else { return Ok(false) };
     Ok(seen.feature_level > level && release.pods().await?.iter().any(|pod| pod.image != image))

@@ -37,8 +37,8 @@ const SLOW_LEAST: Duration = Duration::from_micros(2_500);
 const SAMPLES: u64 = 40;
 /// The upper bounds of the histogram, in milliseconds.
 const BOUNDS_MS: [u128; 8] = [5, 10, 20, 50, 100, 200, 500, 1_000];
-/// The pause between two checks for remaining leases. An answer lists a thousand of them, so checking more often would
-/// itself slow down puts.
+/// The interval between two checks for remaining leases. Each response lists a thousand leases, so polling more often
+/// would slow down the puts.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A generous timeout for any request.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -96,7 +96,7 @@ struct Round {
 }
 
 impl Round {
-    /// The factor by which puts became slower.
+    /// Returns the factor by which puts became slower.
     fn slower(&self) -> f64 {
         self.during.as_secs_f64() / self.before.max(SLOW_LEAST).as_secs_f64()
     }

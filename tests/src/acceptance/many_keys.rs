@@ -23,7 +23,7 @@ const CONNECTIONS: usize = 192;
 const RESIDENT_BYTES_MAX: u64 = 250 << 20;
 /// The limit for the data directory of a node with a million keys.
 const DISK_BYTES_MAX: u64 = 1_000_000_000;
-/// After killing all nodes, the time until every node must answer a stale get, and a linearizable one.
+/// The time limits for every node to serve a stale read and a linearizable read after all nodes were killed.
 const STALE_AFTER_MAX: Duration = Duration::from_secs(1);
 const LINEARIZABLE_AFTER_MAX: Duration = Duration::from_secs(2);
 /// The number of keys in the small load, with which the large one is compared.
@@ -39,7 +39,7 @@ const FILLED_KEYS: u64 = 500_000;
 /// How often the data directories are measured under load.
 const DISK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// `million-keys`, with this number of keys. Returns the measurements.
+/// Runs the `million-keys` test with this number of keys, and returns its measurements.
 pub async fn million(keys: u64) -> Outcome<Verdict> {
     let mut cluster = start().await?;
     let outcome = million_on(&mut cluster, keys).await;
@@ -83,8 +83,8 @@ async fn million_on(cluster: &mut Cluster, keys: u64) -> Outcome<Verdict> {
     Ok(Verdict::of(figures, late(back)))
 }
 
-/// `ten-million-keys`, with this number of keys, compared with few. `burst` is the length of a turn of the small load.
-/// Returns the measurements.
+/// Runs the `ten-million-keys` test with this number of keys, and returns its measurements. `burst` is the duration of
+/// each turn of the small load.
 pub async fn ten_million(keys: u64, burst: Duration) -> Outcome<Verdict> {
     let few = start().await?;
     let mut many = start().await?;
@@ -174,7 +174,7 @@ fn rate(done: &Stats) -> String {
     format!("{:.0}/s for {:.1} s", done.per_second(), done.elapsed.as_secs_f64())
 }
 
-/// The largest value among the nodes.
+/// Returns the largest value among the nodes.
 fn largest(cluster: &mut Cluster, of: impl Fn(&Process) -> Outcome<u64>) -> Outcome<u64> {
     let mut most = 0;
     for node in 0..cluster.size() {
@@ -214,7 +214,7 @@ fn late(back: RestartTimes) -> [Option<String>; 2] {
     )
 }
 
-/// Kills all nodes at once, restarts them, and asks each for the last key until it answers.
+/// Kills all nodes at once, restarts them, and polls each for the last key until the read succeeds.
 async fn restart(cluster: &mut Cluster, keys: u64) -> Outcome<RestartTimes> {
     cluster.kill_all()?;
     let mut asking = JoinSet::new();

@@ -39,7 +39,7 @@ impl Default for Load {
 
 /// The largest number of nodes.
 const NODES: usize = 5;
-/// The slot whose member's disk is wiped, and the one whose member is replaced.
+/// The slot of the member that loses its disk. `REPLACED` is the slot of the member that a new node replaces.
 const WIPED: usize = 1;
 const REPLACED: usize = 2;
 /// How long the load runs undisturbed at the beginning and at the end.
@@ -161,7 +161,7 @@ impl Walk {
         Ok(())
     }
 
-    /// A member loses its disk, and comes back at the same slot.
+    /// Wipes a member's disk, and waits until the node rejoins in the same slot.
     async fn wipe(&mut self, round: u32) -> Outcome<()> {
         let node = self.node(WIPED)?;
         let old = self.cluster.identity(node).await?;
@@ -172,7 +172,7 @@ impl Walk {
         self.wait_until_gone(&old).await
     }
 
-    /// A member is killed, a new node takes its slot, and the old one comes back.
+    /// Kills a member, starts a new node in its slot, and then restarts the old member.
     async fn replace(&mut self, round: u32) -> Outcome<()> {
         let node = self.node(REPLACED)?;
         let old = self.cluster.identity(node).await?;
@@ -184,7 +184,7 @@ impl Walk {
         self.wait_until_gone(&old).await?;
         self.step(format!("round {round}, the old member of slot {REPLACED} comes back"));
         self.cluster.restart(node)?;
-        // Its slot is taken, so the old member finds that it was removed, and cannot join.
+        // The old member's slot is taken, so it learns that it was removed and cannot rejoin.
         let seen = self.cluster.wait_for_phase(node, Phase::Joining).await?;
         ensure(seen.node.as_ref() != Some(&old), || format!("the removed identity {old} is used again"))?;
         self.cluster.kill(node)?;
@@ -200,7 +200,7 @@ impl Walk {
         self.cluster.wait_for_voters(0, NODES).await.map(|_| ())
     }
 
-    /// A member, perhaps the leader, is removed and then stopped.
+    /// Removes a member, which may be the leader, and stops its node.
     async fn shrink(&mut self, round: u32, slot: usize, leads: bool) -> Outcome<()> {
         let node = self.node(slot)?;
         if leads {

@@ -170,7 +170,7 @@ async fn places() -> Outcome<String> {
     let network = cluster.network()?;
     let local = format!("http://127.0.0.1:{port}/v1/roles");
     // This process connects from a remote address without TLS, so an eavesdropper could have read its token.
-    let in_clear = cluster.request(0, Request::get("/a")).await.context("ask")?;
+    let in_clear = cluster.request(0, Request::get("/a")).await.context("send a request")?;
     ensure(in_clear.text().contains("credentials_in_clear"), || {
         format!("a token in the clear: {}", in_clear.text())
     })?;

@@ -1,7 +1,7 @@
-//! `seed-curl`: runs the README's four curl commands against each node of a `dev` cluster, and again after a restart of the
-//! whole cluster, which must keep its data.
+//! The `seed-curl` test: runs the README's four curl commands against each node of a `dev` cluster, and again after a
+//! restart of the whole cluster, which must keep its data.
 //!
-//! Answers are compared exactly, including revisions, because there are no other writers.
+//! Responses are compared exactly, including revisions, because there are no other writers.
 
 use crate::binary;
 use crate::cluster::{WAIT_TIMEOUT, eventually};
@@ -89,7 +89,7 @@ impl Session {
         Session { revision, compared: 0 }
     }
 
-    /// The number of correct answers so far.
+    /// Returns the number of responses verified so far.
     pub(super) fn compared(&self) -> u64 {
         self.compared
     }
@@ -172,7 +172,7 @@ fn url(port: u16, path: &str) -> String {
     format!("http://localhost:{port}/{path}")
 }
 
-/// A base port for which all client and peer ports are free.
+/// Returns a base port for which all client and peer ports are free.
 fn base_port() -> Outcome<u16> {
     for _ in 0..100 {
         let base = crate::ports::free()?.min(31_000);

@@ -150,7 +150,7 @@ impl Ports {
         Ok(Ports { cluster, others: [first, Ports::ten(&[cluster, first])?] })
     }
 
-    /// The first of ten free ports, whose peer ports 300 higher are free, too.
+    /// Returns the first of ten free ports, whose peer ports 300 higher are free, too.
     fn ten(taken: &[u16]) -> Outcome<u16> {
         for step in (0..21_000).step_by(210) {
             let base = (10_000 + (crate::ports::free()? + step) % 21_000) / 10 * 10; // below the ports that systems hand out

@@ -139,7 +139,7 @@ async fn catch_up(cluster: &Cluster) -> Outcome<()> {
     cluster.wait_until_digests_agree().await.map(|_| ())
 }
 
-/// How many entries the slow node's store is behind.
+/// Returns how many entries the slow node's store is behind.
 async fn lag(cluster: &Cluster, leader: usize, victim: usize) -> Outcome<u64> {
     let applied =
         async |node| Ok(cluster.cluster_view(node).await?.map_or(0, |seen| seen.store.applied_index));

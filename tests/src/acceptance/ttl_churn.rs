@@ -99,7 +99,7 @@ async fn write_out(cluster: &Cluster) -> Outcome<()> {
                 // A node streams at most two backups at a time, and takes a moment to notice that their client has
                 // disconnected.
                 ensure(status == 503 && began.elapsed() < WAIT_TIMEOUT, || {
-                    format!("a backup of node {node} was answered {status}")
+                    format!("a backup of node {node} got the response {status}")
                 })?;
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

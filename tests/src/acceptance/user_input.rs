@@ -16,7 +16,8 @@ const AREA_TIME: Duration = Duration::from_secs(120);
 /// Shell helper functions that are defined before each transcript runs.
 const PRELUDE: &str = include_str!("user_input/prelude.sh");
 
-/// Runs the areas of `tests/user-input`, or of `tests/cli-output`, whose names contain `only`, and returns the measurements.
+/// Runs the transcripts in `tests/user-input` or `tests/cli-output` that have `only` in their name, and returns a
+/// summary.
 pub async fn run(folder: &str, only: &str) -> Outcome<String> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
     let mut areas = Vec::new();
@@ -49,7 +50,7 @@ pub async fn run(folder: &str, only: &str) -> Outcome<String> {
     Ok(format!("{forms} forms in {} areas: 0 misread, 0 refused without the cause", areas.len()))
 }
 
-/// The steps whose results differ from what is expected, each with its result.
+/// Runs one area's transcript, and describes each step that produced an unexpected result.
 async fn area(steps: &[Step]) -> Outcome<Vec<String>> {
     // Standard error goes where standard output goes, as on a terminal.
     let scripts: Vec<String> = steps.iter().map(|step| format!("(\n{}) 2>&1\n", step.command)).collect();

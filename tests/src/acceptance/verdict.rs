@@ -67,7 +67,7 @@ pub fn median<T: Copy + Default + PartialOrd>(values: impl IntoIterator<Item = T
     sorted.get(sorted.len() / 2).copied().unwrap_or_default()
 }
 
-/// A number with thousands separators: `5,213`.
+/// Returns a number with thousands separators: `5,213`.
 pub fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();

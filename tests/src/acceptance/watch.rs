@@ -146,7 +146,9 @@ async fn crowd(
         let response = connection.send(Request::put(&path, &body), WAIT_TIMEOUT).await;
         let response =
             response.map_err(|error| Failure(format!("PUT number {number} had no answer: {error:?}")))?;
-        ensure(response.is_success(), || format!("PUT number {number} was answered {}", response.text()))?;
+        ensure(response.is_success(), || {
+            format!("PUT number {number} got the response {}", response.text())
+        })?;
         if number % u64::from(per_second) == 0 {
             memory = memory.max(cluster.process(node).resident_bytes()?);
         }
@@ -199,7 +201,7 @@ impl Watcher {
         };
         timeout(WAIT_TIMEOUT, standing).await.context("wait for a watch to start")??;
         let head = String::from_utf8_lossy(&watcher.unread);
-        ensure(head.starts_with("HTTP/1.1 200"), || format!("a watch was answered {head}"))?;
+        ensure(head.starts_with("HTTP/1.1 200"), || format!("a watch got the response {head}"))?;
         watcher.unread.clear();
         Ok(watcher)
     }
@@ -230,7 +232,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// The next complete change in the input: its number, and when it was sent.
+    /// Returns the next complete change in the input: its number, and when it was sent.
     fn take(&mut self) -> Outcome<Option<(u64, u64)>> {
         const BEFORE: &[u8] = b"\"value\":\"";
         let Some(at) = find(&self.unread, BEFORE) else {

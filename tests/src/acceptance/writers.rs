@@ -45,7 +45,7 @@ pub enum Known {
 /// A write and its outcome.
 #[derive(Debug, Clone, Copy)]
 pub struct Record {
-    /// Its number, which determines its [`key`] and [`value`].
+    /// The write's sequence number, which determines its [`key`] and [`value`].
     pub number: u64,
     /// The outcome.
     pub known: Known,
@@ -55,12 +55,12 @@ pub struct Record {
     pub took: Duration,
 }
 
-/// The key of a write.
+/// Returns the key of a write.
 pub fn key(number: u64) -> String {
     format!("write-{number}")
 }
 
-/// The value of a write, as JSON.
+/// Returns the value of a write, as JSON.
 pub fn value(number: u64) -> String {
     let filler = if number.is_multiple_of(LARGE_EVERY) { LARGE_BYTES } else { 0 };
     format!("\"value {number}{}\"", "x".repeat(filler))
@@ -99,17 +99,17 @@ impl Writers {
         Writers { shared, working }
     }
 
-    /// The number of writes acknowledged so far.
+    /// Returns the number of writes acknowledged so far.
     pub fn acknowledged(&self) -> u64 {
         self.shared.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// The number of writes that were deliberately repeated.
+    /// Returns the number of writes that were deliberately repeated.
     pub fn repeated(&self) -> u64 {
         self.shared.repeated.load(Ordering::Relaxed)
     }
 
-    /// Whether the clients have ended early, because they found an error.
+    /// Returns whether the clients have ended early, because they found an error.
     pub fn ended(&self) -> bool {
         self.working.is_finished()
     }
@@ -221,7 +221,11 @@ impl Shared {
         match (response.status, problem.outcome) {
             (503, Some(problem::Outcome::NotApplied)) => Ok(Attempt::NotApplied),
             (504, Some(problem::Outcome::Unknown)) => Ok(Attempt::Unknown),
-            _ => Err(Failure(format!("write {number} was answered {} {}", response.status, response.text()))),
+            _ => Err(Failure(format!(
+                "write {number} got the response {} {}",
+                response.status,
+                response.text()
+            ))),
         }
     }
 

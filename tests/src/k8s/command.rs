@@ -30,7 +30,7 @@ pub async fn run(mut command: Command, input: &str, limit: Duration) -> Outcome<
     Ok(text(&output.stdout))
 }
 
-/// The command line as a user would type it, without its environment.
+/// Returns the command line as a user would type it, without its environment.
 fn named(command: &Command) -> String {
     let command = command.as_std();
     let words = [command.get_program()].into_iter().chain(command.get_args());

@@ -38,7 +38,7 @@ impl Forward {
         Ok(Forward { port, _child: child })
     }
 
-    /// The local port, on 127.0.0.1.
+    /// Returns the local port, on 127.0.0.1.
     pub fn port(&self) -> u16 {
         self.port
     }

@@ -20,7 +20,7 @@ const START_LIMIT: Duration = Duration::from_secs(300);
 /// The number of nodes in a started cluster.
 const NODES: &str = "3";
 
-/// A cluster.
+/// The Kubernetes cluster that the tests run on.
 #[derive(Clone, Debug)]
 pub struct Lab {
     environment: Vec<(String, String)>,
@@ -69,7 +69,8 @@ impl Lab {
         Ok(())
     }
 
-    /// `env` prints assignments for a shell, so a shell evaluates them.
+    /// Returns the environment that the cluster script's `env` command prints. Its output is shell code, so a shell
+    /// evaluates it.
     async fn told_environment(&self) -> Outcome<Vec<(String, String)>> {
         let mut shell = Command::new("bash");
         let script = self.script.as_deref().unwrap_or(Path::new(""));
@@ -98,12 +99,12 @@ impl Lab {
         run(command, "", START_LIMIT).await
     }
 
-    /// The image, as Pods refer to it.
+    /// Returns the image, as Pods refer to it.
     pub fn image(&self) -> &str {
         &self.image
     }
 
-    /// The image to upgrade from.
+    /// Returns the image to upgrade from.
     pub fn old_image(&self) -> Outcome<&str> {
         let missing = || {
             Failure(
@@ -114,7 +115,7 @@ impl Lab {
         self.old_image.as_deref().ok_or_else(missing)
     }
 
-    /// A command with this cluster's environment.
+    /// Returns a command with this cluster's environment.
     pub fn command(&self, program: &str) -> Command {
         let path = self.environment.iter().find(|(name, _)| name == "PATH").map(|(_, path)| path.as_str());
         let mut command = Command::new(on_path(program, path));
@@ -147,7 +148,8 @@ impl Lab {
     }
 }
 
-/// Finds a program on this PATH: starting a child does not use the child's own PATH.
+/// Resolves a command name against `path`. This is needed because spawning a child does not search the child's own
+/// PATH.
 fn on_path(program: &str, path: Option<&str>) -> PathBuf {
     let folders = path.map(std::env::split_paths);
     let found = folders.and_then(|mut folders| {

@@ -90,7 +90,7 @@ impl LoadReport {
         ensure(failed == 0, || format!("{failed} operations failed; the first: {:?}", self.first_errors))
     }
 
-    /// The longest pause that overlaps the time between `from` and `to`, in ms.
+    /// Returns the longest pause that overlaps the time between `from` and `to`, in ms.
     pub fn pause_between(&self, from: SystemTime, to: SystemTime) -> u64 {
         let (from, to) = (unix_ms(from), unix_ms(to));
         let meets = |pause: &&Pause| pause.began_unix_ms < to && pause.began_unix_ms + pause.ms >= from;

@@ -10,7 +10,7 @@ use std::path::Path;
 /// The data directory of the chart's nodes, as seen in the container.
 const DATA: &str = "var/lib/balsa/data";
 
-/// The process of the node in this container (`containerd://ID`).
+/// Returns the process of the node in this container (`containerd://ID`).
 pub fn of_container(container: &str) -> Outcome<u32> {
     let id = container.rsplit('/').next().unwrap_or(container);
     let belongs = |pid: &u32| {
@@ -21,13 +21,14 @@ pub fn of_container(container: &str) -> Outcome<u32> {
     found.ok_or_else(|| Failure(format!("this machine has no process of container {container}")))
 }
 
-/// Whether the process is running, and not a zombie.
+/// Returns whether the process is running, and not a zombie.
 pub fn lives(pid: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     status.lines().any(|line| line.starts_with("State:") && !line.contains('Z'))
 }
 
-/// The node processes that have log files open, as (directory, process). A directory is identified by device and inode.
+/// Returns the node processes that have log files open, as (directory, process). A directory is identified by device
+/// and inode.
 pub fn writers() -> Outcome<BTreeSet<((u64, u64), u32)>> {
     let writer = |pid: u32| {
         let folder = fs::metadata(format!("/proc/{pid}/root/{DATA}")).ok()?;

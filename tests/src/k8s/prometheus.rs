@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-/// How long an answer may take.
+/// The timeout for a request to Prometheus.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running Prometheus. Dropping it stops it and removes its data.
@@ -29,7 +29,8 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts it with these rules. It discovers the release's Pods, and scrapes and evaluates every `interval_s` seconds.
+    /// Starts Prometheus with these alerting rules. It discovers the release's Pods, and scrapes them and evaluates the
+    /// rules every `interval_s` seconds.
     pub async fn start(release: &Release<'_>, rules: &Path, interval_s: u32) -> Outcome<Prometheus> {
         let namespace = release.namespace();
         let folder = tempfile::tempdir().context("make a folder for Prometheus")?;
@@ -65,13 +66,13 @@ impl Prometheus {
         .await
     }
 
-    /// The current value of an expression, one for each series.
+    /// Returns the current value of an expression, one for each series.
     pub async fn query(&self, expression: &str) -> Outcome<Vec<Value>> {
         let found = self.api(&format!("/api/v1/query?query={}", encode_segment(expression))).await?;
         Ok(found["data"]["result"].as_array().cloned().unwrap_or_default())
     }
 
-    /// The alerting rules: name and expression.
+    /// Returns the alerting rules: name and expression.
     pub async fn rules(&self) -> Outcome<Vec<(String, String)>> {
         let found = self.api("/api/v1/rules?type=alert").await?;
         let groups = found["data"]["groups"].as_array().cloned().unwrap_or_default();
@@ -80,7 +81,7 @@ impl Prometheus {
         Ok(rules.map(|rule| (text(&rule["name"]), text(&rule["query"]))).collect())
     }
 
-    /// The pending and firing alerts: name and state.
+    /// Returns the pending and firing alerts: name and state.
     pub async fn alerts(&self) -> Outcome<Vec<(String, String)>> {
         let found = self.api("/api/v1/alerts").await?;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_string();

@@ -120,12 +120,12 @@ impl Release<'_> {
         lab.call("helm", &arguments, "", HELM_LIMIT).await.map(|_| ())
     }
 
-    /// The namespace of the release.
+    /// Returns the namespace of the release.
     pub fn namespace(&self) -> &Namespace {
         self.namespace
     }
 
-    /// The current Pods, sorted by name.
+    /// Returns the current Pods, sorted by name.
     pub async fn pods(&self) -> Outcome<Vec<Pod>> {
         let arguments = [
             "--namespace",
@@ -167,7 +167,7 @@ impl Release<'_> {
         serde_json::from_str(&text).context(format!("parse the answer of {pod}: {text}"))
     }
 
-    /// The Pod of the leader, and its view of the cluster.
+    /// Returns the Pod of the leader, and its view of the cluster.
     pub async fn leader(&self) -> Outcome<Option<(Pod, ClusterAnswer)>> {
         for pod in self.pods().await? {
             if let Ok(seen) = self.cluster_view(&pod.name).await
@@ -254,7 +254,7 @@ pub fn is_401(Failure(why): &Failure) -> bool {
     why.contains("provide credentials")
 }
 
-/// The chart in this tree.
+/// Returns the chart in this tree.
 pub fn chart() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../charts/balsa")
 }

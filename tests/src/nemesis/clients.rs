@@ -56,7 +56,7 @@ pub struct Clients {
     watchers: Watchers,
 }
 
-/// What the clients recorded.
+/// The history that the clients recorded.
 #[derive(Debug)]
 pub struct Recorded {
     /// All operations.
@@ -194,17 +194,17 @@ impl Clients {
         Ok(Clients { shared, working, lockers, watchers })
     }
 
-    /// The number of operations so far whose outcome is known.
+    /// Returns the number of operations so far whose outcome is known.
     pub fn operations(&self) -> u64 {
         self.shared.operations.load(Ordering::Relaxed)
     }
 
-    /// The number of writes acknowledged so far.
+    /// Returns the number of writes acknowledged so far.
     pub fn acknowledged(&self) -> u64 {
         self.shared.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Whether a client has found an error; [`Clients::finish`] returns it.
+    /// Returns whether a client has found an error; [`Clients::finish`] returns it.
     pub fn failed(&self) -> bool {
         self.shared.failed.load(Ordering::Relaxed)
     }
@@ -215,7 +215,7 @@ impl Clients {
         self.shared.gap_ns.store(0, Ordering::Relaxed);
     }
 
-    /// The longest time without an acknowledged write since the mark.
+    /// Returns the longest time without an acknowledged write since the mark.
     pub fn gap(&self) -> Duration {
         let open = self.shared.now_ns().saturating_sub(self.shared.last_ns.load(Ordering::Relaxed));
         Duration::from_nanos(open.max(self.shared.gap_ns.load(Ordering::Relaxed)))
@@ -360,7 +360,7 @@ impl Client {
         })
     }
 
-    /// A JSON value that no other operation writes.
+    /// Returns a JSON value that no other operation writes.
     fn value(&mut self) -> String {
         self.asked += 1;
         let filler = if self.random.below(LARGE_EVERY) == 0 { LARGE_BYTES } else { 0 };
@@ -368,7 +368,7 @@ impl Client {
     }
 }
 
-/// The names of the keys.
+/// Returns the names of the keys.
 pub fn keys() -> impl Iterator<Item = String> {
     (0..KEYS).map(key).chain([locks::FENCED.to_string()])
 }

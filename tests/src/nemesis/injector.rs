@@ -180,7 +180,7 @@ impl<'a> Injector<'a> {
         .await
     }
 
-    /// A member other than this one.
+    /// Returns a member other than this one.
     fn other(&self, than: usize) -> usize {
         self.members.iter().copied().find(|node| *node != than).unwrap_or(than)
     }
@@ -198,13 +198,13 @@ impl<'a> Injector<'a> {
     }
 }
 
-/// A description of these nodes.
+/// Returns a description of these nodes.
 fn names(nodes: &[usize]) -> String {
     let each: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, each.join(", "))
 }
 
-/// A random duration between these numbers of milliseconds.
+/// Returns a random duration between these numbers of milliseconds.
 fn between(random: &mut Random, low: u64, high: u64) -> Duration {
     Duration::from_millis(random.between(low, high))
 }

@@ -34,7 +34,8 @@ const NAMESPACE: &str = "balsa-";
 const INTERFACE: &str = "bls";
 /// Where `ip netns` keeps namespaces.
 const NAMESPACES: &str = "/run/netns";
-/// A setting of the namespace in which it is opened. 1: an interface answers ARP requests only for its own addresses.
+/// The `arp_ignore` sysctl, which applies to the namespace in which it is opened. With 1, an interface replies to ARP
+/// requests only for its own addresses.
 const ARP_IGNORE: &str = "/proc/sys/net/ipv4/conf/all/arp_ignore";
 
 /// Namespaces, a bridge, and the proxies of all directed links.
@@ -76,32 +77,32 @@ impl Network {
         Ok(network)
     }
 
-    /// The number of nodes that fit in.
+    /// Returns the number of nodes that fit in.
     pub fn size(&self) -> usize {
         self.size
     }
 
-    /// A node's client address.
+    /// Returns a node's client address.
     pub fn client_address(&self, node: usize) -> String {
         format!("{}:{CLIENT_PORT}", self.host(node))
     }
 
-    /// Where a node serves etcd's API.
+    /// Returns where a node serves etcd's API.
     pub fn etcd_address(&self, node: usize) -> String {
         format!("{}:{ETCD_PORT}", self.host(node))
     }
 
-    /// A node's peer address.
+    /// Returns a node's peer address.
     pub fn peer_address(&self, node: usize) -> String {
         format!("{}:{PEER_PORT}", self.host(node))
     }
 
-    /// The command prefix that runs a program in the node's namespace.
+    /// Returns the command prefix that runs a program in the node's namespace.
     pub fn runner(&self, node: usize) -> Vec<String> {
         ["ip", "netns", "exec", &self.namespace(node)].map(str::to_string).into()
     }
 
-    /// The link from one node to another.
+    /// Returns the link from one node to another.
     pub fn link(&self, from: usize, to: usize) -> &Link {
         &self.links[from][to]
     }
@@ -169,7 +170,7 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // Errors cannot be reported here. The next network removes what is left.
+        // `drop` cannot report errors. The next network that is created removes any leftovers.
         let namespaces = (0..self.size).map(|node| format!("netns del {}\n", self.namespace(node)));
         let _ = ip(&["-force"], &namespaces.collect::<String>());
         let _ = ip(&["-force"], &format!("link del {}\n", self.bridge()));
@@ -195,8 +196,8 @@ fn listen_in(namespace: &str, addresses: &[String]) -> Outcome<Vec<TcpListener>>
     let listen = || {
         let namespace = File::open(&path).context(format!("open {}", path.display()))?;
         enter(&namespace).context(format!("enter {}", path.display()))?;
-        // The other nodes' addresses are on the loopback interface here, so this namespace must not answer ARP requests for
-        // them on the bridge.
+        // The other nodes' addresses are on this namespace's loopback interface, so it must not reply to ARP requests
+        // for them on the bridge.
         std::fs::write(ARP_IGNORE, "1").context(format!("write {ARP_IGNORE}"))?;
         addresses.iter().map(|address| listen_at(address)).collect()
     };
@@ -210,7 +211,7 @@ fn listen_at(address: &str) -> Outcome<TcpListener> {
     Ok(listener)
 }
 
-/// Removes what killed runs left behind.
+/// Removes the namespaces and interfaces that killed test runs left behind.
 fn sweep() -> Outcome<()> {
     let mut orders = String::new();
     for (folder, prefix, delete) in

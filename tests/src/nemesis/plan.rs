@@ -7,7 +7,7 @@
 use crate::random::Random;
 use std::time::Duration;
 
-/// Rounds per era.
+/// The number of faults injected into each cluster before it is replaced.
 pub const ROUNDS: usize = 13;
 /// The cluster sizes, used in turn.
 const SIZES: [usize; 2] = [3, 5];
@@ -24,7 +24,7 @@ macro_rules! kinds {
             /// All kinds of faults.
             pub const ALL: &[Kind] = &[$(Kind::$name,)*];
 
-            /// The name for output and the command line.
+            /// Returns the name for output and the command line.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Kind::$name => $text,)*
@@ -94,12 +94,12 @@ kinds! {
 }
 
 impl Kind {
-    /// The kind with this name.
+    /// Returns the kind with this name.
     pub fn named(name: &str) -> Option<Kind> {
         Kind::ALL.iter().copied().find(|kind| kind.name() == name)
     }
 
-    /// Whether a connected majority remains, so that writes must continue.
+    /// Returns whether a connected majority remains, so that writes must continue.
     pub fn leaves_a_majority(self) -> bool {
         !matches!(self, Kind::KillAll | Kind::PowerLossAll | Kind::DisksFull)
     }
@@ -110,7 +110,7 @@ impl Kind {
 pub struct Round {
     /// The kind of fault.
     pub kind: Kind,
-    /// Its duration.
+    /// The duration of the fault.
     pub hold: Duration,
     /// The first victim, unless it is the leader. Further victims are the nodes after it.
     pub victim: usize,
@@ -141,7 +141,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// A plan with these kinds of faults, each lasting between these numbers of milliseconds.
+    /// Returns a plan with these kinds of faults, each lasting between these numbers of milliseconds.
     pub fn new(seed: u64, kinds: &[Kind], hold_ms: (u64, u64)) -> Plan {
         assert!(!kinds.is_empty(), "a plan without kinds of faults");
         Plan { random: Random::new(seed), kinds: kinds.to_vec(), deck: Vec::new(), hold_ms, eras: 0 }

@@ -76,8 +76,8 @@ pub async fn verify(
     Ok(Verified { operations: verified, unknown, holders: held.len(), heard, index, digest })
 }
 
-/// The main check: replays all operations in the order of their revisions, which must agree with real time. It fails if an
-/// acknowledged write was lost, applied twice, or seen by one read but not by a later one.
+/// Checks linearizability: replays all operations in the order of their revisions, which must agree with real time. It
+/// fails if an acknowledged write was lost, applied twice, or seen by one read but not by a later one.
 fn verify_history(history: &History, folder: &Path, name: &str) -> Outcome<Changes<Text, Text>> {
     let verdict = match check(history) {
         Verdict::Linearizable { .. } if replay::is_possible(history) => match replay::changes(history) {
@@ -104,7 +104,8 @@ fn verify_history(history: &History, folder: &Path, name: &str) -> Outcome<Chang
     Err(Failure(format!("{why}; the history is in {}", path.display())))
 }
 
-/// The watchers' events as reads at exactly these revisions; each change once, at the time it was first received.
+/// Returns the watchers' events as reads at exactly these revisions; each change once, at the time it was first
+/// received.
 fn as_reads(watched: &[Vec<ObservedEvent>]) -> impl Iterator<Item = Operation> {
     let mut first: BTreeMap<(u64, &Text, &Option<Text>), u64> = BTreeMap::new();
     for heard in watched.iter().flatten() {

@@ -13,7 +13,7 @@ const LEAP: u64 = 1_000_000_000_000;
 const WRITERS: u64 = 6;
 const KEYS_EACH: u64 = 40;
 
-/// The writers' record: for each key, the revision and value of every answered write.
+/// The revision and value of every acknowledged write, by key.
 type Written = BTreeMap<String, Vec<(u64, u64)>>;
 
 /// Writes to its own keys, one after another, until told to stop.

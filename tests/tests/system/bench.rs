@@ -1,4 +1,5 @@
-//! `balsa bench` with three real nodes: every request is answered, and the report matches what was done.
+//! Tests of `balsa bench` with three real nodes. Every request must succeed, and the report must match the data that
+//! was written.
 
 use balsa_tests::binary;
 use balsa_tests::cluster::Cluster;
@@ -45,8 +46,10 @@ async fn the_bench_reports_what_it_did() -> Outcome<()> {
         let item: serde_json::Value = response.json()?;
         assert_eq!(item["value"].as_str().map(str::len), Some(254));
     }
-    let beyond =
-        cluster.request(0, balsa_tests::http::Request::get("/v1/kv/bench/00060")).await.context("ask")?;
+    let beyond = cluster
+        .request(0, balsa_tests::http::Request::get("/v1/kv/bench/00060"))
+        .await
+        .context("send a request")?;
     assert_eq!(beyond.status, 404);
     Ok(())
 }

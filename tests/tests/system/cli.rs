@@ -166,7 +166,7 @@ async fn pipes_and_exit_codes_with_a_cluster() -> Outcome<()> {
             0,
             "",
         ),
-        // What was stored as text comes back as it was.
+        // A value stored as text is printed unchanged.
         (
             "printf 'a\\n\\nb' | $balsa put note - --content-type text/plain >/dev/null; $balsa get note",
             0,

@@ -1,5 +1,5 @@
-//! Clusters of real processes: basic operations, kill -9, restarts, clean stops, joining, snapshots, locked data
-//! directories.
+//! Tests of clusters of real processes: basic operations, crashes, restarts, graceful stops, joining, snapshots and
+//! data directory locks.
 
 use balsa_tests::cluster::{Cluster, LONG_TIMEOUTS, WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::Outcome;

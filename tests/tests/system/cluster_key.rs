@@ -11,7 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-/// Settings that nodes read when they start, and a folder for keys.
+/// A settings file that nodes read at startup, and a directory for cluster keys.
 struct Settings {
     folder: tempfile::TempDir,
 }

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// The two ends of a connection that is forwarded over these links.
+/// Returns the two ends of a connection that is forwarded over these links.
 async fn connected(there: &Link, back: &Link) -> Outcome<(TcpStream, TcpStream)> {
     let proxy = TcpListener::bind("127.0.0.1:0").await.context("listen")?;
     let target = TcpListener::bind("127.0.0.1:0").await.context("listen")?;

@@ -33,7 +33,7 @@ const PART: u64 = 60;
 const SNAPSHOT: u64 = 3;
 const PARTS: u64 = 6;
 
-/// The entry at an index of the log.
+/// Returns the entry at an index of the log.
 fn entry(index: u64) -> Bytes {
     let key = Bytes::from(format!("key/{}", index * 7919 % 40));
     let operation = match index % 20 {
@@ -46,7 +46,7 @@ fn entry(index: u64) -> Bytes {
     command::stamp(command::encode(&Command::of(operation)), index * 10)
 }
 
-/// The distance between two calls that are tried.
+/// Returns the distance between two calls that are tried.
 fn calls_apart() -> u64 {
     std::env::var("BALSA_TORTURE_CALLS").ok().and_then(|text| text.parse().ok()).unwrap_or(9)
 }

@@ -14,7 +14,7 @@ fn delete(path: &str) -> Request<'_> {
     Request { method: "DELETE", path, headers: &[], body: "" }
 }
 
-/// Whether a write was refused because there is no space. Any other answer must be a success.
+/// Returns whether a write was rejected for lack of space. Fails on any other error.
 fn is_full(response: Response, what: &str) -> Outcome<bool> {
     if response.status != 507 {
         response.ensure_success(what)?;

@@ -21,7 +21,7 @@ pub struct Step {
 /// Titles of the columns whose cells are run.
 const RUN_COLUMNS: [&str; 3] = ["Balsa", "balsa", "curl"];
 
-/// How to run a program from standard input, by the fence that marks it.
+/// Maps a code fence's tag to the command that runs the block from standard input.
 const INTERPRETERS: [(&str, &str); 3] = [
     ("python run", "python3 -"),
     ("js run", "node --input-type=module -"),
@@ -99,7 +99,7 @@ pub fn steps(page: &str) -> Outcome<(Vec<Step>, usize)> {
     Ok((steps, shown))
 }
 
-/// The parts of a cell between backticks.
+/// Returns the parts of a cell between backticks.
 fn codes(cell: &str) -> impl Iterator<Item = String> {
     cell.split('`').skip(1).step_by(2).map(|code| format!("{code}\n"))
 }

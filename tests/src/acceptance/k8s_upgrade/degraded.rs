@@ -23,7 +23,8 @@ pub(super) async fn run(release: &Release<'_>) -> Outcome<String> {
     Ok(format!("changes with a member down: {} writes", report.writes.ok))
 }
 
-/// Kubernetes would restart a healthy Pod first, so every change to the Pods is rejected.
+/// Drains Pod 0, and checks that every change to the Pod template is rejected, because Kubernetes would restart a
+/// healthy Pod first.
 async fn lowest_pod_is_down(release: &Release<'_>) -> Outcome<()> {
     let namespace = release.namespace();
     for setting in [VALID, INVALID] {
@@ -39,7 +40,8 @@ async fn lowest_pod_is_down(release: &Release<'_>) -> Outcome<()> {
     release.upgrade(&["service.annotations.note=restarts-nothing"]).await
 }
 
-/// Kubernetes waits for the Pod that is down before it restarts another, so a valid change is accepted.
+/// Drains the last Pod, and checks that a valid change is accepted, because Kubernetes waits for that Pod before it
+/// restarts another.
 async fn highest_pod_is_down(release: &Release<'_>) -> Outcome<()> {
     ensure_rejected(release.upgrade(&[INVALID]).await, INVALID_ERROR)?;
     release.upgrade(&[VALID]).await?;

@@ -111,7 +111,7 @@ impl Operation<'_> {
             send(address, request, WAIT_TIMEOUT).await.context(format!("send {path} {written}"))?;
         let status = response.status.to_string();
         let says = resolve(document, &self.says["responses"][&status]);
-        let what = || format!("{path} {written} was answered {status} {}", response.text());
+        let what = || format!("{path} {written} got the response {status} {}", response.text());
         ensure(says.is_object(), || format!("{}, a status that the document does not list", what()))?;
         // This operation's example shows that a learner without data cannot be promoted.
         let refused = self.says["operationId"] == "promoteMember" && status == "409";
@@ -144,7 +144,7 @@ async fn first_event(address: &str, path: &str) -> Outcome<()> {
         .context(format!("ask for {path}"))?;
     let first = response.next(WAIT_TIMEOUT).await.unwrap_or_default();
     ensure(response.status == 200 && first.starts_with(b"id:"), || {
-        format!("{path} was answered {} {}", response.status, String::from_utf8_lossy(&first))
+        format!("{path} got the response {} {}", response.status, String::from_utf8_lossy(&first))
     })
 }
 
@@ -159,7 +159,7 @@ fn resolve<'a>(document: &'a Value, value: &'a Value) -> &'a Value {
     reference.and_then(|pointer| document.pointer(pointer)).unwrap_or(value)
 }
 
-/// A value as it appears in a path or query.
+/// Returns a value as it appears in a path or query.
 fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }

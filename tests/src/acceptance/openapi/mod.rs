@@ -1,7 +1,7 @@
-//! `openapi`: a node behaves as described in the OpenAPI document that it serves.
+//! The `openapi` test: checks that a node conforms to the OpenAPI document that it serves.
 //!
-//! First, the document's examples are sent as they are. Then schemathesis sends requests that the document allows and
-//! requests that it forbids, and checks every answer against it. Afterwards, the cluster must be as healthy as before.
+//! The test first sends the document's examples verbatim. Then schemathesis generates valid and invalid requests, and
+//! validates every response against the document. Afterwards, the cluster must be as healthy as before.
 
 mod examples;
 
@@ -92,7 +92,7 @@ async fn schemathesis(cluster: &Cluster, program: &Path, token: &str, options: &
     ))
 }
 
-/// The ids of all members, separated by spaces.
+/// Returns the ids of all members, separated by spaces.
 async fn members(cluster: &Cluster) -> Outcome<String> {
     let response: Value = cluster.request_ok(0, Request::get("/v1/cluster")).await?.json()?;
     let ids = response["members"].as_array().into_iter().flatten().filter_map(|member| member["id"].as_str());
@@ -101,7 +101,7 @@ async fn members(cluster: &Cluster) -> Outcome<String> {
     Ok(ids)
 }
 
-/// The schemathesis program: the one that `BALSA_SCHEMATHESIS` names, or the one on the `PATH`.
+/// Finds the schemathesis binary in `BALSA_SCHEMATHESIS` or on the `PATH`.
 fn program() -> PathBuf {
     std::env::var_os("BALSA_SCHEMATHESIS").map_or_else(|| PathBuf::from("schemathesis"), PathBuf::from)
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 /// Matches any text within a line, and as a JSON string any value.
 const ANY: &str = "…";
 
-/// Whether the lines of an output are as recorded.
+/// Returns whether the lines of an output are as recorded.
 pub(super) fn is_kept(recorded: &str, found: &str) -> bool {
     let line_is_kept = |(recorded, found): (&str, &str)| match (json(recorded), json(found)) {
         (Some(recorded), Some(found)) => difference(&recorded, &found).is_none(),

@@ -215,7 +215,7 @@ impl<'a> Comparison<'a> {
     }
 }
 
-/// The types that a schema names.
+/// Returns the types that a schema names.
 fn kinds(schema: &Value) -> BTreeSet<&str> {
     schema["type"].as_str().into_iter().chain(elements(&schema["type"]).iter().map(text)).collect()
 }

@@ -169,7 +169,7 @@ async fn write_through_etcd_api(cluster: &Cluster, node: usize) -> Outcome<()> {
     Ok(())
 }
 
-/// Waits until all nodes publish the same digest of their state at the same index, whatever build each of them runs.
+/// Waits until all nodes publish the same state digest at the same index, even if they run different builds.
 async fn agree(cluster: &Cluster) -> Outcome<()> {
     eventually("all nodes to publish the same digest", WAIT_TIMEOUT, async || {
         let mut digests = BTreeSet::new();

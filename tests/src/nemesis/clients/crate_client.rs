@@ -97,7 +97,7 @@ fn told(
         // This is a test failure: the response was unreadable, or rejected a valid request as malformed.
         (Truth::Applied, _)
         | (_, Some(Code::RequestMismatch | Code::Internal | Code::InvalidJson | Code::InvalidCondition)) => {
-            Err(Failure(format!("{kind:?} was answered: {error}")))
+            Err(Failure(format!("{kind:?} failed: {error}")))
         }
         (Truth::NotApplied, _) => Ok(OperationResult::nothing(kind)),
         (Truth::Unknown, _) => Ok(OperationResult::doubt(kind)),

@@ -66,7 +66,7 @@ fn read(response: &Response, kind: Kind) -> Outcome<Attempt<OperationResult>> {
         )),
         (503, _) if output["message"] == "etcdserver: request timed out" => Attempt::Unknown,
         (429 | 503, _) => Attempt::NotApplied,
-        (status, _) => return Err(Failure(format!("{kind:?} was answered {status} {output}"))),
+        (status, _) => return Err(Failure(format!("{kind:?} got the response {status} {output}"))),
     })
 }
 

@@ -35,7 +35,7 @@ pub(super) enum Attempt<T> {
 }
 
 impl Attempt<OperationResult> {
-    /// The outcome of an operation of this kind.
+    /// Returns the outcome of an operation of this kind.
     pub(super) fn told(self, kind: Kind) -> OperationResult {
         match self {
             Attempt::Completed(told) => told,
@@ -94,7 +94,7 @@ impl HttpClient {
                 Attempt::Unknown => in_doubt = true,
                 Attempt::NotApplied => {}
             }
-            // Without an idempotency key, only retry what was definitely not applied.
+            // Without an idempotency key, only retry a request that was definitely not applied.
             if began.elapsed() > DEADLINE || (in_doubt && !self.sends_again) {
                 return Ok(if in_doubt { Attempt::Unknown } else { Attempt::NotApplied });
             }
@@ -190,8 +190,9 @@ fn read(response: &Response, kind: &Kind) -> Outcome<Attempt<OperationResult>> {
             Ok(Attempt::Completed(OperationResult::condition_failed(kind, problem.current_revision)))
         }
         (503 | 504, _, None) if matches!(kind, Kind::Get { .. }) => Ok(Attempt::NotApplied),
-        _ => trouble(response, problem.outcome)
-            .ok_or_else(|| Failure(format!("{kind:?} was answered {} {}", response.status, response.text()))),
+        _ => trouble(response, problem.outcome).ok_or_else(|| {
+            Failure(format!("{kind:?} got the response {} {}", response.status, response.text()))
+        }),
     }
 }
 
@@ -204,7 +205,7 @@ pub(super) fn trouble<T>(response: &Response, outcome: Option<Truth>) -> Option<
     }
 }
 
-/// Reads a key linearizably at a node, which must answer. `began` is the start of the time in the history.
+/// Reads a key linearizably at one node, and fails if the read does. History timestamps are relative to `began`.
 pub async fn read_at(address: &str, client: u64, key: &str, began: Instant) -> Outcome<Operation> {
     let kind = Kind::Get { key: key.into(), value: None };
     let request = request(&kind, None, false)?;

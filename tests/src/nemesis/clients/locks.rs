@@ -25,7 +25,7 @@ const SLOW_MS: (u64, u64) = (500, 1_500);
 /// The pause before acquiring the lock again.
 const PAUSE_MS: (u64, u64) = (20, 400);
 
-/// What a client recorded.
+/// The lock acquisitions and fenced writes that one client recorded.
 #[derive(Debug, Default)]
 pub(super) struct LockHistory {
     pub(super) held: Vec<Held>,
@@ -131,6 +131,6 @@ fn read<T: serde::de::DeserializeOwned>(response: &Response) -> Outcome<Attempt<
         return Ok(Attempt::Completed(None));
     }
     trouble(response, response.problem()?.outcome).ok_or_else(|| {
-        Failure(format!("a lock's client was answered {} {}", response.status, response.text()))
+        Failure(format!("a lock's client got the response {} {}", response.status, response.text()))
     })
 }

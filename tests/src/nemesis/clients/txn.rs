@@ -32,7 +32,7 @@ pub(super) fn draw(
     Txn { conditions, then, otherwise, succeeded: None }
 }
 
-/// The transaction as an API request.
+/// Returns the transaction as an API request.
 pub(super) fn request(asked: &Txn) -> Outcome<TxnRequest> {
     let conditions = asked.conditions.iter().map(|(key, condition)| {
         let mut of_key = txn::Condition { key: Some(key.to_string()), ..txn::Condition::default() };
@@ -67,7 +67,7 @@ fn raw(value: &str) -> Outcome<Box<RawValue>> {
     RawValue::from_string(value.to_string()).context("write a value")
 }
 
-/// The transaction with the results from the answer.
+/// Fills in a transaction's results from the response.
 pub(super) fn told(mut asked: Txn, response: TxnAnswer) -> Outcome<Txn> {
     asked.succeeded = Some(response.succeeded);
     let done = if response.succeeded { &mut asked.then } else { &mut asked.otherwise };
@@ -81,7 +81,7 @@ pub(super) fn told(mut asked: Txn, response: TxnAnswer) -> Outcome<Txn> {
             }
             (Step::Put { .. }, OpResult::Put(_)) => {}
             (Step::Delete { deleted, .. }, OpResult::Delete(told)) => *deleted = Some(told.deleted),
-            (step, result) => return Err(Failure(format!("{step:?} was answered {result:?}"))),
+            (step, result) => return Err(Failure(format!("{step:?} got the response {result:?}"))),
         }
     }
     Ok(asked)

@@ -198,7 +198,7 @@ impl Watcher {
                 Ok(())
             }
             (status, _) => {
-                Err(Failure(format!("a watch was answered {status} {}", String::from_utf8_lossy(&body))))
+                Err(Failure(format!("a watch got the response {status} {}", String::from_utf8_lossy(&body))))
             }
         }
     }

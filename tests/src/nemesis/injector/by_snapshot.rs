@@ -110,7 +110,7 @@ impl Injector<'_> {
                 let Ok(response) = self.cluster.request(leader, put).await else { break };
                 ensure(response.status == 412 || response.status >= 500, || {
                     format!(
-                        "a write whose precondition fails was answered {} {}",
+                        "a write whose precondition fails got the response {} {}",
                         response.status,
                         response.text()
                     )
@@ -127,7 +127,7 @@ impl Injector<'_> {
         let what = format!("node {node} to receive a snapshot");
         eventually(&what, WAIT_TIMEOUT, async || {
             self.all_run(&what)?;
-            // A node that is still starting does not answer.
+            // A node that is still starting does not respond yet.
             let at_least =
                 async |name, least| self.cluster.metric(node, name).await.is_ok_and(|value| value >= least);
             if at_least(RECEIVED_BYTES, received_bytes).await && at_least(RECEIVING, 1).await {

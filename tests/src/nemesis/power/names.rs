@@ -70,7 +70,7 @@ impl Loss<'_> {
         Ok(())
     }
 
-    /// The names that a directory had at its last sync.
+    /// Returns the names that a directory had at its last sync.
     fn synced(&self, id: &str) -> Outcome<Names> {
         let path = self.kept.join(id);
         match std::fs::read_to_string(&path) {
@@ -103,7 +103,7 @@ impl Loss<'_> {
     }
 }
 
-/// The names in a directory.
+/// Returns the names in a directory.
 fn names(folder: &Path) -> Outcome<Names> {
     let what = || format!("list {}", folder.display());
     let entries = std::fs::read_dir(folder).context(what())?;

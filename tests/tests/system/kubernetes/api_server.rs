@@ -16,11 +16,11 @@ pub(crate) struct ServerState {
     pub(crate) replicas: u32,
     pub(crate) being_deleted: bool,
     pub(crate) missing: bool,
-    /// Answers every request with 503.
+    /// Whether to fail every request with a 503.
     pub(crate) silent: bool,
     /// The data of the ConfigMap.
     pub(crate) mark: Option<Value>,
-    /// The next write of the mark succeeds, but its answer is lost.
+    /// Whether to apply the next write of the bootstrap mark but report it as failed, as if its response were lost.
     pub(crate) loses_an_answer: bool,
     /// A bootstrap mark that a competing node writes just before the next write.
     pub(crate) rival: Option<Value>,
@@ -94,7 +94,7 @@ fn status(code: StatusCode, message: &str) -> Response {
     (code, json!({"kind": "Status", "message": message}).to_string())
 }
 
-/// Refuses requests like the real server.
+/// Returns the error with which the real API server would reject this request, if any.
 fn refused(state: &ServerState, headers: &HeaderMap) -> Option<Response> {
     let token = headers.get("authorization").and_then(|value| value.to_str().ok());
     if token != Some(&format!("Bearer {TOKEN}")) {

@@ -321,7 +321,7 @@ async fn initial_members_share_a_key_and_allow_anonymous_access_by_default() -> 
             .map(drop))
     })
     .await?;
-    let refused = cluster.request(1, Request::put("/v1/roles/shop", "{}")).await.context("ask")?;
+    let refused = cluster.request(1, Request::put("/v1/roles/shop", "{}")).await.context("send a request")?;
     assert!(refused.status == 409 && refused.text().contains("declared"), "{}", refused.text());
 
     // The nodes restore the key into a deleted Secret, and a node can start while the API server is down.
@@ -342,7 +342,7 @@ async fn initial_members_share_a_key_and_allow_anonymous_access_by_default() -> 
             let response = cluster
                 .request(node, Request { headers: &token, ..Request::get("/a") })
                 .await
-                .context("ask")?;
+                .context("send a request")?;
             Ok((response.status == status).then_some(()))
         })
         .await?;
@@ -368,7 +368,7 @@ async fn without_a_jwks_endpoint_callers_learn_why_and_a_file_replaces_it() -> O
             let response = cluster
                 .request(node, Request { headers: &token, ..Request::get("/a") })
                 .await
-                .context("ask")?;
+                .context("send a request")?;
             Ok((response.status == status && response.text().contains(why)).then_some(()))
         })
         .await?;
