@@ -1,7 +1,7 @@
-//! Counts up, safely beside others who do the same: read, then write only if nobody was faster.
+//! Increments a counter with compare-and-swap, which is safe when several clients do so concurrently.
 //!
-//! `cargo run -p balsa-client --example counter`, with a cluster at `BALSA_ENDPOINTS` (default: the one of
-//! `cargo run --release -- dev`).
+//! Run `cargo run -p balsa-client --example counter` with a cluster at `BALSA_ENDPOINTS`. The default is the cluster
+//! that `cargo run --release -- dev` starts.
 
 use balsa_client::{Client, WriteError};
 
@@ -23,9 +23,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
                 println!("counted to {} at revision {}", count + 1, done.revision);
                 return Ok(());
             }
-            // Somebody was faster: look again.
+            // Another client changed the counter first, so read it again.
             Err(error) if error.current_revision().is_some() => {}
-            // It may have been counted. A counter that must be exact would look before it counts again.
+            // The increment may have been applied. An exact counter must find out before it retries.
             Err(error @ WriteError::Unknown(_)) => return Err(error.into()),
             Err(error) => return Err(error.into()),
         }

@@ -1,4 +1,4 @@
-//! Backups: received from a node and checked as they arrive, or verified in a file.
+//! Backups: streaming one from a node with incremental verification, and verifying a backup file.
 
 use crate::Client;
 use crate::connections::describe;
@@ -12,27 +12,27 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long to wait for the next bytes.
+/// How long a backup stream may deliver no data before it fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How many bytes of a file are read at once.
+/// The buffer size for reading a backup file.
 const READ_BYTES: usize = 1 << 20;
 
-/// A backup that is being received. Dropping it aborts it.
+/// A backup that is being streamed from a node. Dropping it aborts the transfer.
 #[derive(Debug)]
 pub struct Backup {
     answer: reqwest::Response,
     endpoint: String,
     reader: Reader,
     header: Header,
-    /// What was received to find the header, until [`Backup::next`] gives it.
+    /// The bytes that were read to parse the header. The first call to [`Backup::next`] returns them.
     first: Option<Bytes>,
 }
 
 impl Client {
-    /// Starts a backup of everything the cluster holds, no older than this call. Resolves when the first bytes have
-    /// arrived; from then on it is not retried.
+    /// Starts a backup of the whole cluster state, at least as recent as this call. Resolves when the backup's header
+    /// has arrived. After that, failures are not retried.
     pub async fn backup(&self) -> Result<Backup, ReadError> {
-        let request = plain(Method::GET, "/v1/backup".to_owned(), Retry::Harmless);
+        let request = plain(Method::GET, "/v1/backup".to_owned(), Retry::Idempotent);
         let opened = self.transport().open(&request, self.timeout()).await;
         let (mut answer, endpoint) = opened.map_err(|cause| ReadError { cause })?;
         let mut reader = Reader::default();
@@ -51,17 +51,17 @@ impl Client {
 }
 
 impl Backup {
-    /// What the backup contains.
+    /// Returns the backup's header, which describes its contents.
     pub fn header(&self) -> &Header {
         &self.header
     }
 
-    /// How many bytes have been received.
+    /// Returns the number of bytes received so far.
     pub fn arrived_bytes(&self) -> u64 {
         self.reader.taken()
     }
 
-    /// The next bytes, checked as far as possible. `None`: the backup is complete and valid.
+    /// Returns the next chunk, verified as far as possible, or `None` once the backup is complete and valid.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ReadError> {
         if let Some(first) = self.first.take() {
             return Ok(Some(first));
@@ -88,32 +88,32 @@ async fn next_bytes(answer: &mut reqwest::Response, endpoint: &str) -> Result<Op
         Ok(Err(error)) => {
             Err(no_answer(format!("the connection broke during the backup: {}", describe(&error))))
         }
-        Err(_) => Err(no_answer(format!("nothing more of the backup came for {STALL_TIMEOUT:?}"))),
+        Err(_) => Err(no_answer(format!("the backup stream stalled for {STALL_TIMEOUT:?}"))),
     }
 }
 
-/// The error if an endpoint sends something that is not a valid backup.
+/// Returns the error for an endpoint that sends an invalid backup.
 fn foreign(endpoint: &str, what: &dyn std::fmt::Display) -> ReadError {
     ReadError { cause: Cause::Foreign { endpoint: endpoint.to_owned(), what: what.to_string() } }
 }
 
-/// Why a backup in a file could not be verified.
+/// The reason why a backup file failed verification.
 #[derive(Debug, thiserror::Error)]
 pub enum VerifyError {
     /// The file cannot be read.
     #[error(transparent)]
     Unreadable(io::Error),
-    /// It is not a complete and valid backup.
+    /// The file is not a complete and valid backup.
     #[error(transparent)]
     Bad(BackupError),
 }
 
-/// Checks a backup in a file completely and returns what it contains. No node is asked.
+/// Verifies a whole backup file offline, and returns its header and size.
 pub fn verify(file: &Path) -> Result<BackupAnswer, VerifyError> {
     verify_from(File::open(file).map_err(VerifyError::Unreadable)?)
 }
 
-/// As [`verify`], for a backup that is being read.
+/// Verifies a backup from any reader, like [`verify`].
 pub(crate) fn verify_from(mut file: impl io::Read) -> Result<BackupAnswer, VerifyError> {
     let (mut reader, mut buffer, mut header) = (Reader::default(), vec![0; READ_BYTES], None);
     loop {
@@ -124,6 +124,6 @@ pub(crate) fn verify_from(mut file: impl io::Read) -> Result<BackupAnswer, Verif
         header = reader.check(bytes).map_err(VerifyError::Bad)?.or(header);
     }
     reader.finish().map_err(VerifyError::Bad)?;
-    let backup = header.ok_or(VerifyError::Bad(BackupError::NotABackup))?; // a complete one has a header
+    let backup = header.ok_or(VerifyError::Bad(BackupError::NotABackup))?; // a complete backup has a header
     Ok(BackupAnswer { backup, bytes: reader.taken() })
 }

@@ -1,12 +1,12 @@
-//! A monotonic clock that goes on while the machine sleeps, as `Instant` does not: the cluster's clock goes on, too, and a
-//! lease may have ended by the time the machine wakes.
+//! A monotonic clock that, unlike `Instant`, keeps running while the machine is suspended. Leases keep expiring in the
+//! cluster during a suspend, so their validity must be measured with this clock.
 
 use std::time::Duration;
 
-/// How often a wait looks at the clock: timers do not follow it through a sleep.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a wait rereads the boot clock. Timers stop during a suspend, so one long sleep could wake too late.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A time by that clock.
+/// A point in time, measured since boot and including suspends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct BootInstant(Duration);
 
@@ -23,15 +23,15 @@ impl BootInstant {
         BootInstant(self.0.saturating_sub(time))
     }
 
-    /// How long it is until then; zero once it has passed.
+    /// Returns the time until this instant, or zero if it has passed.
     pub(crate) fn left(self) -> Duration {
         self.0.saturating_sub(BootInstant::now().0)
     }
 
-    /// Waits until then.
+    /// Sleeps until this instant.
     pub(crate) async fn wait(self) {
         while !self.left().is_zero() {
-            tokio::time::sleep(self.left().min(LOOK_INTERVAL)).await;
+            tokio::time::sleep(self.left().min(POLL_INTERVAL)).await;
         }
     }
 }

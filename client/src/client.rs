@@ -17,13 +17,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The default deadline of a call.
+/// The default timeout of a call, including retries.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What `.await` on a request waits for.
+/// The boxed future that a request builder turns into when it is awaited.
 pub(crate) type RequestFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// A client of one cluster. Clones are cheap; they share endpoints, connections and session.
+/// A client of one cluster. Clones are cheap, and share their endpoints, connections and session.
 #[derive(Clone, Debug)]
 pub struct Client {
     transport: Arc<Transport>,
@@ -60,34 +60,40 @@ impl Builder {
         self
     }
 
-    /// Proves who this client is. Default: the variable `BALSA_TOKEN`, the file that `BALSA_TOKEN_FILE` names, or
-    /// `/var/run/secrets/balsa/token`, if there is one. It is not sent in the clear, except within this machine.
+    /// Sets the bearer token that authenticates this client. The token is never sent over plain HTTP, except to a
+    /// loopback address.
+    ///
+    /// The default is the variable `BALSA_TOKEN`, then the file named by `BALSA_TOKEN_FILE`, then
+    /// `/var/run/secrets/balsa/token` if it exists.
     pub fn token(mut self, token: impl Into<String>) -> Builder {
         self.token = Some(token.into());
         self
     }
 
-    /// As [`Builder::token`], with a file that is read again when its content changes.
+    /// Authenticates with the token in a file. The file is reread periodically and after a 401, so the token can be
+    /// rotated.
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Builder {
         self.token_file = Some(path.into());
         self
     }
 
-    /// For endpoints that begin with `https://`: the certificates that `balsa-node ca` prints (PEM). Default: those in the file that
-    /// the variable `BALSA_CA` names, or in `/var/run/secrets/balsa/ca.crt`, which is read again for each connection. The variable may also
-    /// hold the text itself. Needs the feature `tls`.
+    /// Sets the CA certificates (PEM) that verify `https://` endpoints, as printed by `balsa-node ca`. Requires the
+    /// feature `tls`.
+    ///
+    /// The default is the variable `BALSA_CA`, which holds a file name or the PEM text, then
+    /// `/var/run/secrets/balsa/ca.crt`. A file is reread for each new connection.
     pub fn ca(mut self, certificates: impl Into<Vec<u8>>) -> Builder {
         self.ca = Some(certificates.into());
         self
     }
 
-    /// The deadline of each call, including all retries. Default: 10 s.
+    /// Sets the timeout of each call, including all retries. The default is 10 s.
     pub fn timeout(mut self, timeout: Duration) -> Builder {
         self.timeout = timeout;
         self
     }
 
-    /// How the cluster recognises the retry of a write. Default: by a session.
+    /// Selects how the cluster deduplicates retried writes. The default is [`ExactlyOnce::Session`].
     pub fn exactly_once(mut self, by: ExactlyOnce) -> Builder {
         self.exactly_once = by;
         self
@@ -116,12 +122,12 @@ impl Builder {
         if addresses.is_empty() {
             return Err(BuildError::NoEndpoint);
         }
-        // Spread clients that start together over the nodes.
+        // Start at a random endpoint, so that clients that start together spread over the nodes.
         let start = usize::try_from(random()).unwrap_or(0);
         let token = match (self.token, self.token_file) {
             (Some(token), _) => Token::Given(token),
             (None, Some(path)) => Token::in_file(path),
-            (None, None) => Token::of_machine(),
+            (None, None) => Token::from_environment(),
         };
         token.check().map_err(SetupError::into_build_error)?;
         let endpoints = Endpoints::new(addresses, start);
@@ -131,24 +137,24 @@ impl Builder {
     }
 }
 
-/// What a node says about the cluster.
-pub(crate) struct Told {
-    pub(crate) seen: ClusterAnswer,
-    /// The whole answer: it may have members that `ClusterAnswer` does not.
+/// A node's response to `GET /v1/cluster`, both parsed and as raw JSON.
+pub(crate) struct NodeStatus {
+    pub(crate) state: ClusterAnswer,
+    /// The complete JSON response, which may have fields that `ClusterAnswer` lacks.
     #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the command line prints it"))]
-    pub(crate) whole: Value,
+    pub(crate) raw: Value,
 }
 
-impl<'de> Deserialize<'de> for Told {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Told, D::Error> {
-        let whole = Value::deserialize(from)?;
-        let seen = ClusterAnswer::deserialize(&whole).map_err(D::Error::custom)?;
-        Ok(Told { seen, whole })
+impl<'de> Deserialize<'de> for NodeStatus {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<NodeStatus, D::Error> {
+        let raw = Value::deserialize(from)?;
+        let state = ClusterAnswer::deserialize(&raw).map_err(D::Error::custom)?;
+        Ok(NodeStatus { state, raw })
     }
 }
 
 impl Client {
-    /// Starts to build a client.
+    /// Returns a builder with the default settings.
     pub fn builder() -> Builder {
         Builder {
             endpoints: Vec::new(),
@@ -160,44 +166,45 @@ impl Client {
         }
     }
 
-    /// A client with default settings. `endpoints` are separated by commas.
+    /// Creates a client with the default settings for a comma-separated list of endpoints. It does not connect yet.
     pub fn connect(endpoints: &str) -> Result<Client, BuildError> {
         Client::builder().endpoints(address::endpoints(endpoints)).build()
     }
 
-    /// Discards history: revisions below this one can no longer be read.
+    /// Compacts the history, so that revisions below `revision` can no longer be read.
     pub async fn compact(&self, revision: u64) -> Result<CompactAnswer, WriteError> {
         let body = CompactRequest { revision };
-        self.write(&with_json(Method::POST, "/v1/compact".to_owned(), Retry::Recognised, &body)?).await
+        self.write(&with_json(Method::POST, "/v1/compact".to_owned(), Retry::Deduplicated, &body)?).await
     }
 
-    /// Sends a read and parses its answer.
+    /// Sends a GET request with retries, and parses the JSON response.
     pub(crate) async fn read<T: DeserializeOwned>(&self, target: String) -> Result<T, ReadError> {
-        let answered = self.transport.call(&plain(Method::GET, target, Retry::Harmless), self.timeout).await;
+        let answered =
+            self.transport.call(&plain(Method::GET, target, Retry::Idempotent), self.timeout).await;
         let answer = answered.map_err(|(_, cause)| ReadError { cause })?;
         parse(&answer).map_err(|cause| ReadError { cause })
     }
 
-    /// The state of the cluster, from the leader if it can be reached, else from any node: only the leader knows which
-    /// members lag or do not answer.
+    /// Returns the state of the cluster. It comes from the leader if possible, because only the leader knows which
+    /// members lag or are unreachable, and otherwise from any node.
     pub async fn status(&self) -> Result<ClusterAnswer, ReadError> {
-        self.status_as_told().await.map(|told| told.seen)
+        self.status_with_json().await.map(|told| told.state)
     }
 
-    pub(crate) async fn status_as_told(&self) -> Result<Told, ReadError> {
-        let first = self.look().await?;
-        if first.seen.role == Role::Leader || first.seen.leader.is_none() {
+    pub(crate) async fn status_with_json(&self) -> Result<NodeStatus, ReadError> {
+        let first = self.read_status().await?;
+        if first.state.role == Role::Leader || first.state.leader.is_none() {
             return Ok(first);
         }
-        // The answer named the leader, so the next request goes there.
-        match self.look().await {
-            Ok(second) if second.seen.role == Role::Leader => Ok(second),
+        // The first response named the leader, so the client now prefers the leader's endpoint.
+        match self.read_status().await {
+            Ok(second) if second.state.role == Role::Leader => Ok(second),
             _ => Ok(first),
         }
     }
 
-    /// The state of the cluster as one node sees it.
-    async fn look(&self) -> Result<Told, ReadError> {
+    /// Reads the state of the cluster from whichever node the client currently prefers.
+    async fn read_status(&self) -> Result<NodeStatus, ReadError> {
         self.read("/v1/cluster".to_owned()).await
     }
 
@@ -206,19 +213,19 @@ impl Client {
         self.change(Method::POST, "/v1/cluster/members".to_owned(), member).await
     }
 
-    /// Makes a learner that has caught up a voter. `id`: its identity, in hexadecimal.
+    /// Promotes a learner that has caught up to a voter. `id` is its node ID in hexadecimal.
     pub async fn promote_member(&self, id: &str) -> Result<MembershipAnswer, WriteError> {
         let target = format!("/v1/cluster/members/{}/promote", balsa_wire::percent::encode_segment(id));
-        self.change(Method::POST, target, &Nothing {}).await
+        self.change(Method::POST, target, &EmptyBody {}).await
     }
 
-    /// Removes a member. `id`: its identity, in hexadecimal.
+    /// Removes a member from the cluster. `id` is its node ID in hexadecimal.
     pub async fn remove_member(&self, id: &str) -> Result<MembershipAnswer, WriteError> {
         let target = format!("/v1/cluster/members/{}", balsa_wire::percent::encode_segment(id));
-        self.change(Method::DELETE, target, &Nothing {}).await
+        self.change(Method::DELETE, target, &EmptyBody {}).await
     }
 
-    /// Transfers leadership to the member with the identity `to`, or to the voter that is most up to date.
+    /// Transfers leadership to the member with the node ID `to`, or with `None` to the most up-to-date voter.
     pub async fn transfer_leadership(&self, to: Option<&str>) -> Result<MembershipAnswer, WriteError> {
         let body = TransferLeadership { to: to.map(str::to_owned) };
         self.change(Method::POST, "/v1/cluster/transfer-leadership".to_owned(), &body).await
@@ -233,12 +240,12 @@ impl Client {
         self.write(&with_json(method, target, Retry::Unsafe, body)?).await
     }
 
-    /// Sends a write and parses its answer.
+    /// Sends a write with retries, and parses the JSON response.
     pub(crate) async fn write<T: DeserializeOwned>(&self, request: &Request) -> Result<T, WriteError> {
         self.write_within(request, self.timeout).await
     }
 
-    /// As [`Client::write`], with a deadline of its own.
+    /// Sends a write like [`Client::write`], but with the given timeout instead of the client's.
     pub(crate) async fn write_within<T: DeserializeOwned>(
         &self,
         request: &Request,
@@ -258,11 +265,11 @@ impl Client {
     }
 }
 
-/// An empty body.
+/// Serializes as `{}`, for requests without parameters.
 #[derive(Serialize)]
-struct Nothing {}
+struct EmptyBody {}
 
-/// A request with a JSON body.
+/// Builds a request with a JSON body.
 pub(crate) fn with_json(
     method: Method,
     target: String,

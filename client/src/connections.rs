@@ -6,11 +6,11 @@
 
 use crate::connector::{ConnectTimeouts, Connector};
 #[cfg(feature = "tls")]
-use crate::credentials::ca_of_machine;
+use crate::credentials::ca_from_environment;
 use crate::dns::Dns;
 use crate::error::{Cause, SetupError};
 #[cfg(feature = "tls")]
-use crate::trust::{Trusted, tls_config};
+use crate::trust::{TrustRoots, tls_config};
 use balsa_wire::address::host_and_port;
 use reqwest::{Client, Method, RequestBuilder, Url};
 use std::collections::HashMap;
@@ -21,11 +21,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tower::layer::layer_fn;
 use tower::{BoxError, Service, ServiceExt, service_fn};
 
-/// The most calls to one endpoint that are the first on their connection. So it gets this many more connections in a round trip.
+/// The maximum number of calls per endpoint that may open a new connection at once. A pool therefore grows by at most
+/// this many connections per round trip.
 const FIRST_CALLS_MAX: usize = 4;
-/// The most urgent calls to one endpoint that are under way without having waited behind others.
+/// The maximum number of urgent calls per endpoint that may bypass the queue at once.
 const URGENT_CALLS_MAX: usize = 8;
-/// For how many endpoints connections are kept. Beyond that, all are made anew.
+/// The maximum number of endpoints with a connection pool. When it is reached, all pools are discarded.
 const POOLS_MAX: usize = 64;
 /// TCP keepalive. A request that waits for a lock or an event receives nothing for a long time, so only probes detect a dead host.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -36,15 +37,15 @@ const KEEPALIVE_PROBES: u32 = 3;
 pub(crate) enum Scheme {
     Http,
     #[cfg(feature = "tls")]
-    Https(Trusted),
+    Https(TrustRoots),
 }
 
 impl Scheme {
     /// Returns HTTPS that trusts these certificates (PEM), or by default those configured on this machine.
     #[cfg(feature = "tls")]
     pub(crate) fn encrypted(certificates: Option<Vec<u8>>) -> Result<Scheme, SetupError> {
-        let given = |certificates| Ok(Trusted { certificates, file: None });
-        certificates.map_or_else(ca_of_machine, given).map(Scheme::Https)
+        let given = |certificates| Ok(TrustRoots { certificates, file: None });
+        certificates.map_or_else(ca_from_environment, given).map(Scheme::Https)
     }
 
     #[cfg(not(feature = "tls"))]
@@ -62,7 +63,7 @@ pub(crate) struct Connections {
     #[cfg(feature = "tls")]
     tls: rustls::ClientConfig,
     dns: Dns,
-    /// By endpoint, so that one that does not answer holds up no others.
+    /// One pool per endpoint, so that an unresponsive endpoint does not block calls to the others.
     pools: Mutex<HashMap<String, Arc<Pool>>>,
 }
 
@@ -70,28 +71,30 @@ pub(crate) struct Connections {
 struct Pool {
     http: reqwest::Result<Client>,
     connector: Arc<Connector>,
-    /// A permit for each connection that a call has left free. The library does not tell, so some may have ended or be in use.
+    /// One permit for each connection that a finished call has left idle. This is an estimate: reqwest does not expose
+    /// its pool, so a connection may have been closed or reused.
     free: Semaphore,
     first_calls: Arc<Semaphore>,
     urgent_calls: Arc<Semaphore>,
 }
 
-/// The right to use a connection. If it is dropped, the connection counts as lost.
+/// Permission to use one connection. Dropping it without [`Permit::release_connection`] counts the connection as
+/// closed.
 #[derive(Default)]
 pub(crate) struct Permit {
     pool: Option<Arc<Pool>>,
-    /// Its place among the first calls, or among the urgent ones.
+    /// A permit of `first_calls` or `urgent_calls`, held until the response headers arrive.
     until_answered: Option<OwnedSemaphorePermit>,
 }
 
 impl Permit {
-    /// The node has begun to answer, so the connection is made.
+    /// Records that the response headers have arrived, so that another call may open a connection.
     pub(crate) fn answered(&mut self) {
         self.until_answered = None;
     }
 
-    /// The answer was read, so the connection is free.
-    pub(crate) fn pass_on(self) {
+    /// Marks the connection as idle after the whole response has been read.
+    pub(crate) fn release_connection(self) {
         if let Some(pool) = self.pool {
             pool.free.add_permits(1);
         }
@@ -133,13 +136,15 @@ impl Connections {
         Arc::clone(&self.pool(endpoint).connector)
     }
 
-    /// Waits until a connection to this endpoint is free, or another one may be made. A few urgent calls pass the others.
+    /// Waits until a connection to `endpoint` is idle or a new one may be opened. A limited number of urgent calls
+    /// bypass the queue.
     pub(crate) async fn permit(&self, endpoint: &str, is_urgent: bool) -> Permit {
         let pool = self.pool(endpoint);
         let first_call = tokio::select! {
             biased;
             Ok(urgent) = Arc::clone(&pool.urgent_calls).acquire_owned(), if is_urgent => {
-                return Permit { pool: None, until_answered: Some(urgent) }; // it may borrow a connection, so it frees none
+                // May borrow a connection, so it adds no idle permit.
+                return Permit { pool: None, until_answered: Some(urgent) };
             }
             Ok(free) = pool.free.acquire() => {
                 free.forget();
@@ -253,7 +258,7 @@ mod tests {
         assert!(!error.is_connect(), "{error:?}");
     }
 
-    /// All permits that can be had without waiting.
+    /// Takes all permits that are available without waiting.
     async fn permits(connections: &Connections, is_urgent: bool) -> Vec<Permit> {
         let mut permits = Vec::new();
         while let Ok(permit) =
@@ -265,12 +270,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_become_more_with_each_round_of_answers_and_few_again_when_they_are_lost() {
+    async fn the_pool_grows_with_each_round_trip_and_shrinks_when_connections_are_lost() {
         let connections = encrypted();
         for round in 1..=5 {
             let permits = permits(&connections, false).await;
             assert_eq!(permits.len(), round * FIRST_CALLS_MAX);
-            permits.into_iter().for_each(Permit::pass_on);
+            permits.into_iter().for_each(Permit::release_connection);
         }
         drop(permits(&connections, false).await);
         assert_eq!(permits(&connections, false).await.len(), FIRST_CALLS_MAX);
@@ -284,7 +289,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_endpoint_that_answers_no_hello_gets_few_and_holds_up_no_other() {
+    async fn handshakes_are_limited_per_endpoint() {
         const CALLS: usize = 4 * HANDSHAKES_MAX;
         let connections = encrypted();
         let (mut calls, mut listeners) = (JoinSet::new(), Vec::new());

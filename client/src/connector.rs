@@ -28,7 +28,7 @@ pub(crate) struct Connector {
     host: String,
     dns: Dns,
     timeouts: ConnectTimeouts,
-    /// `None` without TLS.
+    /// Limits concurrent TLS handshakes. `None` for plain HTTP.
     handshakes: Option<Semaphore>,
     backoff: Mutex<Backoff>,
 }
@@ -70,7 +70,7 @@ impl Connector {
         let timed_out = || io::Error::from(io::ErrorKind::TimedOut);
         let (started, limit) = (Instant::now(), self.timeout());
         let _permit = match &self.handshakes {
-            // Half of the time is reserved for the handshake itself.
+            // Wait for a permit for at most half of the connect timeout, to leave time for the handshake.
             Some(handshakes) => {
                 Some(timeout(limit / 2, handshakes.acquire()).await.map_err(|_| timed_out())?)
             }

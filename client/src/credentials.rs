@@ -1,8 +1,9 @@
-//! What a client shows to nodes, and what nodes have to show to it: given by the program, or else found on this machine.
+//! Client credentials: the bearer token and the trusted CA certificates. They come from the builder, the environment,
+//! or a Pod's mounted secrets.
 
 use crate::error::SetupError;
 #[cfg(feature = "tls")]
-use crate::trust::Trusted;
+use crate::trust::TrustRoots;
 use balsa_wire::problem::Problem;
 use balsa_wire::secrets;
 use std::env;
@@ -13,47 +14,46 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Where Pods have their token and the cluster's certificates.
-const OF_POD: &str = "/var/run/secrets/balsa";
-/// How often a file with a token is read again: Kubernetes replaces it.
+/// The directory in which a Kubernetes Pod has its token and the cluster's CA certificates mounted.
+const POD_SECRETS_DIR: &str = "/var/run/secrets/balsa";
+/// How often a token file is reread, because Kubernetes rotates the token.
 const READ_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The token that a client shows.
+/// The source of a client's bearer token.
 #[derive(Debug, Default)]
 pub(crate) enum Token {
-    /// None.
+    /// The client is anonymous.
     #[default]
     None,
-    /// Always this one.
+    /// A fixed token.
     Given(String),
-    /// The one in this file.
-    File(PathBuf, Mutex<Read>),
+    /// A token file, and its cached contents.
+    File(PathBuf, Mutex<CachedToken>),
 }
 
-/// What a file had when it was last read.
+/// The token last read from a token file, and the time of that read.
 #[derive(Debug, Default)]
-pub(crate) struct Read {
+pub(crate) struct CachedToken {
     at: Option<Instant>,
     token: Option<String>,
 }
 
 impl Token {
-    /// The one in a file.
     pub(crate) fn in_file(path: PathBuf) -> Token {
         Token::File(path, Mutex::default())
     }
 
-    /// `BALSA_TOKEN`, `BALSA_TOKEN_FILE`, or this Pod's.
-    pub(crate) fn of_machine() -> Token {
+    /// Finds the default token: `BALSA_TOKEN`, then `BALSA_TOKEN_FILE`, then the token mounted in this Pod.
+    pub(crate) fn from_environment() -> Token {
         if let Some(token) = variable("BALSA_TOKEN") {
             return Token::Given(secrets::text_of(token.as_bytes()).trim().to_owned());
         }
         let file = variable("BALSA_TOKEN_FILE").map(PathBuf::from);
-        let of_pod = || Some(Path::new(OF_POD).join("token")).filter(|path| path.exists());
+        let of_pod = || Some(Path::new(POD_SECRETS_DIR).join("token")).filter(|path| path.exists());
         file.or_else(of_pod).map_or(Token::None, Token::in_file)
     }
 
-    /// Fails if there is to be one in a file that has none.
+    /// Returns an error if a token file is configured but holds no readable token.
     pub(crate) fn check(&self) -> Result<(), SetupError> {
         match self {
             Token::File(path, _) => token_in(path).map(drop),
@@ -61,7 +61,7 @@ impl Token {
         }
     }
 
-    /// The token for a request to this endpoint. It is never sent in the clear to another machine.
+    /// Returns the token to send to `endpoint`. A token is never sent unencrypted to another machine.
     pub(crate) fn for_endpoint(&self, endpoint: &str, is_encrypted: bool) -> Option<String> {
         match self {
             _ if !is_encrypted && !is_local(endpoint) => None,
@@ -70,7 +70,8 @@ impl Token {
             Token::File(path, read) => {
                 let mut read = read.lock().unwrap_or_else(PoisonError::into_inner);
                 if read.at.is_none_or(|at| at.elapsed() >= READ_INTERVAL) {
-                    // It may be missing or empty for a moment while it is replaced.
+                    // Keep the previous token on errors: the file may be missing or empty for a moment while it is
+                    // replaced.
                     if let Ok(token) = token_in(path) {
                         read.token = Some(token);
                     }
@@ -81,7 +82,8 @@ impl Token {
         }
     }
 
-    /// Adds to a node's problem that it comes from a token that was not sent, which the node cannot know.
+    /// Extends the message of a 401 error if the client withheld its token because the connection is unencrypted. The
+    /// node cannot know that.
     pub(crate) fn explain(&self, problem: &mut Problem, endpoint: &str, is_encrypted: bool) {
         if problem.status == 401 && !matches!(self, Token::None) && !is_encrypted && !is_local(endpoint) {
             problem.detail += &format!(
@@ -90,7 +92,7 @@ impl Token {
         }
     }
 
-    /// A node has refused the token: the file may have another one by now.
+    /// Invalidates the cached token after a 401, because the token file may have been rotated.
     pub(crate) fn refused(&self) {
         if let Token::File(_, read) = self {
             read.lock().unwrap_or_else(PoisonError::into_inner).at = None;
@@ -103,22 +105,23 @@ fn token_in(path: &Path) -> Result<String, SetupError> {
     token.map_err(|error| SetupError::TokenFile { path: path.to_owned(), error })
 }
 
-/// The certificates that nodes must show: those in `BALSA_CA` or in the file that it names, or this Pod's.
+/// Loads the default CA certificates: from `BALSA_CA` (PEM text or a file name), or else from this Pod's mounted
+/// secrets.
 #[cfg(feature = "tls")]
-pub(crate) fn ca_of_machine() -> Result<Trusted, SetupError> {
+pub(crate) fn ca_from_environment() -> Result<TrustRoots, SetupError> {
     ca_in(variable("BALSA_CA"))
 }
 
 #[cfg(feature = "tls")]
-fn ca_in(given: Option<String>) -> Result<Trusted, SetupError> {
+fn ca_in(given: Option<String>) -> Result<TrustRoots, SetupError> {
     if let Some(text) = given.as_ref().filter(|text| text.contains("-----BEGIN ")) {
-        return Ok(Trusted { certificates: text.trim().into(), file: None });
+        return Ok(TrustRoots { certificates: text.trim().into(), file: None });
     }
-    let of_pod = || Some(Path::new(OF_POD).join("ca.crt")).filter(|path| path.exists());
+    let of_pod = || Some(Path::new(POD_SECRETS_DIR).join("ca.crt")).filter(|path| path.exists());
     let file = given.map(PathBuf::from).or_else(of_pod);
     let file = file.ok_or(SetupError::NoCa)?;
     let certificates = fs::read(&file).map_err(|error| SetupError::CaFile { path: file.clone(), error })?;
-    Ok(Trusted { certificates, file: Some(file) })
+    Ok(TrustRoots { certificates, file: Some(file) })
 }
 
 fn variable(name: &str) -> Option<String> {

@@ -1,8 +1,8 @@
-//! Host names to addresses, for all connections of a client.
+//! A caching DNS resolver, shared by all connections of a client.
 //!
-//! Name servers may be slow just when many connections are made at once: after a failover, for example. So connections that
-//! need the same name share one lookup, and an answer serves all connections of the next second. If the name servers do not
-//! answer in time, the last known addresses are used.
+//! Name servers may be slow exactly when many connections are opened at once, such as after a failover. Concurrent
+//! lookups of a name are therefore merged, and the result is cached for a second. If a lookup is slow or fails, the
+//! last known addresses are used.
 
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use std::collections::HashMap;
@@ -13,18 +13,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// How long an answer is used without asking again: not for long, since a restarted Pod has a new address.
-const FRESH: Duration = Duration::from_secs(1);
-/// How long to wait for a lookup if addresses are known from an earlier one.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// How long a DNS result is cached. It is short because a restarted Pod has a new address.
+const CACHE_TTL: Duration = Duration::from_secs(1);
+/// How long to wait for a DNS lookup before falling back to the addresses from an earlier one.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How many names to remember. Beyond that, all are looked up again.
+/// The maximum number of cached host names. When it is reached, the cache is cleared.
 const HOSTS_MAX: usize = 256;
 
-/// Queries the name servers.
+/// A function that resolves a host name. Tests substitute their own.
 type Lookup = fn(String) -> Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 
-/// The shared lookups. Clones are the same.
+/// The DNS cache. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Dns {
     hosts: Arc<Mutex<HashMap<String, Host>>>,
@@ -33,14 +33,14 @@ pub(crate) struct Dns {
 
 #[derive(Default, Debug)]
 struct Host {
-    /// From the last lookup that succeeded.
+    /// The addresses from the last successful lookup.
     addresses: Vec<SocketAddr>,
     /// The addresses at which connecting timed out, oldest first. They are tried last.
     demoted: Vec<SocketAddr>,
     answered: Option<Instant>,
-    /// Why the last lookup failed, if it did.
+    /// The error of the last lookup, if it failed.
     error: Option<String>,
-    /// The lookup in progress: it closes this channel when it ends.
+    /// Set while a lookup is in progress. The lookup closes this channel when it finishes.
     lookup: Option<watch::Receiver<()>>,
 }
 
@@ -88,7 +88,7 @@ impl Dns {
                 hosts.retain(|_, known| known.lookup.is_some());
             }
             let known = hosts.entry(host.clone()).or_default();
-            if known.answered.is_some_and(|answered| answered.elapsed() < FRESH) {
+            if known.answered.is_some_and(|answered| answered.elapsed() < CACHE_TTL) {
                 return Ok(known.addresses.clone());
             }
             let lookup = known.lookup.get_or_insert_with(|| self.begin(host.clone())).clone();
@@ -96,7 +96,7 @@ impl Dns {
         };
         let ended = async { while lookup.changed().await.is_ok() {} };
         if is_known {
-            let _ = tokio::time::timeout(PATIENCE, ended).await; // late: the last known addresses serve
+            let _ = tokio::time::timeout(REFRESH_TIMEOUT, ended).await; // on timeout, use the last known addresses
         } else {
             ended.await;
         }
@@ -109,7 +109,7 @@ impl Dns {
         Ok(known.addresses.clone())
     }
 
-    /// Looks the host up in a task of its own, which goes on if the connection that needed it is given up.
+    /// Starts a lookup in a separate task, so that it completes even if the connection attempt is cancelled.
     fn begin(&self, host: String) -> watch::Receiver<()> {
         let (ended, lookup) = watch::channel(());
         let dns = self.clone();
@@ -145,7 +145,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     #[tokio::test]
-    async fn connections_share_lookups_and_live_on_the_last_answer_while_the_name_servers_hang() {
+    async fn lookups_are_shared_and_stale_addresses_are_used_while_dns_hangs() {
         static LOOKUPS: AtomicUsize = AtomicUsize::new(0);
         let dns = Dns::new(|_| {
             Box::pin(async {

@@ -1,37 +1,38 @@
-//! Which endpoint to ask: a pure state machine over the given endpoints and the leaders that answers named.
+//! Endpoint selection: a pure state machine that picks the node for the next request, from the configured endpoints and
+//! the leader hints in responses.
 //!
-//! It opens no socket and reads no clock; times are inputs. It always names an endpoint: if all have failed, the one that
-//! may be tried again soonest.
+//! It does no I/O and takes the time as an argument. It always returns an endpoint: if all have failed, the one whose
+//! backoff ends first.
 //!
-//! A leader's address is a hint. If it is one of the given endpoints, it is preferred at once. Any other address may be
-//! unreachable, or belong to a different server when seen from behind a port-forward. So it is first probed in the
-//! background, and used only once it has answered as a member of the same cluster.
+//! A leader hint that matches a configured endpoint is followed at once. Any other address may be unreachable, or
+//! belong to a different server behind a port-forward. Such an address is first probed in the background, and used only
+//! once it has responded as a member of the same cluster.
 //!
-//! Invariants: `current` is a given endpoint; the given ones come first and are never dropped; there are never more than
-//! `LEARNED_MAX` others.
+//! Invariants: `current` is a configured endpoint; configured endpoints come first in the list and are never removed;
+//! there are at most `LEARNED_MAX` others.
 
 use std::time::{Duration, Instant};
 
-/// How many endpoints are learned from hints at most; then the oldest is forgotten.
+/// The maximum number of endpoints learned from leader hints. Beyond it, the oldest is evicted.
 const LEARNED_MAX: usize = 16;
-/// How long an endpoint is avoided after its first failure; doubled for each further one in a row.
+/// How long an endpoint is avoided after its first failure. The time doubles with each consecutive failure.
 const AVOID_FIRST: Duration = Duration::from_millis(200);
 /// The longest time that an endpoint is avoided.
 const AVOID_MAX: Duration = Duration::from_secs(10);
 
-/// The endpoints, and what is known of them.
+/// The known endpoints of a cluster, with their health and the current leader hint.
 #[derive(Debug)]
 pub struct Endpoints {
     given: usize,
     nodes: Vec<Endpoint>,
-    /// The given endpoint that is asked if no leader is known.
+    /// The index of the configured endpoint that is used when no usable leader is known.
     current: usize,
     leader: Option<String>,
 }
 
 #[derive(Debug)]
 struct Endpoint {
-    /// `host:port`.
+    /// The endpoint's address, as `host:port`.
     address: String,
     failures: u32,
     avoid_until: Option<Instant>,
@@ -40,45 +41,47 @@ struct Endpoint {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
-    /// It may be asked.
+    /// The endpoint may receive requests.
     Usable,
-    /// It was learned, and is being probed.
+    /// The endpoint was learned from a leader hint, and is being probed.
     Probing,
-    /// It was learned, and the probe or a request failed.
+    /// The endpoint was learned from a leader hint, and its probe or a request failed.
     Unusable,
 }
 
 impl Endpoints {
-    /// `given`: at least one `host:port`. `start`: the index of the one to ask first, modulo their number.
+    /// Creates the state for the `given` endpoints, at least one, as `host:port`. `start` is the index of the first one
+    /// to use, modulo their number.
     pub fn new(given: Vec<String>, start: usize) -> Endpoints {
         assert!(!given.is_empty(), "a client without endpoints");
         let nodes: Vec<_> = given.into_iter().map(|address| Endpoint::new(address, State::Usable)).collect();
         Endpoints { given: nodes.len(), current: start % nodes.len(), nodes, leader: None }
     }
 
-    /// How many were given.
+    /// Returns the number of configured endpoints.
     pub fn given(&self) -> usize {
         self.given
     }
 
-    /// Those that were given.
+    /// Returns the addresses of the configured endpoints.
     pub fn given_addresses(&self) -> impl Iterator<Item = &str> {
         self.nodes[..self.given].iter().map(|node| node.address.as_str())
     }
 
-    /// The address to ask now.
+    /// Returns the address for the next request: the leader if it is usable, or else a configured endpoint.
     pub fn choose(&self, now: Instant) -> &str {
         let leader = self.leader.as_ref().and_then(|leader| self.find(leader)).map(|at| &self.nodes[at]);
-        if let Some(leader) = leader.filter(|node| node.may_be_asked(now)) {
+        if let Some(leader) = leader.filter(|node| node.is_available(now)) {
             return &leader.address;
         }
         let in_turn = (0..self.given).map(|step| &self.nodes[(self.current + step) % self.given]);
-        let usable = in_turn.clone().find(|node| node.may_be_asked(now));
+        let usable = in_turn.clone().find(|node| node.is_available(now));
         let soonest = || in_turn.clone().min_by_key(|node| node.avoid_until);
         usable.or_else(soonest).map_or("", |node| &node.address)
     }
 
-    /// `address` answered, and named `leader`. Returns an address to probe in the background, if there is one.
+    /// Records a response from `address` with its `leader` hint. Returns an address that the caller must probe in the
+    /// background, if any.
     pub fn answered(&mut self, address: &str, leader: Option<&str>, now: Instant) -> Option<String> {
         if let Some(at) = self.find(address) {
             self.nodes[at].failures = 0;
@@ -109,7 +112,7 @@ impl Endpoints {
         }
     }
 
-    /// The probe of `address` has ended; `ok`: it is a member of the same cluster.
+    /// Records the result of probing `address`. `ok` means that it responded as a member of the same cluster.
     pub fn probed(&mut self, address: &str, ok: bool, now: Instant) {
         let Some(at) = self.find(address).filter(|at| *at >= self.given) else { return };
         if ok {
@@ -120,17 +123,17 @@ impl Endpoints {
         }
     }
 
-    /// `address` could not be reached, or the connection broke: avoids it for a while.
+    /// Records that `address` was unreachable or its connection broke, so that it is avoided for a while.
     pub fn failed(&mut self, address: &str, now: Instant) {
         if let Some(at) = self.find(address) {
             self.fail(at, now);
         }
-        self.turn_from(address);
+        self.rotate_from(address);
     }
 
-    /// `address` answered that it cannot do it now: another one is next, if there is one.
+    /// Records that `address` responded but cannot serve the request now, so that the next endpoint is tried.
     pub fn declined(&mut self, address: &str) {
-        self.turn_from(address);
+        self.rotate_from(address);
     }
 
     fn fail(&mut self, at: usize, now: Instant) {
@@ -140,11 +143,11 @@ impl Endpoints {
         node.failures = node.failures.saturating_add(1);
         node.avoid_until = Some(now + wait);
         if learned {
-            node.state = State::Unusable; // it must be probed again before it is used
+            node.state = State::Unusable; // a learned endpoint must be probed again before use
         }
     }
 
-    fn turn_from(&mut self, address: &str) {
+    fn rotate_from(&mut self, address: &str) {
         if self.leader.as_deref() == Some(address) {
             self.leader = None;
         }
@@ -163,7 +166,7 @@ impl Endpoint {
         Endpoint { address, failures: 0, avoid_until: None, state }
     }
 
-    fn may_be_asked(&self, now: Instant) -> bool {
+    fn is_available(&self, now: Instant) -> bool {
         self.state == State::Usable && self.avoid_until.is_none_or(|until| until <= now)
     }
 }
@@ -210,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_makes_up_for_earlier_failures() {
+    fn a_response_resets_the_backoff() {
         let (mut endpoints, now) = (Endpoints::new(vec!["a:1".into(), "b:1".into()], 0), Instant::now());
         for _ in 0..5 {
             endpoints.failed("a:1", now);
@@ -222,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_declines_is_followed_by_the_next() {
+    fn declining_endpoints_are_tried_round_robin() {
         let (mut endpoints, now) = (three(), Instant::now());
         for expected in ["a:1", "b:1", "c:1", "a:1"] {
             assert_eq!(endpoints.choose(now), expected);
@@ -231,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn where_all_failed_the_soonest_is_asked() {
+    fn if_all_endpoints_failed_the_shortest_backoff_wins() {
         let (mut endpoints, now) = (three(), Instant::now());
         for (address, after) in [("b:1", 0), ("a:1", 1), ("c:1", 2)] {
             endpoints.failed(address, now + Duration::from_millis(after));

@@ -1,36 +1,36 @@
-//! Errors of calls.
+//! The error types of the client.
 //!
-//! The error of a write says what became of it: not applied, applied, or unknown. The client never guesses: what it
-//! cannot prove is [`WriteError::Unknown`].
+//! A write error states the write's outcome: not applied, applied, or unknown. The client never guesses: any outcome
+//! that it cannot prove is [`WriteError::Unknown`].
 
 use balsa_wire::address;
 use balsa_wire::problem::{Code, Outcome, Problem};
 use balsa_wire::secrets::masked;
 use std::path::PathBuf;
 
-/// Why a call failed.
+/// The underlying reason why a call failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Cause {
-    /// A node answered with a problem.
+    /// A node returned an error as a problem document (RFC 9457).
     #[error("{} ({})", .0.detail, .0.code_text())]
     Problem(Box<Problem>),
-    /// A node did not answer, or the connection broke during its answer.
+    /// A node did not respond, or the connection broke during its response.
     #[error("no answer from {endpoint}: {error}")]
     NoAnswer {
-        /// Who was asked.
+        /// The endpoint that the request was sent to.
         endpoint: String,
-        /// What happened to the connection.
+        /// A description of the connection error.
         error: String,
     },
-    /// The answer is not one of a Balsa node, or of one that this version does not understand.
+    /// The response did not come from a Balsa node, or this version of the client cannot parse it.
     #[error("{endpoint} did not answer like a Balsa node: {what}")]
     Foreign {
-        /// Who was asked.
+        /// The endpoint that sent the response.
         endpoint: String,
-        /// What is wrong with the answer.
+        /// A description of what is wrong with the response.
         what: String,
     },
-    /// The deadline passed before there was an answer.
+    /// The deadline passed before any response arrived.
     #[error("no answer before the deadline")]
     Deadline,
     /// The request is not valid and was not sent.
@@ -39,7 +39,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// The node's problem document, where there is one.
+    /// Returns the problem document, if a node sent one.
     pub fn problem(&self) -> Option<&Problem> {
         match self {
             Cause::Problem(problem) => Some(problem),
@@ -47,36 +47,37 @@ impl Cause {
         }
     }
 
-    /// The problem's stable code, where there is one.
+    /// Returns the stable error code, if a node sent a problem document.
     pub fn code(&self) -> Option<Code> {
         self.problem().map(|problem| problem.code)
     }
 }
 
-/// Why a read failed.
+/// The error of a failed read.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("the read failed: {cause}")]
 pub struct ReadError {
-    /// What happened last.
+    /// The reason why the last attempt failed.
     pub cause: Cause,
 }
 
-/// Why a write failed, and what became of it.
+/// The error of a failed write. The variant says whether the write was applied.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum WriteError {
-    /// It had no effect and never will.
+    /// The write had no effect and never will.
     #[error("not applied: {0}")]
     NotApplied(Cause),
-    /// It was applied, but its answer could not be read.
+    /// The write was applied, but its response could not be read.
     #[error("applied, but the answer was lost: {0}")]
     Applied(Cause),
-    /// It may have been applied; read the key to find out. This is rare, since the write was retried until the deadline.
+    /// The write may or may not have been applied; read the key to find out. This is rare, because writes are retried
+    /// until the deadline.
     #[error("unknown whether applied: {0}")]
     Unknown(Cause),
 }
 
 impl WriteError {
-    /// What became of the write.
+    /// Returns whether the write was applied, not applied, or has an unknown outcome.
     pub fn outcome(&self) -> Outcome {
         match self {
             WriteError::NotApplied(_) => Outcome::NotApplied,
@@ -85,14 +86,14 @@ impl WriteError {
         }
     }
 
-    /// What happened last.
+    /// Returns the reason why the last attempt failed.
     pub fn cause(&self) -> &Cause {
         match self {
             WriteError::NotApplied(cause) | WriteError::Applied(cause) | WriteError::Unknown(cause) => cause,
         }
     }
 
-    /// If a condition did not hold: the key's revision, 0 if it does not exist.
+    /// Returns the key's current revision if a precondition failed, where 0 means that the key does not exist.
     pub fn current_revision(&self) -> Option<u64> {
         self.cause().problem().and_then(|problem| problem.current_revision)
     }
@@ -106,16 +107,16 @@ impl WriteError {
     }
 }
 
-/// Why no client could be built.
+/// The error of [`Builder::build`](crate::Builder::build).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BuildError {
     /// No endpoint was given.
     #[error("no endpoint was given; use one or more, as in http://127.0.0.1:3000,http://127.0.0.1:3001")]
     NoEndpoint,
-    /// This is not an endpoint.
+    /// This text is not a valid endpoint.
     #[error("{}", not_an_endpoint(.0))]
     Endpoint(String),
-    /// The HTTP library could not start.
+    /// The HTTP client could not be set up, for example because its token or CA certificates are unusable.
     #[error("cannot start the HTTP client: {0}")]
     Http(String),
 }

@@ -1,4 +1,5 @@
-//! Requests about leases and locks, one call each. Guards that keep them alive are in [`crate::recipes`].
+//! Low-level lease and lock methods, each a single call. Guards that renew a lease automatically are in
+//! [`crate::recipes`].
 
 use crate::client::{Client, with_json};
 use crate::error::{ReadError, WriteError};
@@ -17,10 +18,10 @@ impl Client {
     /// Grants a lease. It is not kept alive automatically; see [`Client::session`] for that.
     pub async fn grant_lease(&self, ttl: Duration) -> Result<LeaseAnswer, WriteError> {
         let body = GrantLease { ttl: duration_text(ttl) };
-        self.write(&with_json(Method::POST, "/v1/leases".to_owned(), Retry::Recognised, &body)?).await
+        self.write(&with_json(Method::POST, "/v1/leases".to_owned(), Retry::Deduplicated, &body)?).await
     }
 
-    /// Keeps a lease alive, once: its full time starts again.
+    /// Renews a lease once, restarting its TTL.
     pub async fn keep_lease(&self, lease: u64) -> Result<LeaseAnswer, WriteError> {
         self.keep_lease_within(lease, self.timeout()).await
     }
@@ -30,18 +31,18 @@ impl Client {
         lease: u64,
         timeout: Duration,
     ) -> Result<LeaseAnswer, WriteError> {
-        // Doing it twice does no harm.
-        let mut request = plain(Method::POST, format!("/v1/leases/{lease}/keepalive"), Retry::Harmless);
+        // A keep-alive is idempotent, so it needs no deduplication.
+        let mut request = plain(Method::POST, format!("/v1/leases/{lease}/keepalive"), Retry::Idempotent);
         request.is_urgent = true;
         self.write_within(&request, timeout).await
     }
 
-    /// Ends a lease, and with it its keys and locks.
+    /// Revokes a lease, which deletes its keys and releases its locks.
     pub async fn revoke_lease(&self, lease: u64) -> Result<RevokeAnswer, WriteError> {
-        self.write(&plain(Method::DELETE, format!("/v1/leases/{lease}"), Retry::Recognised)).await
+        self.write(&plain(Method::DELETE, format!("/v1/leases/{lease}"), Retry::Deduplicated)).await
     }
 
-    /// A lease and its keys. `None`: it has ended or never existed.
+    /// Returns a lease's state and keys, or `None` if the lease has expired, was revoked or never existed.
     pub async fn lease(&self, lease: u64) -> Result<Option<LeaseState>, ReadError> {
         match self.read(format!("/v1/leases/{lease}")).await {
             Ok(state) => Ok(Some(state)),
@@ -50,24 +51,25 @@ impl Client {
         }
     }
 
-    /// Leases with numbers above `after`, in order.
+    /// Lists one page of leases in ID order, starting after the ID `after`.
     pub async fn leases(&self, after: Option<u64>) -> Result<LeasesAnswer, ReadError> {
         self.read(after.map_or("/v1/leases".to_owned(), |after| format!("/v1/leases?after={after}"))).await
     }
 
-    /// Who holds a lock, and how many wait for it.
+    /// Returns a lock's holder and its number of waiters.
     pub async fn lock_state(&self, name: &str) -> Result<LockState, ReadError> {
         self.read(lock_target(name)).await
     }
 
-    /// Returns whether the lock is held with this fencing token. The read is linearizable, and skips the queue of calls.
+    /// Returns whether the lock is held with this fencing token. The read is linearizable, and bypasses the client's
+    /// connection queue.
     pub(crate) async fn holds_lock(
         &self,
         name: &str,
         token: u64,
         timeout: Duration,
     ) -> Result<bool, ReadError> {
-        let mut request = plain(Method::GET, lock_target(name), Retry::Harmless);
+        let mut request = plain(Method::GET, lock_target(name), Retry::Idempotent);
         request.is_urgent = true;
         let answer =
             self.transport().call(&request, timeout).await.map_err(|(_, cause)| ReadError { cause })?;
@@ -75,29 +77,29 @@ impl Client {
         Ok(state.holder.is_some_and(|holder| holder.token == token))
     }
 
-    /// Who holds a lock, by its own word, and since when.
+    /// Returns a lock's state with the holder's self-reported owner label and how long it has held the lock.
     pub async fn lock_details(&self, name: &str) -> Result<DetailedLockState, ReadError> {
         self.read(lock_target(name)).await
     }
 
-    /// Held locks with names above `after`, in order.
+    /// Lists one page of held locks in name order, starting after the name `after`.
     pub async fn locks(&self, after: &str) -> Result<DetailedLocksAnswer, ReadError> {
         self.read(format!("/v1/locks?after={}", percent::encode_segment(after))).await
     }
 
-    /// Releases a lock, or gives up a place in its queue. `token`: the one it was given.
+    /// Releases a lock, or leaves its queue. `token` is the fencing token that the holder or waiter was given.
     pub async fn release_lock(&self, name: &str, token: u64) -> Result<ReleaseAnswer, WriteError> {
         let target = format!("{}?token={token}", lock_target(name));
-        self.write(&plain(Method::DELETE, target, Retry::Recognised)).await
+        self.write(&plain(Method::DELETE, target, Retry::Deduplicated)).await
     }
 }
 
-/// The path of a lock.
+/// Returns the URL path of a lock.
 pub(crate) fn lock_target(name: &str) -> String {
     format!("/v1/locks/{}", percent::encode_path(name))
 }
 
-/// A duration as the API reads it.
+/// Formats a duration in the syntax of the HTTP API.
 pub(crate) fn duration_text(duration: Duration) -> String {
     format_ms(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }

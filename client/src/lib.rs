@@ -1,4 +1,4 @@
-//! balsa-client: a client for Balsa clusters that retries by itself and follows the leader.
+//! The Rust client for Balsa, with automatic retries, leader discovery and exactly-once writes. Start with [`Client`].
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -8,7 +8,7 @@
 //! client.put("app/config", &["a", "b"]).await?;
 //! if let Some(item) = client.get("app/config").await? {
 //!     let config: Vec<String> = item.json()?;
-//!     // Applied only if nobody has changed the key since it was read.
+//!     // Compare-and-swap: the write is applied only if the key has not changed since it was read.
 //!     let done = client.put("app/config", &config[..1]).if_revision(item.revision).await?;
 //!     println!("now at revision {}", done.revision);
 //! }
@@ -16,24 +16,24 @@
 //! # }
 //! ```
 //!
-//! - Every call has a deadline and is retried until then: the first time at once, then with jittered back-off.
-//! - A watch ([`Client::watch_key`], [`Client::watch_prefix`]) reconnects by itself and misses nothing.
-//! - The client learns the leader from answers and asks it directly. If the leader cannot be reached, as behind a
-//!   port-forward to one node, the given endpoints are enough.
-//! - Writes carry a number in a session (or an idempotency key), so that a retry is never applied twice.
-//! - The error of a write says what became of it: not applied, applied, or unknown ([`WriteError`]).
+//! - Every call is retried until its deadline: first immediately, then with exponential backoff and jitter.
+//! - A watch ([`Client::watch_key`], [`Client::watch_prefix`]) reconnects automatically without missing a change.
+//! - The client learns the leader from responses and contacts it directly. If the leader is unreachable, as behind a
+//!   port-forward to one node, the client keeps using the configured endpoints.
+//! - Writes carry a session sequence number or an idempotency key, so that a retry is never applied twice.
+//! - The error of a write states its outcome: not applied, applied, or unknown ([`WriteError`]).
 //!
-//! Modules in reading order: `endpoints` (whom to ask), `retry` (whether and when to ask again), `session` (what marks a
-//! write, so that it is not applied twice), all three pure; then `transport`, which does as they say over `connections`; `client`, and a
-//! file for each kind of request: `request` (one key), `range`, `txn`, `leases`, `watch`, `access`, `backup`; [`recipes`], made of
-//! leases and locks; [`failover`], the failover test; [`mod@bench`]; `cli`.
+//! To read the source, start with the three state machines that do no I/O: `endpoints` (endpoint selection), `retry` (the
+//! retry policy) and `session` (deduplication of writes). `transport` drives them over the pools in `connections`. The public
+//! API is in `client`, `request` (single keys), `range`, `txn`, `leases`, `watch`, `access` and `backup`. On top of it are
+//! [`recipes`] (locks and elections), [`failover`] (the failover test), [`mod@bench`] (the benchmark) and `cli`.
 //!
-//! A program that only talks to a cluster needs no features: with `default-features = false`, command line tool, benchmark,
-//! failover test and TLS are left out. For endpoints that begin with `https://`, add the feature `tls`.
+//! A program that only talks to a cluster needs no features: `default-features = false` leaves out the command line tool,
+//! the benchmark, the failover test and TLS. For endpoints that begin with `https://`, add the feature `tls`.
 //!
-//! Deliberately not here: caching, and any rule of the store. Every value comes from a node.
+//! The client has no cache and does not duplicate the store's rules: every value comes from a node.
 
-// Pure, and not part of the API: public so that the simulator and other tests run the same logic.
+// These modules do no I/O and are not part of the API. They are public so that the simulator and other tests run the same logic.
 #[doc(hidden)]
 pub mod endpoints;
 #[doc(hidden)]

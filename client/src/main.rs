@@ -7,12 +7,12 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     let args = Args::of_process();
     if args.is_heavy() {
-        balsa_background::give_way(); // before the runtime starts its threads, which inherit this
+        balsa_background::lower_thread_priority(); // lower the priority first: the runtime's threads inherit it
     }
     match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(cli::run(args)),
         Err(error) => {
-            let _ = writeln!(std::io::stderr(), "balsa: cannot start: {error}"); // if nobody reads it, nothing is lost
+            let _ = writeln!(std::io::stderr(), "balsa: cannot start: {error}"); // a closed standard error is harmless
             ExitCode::from(cli::EXIT_NOT_APPLIED)
         }
     }

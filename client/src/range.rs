@@ -1,4 +1,4 @@
-//! Requests about ranges of keys: read them page by page, or delete them.
+//! Range requests: paginated reads and deletion of key ranges.
 
 use crate::client::{Client, RequestFuture};
 use crate::error::{ReadError, WriteError};
@@ -30,7 +30,8 @@ impl Client {
     }
 }
 
-/// A read of a range, page by page, all of one revision. `.await` gives all of its items; [`Range::page`] one page.
+/// A paginated range read. All pages come from the same revision. `.await` returns all items, and [`Range::page`]
+/// returns one page.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct Range {
@@ -46,32 +47,32 @@ impl Range {
         self
     }
 
-    /// Keys that start with this.
+    /// Restricts the range to keys that start with `prefix`.
     pub fn prefix(self, prefix: impl Into<String>) -> Range {
         self.with("prefix", prefix)
     }
 
-    /// The first key.
+    /// Starts the range at `key`, inclusive.
     pub fn start(self, key: impl Into<String>) -> Range {
         self.with("start", key)
     }
 
-    /// Stops before this key.
+    /// Ends the range before `key`.
     pub fn end(self, key: impl Into<String>) -> Range {
         self.with("end", key)
     }
 
-    /// In descending order.
+    /// Returns the keys in descending order.
     pub fn descending(self) -> Range {
         self.with("order", "desc")
     }
 
-    /// Without the values.
+    /// Returns the keys without their values.
     pub fn keys_only(self) -> Range {
         self.with("keys_only", "true")
     }
 
-    /// At most this many items per page.
+    /// Sets the maximum number of items per page.
     pub fn limit(self, items: u32) -> Range {
         self.with("limit", items.to_string())
     }
@@ -81,38 +82,39 @@ impl Range {
         self.with("revision", revision.to_string())
     }
 
-    /// Reads from the node that is asked, without a quorum: faster, but values may be out of date.
+    /// Reads the contacted node's local state without a quorum. This is faster, but values may be out of date.
     pub fn stale(self) -> Range {
         self.with("consistency", "stale")
     }
 
-    /// The next page; `None` after the last.
+    /// Fetches the next page, or returns `None` after the last one.
     pub async fn page(&mut self) -> Result<Option<RangeAnswer>, ReadError> {
         if self.is_over {
             return Ok(None);
         }
-        let answer: RangeAnswer = self.ask(&[]).await?;
+        let answer: RangeAnswer = self.fetch(&[]).await?;
         self.cursor.clone_from(&answer.cursor);
         self.is_over = !answer.more;
         Ok(Some(answer))
     }
 
-    /// The next page of one level of a tree, whose folders end with this delimiter; `None` after the last.
+    /// Fetches the next page of a directory-style listing, in which keys are grouped into folders that end with
+    /// `delimiter`. Returns `None` after the last page.
     pub async fn level(&mut self, delimiter: &str) -> Result<Option<LevelAnswer>, ReadError> {
         if self.is_over {
             return Ok(None);
         }
-        let answer: LevelAnswer = self.ask(&[("delimiter", delimiter.to_owned())]).await?;
+        let answer: LevelAnswer = self.fetch(&[("delimiter", delimiter.to_owned())]).await?;
         self.cursor.clone_from(&answer.cursor);
         self.is_over = !answer.more;
         Ok(Some(answer))
     }
 
-    /// Counts the items.
+    /// Counts the keys in the range.
     pub async fn count(mut self) -> Result<u64, ReadError> {
         let mut count = 0;
         loop {
-            let answer: RangeAnswer = self.ask(&[("count_only", "true".to_owned())]).await?;
+            let answer: RangeAnswer = self.fetch(&[("count_only", "true".to_owned())]).await?;
             count += answer.count.unwrap_or_default();
             if !answer.more {
                 return Ok(count);
@@ -121,9 +123,9 @@ impl Range {
         }
     }
 
-    async fn ask<T: DeserializeOwned>(&self, more: &[(&'static str, String)]) -> Result<T, ReadError> {
+    async fn fetch<T: DeserializeOwned>(&self, more: &[(&'static str, String)]) -> Result<T, ReadError> {
         let cursor = self.cursor.iter().map(|cursor| ("cursor", cursor.clone()));
-        // The cursor includes the revision.
+        // The cursor already encodes the revision, so later pages omit that parameter.
         let query =
             self.query.iter().filter(|(name, _)| self.cursor.is_none() || *name != "revision").cloned();
         let target = target("/v1/kv", query.chain(cursor).chain(more.iter().cloned()));
@@ -146,7 +148,7 @@ impl IntoFuture for Range {
     }
 }
 
-/// A deletion of a range. `.await` sends it.
+/// A request to delete a range of keys. `.await` sends it.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct DeleteRange {
@@ -161,12 +163,12 @@ impl IntoFuture for DeleteRange {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let target = target("/v1/kv", self.query.into_iter());
-            self.client.write(&plain(Method::DELETE, target, Retry::Recognised)).await
+            self.client.write(&plain(Method::DELETE, target, Retry::Deduplicated)).await
         })
     }
 }
 
-/// A path with its query.
+/// Appends percent-encoded query parameters to a path.
 fn target(path: &str, query: impl Iterator<Item = (&'static str, String)>) -> String {
     let pairs: Vec<String> =
         query.map(|(name, value)| format!("{name}={}", percent::encode_segment(&value))).collect();

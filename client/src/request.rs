@@ -1,8 +1,8 @@
-//! Requests about one key: set options, then `.await`.
+//! Request builders for single keys and for `clear`. Set the options, then `.await` the builder to send it.
 
 use crate::client::{Client, RequestFuture};
 use crate::error::{Cause, ReadError, WriteError};
-use crate::transport::{Answer, Request, Retry, parse, plain, text};
+use crate::transport::{BufferedResponse, Request, Retry, parse, plain, text};
 use balsa_wire::kv::{ClearAnswer, DeleteAnswer, Item, PutAnswer};
 use balsa_wire::percent;
 use balsa_wire::problem::Code;
@@ -32,7 +32,7 @@ impl Client {
 
     /// Sets a key to raw bytes with a content type such as `text/plain`.
     pub fn put_raw(&self, key: impl Into<String>, content_type: &str, bytes: impl Into<Bytes>) -> Put {
-        // The node would expect a JSON body to have the form `{"value": ...}`.
+        // Reject JSON here: for that content type, the node expects the body to have the form `{"value": ...}`.
         let is_json = content_type.split(';').next().is_some_and(|kind| kind.trim() == "application/json");
         let body = if is_json {
             Err(Cause::Invalid("use `put` for a JSON value".to_owned()))
@@ -53,18 +53,18 @@ impl Client {
     }
 }
 
-/// A raw value.
+/// A value as stored bytes, returned by [`Get::raw`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Raw {
-    /// The bytes. For a JSON value, its text.
+    /// The stored bytes. For a JSON value, this is its text.
     pub bytes: Bytes,
-    /// Their type.
+    /// The value's content type, such as `application/json`.
     pub content_type: String,
     /// The revision of the key's last change.
     pub revision: u64,
 }
 
-/// A read of one key. `.await` sends it.
+/// A request to read one key. `.await` sends it.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct Get {
@@ -75,24 +75,24 @@ pub struct Get {
 }
 
 impl Get {
-    /// Reads from the node that is asked, without a quorum: faster, but the value may be out of date.
+    /// Reads the contacted node's local state without a quorum. This is faster, but the value may be out of date.
     pub fn stale(mut self) -> Get {
         self.stale = true;
         self
     }
 
-    /// Reads the key as it was at a revision of the store. Waits for a revision that has not been reached yet.
+    /// Reads the key as it was at `revision`. If the store has not reached that revision yet, the read waits for it.
     pub fn at_revision(mut self, revision: u64) -> Get {
         self.revision = Some(revision);
         self
     }
 
-    /// Gives the value's bytes and type instead of an [`Item`].
+    /// Returns the value's bytes and content type instead of an [`Item`].
     pub fn raw(self) -> GetRaw {
         GetRaw(self)
     }
 
-    async fn answer(self, raw: bool) -> Result<Option<Answer>, ReadError> {
+    async fn answer(self, raw: bool) -> Result<Option<BufferedResponse>, ReadError> {
         let mut query = Vec::new();
         if self.stale {
             query.push("consistency=stale");
@@ -103,7 +103,7 @@ impl Get {
         let revision = self.revision.map(|revision| format!("revision={revision}"));
         query.extend(revision.as_deref());
         let target = key_target(&self.key, &query).map_err(|cause| ReadError { cause })?;
-        let request = plain(Method::GET, target, Retry::Harmless);
+        let request = plain(Method::GET, target, Retry::Idempotent);
         match self.client.transport().call(&request, self.client.timeout()).await {
             Ok(answer) => Ok(Some(answer)),
             Err((_, cause)) if cause.code() == Some(Code::KeyNotFound) => Ok(None),
@@ -124,7 +124,7 @@ impl IntoFuture for Get {
     }
 }
 
-/// A read of one key's raw value. `.await` sends it.
+/// A request to read one key's stored bytes. `.await` sends it.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct GetRaw(Get);
@@ -147,7 +147,7 @@ impl IntoFuture for GetRaw {
     }
 }
 
-/// The condition of a write.
+/// The precondition of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Condition {
     Revision(u64),
@@ -155,14 +155,14 @@ enum Condition {
     Absent,
 }
 
-/// What PUT and DELETE have in common.
+/// The options that [`Put`] and [`Delete`] share.
 #[derive(Clone, Debug)]
 struct Change {
     client: Client,
     key: String,
     condition: Option<Condition>,
     prev: bool,
-    /// When the key ends by itself, as a query parameter.
+    /// The `ttl` or `lease` query parameter, which determines when the key expires.
     ends: Option<String>,
 }
 
@@ -174,7 +174,7 @@ impl Change {
     fn request(&self, method: Method) -> Result<Request, WriteError> {
         let query: Vec<&str> = self.prev.then_some("prev").into_iter().chain(self.ends.as_deref()).collect();
         let target = key_target(&self.key, &query).map_err(WriteError::NotApplied)?;
-        let mut request = plain(method, target, Retry::Recognised);
+        let mut request = plain(method, target, Retry::Deduplicated);
         request.headers.extend(self.condition.map(|condition| match condition {
             Condition::Revision(revision) => ("if-match", format!("\"{revision}\"")),
             Condition::Exists => ("if-match", "*".to_owned()),
@@ -184,7 +184,7 @@ impl Change {
     }
 }
 
-/// A write of one key. `.await` sends it.
+/// A request to set one key. `.await` sends it.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct Put {
@@ -194,43 +194,44 @@ pub struct Put {
 }
 
 impl Put {
-    /// Only if the key is at this revision.
+    /// Writes only if the key was last modified at `revision` (compare-and-swap).
     pub fn if_revision(mut self, revision: u64) -> Put {
         self.change.condition = Some(Condition::Revision(revision));
         self
     }
 
-    /// Only if the key does not exist.
+    /// Writes only if the key does not exist.
     pub fn if_absent(mut self) -> Put {
         self.change.condition = Some(Condition::Absent);
         self
     }
 
-    /// Only if the key exists.
+    /// Writes only if the key exists.
     pub fn if_exists(mut self) -> Put {
         self.change.condition = Some(Condition::Exists);
         self
     }
 
-    /// Deletes the key when this lease ends ([`crate::recipes::KeptLease::lease`]).
+    /// Attaches the key to a lease ([`crate::recipes::KeptLease::lease`]), so that it is deleted when the lease expires
+    /// or is revoked.
     pub fn lease(mut self, lease: u64) -> Put {
         self.change.ends = Some(format!("lease={lease}"));
         self
     }
 
-    /// Deletes the key after this time, unless it is set again before.
+    /// Deletes the key after `ttl`, unless it is overwritten first.
     pub fn ttl(mut self, ttl: Duration) -> Put {
         self.change.ends = Some(format!("ttl={}ms", ttl.as_millis()));
         self
     }
 
-    /// The key goes on to end when it would have ended before.
+    /// Keeps the key's current lease or TTL. By default, overwriting a key removes its expiry.
     pub fn keep_lease(mut self) -> Put {
         self.change.ends = Some("lease=keep".to_owned());
         self
     }
 
-    /// The answer has the previous value, too.
+    /// Includes the key's previous value in the response.
     pub fn prev(mut self) -> Put {
         self.change.prev = true;
         self
@@ -251,25 +252,25 @@ impl IntoFuture for Put {
     }
 }
 
-/// A deletion of one key. `.await` sends it.
+/// A request to delete one key. `.await` sends it.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct Delete(Change);
 
 impl Delete {
-    /// Only if the key is at this revision.
+    /// Deletes the key only if it was last modified at `revision`.
     pub fn if_revision(mut self, revision: u64) -> Delete {
         self.0.condition = Some(Condition::Revision(revision));
         self
     }
 
-    /// Only if the key exists; else it is an error.
+    /// Makes the request fail if the key does not exist.
     pub fn if_exists(mut self) -> Delete {
         self.0.condition = Some(Condition::Exists);
         self
     }
 
-    /// The answer has the previous value, too.
+    /// Includes the deleted value in the response.
     pub fn prev(mut self) -> Delete {
         self.0.prev = true;
         self
@@ -288,7 +289,7 @@ impl IntoFuture for Delete {
     }
 }
 
-/// A deletion of all keys. `.await` sends it.
+/// A request to delete all keys. `.await` sends it.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct Clear(Client);
@@ -298,12 +299,12 @@ impl IntoFuture for Clear {
     type IntoFuture = RequestFuture<Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let request = plain(Method::POST, "/clear".to_owned(), Retry::Recognised);
+        let request = plain(Method::POST, "/clear".to_owned(), Retry::Deduplicated);
         Box::pin(async move { self.0.write(&request).await })
     }
 }
 
-/// Path and query of a key.
+/// Builds the URL path and query for a key. Rejects keys that a URL cannot express.
 fn key_target(key: &str, query: &[&str]) -> Result<String, Cause> {
     if key.is_empty() {
         return Err(Cause::Invalid("the key is empty".to_owned()));

@@ -1,94 +1,97 @@
-//! Whether and when to send a request again: a pure state machine from the results of attempts to the next step and, in the
-//! end, to what became of the request.
+//! The retry policy: a pure state machine that maps the result of each attempt to the next step, and finally to the
+//! request's outcome.
 //!
-//! The rule that keeps errors honest: once the outcome of an attempt is unknown, only an answer that was decided when the
-//! request was applied (a success, or a condition that did not hold) tells what became of the write. A later refusal by a
-//! node only says that the later attempt was not applied.
+//! Invariant: once one attempt has an unknown outcome, only a response that was recorded when the write was applied (a
+//! success or a failed precondition) settles the outcome. Any other rejection only proves that the later attempt was
+//! not applied.
 
 use crate::error::Cause;
 use balsa_wire::problem::{Code, Outcome, Problem};
 use std::time::Duration;
 
-/// The wait before the second retry, doubled for each further one; half of each wait is random.
+/// The backoff before the second retry. It doubles for each further retry, and half of each wait is random jitter.
 const BACKOFF_FIRST: Duration = Duration::from_millis(10);
-/// The longest wait before a retry.
+/// The maximum backoff before a retry.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// How long an idempotency key is relied on: the cluster forgets it 10 minutes after its request.
+/// How long the client relies on an idempotency key. This leaves a margin, because the cluster forgets the key after 10
+/// minutes.
 pub const KEY_MEMORY: Duration = Duration::from_secs(9 * 60);
 
-/// How one attempt ended.
+/// The result of one attempt to send a request.
 #[derive(Clone, Debug)]
 pub enum Attempt {
-    /// 2xx or 304, complete.
+    /// A complete 2xx or 304 response arrived.
     Success,
-    /// 2xx, but the connection broke during the answer.
+    /// The status was 2xx, but the connection broke while the body was read.
     HalfSuccess(Cause),
-    /// A problem document of a node.
+    /// A node returned a problem document.
     Problem(Box<Problem>),
-    /// An answer that is not one of a node.
+    /// The response did not come from a Balsa node, but from a proxy or another server.
     Foreign {
-        /// Its status.
+        /// The HTTP status of the response.
         status: u16,
-        /// What is wrong with it.
+        /// The error to report.
         cause: Cause,
     },
-    /// There was no connection; nothing was sent.
+    /// No connection could be opened, so nothing was sent.
     NotSent(Cause),
-    /// Earlier calls to this endpoint held all its connections; nothing was sent.
+    /// Earlier calls occupied all connections to the endpoint, so nothing was sent.
     Queued(Cause),
-    /// It was sent, perhaps in part, and not answered.
+    /// The request was sent, perhaps in part, but no response arrived.
     Broken(Cause),
 }
 
-/// What to do next.
+/// The action to take after an attempt.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Step {
-    /// It succeeded.
+    /// The request succeeded.
     Done,
     /// Send the request again after a wait.
     Retry {
-        /// How long to wait first.
+        /// The backoff before the next attempt.
         wait: Duration,
-        /// What is wrong with the endpoint that was asked.
+        /// The fault to record for the endpoint of the failed attempt.
         endpoint: EndpointFault,
     },
-    /// The session has expired, and the write was surely not applied in it: send the write again in a new session.
+    /// The session has expired, and the write was certainly not applied in it. Send the write again in a new session.
     NewSession,
-    /// Tell the caller.
+    /// Stop retrying, and return an error to the caller.
     Fail {
-        /// What became of the write.
+        /// Whether the write was applied.
         outcome: Outcome,
-        /// What happened last.
+        /// The reason why the last attempt failed.
         cause: Cause,
     },
 }
 
-/// What is wrong with the endpoint that was asked.
+/// The way in which an endpoint failed an attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EndpointFault {
-    /// It cannot be reached.
+    /// The endpoint is unreachable or is not a usable node.
     Failed,
-    /// It answers, but cannot do this now.
+    /// The endpoint is up, but cannot serve the request now.
     Declined,
 }
 
-/// What is known of one call after its attempts so far.
+/// The retry state of one call across its attempts.
 #[derive(Debug)]
 pub struct RetryState {
-    /// Sending it twice is safe: it is a read, or a write that the cluster recognises.
+    /// Whether the request is safe to send twice: it is idempotent, or the cluster deduplicates it.
     repeatable: bool,
-    /// How many endpoints are left to try if all that answer are strangers; without limit once one of them was a node.
+    /// The number of endpoints left to try while every response has come from a server that is not a Balsa node.
+    /// Unlimited after any other result.
     other_endpoints: usize,
-    /// A problem with this code is final.
+    /// An error code that ends the call without a retry.
     gives_up_at: Option<Code>,
     retries: u32,
-    /// What the earlier attempts may have done, at most.
+    /// The combined outcome of the attempts so far.
     outcome: Outcome,
     last: Cause,
 }
 
 impl RetryState {
-    /// Of a call that may ask this many endpoints.
+    /// Creates the state for a call with `endpoints` configured endpoints. `repeatable` says whether the request is
+    /// safe to send twice.
     pub fn new(repeatable: bool, endpoints: usize) -> RetryState {
         RetryState {
             repeatable,
@@ -100,12 +103,12 @@ impl RetryState {
         }
     }
 
-    /// Makes a problem with this code final.
+    /// Makes an error with this code end the call without a retry.
     pub fn giving_up_at(self, code: Code) -> RetryState {
         RetryState { gives_up_at: Some(code), ..self }
     }
 
-    /// Decides what follows an attempt that ended so. `random`: any 32 bits, for the jitter.
+    /// Decides the next step after `attempt`. `random` supplies 32 random bits for the jitter.
     pub fn next_step(&mut self, attempt: Attempt, random: u32) -> Step {
         if !matches!(attempt, Attempt::Foreign { status, .. } if status < 500) {
             self.other_endpoints = usize::MAX;
@@ -120,12 +123,12 @@ impl RetryState {
             Attempt::Queued(cause) => self.retry(cause, EndpointFault::Declined, random),
             Attempt::Broken(cause) => self.retry_in_doubt(cause, EndpointFault::Failed, random),
             Attempt::Foreign { status, cause } if status >= 500 => {
-                self.retry_in_doubt(cause, EndpointFault::Declined, random) // a proxy that cannot reach its node
+                self.retry_in_doubt(cause, EndpointFault::Declined, random) // probably a proxy that lost its node
             }
             Attempt::Foreign { cause: cause @ Cause::Invalid(_), .. } => self.fail(cause),
             Attempt::Foreign { status, cause } => {
                 if status < 400 {
-                    self.note_doubt(); // a proxy may have passed it on to a node
+                    self.note_doubt(); // a proxy may have forwarded the request
                 }
                 if self.other_endpoints == 0 {
                     return self.fail(cause);
@@ -137,17 +140,17 @@ impl RetryState {
         }
     }
 
-    /// What to tell the caller when the deadline passes now.
+    /// Returns the outcome and cause to report if the deadline expires now.
     pub fn at_deadline(&self) -> (Outcome, Cause) {
         (self.outcome, self.last.clone())
     }
 
-    /// Whether an attempt may have been applied.
+    /// Returns whether any attempt may have been applied.
     pub fn is_in_doubt(&self) -> bool {
         self.outcome != Outcome::NotApplied
     }
 
-    /// Whether there were attempts, and surely none was applied.
+    /// Returns whether at least one attempt has failed and all attempts were certainly not applied.
     pub fn is_sure_after_retries(&self) -> bool {
         self.retries > 0 && self.outcome == Outcome::NotApplied
     }
@@ -156,12 +159,12 @@ impl RetryState {
         let (code, status, outcome) = (problem.code, problem.status, problem.outcome);
         let cause = Cause::Problem(problem);
         match code {
-            // This was decided when the write was applied, and recorded: it holds for all attempts.
+            // A failed precondition is recorded when the write is applied, so this result holds for all attempts.
             Code::PreconditionFailed => Step::Fail { outcome: Outcome::NotApplied, cause },
             _ if self.gives_up_at == Some(code) => self.fail(cause),
             Code::SessionExpired if self.outcome == Outcome::NotApplied => Step::NewSession,
             Code::Removed => self.retry(cause, EndpointFault::Failed, random),
-            // It was not applied; another change has to finish first.
+            // The change was not applied, because another membership change must finish first.
             Code::MembershipBusy => self.retry(cause, EndpointFault::Declined, random),
             Code::RequestTimeout | Code::IncompleteBody => self.retry(cause, EndpointFault::Declined, random),
             _ if status >= 500 && code != Code::StorageFull => match outcome {
@@ -208,7 +211,7 @@ impl RetryState {
     }
 }
 
-/// The wait before a retry; none before the first.
+/// Returns the exponential backoff with jitter before a retry. The first retry is immediate.
 fn backoff(retries: u32, random: u32) -> Duration {
     let Some(doublings) = retries.checked_sub(1) else { return Duration::ZERO };
     let full = BACKOFF_FIRST.saturating_mul(1 << doublings.min(16)).min(BACKOFF_MAX);
@@ -277,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_time_or_another_node_may_mend_is_tried_again() {
+    fn transient_errors_are_retried() {
         for (status, code, expected) in [
             (409, Code::MembershipBusy, EndpointFault::Declined),
             (503, Code::Removed, EndpointFault::Failed),
@@ -329,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_success_that_no_node_has_told_is_none() {
+    fn a_success_from_a_foreign_server_is_an_unknown_outcome() {
         let attempt = |status| Attempt::Foreign { status, cause: Cause::Deadline };
         let ends =
             [200, 302, 404].map(|status| outcome(&RetryState::new(true, 1).next_step(attempt(status), 0)));
@@ -337,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_among_the_endpoints_is_left_for_the_others() {
+    fn a_foreign_server_causes_failover_to_other_endpoints() {
         for (status, doubt) in [(404, Outcome::NotApplied), (200, Outcome::Unknown)] {
             let attempt = || Attempt::Foreign { status, cause: Cause::Deadline };
             let mut state = RetryState::new(true, 2);
@@ -354,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn half_an_answer_of_success_is_applied() {
+    fn a_truncated_success_response_counts_as_applied() {
         let applied = problem(500, Code::Internal, Some(Outcome::Applied));
         for half in [Attempt::HalfSuccess(Cause::Deadline), applied] {
             let mut state = RetryState::new(true, 1);
@@ -374,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_behind_own_calls_is_no_failure_of_the_endpoint_and_raises_no_doubt() {
+    fn a_queue_timeout_is_not_an_endpoint_failure_and_is_not_applied() {
         let mut state = RetryState::new(false, 3);
         let step = state.next_step(Attempt::Queued(Cause::Deadline), 0);
         assert!(matches!(step, Step::Retry { endpoint: EndpointFault::Declined, .. }), "{step:?}");

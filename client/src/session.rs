@@ -1,15 +1,16 @@
-//! The writes of one session: numbers them, and knows which are not finished.
+//! Client sessions for exactly-once writes (Raft thesis 6.3): assigns sequence numbers, and tracks which are
+//! unfinished.
 //!
-//! Pure bookkeeping (Raft thesis 6.3). A number is never used for two requests, and the lowest unfinished number never
-//! passes one that may still be sent. A number is finished when the caller knows the final outcome of its write,
-//! `Unknown` included: from then on the cluster refuses a copy that may still be on its way.
+//! A sequence number is never used for two requests, and the lowest unfinished number never passes one that may still
+//! be sent. A number is finished once the caller has the write's final outcome, even `Unknown`. From then on, the
+//! cluster rejects any copy of the write that is still in flight.
 //!
-//! Dropping a [`Ticket`] finishes its number, also if the caller was cancelled.
+//! Dropping a [`Ticket`] finishes its number, so cancellation is safe.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A session that the cluster opened.
+/// A client session that the cluster has opened.
 #[derive(Debug)]
 pub struct Session {
     number: u64,
@@ -23,7 +24,7 @@ struct Window {
     unfinished: BTreeSet<u64>,
 }
 
-/// A write's place in its session.
+/// The sequence number of one write in a session. Dropping it marks the write as finished.
 #[derive(Debug)]
 pub struct Ticket {
     session: Arc<Session>,
@@ -48,14 +49,14 @@ impl Session {
         Ticket { session: Arc::clone(self), sequence }
     }
 
-    // A panic elsewhere cannot leave the window half changed: each change is one step.
+    // Ignoring mutex poisoning is safe, because no update of the window can panic halfway.
     fn with<T>(&self, change: impl FnOnce(&mut Window) -> T) -> T {
         change(&mut self.window.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl Ticket {
-    /// The `Balsa-Session` header of the next attempt.
+    /// Returns the `Balsa-Session` header for the next attempt: session, sequence number and lowest unfinished number.
     pub fn header(&self) -> String {
         let lowest = self.session.with(|window| window.unfinished.first().copied());
         let lowest = lowest.unwrap_or(self.sequence);

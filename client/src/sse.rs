@@ -1,27 +1,28 @@
-//! Parses server-sent events (WHATWG HTML standard, section 9.2) from bytes that may be cut anywhere. Pure.
+//! An incremental parser for server-sent events (WHATWG HTML standard, section 9.2). The input may be split at any
+//! byte.
 
-/// An event.
+/// A server-sent event.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Event {
-    /// Its last `id:`.
+    /// The value of the event's last `id:` field.
     pub id: Option<String>,
-    /// Its type, from `event:`.
+    /// The event type, from the `event:` field.
     pub kind: String,
-    /// Its `data:` lines, joined by line feeds.
+    /// The event's `data:` lines, joined by line feeds.
     pub data: String,
 }
 
-/// Parses events piece by piece.
+/// An incremental parser for a stream of server-sent events.
 #[derive(Debug, Default)]
 pub struct Parser {
-    /// An incomplete line.
+    /// The bytes of the current line, which is not complete yet.
     rest: Vec<u8>,
     event: Event,
     has_data: bool,
 }
 
 impl Parser {
-    /// Takes the next piece, and returns the events that are complete with it.
+    /// Consumes the next chunk of the stream, and returns the events that it completes.
     pub fn take(&mut self, piece: &[u8]) -> Vec<Event> {
         let mut events = Vec::new();
         let mut piece = piece;
@@ -64,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_out_however_they_are_cut() {
+    fn events_are_parsed_at_any_chunk_size() {
         let text = ": hello\n\nid: 7\nevent: put\ndata: [1,\ndata:2]\n\nevent: delete\r\ndata: {}\r\n\r\nid: 9\n\ndata\n\n: end";
         let event = |id: Option<&str>, kind: &str, data: &str| Event {
             id: id.map(str::to_owned),

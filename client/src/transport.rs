@@ -1,7 +1,8 @@
-//! One call over all its attempts, as `endpoints`, `retry` and `session` decide.
+//! The retry loop: sends one call over HTTP as often as needed, following the decisions of `endpoints`, `retry` and
+//! `session`.
 //!
-//! It knows enough HTTP to tell an answer from a problem, and a connection that was never made from one that broke. It knows
-//! nothing about keys or the rules of the store.
+//! This module classifies each attempt: success or error response, never connected or connection lost. It knows nothing
+//! about keys or the rules of the store.
 
 use crate::boot_clock::BootInstant;
 use crate::connections::{Connections, Permit, Scheme, describe};
@@ -21,62 +22,65 @@ use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The first connect timeout for an endpoint. It can grow to half of an attempt, but no further, so that "not connected" can be
-/// told from "not answered".
+/// The initial connect timeout for an endpoint. It can grow to half of the attempt timeout, but no further, so that a
+/// failure to connect (nothing was sent) can be distinguished from a missing response.
 const CONNECT_TIMEOUT_INITIAL: Duration = Duration::from_secs(1);
 /// The longest URL that the `http` crate accepts.
 const URL_BYTES_MAX: usize = 65_534;
-/// The node is asked to answer this much earlier than the attempt ends.
-const ANSWER_MARGIN: Duration = Duration::from_millis(200);
-/// Bounds of one attempt. It is shorter than the call, so that a node that hangs leaves time to try another.
+/// The timeout sent to the node is this much shorter than the attempt's, so that the node's error response arrives in
+/// time.
+const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
+/// The bounds of the timeout for one attempt. An attempt is shorter than the whole call, so that a hung node leaves
+/// time to try another.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(10);
-/// A large request gets one more second for each of these. An answer may take any time, as long as bytes keep coming.
+/// The assumed minimum upload rate, used to extend the attempt timeout for large requests. Response bodies need no such
+/// allowance, because their timeout restarts with each chunk.
 const UPLOAD_BYTES_PER_SECOND: usize = 512 << 10;
-/// How long a probe of a learned address may take.
+/// The timeout for probing an address that was learned from a leader hint.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A request, the same at every attempt.
+/// An HTTP request that is sent unchanged on every attempt.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
     pub(crate) method: Method,
-    /// Path and query, encoded.
+    /// The percent-encoded path and query.
     pub(crate) target: String,
     pub(crate) headers: Vec<(&'static str, String)>,
     pub(crate) body: Bytes,
     pub(crate) retry: Retry,
-    /// How much longer the node may take, since the request waits for something there, as for a lock.
-    pub(crate) patience: Duration,
-    /// Whether it may stay unfinished for long; see `Transport::waiting_session`.
-    pub(crate) lingers: bool,
-    /// Something ends if it is late, so it does not wait behind other calls.
+    /// How long the node may hold the request, as when it waits for a lock. This time is added to the attempt timeout.
+    pub(crate) server_wait: Duration,
+    /// Whether the request may stay unfinished for a long time, and must therefore use `Transport::waiting_session`.
+    pub(crate) is_long_running: bool,
+    /// Whether the request bypasses the connection queue, because a delay could cost a lease or a lock.
     pub(crate) is_urgent: bool,
 }
 
-/// What makes a second attempt safe.
+/// The condition under which a request may be retried.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Retry {
-    /// It changes nothing, or doing it twice does no harm.
-    Harmless,
-    /// The cluster recognises the second attempt, by its session or idempotency key.
-    Recognised,
-    /// Nothing: it is only repeated if it was certainly not applied.
+    /// The request changes nothing, or repeating it is harmless.
+    Idempotent,
+    /// The cluster deduplicates the request by its session or idempotency key.
+    Deduplicated,
+    /// The request is retried only if it was certainly not applied.
     Unsafe,
 }
 
-/// A successful answer.
+/// A successful response with its complete body.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct BufferedResponse {
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
-    /// Who gave it.
+    /// The endpoint that sent the response.
     pub(crate) endpoint: String,
 }
 
-/// What became of a call that failed, and why.
-pub(crate) type Failed = (Outcome, Cause);
+/// The outcome and the cause of a failed call.
+pub(crate) type CallFailure = (Outcome, Cause);
 
-/// What all clones of a client share.
+/// The state that all clones of a client share: connections, credentials, endpoints and sessions.
 #[derive(Debug)]
 pub(crate) struct Transport {
     connections: Connections,
@@ -85,25 +89,25 @@ pub(crate) struct Transport {
     endpoints: Mutex<Endpoints>,
     exactly_once: ExactlyOnce,
     session: OpenSession,
-    /// For requests that may stay unfinished for long: until one is finished, the cluster keeps the replies to all later
-    /// requests of its session.
+    /// A separate session for long-running requests. While a request is unfinished, the cluster must retain the
+    /// responses to all later requests in the same session.
     waiting_session: OpenSession,
     attempt_timeout: Duration,
 }
 
-/// Locked while a session is opened, so that only one is.
+/// A session that is opened on first use. The mutex is held while opening, so that concurrent writes open only one.
 type OpenSession = tokio::sync::Mutex<Option<Arc<Session>>>;
 
 /// The state of a request between its attempts.
-pub(crate) struct Progress {
+pub(crate) struct CallState {
     retry_state: RetryState,
-    mark: Mark,
+    write_id: WriteId,
 }
 
-/// What the cluster recognises a repeated request by.
-enum Mark {
+/// The identifier by which the cluster deduplicates the attempts of a write.
+enum WriteId {
     None,
-    /// An idempotency key, and until when the cluster certainly remembers it.
+    /// An idempotency key, and the time until which the cluster certainly remembers it.
     Key(String, BootInstant),
     Ticket(Ticket),
 }
@@ -130,54 +134,55 @@ impl Transport {
         })
     }
 
-    /// Sends a request, repeatedly if need be, until it has an outcome or `timeout` is over.
+    /// Sends a request, retrying until it has a final result or `timeout` expires.
     pub(crate) async fn call(
         self: &Arc<Self>,
         request: &Request,
         timeout: Duration,
-    ) -> Result<Answer, Failed> {
+    ) -> Result<BufferedResponse, CallFailure> {
         let deadline = Instant::now() + timeout;
         let mut progress = self.prepare(request, deadline).await?;
-        self.go_on(&mut progress, request, deadline).await
+        self.resume(&mut progress, request, deadline).await
     }
 
-    /// Prepares a request for [`Transport::go_on`].
+    /// Creates the state for [`Transport::resume`], opening a session if the request needs one.
     pub(crate) async fn prepare(
         self: &Arc<Self>,
         request: &Request,
         deadline: Instant,
-    ) -> Result<Progress, Failed> {
-        let mark = self.mark(request, deadline).await?;
-        Ok(Progress { retry_state: self.retry_state(request.retry != Retry::Unsafe), mark })
+    ) -> Result<CallState, CallFailure> {
+        let write_id = self.write_id(request, deadline).await?;
+        Ok(CallState { retry_state: self.retry_state(request.retry != Retry::Unsafe), write_id })
     }
 
-    /// Sends a request, repeatedly if need be, until it has an outcome or the deadline passes. It can be called again
-    /// after that.
-    pub(crate) async fn go_on(
+    /// Sends a request, retrying until it has a final result or the deadline passes. After a deadline, it can be called
+    /// again with the same state to continue.
+    pub(crate) async fn resume(
         self: &Arc<Self>,
-        Progress { retry_state, mark }: &mut Progress,
+        CallState { retry_state, write_id }: &mut CallState,
         request: &Request,
         deadline: Instant,
-    ) -> Result<Answer, Failed> {
+    ) -> Result<BufferedResponse, CallFailure> {
         let timeout = deadline.saturating_duration_since(Instant::now());
-        // Even a short call has time for more than one node.
+        // Shorten the attempts of a short call, so that it can still try several nodes.
         let attempt_timeout = self.attempt_timeout.min(attempt_timeout(timeout));
         loop {
             let endpoint = self.with_endpoints(|endpoints| endpoints.choose(Instant::now()).to_owned());
             let left = deadline.saturating_duration_since(Instant::now());
-            // A write that is known not to be applied must not become doubtful by an attempt that has no time to connect.
-            let would_doubt = request.retry != Retry::Harmless && retry_state.is_sure_after_retries();
-            // If it may have been applied, and the cluster has forgotten the key, another attempt might apply it twice.
-            let is_forgotten =
-                matches!(mark, Mark::Key(_, until) if retry_state.is_in_doubt() && until.left().is_zero());
+            // Skip a last attempt that has no time to connect: it could turn a write's outcome from "not applied" into
+            // "unknown".
+            let would_doubt = request.retry != Retry::Idempotent && retry_state.is_sure_after_retries();
+            // If the write may have been applied and the cluster has forgotten its idempotency key, a retry might apply
+            // it twice.
+            let is_forgotten = matches!(write_id, WriteId::Key(_, until) if retry_state.is_in_doubt() && until.left().is_zero());
             if left.is_zero() || is_forgotten || (would_doubt && left <= self.connect_timeout(&endpoint)) {
                 return Err(retry_state.at_deadline());
             }
             let limit = match request.retry {
-                Retry::Unsafe => left, // it is never repeated in doubt, so there is no other attempt to leave time for
-                _ => left.min(attempt_timeout + request.patience + upload_time(request)),
+                Retry::Unsafe => left, // a timed-out attempt is not retried, so it gets all the time
+                _ => left.min(attempt_timeout + request.server_wait + upload_time(request)),
             };
-            let (attempt, answer) = self.attempt(&endpoint, request, mark, limit, left).await;
+            let (attempt, answer) = self.attempt(&endpoint, request, write_id, limit, left).await;
             let step = retry_state.next_step(attempt, random());
             self.note_step(&endpoint, &step);
             let retry_after = match step {
@@ -187,10 +192,10 @@ impl Transport {
                 },
                 Step::Fail { outcome, cause } => return Err((outcome, cause)),
                 Step::NewSession => {
-                    if let Mark::Ticket(ticket) = mark {
+                    if let WriteId::Ticket(ticket) = write_id {
                         self.forget_session(request, ticket.session()).await;
                     }
-                    *mark = self.mark(request, deadline).await?;
+                    *write_id = self.write_id(request, deadline).await?;
                     Duration::ZERO
                 }
                 Step::Retry { wait, .. } => wait,
@@ -199,8 +204,8 @@ impl Transport {
         }
     }
 
-    /// Sends a request that changes nothing, repeatedly if need be, until an answer begins or `timeout` is over. Returns
-    /// the answer, whose body is the caller's to read and may never end, and the endpoint that gave it.
+    /// Opens a streaming response to a read-only request, retrying until the headers arrive or `timeout` expires.
+    /// Returns the response, whose body the caller reads, and the endpoint that sent it.
     pub(crate) async fn open(
         self: &Arc<Self>,
         request: &Request,
@@ -216,10 +221,11 @@ impl Transport {
             }
             let limit = left.min(self.attempt_timeout);
             let beginning = async {
-                let answer = self.begin(self.sending(&endpoint, request)?, &endpoint).await?;
-                match answer.status().is_success() {
-                    true => Ok(answer),
-                    false => Err(self.refused(&endpoint, answer, limit, deadline).await),
+                let answer = self.begin(self.build_request(&endpoint, request)?, &endpoint).await?;
+                if answer.status().is_success() {
+                    Ok(answer)
+                } else {
+                    Err(self.read_error(&endpoint, answer, limit, deadline).await)
                 }
             };
             let attempt = match tokio::time::timeout(limit, beginning).await {
@@ -258,29 +264,29 @@ impl Transport {
     }
 
     /// Builds the HTTP request for this endpoint, with the caller's credentials.
-    fn sending(&self, endpoint: &str, request: &Request) -> Result<RequestBuilder, Attempt> {
+    fn build_request(&self, endpoint: &str, request: &Request) -> Result<RequestBuilder, Attempt> {
         // URL parsers resolve these segments even if they are percent-encoded, so the request would reach another resource.
         let path = request.target.split('?').next().unwrap_or_default();
         if let Some(name) = path.split('/').find(|segment| matches!(*segment, "." | "..")) {
             return Err(invalid(format!("the name `{name}` cannot be written in a URL; use another one")));
         }
-        let mut sending = self
+        let mut builder = self
             .connections
             .request(endpoint, request.method.clone(), &request.target)
             .map_err(Attempt::NotSent)?;
         if let Some(token) = self.token.for_endpoint(endpoint, self.connections.is_encrypted) {
-            sending = sending.bearer_auth(token);
+            builder = builder.bearer_auth(token);
         }
         for (name, value) in &request.headers {
-            sending = sending.header(*name, value);
+            builder = builder.header(*name, value);
         }
-        Ok(sending.body(request.body.clone()))
+        Ok(builder.body(request.body.clone()))
     }
 
-    /// Sends a request, waits for the head of its answer, and learns the leader from that.
-    async fn begin(self: &Arc<Self>, sending: RequestBuilder, endpoint: &str) -> Result<Response, Attempt> {
+    /// Sends a request, waits for the response headers, and records their leader hint.
+    async fn begin(self: &Arc<Self>, builder: RequestBuilder, endpoint: &str) -> Result<Response, Attempt> {
         // Validate first: after `execute`, `is_builder` does not prove that nothing was sent, because a redirect can cause it.
-        let (client, request) = sending.build_split();
+        let (client, request) = builder.build_split();
         let request =
             request.map_err(|error| invalid(format!("the request cannot be sent: {}", describe(&error))))?;
         if request.url().as_str().len() > URL_BYTES_MAX {
@@ -303,8 +309,8 @@ impl Transport {
         }
     }
 
-    /// Reads an answer that is not a success.
-    async fn refused(
+    /// Reads an error response, and classifies it as a node's problem document or as a response of another server.
+    async fn read_error(
         &self,
         endpoint: &str,
         mut answer: Response,
@@ -315,7 +321,7 @@ impl Transport {
         if status.as_u16() == 401 {
             self.token.refused();
         }
-        let body = match whole(answer, endpoint, silence, end).await {
+        let body = match read_body(answer, endpoint, silence, end).await {
             Ok(body) => body,
             Err(cause) => return Attempt::Broken(cause),
         };
@@ -334,37 +340,38 @@ impl Transport {
         }
     }
 
-    /// `limit`: how long to wait for an answer to begin, and for each further piece of it; `left`: for all of it.
+    /// Makes one attempt. `limit` bounds the wait for the response headers and for each chunk of the body, and `left`
+    /// bounds the whole attempt.
     async fn attempt(
         self: &Arc<Self>,
         endpoint: &str,
         request: &Request,
-        mark: &Mark,
+        write_id: &WriteId,
         limit: Duration,
         left: Duration,
-    ) -> (Attempt, Option<Answer>) {
+    ) -> (Attempt, Option<BufferedResponse>) {
         let began = Instant::now();
         let Some(mut permit) = self.permit(endpoint, request, limit).await else {
-            let error = "earlier calls of this client still wait for their answers".to_owned();
+            let error = "all connections are in use by earlier calls of this client".to_owned();
             return (Attempt::Queued(Cause::NoAnswer { endpoint: endpoint.to_owned(), error }), None);
         };
         let (silence, end) = (limit, began + left);
         let limit = limit.min(left).saturating_sub(began.elapsed());
-        let mut sending = match self.sending(endpoint, request) {
-            Ok(sending) => sending,
+        let mut builder = match self.build_request(endpoint, request) {
+            Ok(builder) => builder,
             Err(attempt) => return (attempt, None),
         };
-        sending = match mark {
-            Mark::None => sending,
-            Mark::Key(key, _) => sending.header(header::IDEMPOTENCY_KEY, key),
-            Mark::Ticket(ticket) => sending.header(header::SESSION, ticket.header()),
+        builder = match write_id {
+            WriteId::None => builder,
+            WriteId::Key(key, _) => builder.header(header::IDEMPOTENCY_KEY, key),
+            WriteId::Ticket(ticket) => builder.header(header::SESSION, ticket.header()),
         };
-        let answered_within = limit.saturating_sub(request.patience + ANSWER_MARGIN).as_millis();
+        let answered_within = limit.saturating_sub(request.server_wait + RESPONSE_MARGIN).as_millis();
         if answered_within >= header::TIMEOUT_MS_MIN.into() {
-            sending = sending
+            builder = builder
                 .header(header::TIMEOUT_MS, answered_within.min(header::TIMEOUT_MS_MAX.into()).to_string());
         }
-        let beginning = tokio::time::timeout(limit, self.begin(sending, endpoint));
+        let beginning = tokio::time::timeout(limit, self.begin(builder, endpoint));
         let mut answer = match beginning.await {
             Ok(Ok(answer)) => answer,
             Ok(Err(attempt)) => return (attempt, None),
@@ -373,54 +380,60 @@ impl Transport {
         permit.answered();
         let ended = if is_success(answer.status()) {
             let headers = std::mem::take(answer.headers_mut());
-            match whole(answer, endpoint, silence, end).await {
-                Ok(body) => (Attempt::Success, Some(Answer { headers, body, endpoint: endpoint.to_owned() })),
+            match read_body(answer, endpoint, silence, end).await {
+                Ok(body) => (
+                    Attempt::Success,
+                    Some(BufferedResponse { headers, body, endpoint: endpoint.to_owned() }),
+                ),
                 Err(cause) => (Attempt::HalfSuccess(cause), None),
             }
         } else {
-            (self.refused(endpoint, answer, silence, end).await, None)
+            (self.read_error(endpoint, answer, silence, end).await, None)
         };
         if matches!(ended.0, Attempt::Success | Attempt::Problem(_)) {
-            permit.pass_on();
+            permit.release_connection();
         }
         ended
     }
 
-    /// A permit that leaves a write its time to connect, and half of the rest. A request that waits for something at the node needs
-    /// none: it would keep it long. Nor does plain HTTP, where connections are cheap.
+    /// Waits for a connection permit. The wait is at most half of the time that remains after reserving a write's
+    /// connect timeout.
+    ///
+    /// Requests that wait at the node need no permit, because they would hold it for too long. Neither does plain HTTP,
+    /// whose connections are cheap.
     async fn permit(&self, endpoint: &str, request: &Request, limit: Duration) -> Option<Permit> {
-        if !request.patience.is_zero() || !self.connections.is_encrypted {
+        if !request.server_wait.is_zero() || !self.connections.is_encrypted {
             return Some(Permit::default());
         }
         let to_connect =
-            if request.retry == Retry::Harmless { Duration::ZERO } else { self.connect_timeout(endpoint) };
+            if request.retry == Retry::Idempotent { Duration::ZERO } else { self.connect_timeout(endpoint) };
         let spare = limit.min(self.attempt_timeout).saturating_sub(to_connect);
         tokio::time::timeout(spare / 2, self.connections.permit(endpoint, request.is_urgent)).await.ok()
     }
 
-    /// The endpoints that this client was given.
+    /// Returns the endpoints that this client was configured with.
     #[cfg(feature = "cli")]
     pub(crate) fn given(&self) -> Vec<String> {
         self.with_endpoints(|endpoints| endpoints.given_addresses().map(str::to_owned).collect())
     }
 
-    /// Sends a request that changes nothing to this endpoint, once. If the endpoint has several addresses, tries each until one
-    /// connects.
+    /// Sends a read-only request to one endpoint, without retries. If the endpoint has several addresses, tries each
+    /// until one connects.
     #[cfg(feature = "failover")]
-    pub(crate) async fn ask_once(
+    pub(crate) async fn send_once(
         self: &Arc<Self>,
         endpoint: &str,
         request: &Request,
         limit: Duration,
-    ) -> Result<Answer, Cause> {
+    ) -> Result<BufferedResponse, Cause> {
         let deadline = Instant::now() + limit;
-        let mut ended = self.attempt(endpoint, request, &Mark::None, limit, limit).await;
+        let mut ended = self.attempt(endpoint, request, &WriteId::None, limit, limit).await;
         for _ in 1..self.connections.connector(endpoint).address_count() {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() || !matches!(ended.0, Attempt::NotSent(_)) {
                 break;
             }
-            ended = self.attempt(endpoint, request, &Mark::None, left, left).await;
+            ended = self.attempt(endpoint, request, &WriteId::None, left, left).await;
         }
         match ended {
             (Attempt::Success, Some(answer)) => Ok(answer),
@@ -437,7 +450,7 @@ impl Transport {
         }
     }
 
-    /// Learns the leader from the headers of an answer.
+    /// Records a response's leader hint, and probes the leader's address in the background if it is new.
     fn note_answer(self: &Arc<Self>, endpoint: &str, headers: &HeaderMap) {
         let leader = text(headers, header::LEADER);
         let probe = self.with_endpoints(|endpoints| endpoints.answered(endpoint, leader, Instant::now()));
@@ -450,26 +463,30 @@ impl Transport {
         });
     }
 
-    /// Whether a node of `cluster` answers at `address`.
+    /// Returns whether the server at `address` is a node of `cluster`.
     async fn is_member(&self, address: &str, cluster: Option<&str>) -> bool {
-        let request = plain(Method::GET, "/v1/cluster".to_owned(), Retry::Harmless);
-        let Ok(sending) = self.sending(address, &request) else { return false };
-        let Ok(answer) = sending.timeout(PROBE_TIMEOUT).send().await else { return false };
+        let request = plain(Method::GET, "/v1/cluster".to_owned(), Retry::Idempotent);
+        let Ok(builder) = self.build_request(address, &request) else { return false };
+        let Ok(answer) = builder.timeout(PROBE_TIMEOUT).send().await else { return false };
         let Ok(body) = answer.bytes().await else { return false };
         let seen = serde_json::from_slice::<ClusterAnswer>(&body).ok().and_then(|seen| seen.cluster);
         cluster.is_some() && seen.as_deref() == cluster
     }
 
     fn session_for(&self, request: &Request) -> &OpenSession {
-        if request.lingers { &self.waiting_session } else { &self.session }
+        if request.is_long_running { &self.waiting_session } else { &self.session }
     }
 
-    async fn mark(self: &Arc<Self>, request: &Request, deadline: Instant) -> Result<Mark, Failed> {
-        if request.retry != Retry::Recognised {
-            return Ok(Mark::None);
+    async fn write_id(
+        self: &Arc<Self>,
+        request: &Request,
+        deadline: Instant,
+    ) -> Result<WriteId, CallFailure> {
+        if request.retry != Retry::Deduplicated {
+            return Ok(WriteId::None);
         }
         match self.exactly_once {
-            ExactlyOnce::IdempotencyKey => Ok(Mark::key()),
+            ExactlyOnce::IdempotencyKey => Ok(WriteId::key()),
             ExactlyOnce::Session => {
                 let waits = tokio::time::timeout_at(deadline.into(), self.session_for(request).lock());
                 let mut session = waits.await.map_err(|_| (Outcome::NotApplied, Cause::Deadline))?;
@@ -477,27 +494,27 @@ impl Transport {
                     Some(open) => Arc::clone(open),
                     None => {
                         let opened = match self.open_session(deadline).await {
-                            // Other clients have taken all sessions. An idempotency key does as well.
+                            // The cluster's session table is full, so fall back to an idempotency key.
                             Err((_, cause)) if cause.code() == Some(Code::ReplyTableFull) => {
-                                return Ok(Mark::key());
+                                return Ok(WriteId::key());
                             }
                             opened => opened?,
                         };
                         Arc::clone(session.insert(opened))
                     }
                 };
-                Ok(Mark::Ticket(open.ticket()))
+                Ok(WriteId::Ticket(open.ticket()))
             }
         }
     }
 
-    async fn open_session(self: &Arc<Self>, deadline: Instant) -> Result<Arc<Session>, Failed> {
-        // If this is repeated, sessions that were opened in vain expire unused.
-        let request = plain(Method::POST, "/v1/sessions".to_owned(), Retry::Harmless);
+    async fn open_session(self: &Arc<Self>, deadline: Instant) -> Result<Arc<Session>, CallFailure> {
+        // Retrying is harmless: any surplus session expires unused.
+        let request = plain(Method::POST, "/v1/sessions".to_owned(), Retry::Idempotent);
         let retry_state = self.retry_state(true).giving_up_at(Code::ReplyTableFull);
-        let mut progress = Progress { retry_state, mark: Mark::None };
-        // Whatever became of the session, the write that needs it was not sent.
-        let answered = Box::pin(self.go_on(&mut progress, &request, deadline)).await;
+        let mut progress = CallState { retry_state, write_id: WriteId::None };
+        // If opening the session fails, the write that needs it was never sent, so its outcome is "not applied".
+        let answered = Box::pin(self.resume(&mut progress, &request, deadline)).await;
         let answer = answered.map_err(|(_, cause)| (Outcome::NotApplied, cause))?;
         let opened: SessionAnswer = parse(&answer).map_err(|cause| (Outcome::NotApplied, cause))?;
         Ok(Session::new(opened.session))
@@ -510,27 +527,27 @@ impl Transport {
         }
     }
 
-    // A panic elsewhere cannot leave the endpoints half changed: no change panics in its middle.
+    // Ignoring mutex poisoning is safe, because no update of the endpoints can panic halfway.
     fn with_endpoints<T>(&self, act: impl FnOnce(&mut Endpoints) -> T) -> T {
         act(&mut self.endpoints.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-impl Mark {
-    /// A new idempotency key.
-    fn key() -> Mark {
+impl WriteId {
+    /// Generates a random 128-bit idempotency key.
+    fn key() -> WriteId {
         let random = |_| u64::from(random()) << 32 | u64::from(self::random());
-        Mark::Key(format!("{:016x}{:016x}", random(0), random(1)), BootInstant::now().after(KEY_MEMORY))
+        WriteId::Key(format!("{:016x}{:016x}", random(0), random(1)), BootInstant::now().after(KEY_MEMORY))
     }
 }
 
-/// How much longer an attempt may take because of the size of the request.
+/// Returns the extra time that an attempt gets for uploading the request body.
 fn upload_time(request: &Request) -> Duration {
     Duration::from_secs_f64(request.body.len() as f64 / UPLOAD_BYTES_PER_SECOND as f64)
 }
 
-/// Reads the body of an answer by `end`, unless nothing comes for `silence`.
-async fn whole(
+/// Reads a whole response body. Fails at the deadline `end`, or if no data arrives for the duration `silence`.
+async fn read_body(
     mut answer: Response,
     endpoint: &str,
     silence: Duration,
@@ -561,12 +578,12 @@ fn timed_out(endpoint: &str) -> Cause {
     Cause::NoAnswer { endpoint: endpoint.to_owned(), error: "timed out".to_owned() }
 }
 
-/// How long one attempt may take of a call with this timeout.
+/// Returns the timeout of one attempt, given the timeout of the whole call.
 fn attempt_timeout(timeout: Duration) -> Duration {
     (timeout / 3).clamp(ATTEMPT_TIMEOUT_MIN, ATTEMPT_TIMEOUT_MAX)
 }
 
-/// Waits, but not beyond the deadline.
+/// Sleeps for `wait`, but not beyond `deadline`.
 async fn pause(wait: Duration, deadline: Instant) {
     if !wait.is_zero() {
         tokio::time::sleep_until(deadline.min(Instant::now() + wait).into()).await;
@@ -576,40 +593,40 @@ async fn pause(wait: Duration, deadline: Instant) {
 fn no_answer(endpoint: &str, error: &reqwest::Error) -> Cause {
     let mut error = describe(error);
     if error.contains("UnknownIssuer") {
-        error +=
-            " (BALSA_CA does not fit the cluster's key; `balsa-node ca` prints the certificates that do)";
+        error += " (BALSA_CA does not match the cluster key; `balsa-node ca` prints the right certificates)";
     }
     Cause::NoAnswer { endpoint: endpoint.to_owned(), error }
 }
 
-/// Parses an answer's body.
-pub(crate) fn parse<T: serde::de::DeserializeOwned>(answer: &Answer) -> Result<T, Cause> {
+/// Parses a response body as JSON.
+pub(crate) fn parse<T: serde::de::DeserializeOwned>(answer: &BufferedResponse) -> Result<T, Cause> {
     serde_json::from_slice(&answer.body)
         .map_err(|error| Cause::Foreign { endpoint: answer.endpoint.clone(), what: error.to_string() })
 }
 
-/// A header's text.
+/// Returns a header's value, or `None` if the header is missing or not ASCII text.
 pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).and_then(|value| value.to_str().ok())
 }
 
-/// Any 32 bits.
+/// Returns 32 random bits from the operating system.
 pub(crate) fn random() -> u32 {
-    // Jitter could do without randomness, but idempotency keys cannot.
+    // Jitter would work with a fixed fallback, but idempotency keys must be unique, so a failure is fatal.
     getrandom::u32().unwrap_or_else(|error| unreachable!("the system gives no randomness: {error}"))
 }
 
-/// How the cluster tells the retry of a write from another write.
+/// The mechanism by which the cluster deduplicates retried writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ExactlyOnce {
-    /// By a session, which the first write opens: best for long-lived clients.
+    /// Writes carry sequence numbers in a session, which the first write opens. Best for long-lived clients.
     #[default]
     Session,
-    /// By a random idempotency key for each write: saves a round trip, best for a single write.
+    /// Each write carries a random idempotency key. This saves the round trip that opens a session, so it is best for a
+    /// single write.
     IdempotencyKey,
 }
 
-/// A request without headers and body.
+/// Builds a request without headers or a body.
 pub(crate) fn plain(method: Method, target: String, retry: Retry) -> Request {
     Request {
         method,
@@ -617,8 +634,8 @@ pub(crate) fn plain(method: Method, target: String, retry: Retry) -> Request {
         headers: Vec::new(),
         body: Bytes::new(),
         retry,
-        patience: Duration::ZERO,
-        lingers: false,
+        server_wait: Duration::ZERO,
+        is_long_running: false,
         is_urgent: false,
     }
 }
@@ -630,10 +647,10 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
-    /// Goes on with a write after a first attempt that ended as `before`, at a server that answers nothing. `left`: until the
-    /// deadline; `key_left`: for which the cluster remembers the key. Returns what became of the write, and how often the
-    /// server was asked.
-    async fn go_on_after(before: Attempt, left: Duration, key_left: Duration) -> (Outcome, usize) {
+    /// Resumes a write whose first attempt ended as `before`, against a server that never responds. `left` is the time
+    /// until the deadline, and `key_left` the time until the idempotency key expires. Returns the write's outcome and
+    /// the number of requests that the server received.
+    async fn resume_after(before: Attempt, left: Duration, key_left: Duration) -> (Outcome, usize) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let asked = Arc::new(AtomicUsize::new(0));
@@ -653,12 +670,12 @@ mod tests {
             ExactlyOnce::IdempotencyKey,
         );
         let transport = Arc::new(transport.unwrap());
-        let request = plain(Method::DELETE, "/v1/kv/a".to_owned(), Retry::Recognised);
+        let request = plain(Method::DELETE, "/v1/kv/a".to_owned(), Retry::Deduplicated);
         let mut retry_state = transport.retry_state(true);
         assert!(matches!(retry_state.next_step(before, 0), Step::Retry { .. }));
-        let mark = Mark::Key("k".to_owned(), BootInstant::now().after(key_left));
+        let write_id = WriteId::Key("k".to_owned(), BootInstant::now().after(key_left));
         let deadline = Instant::now() + left;
-        let failed = transport.go_on(&mut Progress { retry_state, mark }, &request, deadline).await;
+        let failed = transport.resume(&mut CallState { retry_state, write_id }, &request, deadline).await;
         (failed.unwrap_err().0, asked.load(Ordering::SeqCst))
     }
 
@@ -668,7 +685,7 @@ mod tests {
         let limit = Duration::from_secs(10);
         let transport = Transport::new(endpoints, Scheme::Http, Token::None, limit, ExactlyOnce::Session);
         let request = plain(Method::DELETE, target.to_owned(), Retry::Unsafe);
-        Arc::new(transport.unwrap()).attempt(endpoint, &request, &Mark::None, limit, limit).await.0
+        Arc::new(transport.unwrap()).attempt(endpoint, &request, &WriteId::None, limit, limit).await.0
     }
 
     #[tokio::test]
@@ -721,7 +738,7 @@ mod tests {
             ExactlyOnce::Session,
         )
         .unwrap();
-        let request = plain(Method::DELETE, "/v1/kv/a".to_owned(), Retry::Recognised);
+        let request = plain(Method::DELETE, "/v1/kv/a".to_owned(), Retry::Deduplicated);
         *transport.session.lock().await = Some(Session::new(6));
         transport.forget_session(&request, 5).await;
         assert!(transport.session.lock().await.is_some(), "another write has already opened the next one");
@@ -733,16 +750,16 @@ mod tests {
     async fn a_doubtful_write_is_not_repeated_once_the_cluster_may_have_forgotten_it() {
         let long = Duration::from_secs(20);
         let doubt = Attempt::Broken(Cause::Deadline);
-        assert_eq!(go_on_after(doubt, long, Duration::ZERO).await, (Outcome::Unknown, 0));
-        // The first attempt that may have been applied is the last one.
+        assert_eq!(resume_after(doubt, long, Duration::ZERO).await, (Outcome::Unknown, 0));
+        // With an expired key, no retry follows the first attempt that may have been applied.
         let none = Attempt::NotSent(Cause::Deadline);
-        assert_eq!(go_on_after(none, long, Duration::ZERO).await, (Outcome::Unknown, 1));
+        assert_eq!(resume_after(none, long, Duration::ZERO).await, (Outcome::Unknown, 1));
     }
 
     #[tokio::test]
     async fn a_write_that_was_refused_stays_so_if_there_is_no_time_for_another_attempt() {
         let (short, long) = (CONNECT_TIMEOUT_INITIAL / 2, Duration::from_secs(60));
         let refused = Attempt::NotSent(Cause::Deadline);
-        assert_eq!(go_on_after(refused, short, long).await, (Outcome::NotApplied, 0));
+        assert_eq!(resume_after(refused, short, long).await, (Outcome::NotApplied, 0));
     }
 }

@@ -15,16 +15,16 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The certificates that nodes must show, as PEM.
+/// The CA certificates, in PEM format, that server certificates are verified against.
 #[derive(Clone, Debug)]
-pub(crate) struct Trusted {
+pub(crate) struct TrustRoots {
     pub(crate) certificates: Vec<u8>,
-    /// The file that they come from.
+    /// The file that the certificates were read from, if any.
     pub(crate) file: Option<PathBuf>,
 }
 
 /// Builds the TLS configuration. With `None`, for plain HTTP, it trusts no certificate.
-pub(crate) fn tls_config(trusted: Option<&Trusted>) -> Result<ClientConfig, SetupError> {
+pub(crate) fn tls_config(trusted: Option<&TrustRoots>) -> Result<ClientConfig, SetupError> {
     let provider = Arc::new(ring::default_provider());
     let config =
         ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
@@ -34,8 +34,8 @@ pub(crate) fn tls_config(trusted: Option<&Trusted>) -> Result<ClientConfig, Setu
     let now = verifier(&trusted.certificates, &provider)
         .map_err(|error| SetupError::InvalidCa { path: trusted.file.clone(), error })?;
     let known = Mutex::new((trusted.certificates.clone(), now));
-    let follows = Follows { file: trusted.file.clone(), provider, known };
-    Ok(config.dangerous().with_custom_certificate_verifier(Arc::new(follows)).with_no_client_auth())
+    let reloading = ReloadingVerifier { file: trusted.file.clone(), provider, known };
+    Ok(config.dangerous().with_custom_certificate_verifier(Arc::new(reloading)).with_no_client_auth())
 }
 
 fn verifier(
@@ -52,19 +52,19 @@ fn verifier(
     Ok(WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build()?)
 }
 
-/// The library's verifier, with the certificates that the file has now.
+/// A wrapper around rustls's WebPKI verifier that reloads the CA file when its contents change.
 #[derive(Debug)]
-struct Follows {
+struct ReloadingVerifier {
     file: Option<PathBuf>,
     provider: Arc<CryptoProvider>,
     known: Mutex<(Vec<u8>, Arc<WebPkiServerVerifier>)>,
 }
 
-impl Follows {
+impl ReloadingVerifier {
     fn now(&self) -> Arc<WebPkiServerVerifier> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let read = self.file.as_ref().and_then(|file| fs::read(file).ok()).filter(|read| *read != known.0);
-        // While it is being replaced, it may be incomplete.
+        // Keep the previous certificates if the file is invalid: it may be incomplete while it is being replaced.
         if let Some(read) = read
             && let Ok(verifier) = verifier(&read, &self.provider)
         {
@@ -91,7 +91,7 @@ fn is_about_issuer(error: &Error) -> bool {
     }
 }
 
-impl ServerCertVerifier for Follows {
+impl ServerCertVerifier for ReloadingVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

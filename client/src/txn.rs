@@ -1,4 +1,4 @@
-//! Transactions: conditions and operations on several keys at one revision.
+//! Transactions: atomic conditions and operations on several keys, applied at one revision.
 
 use crate::client::{Client, RequestFuture, with_json};
 use crate::error::{Cause, WriteError};
@@ -25,7 +25,7 @@ pub struct Txn {
     client: Client,
     request: TxnRequest,
     otherwise: bool,
-    /// Why it cannot be sent.
+    /// A serialization error from building the transaction. If set, it is returned instead of sending the request.
     invalid: Option<String>,
 }
 
@@ -37,7 +37,7 @@ impl Client {
 }
 
 impl Txn {
-    /// Uses a request in the format of the HTTP API.
+    /// Replaces the whole transaction with a request in the format of the HTTP API.
     pub fn request(mut self, request: TxnRequest) -> Txn {
         self.request = request;
         self
@@ -48,50 +48,51 @@ impl Txn {
         self
     }
 
-    /// The key is at this revision; 0: it does not exist.
+    /// Requires that the key was last modified at `revision`. Revision 0 means that the key does not exist.
     pub fn if_revision(self, key: impl Into<String>, revision: u64) -> Txn {
         self.condition(Condition { key: Some(key.into()), revision: Some(revision), ..Condition::default() })
     }
 
-    /// The key is at this version; 0: it does not exist.
+    /// Requires that the key has this version (its number of writes since creation). Version 0 means that the key does
+    /// not exist.
     pub fn if_version(self, key: impl Into<String>, version: u64) -> Txn {
         self.condition(Condition { key: Some(key.into()), version: Some(version), ..Condition::default() })
     }
 
-    /// The key exists.
+    /// Requires that the key exists.
     pub fn if_exists(self, key: impl Into<String>) -> Txn {
         self.condition(Condition { key: Some(key.into()), exists: Some(true), ..Condition::default() })
     }
 
-    /// The key does not exist.
+    /// Requires that the key does not exist.
     pub fn if_absent(self, key: impl Into<String>) -> Txn {
         self.condition(Condition { key: Some(key.into()), exists: Some(false), ..Condition::default() })
     }
 
-    /// The key has this JSON value, byte for byte as it is serialised here.
+    /// Requires that the key's value equals the JSON serialization of `value`, byte for byte.
     pub fn if_value(mut self, key: impl Into<String>, value: &(impl Serialize + ?Sized)) -> Txn {
         let value = self.json(value);
         self.condition(Condition { key: Some(key.into()), value, ..Condition::default() })
     }
 
-    /// The lock is held with this token.
+    /// Requires that the lock `name` is held with this fencing token.
     pub fn if_lock(self, name: impl Into<String>, token: u64) -> Txn {
         self.condition(Condition { lock: Some(name.into()), token: Some(token), ..Condition::default() })
     }
 
-    /// The operations that follow are run if the conditions hold. This is the default.
+    /// Selects the branch that runs if all conditions hold, for the operations that follow. This is the default.
     pub fn then(mut self) -> Txn {
         self.otherwise = false;
         self
     }
 
-    /// The operations that follow are run if a condition does not hold.
+    /// Selects the branch that runs if any condition fails, for the operations that follow.
     pub fn otherwise(mut self) -> Txn {
         self.otherwise = true;
         self
     }
 
-    /// An operation in the format of the HTTP API.
+    /// Adds an operation in the format of the HTTP API to the current branch.
     pub fn op(mut self, op: Op) -> Txn {
         let branch = if self.otherwise { &mut self.request.otherwise } else { &mut self.request.then };
         branch.push(op);
@@ -119,7 +120,7 @@ impl Txn {
         self.op(Op::Range(RangeOp { prefix: Some(prefix.into()), ..RangeOp::default() }))
     }
 
-    /// A value as JSON. If that fails, the transaction will not be sent.
+    /// Serializes a value as JSON. On failure, records the error so that the transaction is not sent.
     fn json(&mut self, value: &(impl Serialize + ?Sized)) -> Option<Box<RawValue>> {
         let value = serde_json::value::to_raw_value(value);
         value
@@ -137,7 +138,7 @@ impl IntoFuture for Txn {
             if let Some(why) = self.invalid {
                 return Err(WriteError::NotApplied(Cause::Invalid(why)));
             }
-            let request = with_json(Method::POST, "/v1/txn".to_owned(), Retry::Recognised, &self.request)?;
+            let request = with_json(Method::POST, "/v1/txn".to_owned(), Retry::Deduplicated, &self.request)?;
             self.client.write(&request).await
         })
     }

@@ -1,8 +1,8 @@
-//! Watches: changes as they happen, over as many connections as it takes.
+//! Watches: streams of changes that survive reconnections.
 //!
-//! When a connection breaks, the watch continues at any node, after the last revision that it received completely. If it
-//! had already given a part of the next revision, it skips that part: all nodes send the changes of a revision in the
-//! same order.
+//! When a connection breaks, the watch resumes on any node after the last revision that it received completely. If it
+//! has already delivered some events of the next revision, it skips that many. This works because all nodes send the
+//! events of a revision in the same order.
 
 use crate::client::Client;
 use crate::error::Cause;
@@ -18,9 +18,9 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// A node that sends nothing for this long is gone: nodes report progress more often.
+/// A watch connection that is silent for this long is considered dead, because nodes send progress events more often.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// The longest pause between connections that bring nothing new.
+/// The maximum backoff between consecutive connections that deliver no new events.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// An event of a watch.
@@ -30,27 +30,28 @@ pub enum WatchEvent {
     Put {
         /// The key and its new value.
         item: Item,
-        /// The previous value, if [`Watch::prev`] asked for it. `None`: the key did not exist.
+        /// The previous value, if [`Watch::prev`] is set and the key existed.
         prev: Option<Item>,
     },
     /// A key was deleted.
     Delete {
-        /// The key.
+        /// The deleted key.
         key: String,
         /// The revision of the deletion.
         revision: u64,
-        /// As with [`WatchEvent::Put`].
+        /// The deleted value, if [`Watch::prev`] is set.
         prev: Option<Item>,
     },
-    /// All changes up to this revision have been given. This event comes first, and from time to time while nothing changes.
+    /// All changes up to a revision have been delivered. A watch starts with this event, and repeats it periodically
+    /// while nothing changes.
     Progress {
-        /// The revision.
+        /// The revision up to which the watch is complete.
         revision: u64,
     },
 }
 
 impl WatchEvent {
-    /// The store's revision after it.
+    /// Returns the store's revision after this event.
     pub fn revision(&self) -> u64 {
         match self {
             WatchEvent::Put { item, .. } => item.revision,
@@ -59,7 +60,7 @@ impl WatchEvent {
     }
 }
 
-/// Why a watch has stopped.
+/// The reason why a watch has stopped.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum WatchError {
     /// The next changes were compacted. Read the current values, then watch from the revision after them.
@@ -74,34 +75,34 @@ pub enum WatchError {
         "the endpoints now belong to another cluster ({0}); read the current values and start a new watch"
     )]
     OtherCluster(String),
-    /// No node continued the watch before the client's deadline. [`Watch::next`] tries again.
+    /// No node resumed the watch within the client's timeout. Calling [`Watch::next`] again retries.
     #[error("the watch failed: {0}")]
     Failed(Cause),
 }
 
-/// A watch. [`Watch::next`] gives one event after the other.
+/// A stream of changes to a key or prefix. Call [`Watch::next`] for each event.
 #[derive(Debug)]
 #[must_use = "a watch does nothing until `next` is called"]
 pub struct Watch {
     client: Client,
-    /// Parameters of the URL's query, encoded.
+    /// The percent-encoded query parameters of the watch request.
     query: Vec<String>,
     prev: bool,
     from: Option<u64>,
-    /// The next connection while it is being made, at most one. It stays here if `next` is cancelled.
+    /// The connection attempt in progress, if any. It runs as a task so that it survives the cancellation of `next`.
     opening: JoinSet<Result<(Response, String), Cause>>,
     connection: Option<Connection>,
     ready: VecDeque<WatchEvent>,
-    /// What comes after those.
+    /// The error to return once the events in `ready` have been delivered.
     ended: Option<WatchError>,
-    /// The cluster that is watched.
+    /// The ID of the watched cluster, from the first connection.
     cluster: Option<String>,
     /// The last revision that was received completely.
     last: Option<u64>,
-    /// How many events of the revision after that were given.
-    given: usize,
-    /// How many connections in a row brought nothing new.
-    in_vain: u32,
+    /// The number of events already delivered from the revision after `last`.
+    delivered: usize,
+    /// The number of consecutive connections that delivered nothing new, which determines the backoff.
+    idle_connections: u32,
 }
 
 #[derive(Debug)]
@@ -109,11 +110,11 @@ struct Connection {
     answer: Response,
     endpoint: String,
     parser: Parser,
-    /// How many events come again that were given on an earlier connection.
-    again: usize,
-    has_given: bool,
-    /// When something was last received.
-    heard: Instant,
+    /// The number of events to skip, because an earlier connection already delivered them.
+    duplicates: usize,
+    has_progress: bool,
+    /// The time at which the connection last received data.
+    last_received: Instant,
 }
 
 impl Client {
@@ -156,43 +157,43 @@ impl Watch {
             ended: None,
             cluster: None,
             last: None,
-            given: 0,
-            in_vain: 0,
+            delivered: 0,
+            idle_connections: 0,
         }
     }
 
-    /// Starts with the changes of this revision instead of the next change. The revision may be one of the future.
+    /// Starts with the changes of `revision` instead of the next change. The revision may be in the future.
     pub fn from(mut self, revision: u64) -> Watch {
         self.from = Some(revision);
         self
     }
 
-    /// Ends after the changes of this revision: the last event is a [`WatchEvent::Progress`] of it.
+    /// Ends the watch after the changes of `revision`. The last event is a [`WatchEvent::Progress`] for that revision.
     pub fn until(mut self, revision: u64) -> Watch {
         self.query.push(format!("until={revision}"));
         self
     }
 
-    /// Only changes that set a key.
+    /// Delivers only puts, and no deletions.
     pub fn puts(mut self) -> Watch {
         self.query.push("events=put".to_owned());
         self
     }
 
-    /// Only changes that delete a key.
+    /// Delivers only deletions, and no puts.
     pub fn deletes(mut self) -> Watch {
         self.query.push("events=delete".to_owned());
         self
     }
 
-    /// Events have the previous value, too.
+    /// Includes the key's previous value in each event.
     pub fn prev(mut self) -> Watch {
         self.query.push("prev".to_owned());
         self.prev = true;
         self
     }
 
-    /// Waits for the next event. It can be cancelled without losing an event, and called again after [`WatchError::Failed`].
+    /// Waits for the next event. This method is cancel-safe, and can be called again after [`WatchError::Failed`].
     pub async fn next(&mut self) -> Result<WatchEvent, WatchError> {
         loop {
             if let Some(event) = self.ready.pop_front() {
@@ -205,10 +206,10 @@ impl Watch {
                 self.connect().await?;
             }
             let Some(connection) = &mut self.connection else { continue };
-            let silent = connection.heard + SILENCE_MAX;
+            let silent = connection.last_received + SILENCE_MAX;
             match tokio::time::timeout_at(silent.into(), connection.answer.chunk()).await {
                 Ok(Ok(Some(piece))) => {
-                    connection.heard = Instant::now();
+                    connection.last_received = Instant::now();
                     for received in connection.parser.take(&piece) {
                         if let Err(error) = self.receive(received) {
                             self.connection = None;
@@ -229,8 +230,8 @@ impl Watch {
         }
         let opened = match self.opening.join_next().await {
             Some(Ok(opened)) => opened,
-            Some(Err(error)) => Err(Cause::Invalid(format!("the connection was given up: {error}"))),
-            None => return Ok(()), // unreachable: one has just been started
+            Some(Err(error)) => Err(Cause::Invalid(format!("the connection attempt was aborted: {error}"))),
+            None => return Ok(()), // unreachable: a task was just spawned
         };
         let (answer, endpoint) = opened.map_err(|cause| match cause.problem() {
             Some(problem) if problem.code == Code::Compacted => {
@@ -243,23 +244,24 @@ impl Watch {
         {
             return Err(WatchError::OtherCluster(cluster.to_owned()));
         }
-        let (parser, again, heard) = (Parser::default(), self.given, Instant::now());
-        self.connection = Some(Connection { answer, endpoint, parser, again, has_given: false, heard });
+        let (parser, duplicates, last_received) = (Parser::default(), self.delivered, Instant::now());
+        self.connection =
+            Some(Connection { answer, endpoint, parser, duplicates, has_progress: false, last_received });
         Ok(())
     }
 
     fn begin_to_connect(&mut self) {
-        let pause = match self.in_vain {
+        let pause = match self.idle_connections {
             0 => Duration::ZERO,
-            // Exponential back-off, of which at least half.
+            // Exponential backoff, with jitter between half and all of the delay.
             times => PAUSE_MAX
                 .min(Duration::from_millis(50) * 2u32.saturating_pow(times))
                 .mul_f64(0.5 + f64::from(random()) / f64::from(u32::MAX) / 2.0),
         };
-        self.in_vain = self.in_vain.saturating_add(1);
+        self.idle_connections = self.idle_connections.saturating_add(1);
         let mut query = self.query.clone();
         query.extend(self.from.map(|from| format!("from={from}")));
-        let mut request = plain(Method::GET, format!("/v1/watch?{}", query.join("&")), Retry::Harmless);
+        let mut request = plain(Method::GET, format!("/v1/watch?{}", query.join("&")), Retry::Idempotent);
         request.headers.extend(self.last.map(|last| ("last-event-id", last.to_string())));
         let client = self.client.clone();
         self.opening.spawn(async move {
@@ -294,23 +296,25 @@ impl Watch {
                     serde_json::from_str(&received.data).map_err(wrong)?;
                 return Err(WatchError::Compacted { oldest_revision });
             }
-            _ => return Ok(()), // an event that this version does not know
+            _ => return Ok(()), // ignore event types of newer nodes
         };
         let is_change = !matches!(event, WatchEvent::Progress { .. });
-        // The first progress only says where the connection starts.
-        if is_change || std::mem::replace(&mut connection.has_given, true) {
-            self.in_vain = 0;
+        // A connection's first progress event only reports its starting revision, so it does not reset the backoff.
+        if is_change || std::mem::replace(&mut connection.has_progress, true) {
+            self.idle_connections = 0;
         }
-        let is_told_again = is_change && connection.again > 0;
-        connection.again -= usize::from(is_told_again);
-        if !is_told_again {
-            self.given += usize::from(is_change);
+        let is_duplicate = is_change && connection.duplicates > 0;
+        connection.duplicates -= usize::from(is_duplicate);
+        if !is_duplicate {
+            self.delivered += usize::from(is_change);
             self.ready.push_back(event);
         }
         if let Some(id) = received.id {
-            let id = id.parse().map_err(|_| foreign(&endpoint, format!("`{id}` is no revision")))?;
+            let id = id
+                .parse()
+                .map_err(|_| foreign(&endpoint, format!("the event ID `{id}` is not a revision")))?;
             if is_change {
-                (self.given, connection.again) = (0, 0);
+                (self.delivered, connection.duplicates) = (0, 0);
             }
             self.last = Some(self.last.map_or(id, |last| last.max(id)));
         }
@@ -324,7 +328,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
-    /// Each connection gets one event, and then nothing more.
+    /// Starts a server that sends one event on each connection and then goes silent.
     async fn silent_server() -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -347,7 +351,7 @@ mod tests {
         let mut watch = Client::connect(&silent_server().await).unwrap().watch_key("a");
         assert_eq!(watch.next().await.unwrap().revision(), 0);
         let connection = watch.connection.as_mut().unwrap();
-        connection.heard = connection.heard.checked_sub(SILENCE_MAX).unwrap();
+        connection.last_received = connection.last_received.checked_sub(SILENCE_MAX).unwrap();
         let next = tokio::time::timeout(SILENCE_MAX / 2, watch.next()).await;
         assert_eq!(next.unwrap().unwrap().revision(), 1, "from the next connection");
     }

@@ -1,7 +1,7 @@
-//! Shows what HTTP alone costs on this machine: a server that reads the body and answers 60 bytes, with the settings of the
-//! node's HTTP server (`node/src/http/connection.rs`), in a process of its own.
+//! The baseline server, which measures the overhead of HTTP itself. It reads the request body and returns 60 bytes,
+//! using the settings of the node's HTTP server (`node/src/http/connection.rs`), in a separate process.
 //!
-//! It runs as long as its standard input is open, so that it never outlives the process that started it.
+//! The server exits when its standard input closes, so it never outlives its parent.
 
 use super::requests::BASELINE_RESPONSE;
 use super::{Failure, Kind, Target};
@@ -17,13 +17,13 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use tokio::net::{TcpListener, TcpStream};
 
-/// The subcommand that runs the server.
+/// The hidden subcommand of `balsa` that runs the baseline server.
 pub const SUBCOMMAND: &str = "bench-baseline";
 
-/// The largest head of a request, in bytes, as in the node.
+/// The maximum size of a request's headers, the same as in the node.
 const HEAD_BYTES_MAX: usize = 128 * 1024;
 
-/// A server in a process of its own. Dropping this ends it.
+/// A baseline server running as a child process. Dropping this value kills it.
 #[derive(Debug)]
 pub struct Baseline {
     child: Child,
@@ -31,7 +31,7 @@ pub struct Baseline {
 }
 
 impl Baseline {
-    /// Starts the server on a free port. `program`: the command line tool `balsa`.
+    /// Starts the baseline server on a free port. `program` is the path of the `balsa` binary.
     pub fn start(program: &Path) -> Result<Baseline, Failure> {
         let failed = |error| Failure(format!("cannot start {} {SUBCOMMAND}: {error}", program.display()));
         let mut command = Command::new(program);
@@ -48,12 +48,12 @@ impl Baseline {
         }
     }
 
-    /// Its address, `host:port`.
+    /// Returns the server's address, as `host:port`.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Its process ID.
+    /// Returns the server's process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -68,7 +68,7 @@ impl From<&Baseline> for Target {
 
 impl Drop for Baseline {
     fn drop(&mut self) {
-        let _ = self.child.kill(); // it may have ended
+        let _ = self.child.kill(); // it may have exited already
         let _ = self.child.wait();
     }
 }
@@ -83,22 +83,22 @@ pub async fn serve() -> std::io::Result<()> {
     loop {
         tokio::select! {
             accepted = listener.accept() => drop(tokio::spawn(speak(accepted?.0, router.clone()))),
-            // Whoever started this is gone.
+            // Standard input has closed, so the parent process is gone.
             _ = &mut ended => return Ok(()),
         }
     }
 }
 
-/// Serves a connection with the node's settings of HTTP, without its limits.
+/// Serves one connection with the node's HTTP settings, but without the node's limits.
 async fn speak(stream: TcpStream, router: Router) {
     let _ = stream.set_nodelay(true);
     let mut http = http1::Builder::new();
     http.half_close(true).max_buf_size(HEAD_BYTES_MAX).header_read_timeout(None);
     let service = TowerToHyperService::new(router);
-    let _ = http.serve_connection(TokioIo::new(stream), service).await; // the client notices if it breaks
+    let _ = http.serve_connection(TokioIo::new(stream), service).await; // the load generator reports any error
 }
 
-/// Axum reads the whole body before it calls this.
+/// Returns the fixed response. The `Bytes` extractor makes axum read the whole request body first.
 async fn answer(_body: Bytes) -> Response {
     let mut response = Response::new(Bytes::from_static(BASELINE_RESPONSE).into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

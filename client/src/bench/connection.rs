@@ -1,7 +1,8 @@
-//! One connection of the load generator: HTTP/1.1 by hyper, kept alive, one request at a time, without a task of its own.
+//! A connection of the load generator: persistent HTTP/1.1 through hyper, with one request at a time and no background
+//! task.
 
 use super::requests::{HTTPS, Prepared};
-use crate::credentials::ca_of_machine;
+use crate::credentials::ca_from_environment;
 use crate::error::SetupError;
 use crate::trust::tls_config;
 use bytes::Bytes;
@@ -20,7 +21,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-/// Why there was no answer.
+/// The reason why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NoAnswer {
     #[error("no connection: {0}")]
@@ -31,14 +32,14 @@ pub(super) enum NoAnswer {
     Ended,
 }
 
-/// A complete answer.
+/// A response with its complete body.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) status: u16,
     pub(super) body: Bytes,
 }
 
-/// An open connection.
+/// An open HTTP/1.1 connection to a benchmark target.
 pub(super) struct Connection {
     sender: SendRequest<Full<Bytes>>,
     driver: Pin<Box<http1::Connection<TokioIo<Stream>, Full<Bytes>>>>,
@@ -47,13 +48,13 @@ pub(super) struct Connection {
 trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-/// A connection, plain or with TLS.
+/// A TCP or TLS stream.
 type Stream = Box<dyn Duplex>;
 
 /// Returns the TLS connector, which all connections share.
 fn connector() -> Result<&'static TlsConnector, &'static SetupError> {
     static CONNECTOR: LazyLock<Result<TlsConnector, SetupError>> =
-        LazyLock::new(|| Ok(TlsConnector::from(Arc::new(tls_config(Some(&ca_of_machine()?))?))));
+        LazyLock::new(|| Ok(TlsConnector::from(Arc::new(tls_config(Some(&ca_from_environment()?))?))));
     CONNECTOR.as_ref()
 }
 
@@ -69,13 +70,13 @@ async fn dial(endpoint: &str) -> io::Result<Stream> {
 }
 
 impl Connection {
-    /// `endpoint`: HOST:PORT, or https://HOST:PORT.
+    /// Connects to `endpoint`, which is `HOST:PORT` or `https://HOST:PORT`.
     pub(super) async fn open(endpoint: &str) -> Result<Connection, NoAnswer> {
         let (sender, driver) = http1::handshake(TokioIo::new(dial(endpoint).await?)).await?;
         Ok(Connection { sender, driver: Box::pin(driver) })
     }
 
-    /// Sends one request and waits for its whole answer.
+    /// Sends one request and reads the whole response.
     pub(super) async fn exchange(&mut self, prepared: &Prepared) -> Result<Answer, NoAnswer> {
         let Connection { sender, driver } = self;
         let mut request = Request::new(Full::new(prepared.body.clone()));
@@ -88,7 +89,8 @@ impl Connection {
             let status = response.status().as_u16();
             Ok(Answer { status, body: whole(response.into_body()).await? })
         });
-        // Both halves of hyper's connection are polled in this one task, which saves waking one from the other.
+        // Poll hyper's request future and its connection driver in the same task, to avoid a cross-task wakeup per
+        // request.
         poll_fn(|cx| {
             if let Poll::Ready(answered) = answering.as_mut().poll(cx) {
                 return Poll::Ready(answered);
@@ -106,7 +108,7 @@ impl Connection {
     }
 }
 
-/// Reads a body. One that comes in a single piece is not copied.
+/// Reads a response body, without copying it if it arrives in a single frame.
 async fn whole(mut body: Incoming) -> Result<Bytes, hyper::Error> {
     let mut first = Bytes::new();
     while let Some(frame) = body.frame().await {

@@ -4,7 +4,7 @@ use super::Failure;
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
 
-/// The unit of `stat`: `USER_HZ`, which is 100 on every architecture that Linux runs on today.
+/// The unit of CPU times in `/proc/PID/stat`: `USER_HZ`, which is 100 on every current Linux architecture.
 const TICKS_PER_SECOND: u64 = 100;
 
 /// Returns the user and system time of this process.
@@ -12,7 +12,7 @@ pub(super) fn own() -> Duration {
     clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
 }
 
-/// User and system time of a process and of all its threads since it began.
+/// Returns the user and system CPU time that a process has used since it started, across all its threads.
 fn used(pid: u32) -> Result<Duration, Failure> {
     let path = format!("/proc/{pid}/stat");
     let stat =
@@ -20,12 +20,13 @@ fn used(pid: u32) -> Result<Duration, Failure> {
     parse(&stat).ok_or_else(|| Failure(format!("{path} has an unexpected format: {stat}")))
 }
 
-/// The same, for several processes together.
+/// Returns the total user and system CPU time that these processes have used since they started.
 pub fn used_by_all(pids: &[u32]) -> Result<Duration, Failure> {
     pids.iter().map(|pid| used(*pid)).sum()
 }
 
-/// `utime` and `stime` are the fields 14 and 15; field 2 is a name in parentheses, which may hold anything.
+/// Sums `utime` and `stime`, fields 14 and 15 of `/proc/PID/stat`. Field 2 is the process name in parentheses and may
+/// contain any character, so counting starts after it.
 fn parse(stat: &str) -> Option<Duration> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let mut fields = after_name.split_ascii_whitespace().skip(11);

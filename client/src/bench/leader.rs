@@ -1,4 +1,5 @@
-//! Which server leads, and in which term. If the term is the same before and after a load, there was no election in between.
+//! Finds the leader and term of a benchmark target. Comparing the term before and after a measurement detects
+//! elections.
 
 use super::connection::Connection;
 use super::requests::{Kind, Prepared, headers};
@@ -9,18 +10,19 @@ use hyper::{Method, Uri};
 use serde::Deserialize;
 use serde::de::Error as _;
 
-/// The state of the servers.
+/// The leader and term that a target's servers report.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(super) struct Seen {
-    /// The newest term that any of them knows.
+pub(super) struct LeaderState {
+    /// The highest term that any of the servers reports.
     pub(super) term: u64,
-    /// The index of the endpoint that leads; 0 if none does.
+    /// The index of the leader's endpoint, or 0 if there is no leader.
     pub(super) leader: usize,
 }
 
-/// Asks all servers of `target`, except for [`Kind::Baseline`], which has no leader.
-pub(super) async fn look(target: &Target) -> Result<Seen, Failure> {
-    let mut seen = Seen::default();
+/// Queries all servers of `target` for their leader and term. A [`Kind::Baseline`] target has neither, and is not
+/// queried.
+pub(super) async fn leader_state(target: &Target) -> Result<LeaderState, Failure> {
+    let mut seen = LeaderState::default();
     for (at, address) in target.endpoints.iter().enumerate() {
         let (method, path, body) = match target.kind {
             Kind::Baseline => continue,
@@ -44,11 +46,11 @@ pub(super) async fn look(target: &Target) -> Result<Seen, Failure> {
     Ok(seen)
 }
 
-/// The gateway writes 64-bit numbers as strings, as protobuf's JSON does.
+/// The status response of etcd's JSON gateway, which encodes 64-bit numbers as strings.
 #[derive(Deserialize)]
 struct EtcdStatus {
     header: EtcdHeader,
-    /// Left out if there is none.
+    /// The leader's member ID. etcd omits the field if there is no leader.
     #[serde(default)]
     leader: String,
     #[serde(rename = "raftTerm")]
@@ -60,7 +62,7 @@ struct EtcdHeader {
     member_id: String,
 }
 
-/// The server's term, and whether it leads.
+/// Parses a status response into the server's term and whether the server is the leader.
 fn of_answer(kind: Kind, body: &[u8]) -> serde_json::Result<(u64, bool)> {
     match kind {
         Kind::Baseline => Ok((0, false)),

@@ -1,7 +1,7 @@
-//! A closed loop: each connection sends its next request when it has its answer.
+//! The closed-loop load generator: each connection sends its next request as soon as it has the previous response.
 //!
-//! All connections run on one thread, so that the generator takes as little processor time as possible from servers on
-//! the same machine.
+//! All connections run on one thread, so that the generator takes as little CPU time as possible from servers on the
+//! same machine.
 
 use super::connection::Connection;
 use super::cpu;
@@ -14,28 +14,28 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The precision of the histogram: three digits, from a microsecond to a minute.
+/// The latency histogram covers one microsecond to one minute, with three significant digits.
 const LATENCY_US_MAX: u64 = 60_000_000;
 const DIGITS: u8 = 3;
-/// How long to wait for an answer, or for a cluster to become available.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// How long to wait before trying again.
+/// How long to wait for a response, or for a cluster to become available.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause before a failed request or connection is retried.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The measurements of one load.
 #[derive(Debug)]
 pub(super) struct Measured {
-    /// Latencies of the answers of the measured time, in microseconds.
+    /// The latencies of the responses within the measurement window, in microseconds.
     pub(super) latencies: Histogram<u64>,
     pub(super) errors: u64,
     pub(super) first_error: Option<String>,
     pub(super) seconds: f64,
-    /// Processor time of the servers, where their processes are known.
+    /// The CPU time that the servers used, if their process IDs are known.
     pub(super) server_cpu: Option<Duration>,
     pub(super) generator_cpu: Duration,
 }
 
-/// What all connections record. They run on one thread, so nobody waits for the lock.
+/// The results that all connections add to. They run on one thread, so the lock around it is never contended.
 struct Tally {
     from: Instant,
     until: Instant,
@@ -44,8 +44,8 @@ struct Tally {
     first_error: Option<String>,
 }
 
-/// Puts `load` on `target`. The first connection goes to the endpoint with the index `leader`, as with clients that know
-/// their leader.
+/// Runs `load` against `target`. The first connection goes to the endpoint with the index `leader`, as a leader-aware
+/// client's would.
 pub(super) async fn run(
     plan: &Plan,
     target: &Target,
@@ -83,7 +83,7 @@ pub(super) async fn run(
     })
 }
 
-/// Writes every key once, so that gets find them and puts overwrite.
+/// Writes every key once before measuring, so that gets find their key and puts overwrite one.
 pub(super) async fn fill(plan: &Plan, target: &Target) -> Result<(), Failure> {
     let next = Arc::new(AtomicUsize::new(0));
     let requests = requests_to_each(plan, target, Op::Put)?;
@@ -98,7 +98,7 @@ pub(super) async fn fill(plan: &Plan, target: &Target) -> Result<(), Failure> {
     Ok(())
 }
 
-/// How many connections write the keys in [`fill`].
+/// The number of connections that [`fill`] uses.
 const FILLING_CONNECTIONS: usize = 32;
 
 async fn fill_some(
@@ -112,8 +112,8 @@ async fn fill_some(
         let Some(request) = requests.get(next.fetch_add(1, Ordering::Relaxed)) else { return Ok(()) };
         let begun = Instant::now();
         while let Err(refused) = ask(&mut connection, request).await {
-            // A cluster that has just been started has no leader yet.
-            if refused.status != Some(503) || begun.elapsed() > PATIENCE {
+            // Retry a 503 for a while, because a cluster that has just started has no leader yet.
+            if refused.status != Some(503) || begun.elapsed() > TIMEOUT {
                 return Err(failed(refused.why));
             }
             tokio::time::sleep(PAUSE).await;
@@ -121,50 +121,50 @@ async fn fill_some(
     }
 }
 
-/// Which endpoint each connection goes to: in turn from `first` on, which spreads them evenly.
+/// Assigns connections to endpoint indexes round-robin, starting at `first`.
 fn spread(connections: usize, endpoints: usize, first: usize) -> impl Iterator<Item = usize> {
     (0..connections).map(move |connection| (first + connection) % endpoints)
 }
 
-/// For each endpoint one request per key, which all connections to it share. Prepared once, before anything is measured.
+/// Prebuilds one request per key for each endpoint, outside the measurement. All connections to an endpoint share them.
 fn requests_to_each(plan: &Plan, target: &Target, op: Op) -> Result<Vec<Arc<[Prepared]>>, Failure> {
     target.endpoints.iter().map(|address| requests(plan, target.kind, op, address)).collect()
 }
 
-/// One request per key.
+/// Builds one request per key for `endpoint`.
 fn requests(plan: &Plan, kind: Kind, op: Op, endpoint: &str) -> Result<Arc<[Prepared]>, Failure> {
-    let failed = |error| Failure(format!("`{endpoint}` cannot be asked: {error}"));
+    let failed = |error| Failure(format!("cannot build a request for `{endpoint}`: {error}"));
     let headers = headers(kind, endpoint).map_err(failed)?;
     let prepared = (0..plan.keys).map(|key| prepare(kind, op, &headers, key, plan.value_bytes));
     prepared.collect::<Result<_, _>>().map_err(failed)
 }
 
-/// A request that failed.
-struct Refused {
-    /// Why, for people.
+/// The error of one benchmark request.
+struct RequestFailure {
+    /// A human-readable description.
     why: String,
-    /// The answer's status; `None`: there was no answer, and the connection is broken.
+    /// The HTTP status, or `None` if there was no response and the connection is broken.
     status: Option<u16>,
 }
 
-impl Refused {
-    fn disconnected(why: impl ToString) -> Refused {
-        Refused { why: why.to_string(), status: None }
+impl RequestFailure {
+    fn disconnected(why: impl ToString) -> RequestFailure {
+        RequestFailure { why: why.to_string(), status: None }
     }
 }
 
-async fn ask(connection: &mut Connection, request: &Prepared) -> Result<(), Refused> {
-    let answer = match tokio::time::timeout(PATIENCE, connection.exchange(request)).await {
+async fn ask(connection: &mut Connection, request: &Prepared) -> Result<(), RequestFailure> {
+    let answer = match tokio::time::timeout(TIMEOUT, connection.exchange(request)).await {
         Ok(Ok(answer)) => answer,
-        Ok(Err(error)) => return Err(Refused::disconnected(error)),
-        Err(_) => return Err(Refused::disconnected(format!("no answer within {PATIENCE:?}"))),
+        Ok(Err(error)) => return Err(RequestFailure::disconnected(error)),
+        Err(_) => return Err(RequestFailure::disconnected(format!("no answer within {TIMEOUT:?}"))),
     };
     if answer.status == 200 && answer.body.len() >= request.answer_bytes_min {
         return Ok(());
     }
     let text = String::from_utf8_lossy(&answer.body[..answer.body.len().min(200)]).into_owned();
     let why = format!("{} {} was answered {} {text}", request.method, request.uri, answer.status);
-    Err(Refused { why, status: Some(answer.status) })
+    Err(RequestFailure { why, status: Some(answer.status) })
 }
 
 async fn close_loop(address: String, requests: Arc<[Prepared]>, mut keys: Keys, tally: Arc<Mutex<Tally>>) {
@@ -179,7 +179,7 @@ async fn close_loop(address: String, requests: Arc<[Prepared]>, mut keys: Keys, 
                     began = Instant::now();
                     continue;
                 }
-                Err(error) => Err(Refused::disconnected(error)),
+                Err(error) => Err(RequestFailure::disconnected(error)),
             },
         };
         let ended = Instant::now();
@@ -196,16 +196,16 @@ async fn close_loop(address: String, requests: Arc<[Prepared]>, mut keys: Keys, 
 }
 
 impl Tally {
-    /// Records a request that was sent at `began` and had its outcome at `ended`. Returns whether to go on. Answers count
-    /// only within the measured time, errors always.
-    fn note(&mut self, began: Instant, ended: Instant, outcome: Result<(), Refused>) -> bool {
+    /// Records a request that was sent at `began` and finished at `ended`, and returns whether to continue. Successes
+    /// count only within the measurement window, but errors always count.
+    fn note(&mut self, began: Instant, ended: Instant, outcome: Result<(), RequestFailure>) -> bool {
         match outcome {
             Ok(()) if ended >= self.from && ended < self.until => {
                 let us = u64::try_from((ended - began).as_micros()).unwrap_or(u64::MAX);
                 self.latencies.saturating_record(us);
             }
             Ok(()) => {}
-            Err(Refused { why, .. }) => {
+            Err(RequestFailure { why, .. }) => {
                 self.errors += 1;
                 self.first_error.get_or_insert(why);
             }
@@ -267,8 +267,8 @@ mod tests {
         let mut tally = Tally { from: at(100), until: at(200), latencies, errors: 0, first_error: None };
         assert!(tally.note(at(0), at(99), Ok(())));
         assert!(tally.note(at(99), at(110), Ok(())));
-        assert!(tally.note(at(110), at(111), Err(Refused::disconnected("first"))));
-        assert!(tally.note(at(111), at(112), Err(Refused::disconnected("second"))));
+        assert!(tally.note(at(110), at(111), Err(RequestFailure::disconnected("first"))));
+        assert!(tally.note(at(111), at(112), Err(RequestFailure::disconnected("second"))));
         assert!(!tally.note(at(199), at(200), Ok(())));
         assert_eq!((tally.latencies.len(), tally.latencies.max() / 1_000), (1, 11));
         assert_eq!((tally.errors, tally.first_error.as_deref()), (2, Some("first")));

@@ -1,15 +1,15 @@
-//! The benchmark: puts and gets against a cluster, compared with what HTTP alone costs on this machine, and with etcd.
+//! The benchmark: measures puts and gets against a cluster, and compares them with a no-op HTTP server and with etcd.
 //!
-//! Every target gets the same load: a number of connections, spread evenly over its endpoints from the leader on, with
-//! one request at a time on each. All targets are measured in one run, interleaved in rounds, so that whatever disturbs
-//! the machine disturbs all of them. Compare the ratios between targets, using the medians over the rounds.
+//! Every target gets the same load: connections spread evenly over its endpoints, starting with the leader, each with
+//! one request at a time. The targets are measured in interleaved rounds, so that noise on the machine affects all of
+//! them. Compare the ratios between targets, using the medians over the rounds.
 //!
-//! - `requests`: what is asked of each kind of server; `report`: figures, medians; both pure
-//! - `connection`, `load`: the generator; on one thread, since it often shares its processors with the servers
-//! - `cpu`, `leader`: what the servers spend meanwhile, who leads them, and whether that stays
-//! - [`baseline`]: the server that does nothing
+//! - `requests` builds the requests for each kind of server, and `report` computes the results. Neither does I/O.
+//! - `connection` and `load` are the load generator. It uses one thread, because it often shares CPUs with the servers.
+//! - `cpu` measures the servers' CPU time, and `leader` detects elections.
+//! - [`baseline`] is the no-op server.
 //!
-//! Deliberately not here: a verdict. The caller decides what is fast enough.
+//! The benchmark only reports figures. The caller decides what is fast enough.
 
 pub mod baseline;
 mod connection;
@@ -26,27 +26,27 @@ pub use requests::{Kind, Op};
 use serde::Serialize;
 use std::time::Duration;
 
-/// What to measure.
+/// The configuration of a benchmark run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The targets, measured in turn.
     pub targets: Vec<Target>,
     /// The loads, applied in turn.
     pub loads: Vec<Load>,
-    /// How often all of that is repeated.
+    /// The number of times that every load is measured on every target.
     pub rounds: u32,
     /// How long each load runs before it is measured.
     pub warmup: Duration,
     /// How long each load is measured.
     pub duration: Duration,
-    /// Number of keys.
+    /// The number of distinct keys.
     pub keys: usize,
     /// The size of values, in bytes of JSON.
     pub value_bytes: usize,
 }
 
 impl Plan {
-    /// The default load: puts and gets of 256 bytes on 10,000 keys by 64 connections.
+    /// Returns the default plan: puts and gets of 256-byte values on 10,000 keys, over 64 connections.
     pub fn new(targets: Vec<Target>) -> Plan {
         Plan {
             targets,
@@ -60,33 +60,33 @@ impl Plan {
     }
 }
 
-/// A load.
+/// A workload: one operation at one level of concurrency.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 pub struct Load {
-    /// The operation.
+    /// The operation that every request performs.
     pub op: Op,
-    /// Number of connections.
+    /// The number of concurrent connections.
     pub connections: usize,
 }
 
-/// Servers that are measured together.
+/// A system under test: the servers of one cluster, or the baseline server.
 #[derive(Clone, Debug)]
 pub struct Target {
     /// The kind of server.
     pub kind: Kind,
-    /// Their addresses, `host:port` or `https://host:port` each.
+    /// The servers' addresses, each `host:port` or `https://host:port`.
     pub endpoints: Vec<String>,
-    /// Their process IDs, if they run on this machine and are known.
+    /// The servers' process IDs, for measuring CPU time. Empty if they are unknown or on other machines.
     pub pids: Vec<u32>,
 }
 
-/// Why the benchmark failed.
+/// An error that stopped the benchmark.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Failure(pub String);
 
-/// Measures everything in `plan`, and passes the figures of each load to `tell` as soon as they are known. This blocks:
-/// do not call it from a runtime's worker, since it runs a runtime of its own on this thread.
+/// Runs all measurements of `plan`, and passes each result to `tell` as soon as it is known. This function blocks and
+/// runs its own runtime, so do not call it from an async task.
 pub fn run(plan: &Plan, mut tell: impl FnMut(&Figures)) -> Result<Report, Failure> {
     if plan.keys == 0 || plan.loads.iter().any(|load| load.connections == 0) {
         return Err(Failure("a benchmark needs at least one key and one connection".to_owned()));
@@ -115,9 +115,9 @@ pub fn run(plan: &Plan, mut tell: impl FnMut(&Figures)) -> Result<Report, Failur
 }
 
 async fn measure(plan: &Plan, target: &Target, load: Load) -> Result<Figures, Failure> {
-    let before = leader::look(target).await?;
+    let before = leader::leader_state(target).await?;
     let measured = load::run(plan, target, load, before.leader).await?;
-    let after = leader::look(target).await?;
+    let after = leader::leader_state(target).await?;
     let case = Case { load, target: target.kind };
     Ok(Figures::of(case, measured, after.term.saturating_sub(before.term)))
 }

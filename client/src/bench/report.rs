@@ -1,4 +1,4 @@
-//! What was measured, round by round, and its medians. Pure.
+//! Benchmark results: the figures of each round, their medians, and the table that shows them.
 
 use super::Load;
 use super::load::Measured;
@@ -10,40 +10,40 @@ use std::fmt;
 /// A combination of load and target.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 pub struct Case {
-    /// The load.
+    /// The operation and the number of connections.
     #[serde(flatten)]
     pub load: Load,
     /// The kind of server.
     pub target: Kind,
 }
 
-/// The figures of one load, or the medians of several.
+/// The results of one measurement, or the medians over several rounds.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Figures {
-    /// What was measured.
+    /// The load and target that were measured.
     #[serde(flatten)]
     pub case: Case,
-    /// Answers per second.
+    /// Successful responses per second.
     pub per_second: f64,
-    /// Latency, in microseconds, that half of the requests do not exceed.
+    /// The median latency, in microseconds.
     pub p50_us: u64,
-    /// The same for 90%.
+    /// The 90th percentile latency, in microseconds.
     pub p90_us: u64,
-    /// The same for 99%.
+    /// The 99th percentile latency, in microseconds.
     pub p99_us: u64,
-    /// The same for 99.9%.
+    /// The 99.9th percentile latency, in microseconds.
     pub p999_us: u64,
-    /// The longest; over several loads, the longest of all.
+    /// The maximum latency in microseconds, across all rounds if several are combined.
     pub max_us: u64,
-    /// Requests that failed; over several loads, all of them.
+    /// The number of failed requests, summed if several rounds are combined.
     pub errors: u64,
-    /// The first of those errors.
+    /// The error of the first failed request.
     pub first_error: Option<String>,
-    /// Processor time of all servers together for 100,000 requests, in seconds. `None`: their processes are not known.
+    /// The total CPU time of the servers per 100,000 requests, in seconds. `None` if their process IDs are unknown.
     pub server_cpu_s_per_100k: Option<f64>,
-    /// Processor time of the load generator for 100,000 requests, in seconds.
+    /// The CPU time of the load generator per 100,000 requests, in seconds.
     pub generator_cpu_s_per_100k: f64,
-    /// Elections during the load; over several loads, all of them.
+    /// The number of leader changes during the measurement, summed if several rounds are combined.
     pub leader_changes: u64,
 }
 
@@ -68,7 +68,8 @@ impl Figures {
         }
     }
 
-    /// Medians of `rounds`, all of one case; errors and elections are added up. `None` for no rounds.
+    /// Combines the rounds of one case into medians, summing errors and elections. Returns `None` if there are no
+    /// rounds.
     fn median(rounds: &[Figures]) -> Option<Figures> {
         let case = rounds.first()?.case;
         let us = |of: fn(&Figures) -> u64| median(rounds.iter().map(|round| of(round) as f64)) as u64;
@@ -90,7 +91,7 @@ impl Figures {
     }
 }
 
-/// The median; of an even number, the mean of the middle two.
+/// Returns the median. For an even count, it is the mean of the two middle numbers.
 pub fn median(numbers: impl Iterator<Item = f64>) -> f64 {
     let mut sorted: Vec<f64> = numbers.collect();
     sorted.sort_unstable_by(f64::total_cmp);
@@ -101,17 +102,17 @@ pub fn median(numbers: impl Iterator<Item = f64>) -> f64 {
     }
 }
 
-/// All rounds of all cases.
+/// The results of a whole benchmark run.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Report {
     /// Medians over the rounds, by operation, connections and target.
     pub medians: Vec<Figures>,
-    /// Each load, in the order in which they ran.
+    /// The individual measurements, in the order in which they ran.
     pub rounds: Vec<Figures>,
 }
 
 impl Report {
-    /// Groups rounds by case.
+    /// Builds the report by grouping the measurements by case and computing their medians.
     pub fn of(rounds: Vec<Figures>) -> Report {
         let mut by_case: BTreeMap<Case, Vec<Figures>> = BTreeMap::new();
         for round in &rounds {
@@ -121,18 +122,18 @@ impl Report {
         Report { medians, rounds }
     }
 
-    /// The medians of a case, if it was measured.
+    /// Returns the medians of a case, if it was measured.
     pub fn find(&self, target: Kind, op: Op, connections: usize) -> Option<&Figures> {
         let case = Case { load: Load { op, connections }, target };
         self.medians.iter().find(|figures| figures.case == case)
     }
 
-    /// Requests that failed, over all loads.
+    /// Returns the total number of failed requests.
     pub fn errors(&self) -> u64 {
         self.rounds.iter().map(|round| round.errors).sum()
     }
 
-    /// The throughput of a case as a fraction of the baseline's under the same load.
+    /// Returns a case's throughput as a fraction of the baseline server's under the same load.
     pub fn ratio_to_baseline(&self, figures: &Figures) -> Option<f64> {
         let Case { load, target } = figures.case;
         let baseline = self.find(Kind::Baseline, load.op, load.connections);
@@ -141,7 +142,7 @@ impl Report {
     }
 }
 
-/// The heading for lines of [`Figures`].
+/// The table heading that matches the `Display` output of [`Figures`].
 pub const HEADING: &str = "op   conns  target      req/s  p50 ms  p90 ms  p99 ms p99.9 ms  max ms  errors  elections  server cpu s/100k  generator";
 
 impl fmt::Display for Figures {

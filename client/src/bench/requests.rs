@@ -1,4 +1,4 @@
-//! The requests of a load for each kind of server, prepared before it starts. Pure.
+//! Builds the benchmark's HTTP requests for each kind of server, before the measurement starts.
 
 use crate::credentials::Token;
 use balsa_wire::base64;
@@ -7,20 +7,20 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{HeaderMap, Method, Uri};
 use serde::Serialize;
 
-/// The prefix of all keys. They are left in the cluster.
+/// The prefix of all benchmark keys. The keys stay in the cluster afterwards.
 const PREFIX: &str = "bench/";
 
 /// The baseline server's response body, which is as long as a node's response to a put.
 pub(super) const BASELINE_RESPONSE: &[u8; 60] =
     b"{\"key\":\"bench/00000\",\"revision\":1000000000,\"baseline\":true}\n";
 
-/// An operation.
+/// An operation that the benchmark can measure.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Op {
-    /// Overwrite a key, durably
+    /// Durable write to an existing key
     Put,
-    /// Read a key, linearizably
+    /// Linearizable read of a key
     Get,
 }
 
@@ -28,7 +28,7 @@ pub enum Op {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// The server of [`super::baseline`], which shows what HTTP alone costs.
+    /// The no-op server of [`super::baseline`], which shows the overhead of HTTP itself.
     Baseline,
     /// Balsa, through `/v1/kv/`.
     Balsa,
@@ -37,7 +37,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Its name in reports.
+    /// Returns the name that reports use for this kind of server.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Baseline => "baseline",
@@ -47,34 +47,36 @@ impl Kind {
     }
 }
 
-/// A request, ready to be sent.
+/// A prebuilt HTTP request.
 #[derive(Clone, Debug)]
 pub(super) struct Prepared {
     pub(super) method: Method,
     pub(super) uri: Uri,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
-    /// An answer with a shorter body is an error: etcd answers 200 without a value if a key does not exist.
+    /// The minimum size of a valid response body. The check is needed because etcd returns 200 without a value for a
+    /// missing key.
     pub(super) answer_bytes_min: usize,
 }
 
-/// How endpoints with TLS begin.
+/// The prefix of endpoints that use TLS.
 pub(super) const HTTPS: &str = "https://";
 
-/// The headers of every request to an endpoint: its host, and who asks.
+/// Returns the headers that every request to `endpoint` carries: the host and any bearer token.
 pub(super) fn headers(kind: Kind, endpoint: &str) -> Result<HeaderMap, hyper::http::Error> {
     let (host, is_encrypted) =
         (endpoint.strip_prefix(HTTPS).unwrap_or(endpoint), endpoint.starts_with(HTTPS));
     let mut headers = HeaderMap::new();
     headers.insert(HOST, HeaderValue::try_from(host)?);
-    let token = (kind == Kind::Balsa).then(|| Token::of_machine().for_endpoint(host, is_encrypted)).flatten();
+    let token =
+        (kind == Kind::Balsa).then(|| Token::from_environment().for_endpoint(host, is_encrypted)).flatten();
     if let Some(token) = token {
         headers.insert(AUTHORIZATION, HeaderValue::try_from(format!("Bearer {token}"))?);
     }
     Ok(headers)
 }
 
-/// The request for key number `key`; a put has a value of `value_bytes`.
+/// Builds the request for key number `key`. A put gets a value of `value_bytes` bytes.
 pub(super) fn prepare(
     kind: Kind,
     op: Op,

@@ -7,7 +7,7 @@ use crate::Client;
 use balsa_wire::access::{PutRole, Right, RoleState, Rule};
 use balsa_wire::duration::format_ms;
 
-/// The role that every caller has.
+/// The built-in role that every caller has, even without a token.
 const ANONYMOUS: &str = "anonymous";
 
 pub(super) async fn whoami(client: &Client, output: &Output) -> Result<(), CliError> {
@@ -144,7 +144,7 @@ pub(super) async fn token(client: &Client, output: &Output, command: TokenComman
             };
             output.answer(&revoked, || format!("revoked {}", revoked.revoked));
             if revoked.revoked == 0 {
-                return Err(CliError::Failed("there was no such token; `balsa token list` has the IDs, and --name NAME revokes all of a name".to_owned()));
+                return Err(CliError::Failed("there was no such token; `balsa token list` shows the IDs, and --name NAME revokes all tokens of a principal".to_owned()));
             }
         }
     }
@@ -155,13 +155,13 @@ fn role_line(role: &RoleState) -> String {
     format!("{}\t{}\t{}", role.role, rules(&role.allow), role.members.join(","))
 }
 
-/// A time in its largest whole unit.
+/// Formats a duration, rounded down to the largest unit that gives a count of at least two.
 fn roughly(ms: u64) -> String {
     let unit = [3_600_000, 60_000, 1_000].into_iter().find(|unit| ms >= 2 * unit).unwrap_or(1);
     format_ms(ms / unit * unit)
 }
 
-/// Rules as `--allow` takes them.
+/// Formats permission rules in the syntax of `--allow`.
 fn rules(rules: &[Rule]) -> String {
     let right = |right: &Right| match right {
         Right::Read => "read",

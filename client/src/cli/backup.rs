@@ -1,4 +1,4 @@
-//! `balsa backup`: takes a backup, or verifies one. A file appears only when it is complete.
+//! `balsa backup`: takes a backup or verifies one. The backup file is renamed into place only once it is complete.
 
 use super::error::CliError;
 use super::input;
@@ -10,12 +10,12 @@ use std::io::{self, Read as _, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How often progress is shown.
+/// The interval between progress updates on a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
-/// How many bytes of a file tell what it is, if it is no backup.
+/// How many leading bytes are inspected to identify the format of a file that is not a backup.
 const START_BYTES: u64 = 64;
 
-/// Takes a backup to a file; `-`: to standard output.
+/// Writes a backup to `path`, or to standard output if `path` is `-`.
 pub(super) async fn run(client: &Client, output: &Output, path: &Path) -> Result<(), CliError> {
     let failed = |error: io::Error| CliError::Failed(format!("{}: {error}", path.display()));
     if is_stdout(path) {
@@ -24,7 +24,7 @@ pub(super) async fn run(client: &Client, output: &Output, path: &Path) -> Result
             _ => failed(error),
         };
         let whole = receive(client, &mut io::stdout().lock(), &failed, output).await?;
-        output.aside(&super::output::backup_text(&whole)); // standard output has the backup
+        output.to_stderr(&super::output::backup_text(&whole)); // standard output carries the backup itself
         return Ok(());
     }
     let mut file = AtomicFile::create_private(path).map_err(failed)?;
@@ -51,7 +51,7 @@ async fn receive(
     Ok(BackupAnswer { backup: backup.header().clone(), bytes: backup.arrived_bytes() })
 }
 
-/// Shows progress on a terminal.
+/// A progress indicator for a backup, shown only if standard error is a terminal.
 struct Progress {
     is_shown: bool,
     started: Instant,
@@ -61,7 +61,7 @@ struct Progress {
 impl Progress {
     fn new(output: &Output) -> Progress {
         let now = Instant::now();
-        Progress { is_shown: output.progress_is_seen(), started: now, next: now + PROGRESS_INTERVAL }
+        Progress { is_shown: output.stderr_is_terminal(), started: now, next: now + PROGRESS_INTERVAL }
     }
 
     fn show(&mut self, bytes: u64) {
@@ -81,7 +81,7 @@ impl Progress {
     }
 }
 
-/// Checks a backup in a file completely; `-`: on standard input. No node is asked.
+/// Verifies a whole backup file without contacting a node. The path `-` means standard input.
 pub(super) fn verify(path: &Path, output: &Output) -> Result<(), CliError> {
     let name = path.display();
     let unreadable = |error: io::Error| CliError::Usage(format!("cannot read {name}: {error}"));

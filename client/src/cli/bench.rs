@@ -1,4 +1,4 @@
-//! `balsa bench`.
+//! `balsa bench`: turns the flags into a benchmark plan and runs it.
 
 use super::args::{BenchArgs, Format};
 use super::error::CliError;
@@ -6,20 +6,19 @@ use super::output::Output;
 use crate::bench::{self, Baseline, HEADING, Kind, Load, Op, Plan, Target};
 use balsa_wire::address;
 
-/// Runs the bench, prints its report, and fails where requests did.
+/// Runs the benchmark and prints its report. Returns an error if any request failed.
 pub(super) async fn run(endpoints: &[&str], args: BenchArgs, output: &Output) -> Result<(), CliError> {
-    let baseline = match args.baseline {
-        true => {
-            let own = std::env::current_exe();
-            let own = own.map_err(|error| CliError::Failed(format!("cannot find this program: {error}")))?;
-            Some(Baseline::start(&own)?)
-        }
-        false => None,
+    let baseline = if args.baseline {
+        let own = std::env::current_exe();
+        let own = own.map_err(|error| CliError::Failed(format!("cannot find this program: {error}")))?;
+        Some(Baseline::start(&own)?)
+    } else {
+        None
     };
     let mut targets: Vec<Target> = baseline.iter().map(Target::from).collect();
     targets.push(Target {
         kind: Kind::Balsa,
-        // All of them are right: a client was built for them.
+        // No endpoint is dropped here: the caller has validated them by building a client.
         endpoints: endpoints.iter().filter_map(|endpoint| to_dial(endpoint)).collect(),
         pids: args.pid,
     });
@@ -36,15 +35,15 @@ pub(super) async fn run(endpoints: &[&str], args: BenchArgs, output: &Output) ->
     plan.duration = args.duration;
     plan.keys = args.keys;
     plan.value_bytes = args.value_bytes;
-    let tells = args.rounds > 1 && output.format() == Format::Text && output.progress_is_seen();
+    let tells = args.rounds > 1 && output.format() == Format::Text && output.stderr_is_terminal();
     if tells {
-        output.aside(HEADING);
+        output.to_stderr(HEADING);
     }
     let beside = output.clone();
     let running = tokio::task::spawn_blocking(move || {
         bench::run(&plan, |figures| {
             if tells {
-                beside.aside(&figures.to_string());
+                beside.to_stderr(&figures.to_string());
             }
         })
     });
@@ -57,7 +56,7 @@ pub(super) async fn run(endpoints: &[&str], args: BenchArgs, output: &Output) ->
     }
 }
 
-/// An endpoint as the load generator takes it.
+/// Normalizes an endpoint to `host:port` or `https://host:port`, as the load generator expects.
 fn to_dial(endpoint: &str) -> Option<String> {
     match address::without_tls(endpoint) {
         Some(plain) => address::endpoint(&plain).ok().map(|address| format!("https://{address}")),
@@ -65,7 +64,7 @@ fn to_dial(endpoint: &str) -> Option<String> {
     }
 }
 
-/// `host:port` of each URL.
+/// Extracts `host:port` from each plain HTTP URL.
 fn addresses(urls: &[&str]) -> Result<Vec<String>, CliError> {
     let address = |url: &&str| {
         let address = address::of_endpoint(url).map(str::to_owned);

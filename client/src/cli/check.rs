@@ -1,4 +1,4 @@
-//! `balsa check`: reads a history, checks it, and draws a violation. No node is asked.
+//! `balsa check`: checks a recorded history for linearizability offline, and draws a diagram of any violation.
 
 use super::error::CliError;
 use super::input;
@@ -7,7 +7,7 @@ use balsa_check::verdict::How;
 use balsa_check::{Verdict, check, json_lines, picture};
 use std::path::Path;
 
-/// Checks the history in a file.
+/// Checks the history in `file`. If it is not linearizable, writes diagrams to the `html` and `svg` paths.
 pub(super) fn run(
     file: &Path,
     html: Option<&Path>,

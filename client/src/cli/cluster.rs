@@ -28,7 +28,7 @@ pub(super) async fn members(
         MembersCommand::Promote(which) => client.promote_member(&identity(client, which).await?).await?,
         MembersCommand::Remove { which, dry_run } => {
             let id = identity(client, which).await?;
-            // What is left is known only if the cluster can be asked.
+            // The fault tolerance preview is best effort: it is skipped if the cluster's status cannot be read.
             if let Ok(seen) = client.status().await {
                 output.note(&left_without(&seen, &id));
             }
@@ -42,16 +42,16 @@ pub(super) async fn members(
     Ok(())
 }
 
-/// How the cluster is without a member.
+/// Describes the cluster's fault tolerance after the member `id` is removed.
 fn left_without(seen: &ClusterAnswer, id: &str) -> String {
     let verdict = without_member(seen, id);
     match verdict.tone {
-        Tone::Bad => format!("this will be refused, because without this member: {}", verdict.text),
+        Tone::Bad => format!("the removal will be rejected, because without this member: {}", verdict.text),
         _ => format!("without this member: {}", verdict.text),
     }
 }
 
-/// `to`: an identity. Without that or a slot the cluster chooses.
+/// Transfers leadership to the member with the node ID `to` or the given slot. If neither is given, the leader chooses.
 pub(super) async fn transfer(
     client: &Client,
     output: &Output,
@@ -66,7 +66,7 @@ pub(super) async fn transfer(
     Ok(())
 }
 
-/// The identity of a member that was given by identity or slot.
+/// Resolves a member that was given by node ID or by slot to its node ID.
 async fn identity(client: &Client, which: MemberArgs) -> Result<String, CliError> {
     let slot = match which {
         MemberArgs { id: Some(id), .. } => return Ok(id),

@@ -1,22 +1,23 @@
-//! Completion of names that only the cluster knows: keys, slots and locks. Scripts of [`super::manual::completion`] ask for them.
+//! Dynamic shell completion of keys, slots and lock names. The scripts of [`super::manual::completion`] call this
+//! command.
 //!
-//! A shell waits for this, so it is quick, reads from whichever node answers, and says nothing about errors.
+//! The user's shell blocks meanwhile, so completion has a short timeout, uses stale reads, and ignores errors.
 
 use super::output::Output;
 use super::tree::DELIMITER;
 use crate::Client;
 use std::time::Duration;
 
-/// How long a person waits for a list without noticing.
-const TIME_MAX: Duration = Duration::from_millis(300);
-/// The most names in a list.
+/// The time limit for fetching completions, short enough that the shell does not feel stuck.
+const TIMEOUT: Duration = Duration::from_millis(300);
+/// The maximum number of keys and folders offered as completions.
 const NAMES_MAX: u32 = 200;
 
-/// Options of all commands that have a value.
-const OF_ALL: [&str; 4] = ["--endpoints", "--timeout", "--output", "-o"];
+/// The global flags that take a value, which must not be mistaken for the subcommand.
+const GLOBAL_VALUE_FLAGS: [&str; 4] = ["--endpoints", "--timeout", "--output", "-o"];
 
-/// Commands whose first arguments are keys, or beginnings of keys, and how many of them.
-const OF_KEYS: [(&[&str], usize); 3] = [
+/// The commands whose positional arguments are keys or prefixes, with the number of such arguments.
+const KEY_COMMANDS: [(&[&str], usize); 3] = [
     (&["get", "cat", "delete", "rm", "del"], usize::MAX),
     (&["diff"], 2),
     (
@@ -40,16 +41,16 @@ const OF_KEYS: [(&[&str], usize); 3] = [
 
 pub(super) async fn names(client: &Client, output: &Output, words: &[String]) {
     let Some((last, before)) = words.split_last() else { return };
-    let asked = tokio::time::timeout(TIME_MAX, of(client, before, last));
+    let asked = tokio::time::timeout(TIMEOUT, candidates(client, before, last));
     for name in asked.await.ok().flatten().unwrap_or_default() {
-        // A name with a line break cannot be offered.
+        // Completions are printed one per line, so names with control characters are skipped.
         if !name.contains(char::is_control) && !output.line(&name) {
             return;
         }
     }
 }
 
-async fn of(client: &Client, before: &[String], last: &str) -> Option<Vec<String>> {
+async fn candidates(client: &Client, before: &[String], last: &str) -> Option<Vec<String>> {
     if before.last().is_some_and(|option| option == "--slot") {
         let seen = client.status().await.ok()?;
         return Some(seen.members.iter().map(|member| member.slot.to_string()).collect());
@@ -58,7 +59,7 @@ async fn of(client: &Client, before: &[String], last: &str) -> Option<Vec<String
     {
         return None;
     }
-    let is_value = |at: usize| at > 0 && OF_ALL.contains(&before[at - 1].as_str());
+    let is_value = |at: usize| at > 0 && GLOBAL_VALUE_FLAGS.contains(&before[at - 1].as_str());
     let mut given = before.iter().enumerate().filter(|(at, word)| !word.starts_with('-') && !is_value(*at));
     let command = given.next()?.1.as_str();
     if matches!(command, "lock" | "unlock" | "locks") {
@@ -67,12 +68,12 @@ async fn of(client: &Client, before: &[String], last: &str) -> Option<Vec<String
             held.locks.into_iter().map(|lock| lock.held.name).filter(|name| name.starts_with(last)).collect(),
         );
     }
-    let keys = OF_KEYS.iter().find(|(commands, _)| commands.contains(&command))?.1;
+    let keys = KEY_COMMANDS.iter().find(|(commands, _)| commands.contains(&command))?.1;
     if given.count() >= keys {
         return None;
     }
-    let mut asking = client.range().prefix(last).keys_only().stale().limit(NAMES_MAX);
-    let page = asking.level(DELIMITER).await.ok()??;
+    let mut request = client.range().prefix(last).keys_only().stale().limit(NAMES_MAX);
+    let page = request.level(DELIMITER).await.ok()??;
     let folders = page.folders.into_iter().map(|folder| folder.folder);
     let mut names: Vec<String> = folders.chain(page.items.into_iter().map(|item| item.key)).collect();
     names.sort();

@@ -1,9 +1,9 @@
-//! `balsa edit`: a value in the user's editor.
+//! `balsa edit`: opens a value in the user's editor, and writes it back with compare-and-swap.
 
 use super::error::CliError;
 use super::output::Output;
-use super::terminal::{Look, arranged, compact};
-use super::{many, value};
+use super::terminal::{JsonStyle, compact, pretty};
+use super::{batch, value};
 use crate::Client;
 use balsa_wire::kv::{Item, PutAnswer};
 use serde_json::value::RawValue;
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use tempfile::TempDir;
 
-/// Begins a line at the top of the file that says what is wrong with the rest.
+/// The prefix of the comment line that is added at the top of the edited file to report invalid JSON.
 const REASON: &str = "// balsa: ";
 
 pub(super) async fn edit(client: &Client, output: &Output, key: String) -> Result<(), CliError> {
@@ -41,14 +41,14 @@ pub(super) async fn edit(client: &Client, output: &Output, key: String) -> Resul
     };
     let content_type = before.as_ref().and_then(|item| item.content_type.clone());
     let new = Item { content_type, ..value::json_item(key.clone(), new) };
-    match many::replace(client, output, before.as_ref(), new).await {
+    match batch::replace(client, output, before.as_ref(), new).await {
         Ok(Some(revision)) => {
             output.written(&PutAnswer { key, revision, prev: None });
             Ok(())
         }
         Ok(None) => Err(CliError::Failed(format!(
             "somebody else changed `{}` meanwhile, so nothing was saved; what you wrote is in {}",
-            output.shown(&key),
+            output.escaped(&key),
             draft.keep().display()
         ))),
         Err(error) => {
@@ -63,14 +63,14 @@ fn edit_text(draft: &mut Draft, output: &Output, old: &str) -> Result<Option<Box
     draft.offer(old)?;
     draft.open_editor()?;
     let text = draft.read()?;
-    // Editors end the last line, whether the value does or not.
+    // Editors add a final newline. Remove it unless the original value had one.
     let text = text.strip_suffix('\n').filter(|_| !old.ends_with('\n')).unwrap_or(&text);
     if is_cancelled(output, old, text) { Ok(None) } else { value::string(text).map(Some) }
 }
 
 /// Returns the edited JSON, or `None` if there is nothing to save. Reopens the editor while the JSON is invalid.
 fn edit_json(draft: &mut Draft, output: &Output, old: &str) -> Result<Option<Box<RawValue>>, CliError> {
-    let offered = if old.is_empty() { String::new() } else { arranged(old, Look::File) + "\n" };
+    let offered = if old.is_empty() { String::new() } else { pretty(old, JsonStyle::File) + "\n" };
     draft.offer(&offered)?;
     let mut rejected = None;
     loop {
@@ -91,7 +91,7 @@ fn edit_json(draft: &mut Draft, output: &Output, old: &str) -> Result<Option<Box
     }
 }
 
-/// Returns whether the user left the file unchanged or emptied it, and says so.
+/// Returns whether the user left the file unchanged or emptied it, and prints a note if so.
 fn is_cancelled(output: &Output, offered: &str, text: &str) -> bool {
     let why = if text == offered {
         "nothing was changed"
@@ -115,7 +115,7 @@ fn checked(text: &str, old: &str) -> Result<Box<RawValue>, serde_json::Error> {
     if old.contains('\n') { Ok(value) } else { RawValue::from_string(compact(value.get())) }
 }
 
-/// A file that only this user can read, and that is gone in the end, unless it is kept.
+/// The temporary file that the editor opens. It is deleted on drop, unless [`Draft::keep`] is called.
 struct Draft {
     folder: TempDir,
     path: PathBuf,
@@ -162,7 +162,7 @@ impl Draft {
         }
     }
 
-    /// Leaves the file there, and says where.
+    /// Keeps the temporary file on disk and returns its path.
     fn keep(self) -> PathBuf {
         let _ = self.folder.keep();
         self.path

@@ -1,57 +1,56 @@
-//! Why a command did not succeed, and the exit code that says so.
+//! The error type of CLI commands, and its mapping to exit codes.
 
 use crate::{Cause, ReadError, WatchError, WriteError, bench, failover};
 use balsa_wire::problem::{Code, Outcome, Problem};
 use std::borrow::Cow;
 
-/// Not applied: refused, not found, or it reached no node.
+/// Exit code: the request was not applied. It was rejected, its target was not found, or it reached no node.
 pub const EXIT_NOT_APPLIED: u8 = 1;
-/// The arguments make no sense; no node was asked.
+/// Exit code: the arguments are invalid, and no request was sent.
 pub const EXIT_USAGE: u8 = 2;
-/// It is unknown whether a write was applied, or nobody could answer a read.
+/// Exit code: it is unknown whether a write was applied, or no node could serve a read.
 pub const EXIT_UNKNOWN: u8 = 3;
 
-/// Why a command did not succeed.
+/// The reason why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CliError {
-    /// The arguments make no sense, or name something that cannot be read.
+    /// The arguments are invalid, or name a file that cannot be read.
     #[error("{0}")]
     Usage(String),
-    /// What was asked for is not there, or a test or a command failed.
+    /// The requested object does not exist, or a test or child command failed.
     #[error("{0}")]
     Failed(String),
-    /// There is no such key.
+    /// The key does not exist.
     #[error("{}", no_key(key, *at))]
     NoKey {
-        /// The key.
         key: String,
-        /// The revision that was asked for; `None`: now.
+        /// The revision that was read, or `None` for the current state.
         at: Option<u64>,
     },
-    /// Some changes were made, and the others not.
-    #[error("{done} of {all} changes were made, and the others not: {why}")]
-    Partly {
-        /// How many were made.
+    /// A change to many keys failed after some of its batches were applied.
+    #[error("{done} of {all} changes were applied before a batch failed: {why}")]
+    PartiallyApplied {
+        /// The number of changes that were applied.
         done: usize,
-        /// How many there are.
+        /// The total number of changes.
         all: usize,
-        /// What kept the next one from being made.
+        /// The error of the first batch that failed.
         why: String,
     },
-    /// Nobody could say what was asked.
+    /// Wraps an error so that it exits with [`EXIT_UNKNOWN`], because `balsa diff` uses exit code 1 for differences.
     #[error("{0}")]
-    Unanswered(Box<CliError>),
+    Indeterminate(Box<CliError>),
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// There is no backup, whatever the reason.
+    /// A backup failed. The exit code is 1 regardless of the cause.
     #[error(transparent)]
     Backup(ReadError),
     #[error(transparent)]
     Write(#[from] WriteError),
     #[error(transparent)]
     Watch(#[from] WatchError),
-    /// Whoever read the output went away before its end: there is nobody to tell.
-    #[error("nobody reads the output any more")]
+    /// The reader of standard output closed the pipe early. This error is not printed.
+    #[error("standard output was closed")]
     OutputClosed,
 }
 
@@ -66,7 +65,7 @@ impl CliError {
     /// Returns whether the last attempt of a read or write got no response.
     pub(super) fn is_unanswered_attempt(&self) -> bool {
         match self {
-            CliError::Unanswered(error) => error.is_unanswered_attempt(),
+            CliError::Indeterminate(error) => error.is_unanswered_attempt(),
             CliError::Read(error) => matches!(error.cause, Cause::NoAnswer { .. }),
             CliError::Write(error) => matches!(error.cause(), Cause::NoAnswer { .. }),
             _ => false,
@@ -81,9 +80,11 @@ impl CliError {
             | CliError::Backup(_)
             | CliError::Watch(_)
             | CliError::OutputClosed => EXIT_NOT_APPLIED,
-            // "There is no such thing" is an answer, "nobody can say" is none.
-            CliError::Read(error) if is_refusal(&error.cause) => EXIT_NOT_APPLIED,
-            CliError::Read(_) | CliError::Partly { .. } | CliError::Unanswered(_) => EXIT_UNKNOWN,
+            // A rejection is a definite result, unlike a read that no node could serve.
+            CliError::Read(error) if is_rejection(&error.cause) => EXIT_NOT_APPLIED,
+            CliError::Read(_) | CliError::PartiallyApplied { .. } | CliError::Indeterminate(_) => {
+                EXIT_UNKNOWN
+            }
             CliError::Write(error) => match error.outcome() {
                 Outcome::NotApplied => EXIT_NOT_APPLIED,
                 Outcome::Applied => 0,
@@ -92,37 +93,37 @@ impl CliError {
         }
     }
 
-    /// Whether the cluster may be in trouble.
-    pub(super) fn is_of_cluster(&self) -> bool {
+    /// Returns whether the error may be caused by an unhealthy cluster rather than by the request.
+    pub(super) fn suggests_outage(&self) -> bool {
         match self {
-            CliError::Read(error) | CliError::Backup(error) => !is_refusal(&error.cause),
-            CliError::Write(error) => !is_refusal(error.cause()),
+            CliError::Read(error) | CliError::Backup(error) => !is_rejection(&error.cause),
+            CliError::Write(error) => !is_rejection(error.cause()),
             _ => false,
         }
     }
 
-    /// The problem document, if the error is of a node.
+    /// Returns the problem document if the error came from a node.
     pub(super) fn problem(&self) -> Option<Cow<'_, Problem>> {
         let sent = match self {
             CliError::Read(error) | CliError::Backup(error) => error.cause.problem(),
             CliError::Write(error) => error.cause().problem(),
             CliError::Watch(WatchError::Failed(cause)) => cause.problem(),
             CliError::Watch(WatchError::Compacted { oldest_revision }) => {
-                return Some(Cow::Owned(self.again(Code::Compacted, Some(*oldest_revision))));
+                return Some(Cow::Owned(self.to_problem(Code::Compacted, Some(*oldest_revision))));
             }
-            CliError::NoKey { .. } => return Some(Cow::Owned(self.again(Code::KeyNotFound, None))),
-            CliError::Unanswered(why) => return why.problem(),
+            CliError::NoKey { .. } => return Some(Cow::Owned(self.to_problem(Code::KeyNotFound, None))),
+            CliError::Indeterminate(why) => return why.problem(),
             CliError::Watch(_)
             | CliError::Usage(_)
             | CliError::Failed(_)
-            | CliError::Partly { .. }
+            | CliError::PartiallyApplied { .. }
             | CliError::OutputClosed => None,
         };
         sent.map(Cow::Borrowed)
     }
 
-    /// The document of an error that the client crate returns as something else.
-    fn again(&self, code: Code, oldest_revision: Option<u64>) -> Problem {
+    /// Rebuilds the problem document of a node's error that the client library has converted to another type.
+    fn to_problem(&self, code: Code, oldest_revision: Option<u64>) -> Problem {
         Problem { oldest_revision, ..Problem::new(code, self.to_string()) }
     }
 }
@@ -139,8 +140,8 @@ impl From<bench::Failure> for CliError {
     }
 }
 
-/// Whether asking again would give the same.
-pub(super) fn is_refusal(cause: &Cause) -> bool {
+/// Returns whether the request was definitively rejected, so that a retry would fail in the same way.
+pub(super) fn is_rejection(cause: &Cause) -> bool {
     match cause {
         Cause::Problem(problem) => problem.status < 500,
         Cause::Invalid(_) => true,
@@ -148,8 +149,9 @@ pub(super) fn is_refusal(cause: &Cause) -> bool {
     }
 }
 
-/// The error of a write whose answer is needed to go on: if only the answer was lost, that is no success.
-pub(super) fn unanswered(error: WriteError) -> CliError {
+/// Converts the error of a write whose response the command needs. "Applied, but the response was lost" normally exits
+/// with code 0; here it becomes an unknown outcome.
+pub(super) fn require_response(error: WriteError) -> CliError {
     match error {
         WriteError::Applied(cause) => WriteError::Unknown(cause).into(),
         error => error.into(),

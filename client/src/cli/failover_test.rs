@@ -1,16 +1,13 @@
-//! `balsa failover-test`.
+//! `balsa failover-test`: kills the leader under load, with a shell command or in a local cluster.
 
 use super::args::FailoverArgs;
 use super::error::CliError;
 use super::output::Output;
 use crate::failover::{self, Command, Failure, Plan, Processes};
 
-/// Runs the test, prints the report, and fails if something went wrong.
+/// Runs the failover test and prints its report. Returns an error if the report has violations or failed operations.
 pub(super) async fn run(endpoints: &[&str], args: FailoverArgs, output: &Output) -> Result<(), CliError> {
-    let mut processes = match args.processes {
-        true => Some(start(&args)?),
-        false => None,
-    };
+    let mut processes = if args.processes { Some(start(&args)?) } else { None };
     let endpoints = match &processes {
         Some(processes) => processes.endpoints(),
         None => endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect(),
@@ -30,7 +27,7 @@ pub(super) async fn run(endpoints: &[&str], args: FailoverArgs, output: &Output)
     Ok(report.judge()?)
 }
 
-/// Starts the nodes of `--processes`.
+/// Starts the local three-node cluster for `--processes`.
 fn start(args: &FailoverArgs) -> Result<Processes, Failure> {
     let binary = args.node_binary.clone().unwrap_or_else(super::restore::node_binary);
     Processes::start(&binary, &args.data)

@@ -12,7 +12,7 @@ use super::args::{ExportArgs, FileFormat, ImportArgs};
 use super::error::CliError;
 use super::output::{Output, json};
 use super::terminal::compact;
-use super::{input, many, past};
+use super::{batch, history, input};
 use crate::Client;
 use crate::atomic_file::{AtomicFile, is_stdout};
 use balsa_wire::kv::Item;
@@ -23,9 +23,9 @@ use std::path::Path;
 const PLAIN_TEXT: &str = "text/plain";
 
 pub(super) async fn export(client: &Client, output: &Output, args: ExportArgs) -> Result<(), CliError> {
-    let found = past::items(client, &args.prefix, args.revision).await?;
+    let found = history::items(client, &args.prefix, args.revision).await?;
     if found.is_empty() {
-        output.note(&format!("no key starts with `{}`", output.shown(&args.prefix)));
+        output.note(&format!("no key starts with `{}`", output.escaped(&args.prefix)));
     }
     let relative = |item: Item| Item { key: item.key[args.prefix.len()..].to_owned(), ..item };
     let found: Vec<Item> = found.into_values().map(relative).collect();
@@ -35,7 +35,7 @@ pub(super) async fn export(client: &Client, output: &Output, args: ExportArgs) -
         output.note(&format!(
             "warning: this format does not preserve the type or exact bytes of {} values, such as `{}`; --format items does",
             1 + lossy.count(),
-            output.shown(&first.key)
+            output.escaped(&first.key)
         ));
     }
     let Some(file) = args.file.filter(|file| !is_stdout(file)) else {
@@ -47,7 +47,7 @@ pub(super) async fn export(client: &Client, output: &Output, args: ExportArgs) -
     let mut out = AtomicFile::create(&file).map_err(failed)?;
     out.write_all(text.as_bytes()).map_err(failed)?;
     out.finish().map_err(failed)?;
-    output.note(&format!("{} keys are in {}", found.len(), file.display()));
+    output.note(&format!("exported {} keys to {}", found.len(), file.display()));
     Ok(())
 }
 
@@ -60,7 +60,7 @@ pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -
     if entries.is_empty() && args.prune {
         return Err(CliError::Usage("the file has no keys, so --prune would delete everything".to_owned()));
     }
-    let mut now = past::items(client, &args.prefix, None).await?;
+    let mut now = history::items(client, &args.prefix, None).await?;
     let mut wanted = BTreeMap::new();
     for mut entry in entries {
         let key = format!("{}{}", args.prefix, entry.key);
@@ -76,9 +76,9 @@ pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -
     if !args.prune {
         now.retain(|key, _| wanted.contains_key(key));
     }
-    let changes = many::changes(&now, wanted);
-    many::warn_about_siblings(output, &args.prefix, &changes);
-    many::write(client, output, changes, args.dry_run).await
+    let changes = batch::changes(&now, wanted);
+    batch::warn_about_siblings(output, &args.prefix, &changes);
+    batch::write(client, output, changes, args.dry_run).await
 }
 
 fn write(all: &[Item], format: FileFormat) -> anyhow::Result<String> {
@@ -125,7 +125,7 @@ fn is_preserved(item: &Item, format: FileFormat) -> bool {
 /// Returns whether `entry` is what exporting `stored` in this format would give.
 fn is_export_of(entry: &Item, stored: &Item, format: FileFormat) -> bool {
     match format {
-        FileFormat::Items => many::is_same(entry, stored),
+        FileFormat::Items => batch::is_same(entry, stored),
         FileFormat::Json => compact(&value_json(entry)) == compact(&value_json(stored)),
         FileFormat::Env => env::text_of(entry) == env::text_of(stored),
     }

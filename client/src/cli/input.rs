@@ -1,4 +1,4 @@
-//! What comes from files and standard input.
+//! Reading values and text from files and standard input.
 
 use super::error::CliError;
 use balsa_wire::text::{BYTE_ORDER_MARK, decoded};
@@ -6,10 +6,10 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// How much standard input may have for a value: more than any node takes.
+/// The size limit for a value read from a file or standard input. It is larger than any node accepts.
 const VALUE_BYTES_MAX: u64 = 16 << 20;
 
-/// All of standard input, for a value.
+/// Reads a value from standard input, up to [`VALUE_BYTES_MAX`].
 pub(super) fn value() -> Result<Vec<u8>, CliError> {
     let mut bytes = Vec::new();
     let read = io::stdin().lock().take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes);
@@ -21,7 +21,7 @@ pub(super) fn value() -> Result<Vec<u8>, CliError> {
     Ok(bytes)
 }
 
-/// What is in a file, for a value, without one line break at its end.
+/// Reads a value from a file, removing one trailing newline.
 pub(super) fn value_in(file: &Path) -> Result<Vec<u8>, CliError> {
     let mut bytes = bytes_in(file)?;
     if bytes.last() == Some(&b'\n') {
@@ -30,7 +30,7 @@ pub(super) fn value_in(file: &Path) -> Result<Vec<u8>, CliError> {
     Ok(bytes)
 }
 
-/// What is in a file, for a value, as it is.
+/// Reads a value from a file byte for byte, up to [`VALUE_BYTES_MAX`].
 pub(super) fn bytes_in(file: &Path) -> Result<Vec<u8>, CliError> {
     let (mut bytes, name) = (Vec::new(), file.display());
     let read = open(file).and_then(|file| file.take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes));
@@ -41,15 +41,12 @@ pub(super) fn bytes_in(file: &Path) -> Result<Vec<u8>, CliError> {
     Ok(bytes)
 }
 
-/// Opens a file; `-`: standard input.
+/// Opens a file for reading, or standard input if the path is `-`.
 pub(super) fn open(file: &Path) -> io::Result<Box<dyn Read>> {
-    match file.as_os_str() == "-" {
-        true => Ok(Box::new(io::stdin().lock())),
-        false => Ok(Box::new(File::open(file)?)),
-    }
+    if file.as_os_str() == "-" { Ok(Box::new(io::stdin().lock())) } else { Ok(Box::new(File::open(file)?)) }
 }
 
-/// The text in a file; `-`: on standard input.
+/// Reads a text file, or standard input if the path is `-`, and removes any byte order mark.
 pub(super) fn text(file: &Path) -> Result<String, CliError> {
     let (mut bytes, name) = (Vec::new(), file.display());
     let read = open(file).and_then(|mut file| file.read_to_end(&mut bytes));

@@ -14,16 +14,16 @@ pub(super) async fn get(client: &Client, output: &Output, args: GetArgs) -> Resu
 }
 
 async fn get_one(client: &Client, output: &Output, key: &str, args: &GetArgs) -> Result<(), CliError> {
-    let mut asking = client.get(key);
+    let mut request = client.get(key);
     if args.stale {
-        asking = asking.stale();
+        request = request.stale();
     }
     if let Some(revision) = args.revision {
-        asking = asking.at_revision(revision);
+        request = request.at_revision(revision);
     }
     let not_found = || CliError::NoKey { key: key.to_owned(), at: args.revision };
     if !(args.raw || args.text || args.line || args.exact) {
-        match (asking.await?, &args.default) {
+        match (request.await?, &args.default) {
             (Some(item), _) => {
                 output.item(&item);
                 if item.value_base64.is_some() && output.format() == Format::Text {
@@ -35,7 +35,7 @@ async fn get_one(client: &Client, output: &Output, key: &str, args: &GetArgs) ->
         }
         return Ok(());
     }
-    let found = match (asking.raw().await?, &args.default) {
+    let found = match (request.raw().await?, &args.default) {
         (Some(found), _) => found,
         (None, Some(default)) => {
             output.line(default);
@@ -51,7 +51,7 @@ async fn get_one(client: &Client, output: &Output, key: &str, args: &GetArgs) ->
             let text = String::from_utf8_lossy(&found.bytes);
             output.line(&output.multiline(text.trim_end_matches(['\n', '\r'])))
         }
-        _ if args.text && output.is_seen() => output.document(&String::from_utf8_lossy(&found.bytes)),
+        _ if args.text && output.is_terminal() => output.document(&String::from_utf8_lossy(&found.bytes)),
         _ => output.bytes(&found.bytes),
     };
     Ok(())
@@ -67,38 +67,39 @@ pub(super) async fn put(client: &Client, output: &Output, args: PutArgs) -> Resu
         None => given.clone().into_bytes(),
     };
     let is_json = |kind: &str| kind.split(';').next().is_some_and(|kind| kind.trim() == "application/json");
-    let (mut asking, json) = match args.content_type {
+    let (mut request, json) = match args.content_type {
         Some(kind) if is_json(&kind) => (client.put(args.key, &value::only_json(bytes)?), None),
         Some(kind) => (client.put_raw(args.key, &kind, bytes), None),
         None if args.text => (client.put(args.key, &value::text(bytes, is_piped)?), None),
         None => {
-            let advice = match is_piped {
-                true => "correct it, or store it as text with --text".to_owned(),
-                false => format!("{}, or use --text", value::QUOTE_IT),
+            let advice = if is_piped {
+                "correct it, or store it as text with --text".to_owned()
+            } else {
+                format!("{}, or use --text", value::QUOTE_IT)
             };
             let json = value::json(bytes, &advice)?;
             (client.put(args.key, &json), Some(json))
         }
     };
-    asking = match args.condition.chosen() {
-        Some(Condition::Revision(revision)) => asking.if_revision(revision),
-        Some(Condition::Absent) => asking.if_absent(),
-        Some(Condition::Exists) => asking.if_exists(),
-        None => asking,
+    request = match args.condition.chosen() {
+        Some(Condition::Revision(revision)) => request.if_revision(revision),
+        Some(Condition::Absent) => request.if_absent(),
+        Some(Condition::Exists) => request.if_exists(),
+        None => request,
     };
     if let Some(ttl) = args.ttl {
-        asking = asking.ttl(ttl);
+        request = request.ttl(ttl);
     }
     if args.keep_ttl {
-        asking = asking.keep_lease();
+        request = request.keep_lease();
     }
     if let Some(lease) = args.lease {
-        asking = asking.lease(lease);
+        request = request.lease(lease);
     }
     if args.prev {
-        asking = asking.prev();
+        request = request.prev();
     }
-    output.written(&asking.await?);
+    output.written(&request.await?);
     if let Some(hint) = value::hint(&given, json.as_deref()) {
         output.note(&hint);
     }
@@ -110,17 +111,17 @@ pub(super) async fn delete(client: &Client, output: &Output, args: DeleteArgs) -
         return Err(CliError::Usage("--if-revision is for a single key".to_owned()));
     }
     for key in args.keys {
-        let mut asking = client.delete(key);
+        let mut request = client.delete(key);
         if let Some(revision) = args.if_revision {
-            asking = asking.if_revision(revision);
+            request = request.if_revision(revision);
         }
         if args.if_exists {
-            asking = asking.if_exists();
+            request = request.if_exists();
         }
         if args.prev {
-            asking = asking.prev();
+            request = request.prev();
         }
-        output.deleted(&asking.await?);
+        output.deleted(&request.await?);
     }
     Ok(())
 }

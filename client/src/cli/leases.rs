@@ -1,7 +1,7 @@
-//! `balsa lease`.
+//! `balsa lease`: grants, renews, revokes and lists leases.
 
 use super::args::LeaseCommand;
-use super::error::{CliError, unanswered};
+use super::error::{CliError, require_response};
 use super::output::Output;
 use super::table::{Cell, table};
 use crate::Client;
@@ -9,21 +9,23 @@ use balsa_wire::duration::spoken;
 
 pub(super) async fn run(client: &Client, output: &Output, command: LeaseCommand) -> Result<(), CliError> {
     match command {
-        LeaseCommand::Grant { ttl } => output.lease(&client.grant_lease(ttl).await.map_err(unanswered)?),
+        LeaseCommand::Grant { ttl } => {
+            output.lease(&client.grant_lease(ttl).await.map_err(require_response)?)
+        }
         LeaseCommand::KeepAlive { lease } => output.lease(&client.keep_lease(lease).await?),
         LeaseCommand::Revoke { lease } => output.revoked(&client.revoke_lease(lease).await?),
         LeaseCommand::Get { lease } => {
             let state = client.lease(lease).await?;
             output.lease_state(&state.ok_or_else(|| CliError::Failed(format!("there is no lease {lease}")))?);
         }
-        LeaseCommand::List if output.is_seen() => list_for_people(client, output).await?,
+        LeaseCommand::List if output.is_terminal() => print_table(client, output).await?,
         LeaseCommand::List => {
             let mut after = None;
             loop {
                 let page = client.leases(after).await?;
-                let is_read = output.leases(&page.leases);
+                let is_open = output.leases(&page.leases);
                 after = page.leases.last().map(|lease| lease.lease);
-                if !page.more || after.is_none() || !is_read {
+                if !page.more || after.is_none() || !is_open {
                     break;
                 }
             }
@@ -32,14 +34,14 @@ pub(super) async fn run(client: &Client, output: &Output, command: LeaseCommand)
     Ok(())
 }
 
-/// How many leases are shown with their keys.
-const SHOWN: usize = 100;
+/// The maximum number of leases in the table on a terminal. Each row needs a request to fetch the lease's keys.
+const TABLE_ROWS_MAX: usize = 100;
 
-async fn list_for_people(client: &Client, output: &Output) -> Result<(), CliError> {
+async fn print_table(client: &Client, output: &Output) -> Result<(), CliError> {
     let page = client.leases(None).await?;
     let mut rows = Vec::new();
-    for lease in page.leases.iter().take(SHOWN) {
-        let Some(state) = client.lease(lease.lease).await? else { continue }; // it has ended meanwhile
+    for lease in page.leases.iter().take(TABLE_ROWS_MAX) {
+        let Some(state) = client.lease(lease.lease).await? else { continue }; // expired since it was listed
         let more = if state.more || state.keys.len() > 3 { ", ..." } else { "" };
         let keys: Vec<_> = state.keys.iter().take(3).map(|key| output.text(key)).collect();
         let left = format!("{} of {}", spoken(state.remaining_ms.min(state.ttl_ms)), spoken(state.ttl_ms));
@@ -50,8 +52,8 @@ async fn list_for_people(client: &Client, output: &Output) -> Result<(), CliErro
         ]);
     }
     output.line(table(&["lease", "left", "keys"], rows.into_iter()).trim_end());
-    if page.more || page.leases.len() > SHOWN {
-        output.note("there are more; `balsa lease list | less` has them all");
+    if page.more || page.leases.len() > TABLE_ROWS_MAX {
+        output.note("the list is truncated; `balsa lease list | less` shows all leases");
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `balsa load`.
+//! `balsa load`: runs a steady load, and then verifies every write.
 
 use super::args::LoadArgs;
 use super::error::CliError;
@@ -7,10 +7,11 @@ use crate::Client;
 use crate::failover::{self, Plan};
 use std::time::{Duration, Instant};
 
-/// How often to look for the key that ends the load.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+/// How often the key given with `--until` is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs the load until it is told to stop, prints the report, and fails if something went wrong.
+/// Runs the load until `--duration`, `--until` or Ctrl-C stops it, and prints the report. Returns an error if the
+/// report has violations or failed operations.
 pub(super) async fn run(
     endpoints: &[&str],
     client: &Client,
@@ -23,7 +24,7 @@ pub(super) async fn run(
         let since = Instant::now();
         tokio::select! {
             () = after(args.duration) => {}
-            () = there(client, args.until.as_deref()) => {}
+            () = key_exists(client, args.until.as_deref()) => {}
             interrupted = tokio::signal::ctrl_c() => interrupted.map_err(|error| failover::Failure(error.to_string()))?,
         }
         Ok(vec![since])
@@ -40,9 +41,9 @@ async fn after(duration: Option<Duration>) {
     }
 }
 
-async fn there(client: &Client, key: Option<&str>) {
+async fn key_exists(client: &Client, key: Option<&str>) {
     let Some(key) = key else { return std::future::pending().await };
     while !matches!(client.get(key).await, Ok(Some(_))) {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,7 +1,7 @@
 //! `balsa lock` and `balsa elect`: run a command while a lock is held, and stop it when the lock is lost.
 
 use super::args::{ElectArgs, FOREVER, LockArgs};
-use super::error::{CliError, unanswered};
+use super::error::{CliError, require_response};
 use super::output::Output;
 use super::{locks, value};
 use crate::recipes::{KeptLease, Lock, LockRequest};
@@ -15,43 +15,43 @@ use std::time::Duration;
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{self, SignalKind};
 
-/// How long a command may take to end after SIGTERM before it is killed.
+/// How long the child command may take to exit after SIGTERM before it gets SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
-/// The command gets SIGTERM when the lock is certain for no longer than this fraction of its time to live, or [`GRACE`]
-/// if that is shorter, and SIGKILL when it is no longer certain.
-const DANGER: u32 = 6;
-/// How often to check whether all processes that the command started are gone.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// The pause before a standby that has lost its lease tries to get another.
+/// The child command gets SIGTERM once the lock's remaining validity drops to its TTL divided by this number, or to
+/// [`GRACE`] if that is shorter. It gets SIGKILL when the validity ends.
+const SIGTERM_TTL_DIVISOR: u32 = 6;
+/// How often to check whether the child command's process group has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The pause before a waiting candidate that has lost its lease requests a new one.
 const REQUEUE_PAUSE: Duration = Duration::from_secs(1);
-/// The environment variable that has the fencing token.
+/// The environment variable that passes the fencing token to the child command.
 const TOKEN_VARIABLE: &str = "BALSA_LOCK_TOKEN";
-/// What shells add to the number of a signal to make an exit code.
-const BY_SIGNAL: i32 = 128;
+/// Shells report a process that was killed by a signal with this exit code plus the signal number.
+const SIGNAL_EXIT_BASE: i32 = 128;
 
-/// Why the lock is no longer needed.
-enum Ended {
-    /// The command has ended.
+/// The reason to stop holding the lock.
+enum StopReason {
+    /// The child command has exited.
     Command(ExitStatus),
-    /// The lock is lost, or soon will be.
+    /// The lock is lost or about to expire.
     Lost,
-    /// This process was told to end.
-    Told,
+    /// This process received SIGINT, SIGTERM or SIGHUP.
+    Signal,
 }
 
-/// Runs a command under a lock; its exit code is the command's.
+/// Runs a command while holding a lock, and returns the command's exit code.
 pub(super) async fn lock(client: &Client, output: &Output, args: LockArgs) -> Result<u8, CliError> {
-    let mut asking = client.lock(args.name.as_str()).owner(owner(&args.command));
+    let mut request = client.lock(args.name.as_str()).owner(owner(&args.command));
     if let Some(key) = args.show {
         let shown = args.value.unwrap_or_else(|| "held".to_owned());
-        asking = asking.show(key, &value::json(shown.into_bytes(), value::QUOTE_IT)?);
+        request = request.show(key, &value::json(shown.into_bytes(), value::QUOTE_IT)?);
     }
-    let ran = run_under(client, args.ttl, args.wait, asking, output, &args.command, |_| {}).await;
+    let ran = run_under(client, args.ttl, args.wait, request, output, &args.command, |_| {}).await;
     match ran {
         Err(CliError::Write(error)) if error.cause().code() == Some(Code::LockBusy) => {
             let state = client.lock_details(&args.name).await.ok().and_then(|state| state.holder);
             if let Some(holder) = state {
-                let advice = if args.wait.is_zero() { "; --wait 30s waits for it" } else { "" };
+                let advice = if args.wait.is_zero() { "; use --wait 30s to wait for the lock" } else { "" };
                 output.note(&format!("{}{advice}", locks::held(output, &holder.details)));
             }
             Err(error.into())
@@ -60,44 +60,46 @@ pub(super) async fn lock(client: &Client, output: &Output, args: LockArgs) -> Re
     }
 }
 
-/// This machine and the program, for people who see the lock. Its arguments may be secret.
+/// Returns the owner label that `balsa locks` shows: the host name and the program. The program's arguments are left
+/// out because they may contain secrets.
 fn owner(command: &[String]) -> String {
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let program = command.first().and_then(|program| Path::new(program).file_name());
     program.map_or_else(|| machine.clone(), |program| format!("{machine}: {}", program.to_string_lossy()))
 }
 
-/// Stands for an election, and runs a command, or waits, while it leads.
+/// Campaigns in an election. While leading, runs the command, or waits for a signal if there is none.
 pub(super) async fn elect(client: &Client, output: &Output, args: ElectArgs) -> Result<u8, CliError> {
     let value = value::json(args.value.into_bytes(), value::QUOTE_IT)?;
-    let asking = client.lock(args.name.clone()).owner(owner(&args.command)).show(args.name, &value);
-    // Standard output is the command's.
-    let tell = |lock: &Lock| output.leads(lock.name(), lock.token(), !args.command.is_empty());
-    run_under(client, args.ttl, args.wait, asking, output, &args.command, tell).await
+    let request = client.lock(args.name.clone()).owner(owner(&args.command)).show(args.name, &value);
+    // If there is a child command, standard output belongs to it, so the announcement goes to standard error.
+    let on_acquired = |lock: &Lock| output.leads(lock.name(), lock.token(), !args.command.is_empty());
+    run_under(client, args.ttl, args.wait, request, output, &args.command, on_acquired).await
 }
 
-/// However this ends, it closes the session, and with it goes the lock, or the place in its queue.
+/// Acquires the lock and runs the command. Afterwards, also on errors, revokes the lease, which releases the lock or
+/// leaves its queue.
 async fn run_under(
     client: &Client,
     ttl: Duration,
     wait: Duration,
-    asking: LockRequest,
+    request: LockRequest,
     output: &Output,
     command: &[String],
-    tell: impl FnOnce(&Lock),
+    on_acquired: impl FnOnce(&Lock),
 ) -> Result<u8, CliError> {
-    let mut told = Told::listen()?;
+    let mut signals = ShutdownSignals::listen()?;
     let mut session = tokio::select! {
-        session = client.session(ttl) => session.map_err(unanswered)?,
-        signal = told.word() => return Ok(by_signal(signal)),
+        session = client.session(ttl) => session.map_err(require_response)?,
+        signal = signals.recv() => return Ok(by_signal(signal)),
     };
     let acquired = tokio::select! {
-        lock = acquire(client, &mut session, ttl, wait, asking, output) => Ok(lock),
-        signal = told.word() => Err(signal),
+        lock = acquire(client, &mut session, ttl, wait, request, output) => Ok(lock),
+        signal = signals.recv() => Err(signal),
     };
     let ended = match acquired {
-        Ok(Ok(lock)) => run_holding(client, lock, ttl, &mut told, command, tell).await,
-        Ok(Err(error)) => Err(unanswered(error)),
+        Ok(Ok(lock)) => run_holding(client, lock, ttl, &mut signals, command, on_acquired).await,
+        Ok(Err(error)) => Err(require_response(error)),
         Err(signal) => Ok(by_signal(signal)),
     };
     let is_in_doubt = matches!(ended, Err(CliError::Write(WriteError::Unknown(_))));
@@ -107,36 +109,36 @@ async fn run_under(
                 let error = closed.err().filter(|error| error.cause().code() != Some(Code::LeaseNotFound));
                 error.map(|error| error.to_string())
             }
-            _ = told.word() => Some("interrupted".to_owned()),
+            _ = signals.recv() => Some("interrupted".to_owned()),
         };
         if let Some(why) = failed {
-            output.aside(&format!(
-                "balsa: the lock was not released and stays taken until its time to live is over: {why}"
+            output.to_stderr(&format!(
+                "balsa: the lock was not released and stays held until its TTL expires: {why}"
             ));
         } else if is_in_doubt {
-            // Whatever became of the request: closing the session has released the lock.
+            // The outcome of the lock request was unknown, but revoking the lease has released the lock in either case.
             return Err(CliError::Failed("the lock was not acquired".to_owned()));
         }
     }
     ended
 }
 
-/// Waits for the lock. A standby, which waits forever, replaces a session that it has lost, and queues again.
+/// Waits for the lock. With `--wait forever`, a lost lease is replaced and the request joins the queue again.
 async fn acquire(
     client: &Client,
     session: &mut KeptLease,
     ttl: Duration,
     wait: Duration,
-    asking: LockRequest,
+    request: LockRequest,
     output: &Output,
 ) -> Result<Lock, WriteError> {
     loop {
-        let acquired = asking.clone().wait(wait).dedicated_session(session).await;
+        let acquired = request.clone().wait(wait).dedicated_session(session).await;
         let code = acquired.as_ref().err().and_then(|error| error.cause().code());
         if wait != FOREVER || !(session.is_lost() || code == Some(Code::LeaseNotFound)) {
             return acquired;
         }
-        output.aside("balsa: the lease was lost while waiting for the lock; joining the queue again");
+        output.to_stderr("balsa: the lease was lost while waiting for the lock; joining the queue again");
         *session = loop {
             tokio::time::sleep(REQUEUE_PAUSE).await;
             match client.session(ttl).await {
@@ -152,35 +154,35 @@ async fn run_holding(
     client: &Client,
     lock: Lock,
     ttl: Duration,
-    told: &mut Told,
+    signals: &mut ShutdownSignals,
     command: &[String],
-    tell: impl FnOnce(&Lock),
+    on_acquired: impl FnOnce(&Lock),
 ) -> Result<u8, CliError> {
     let lost = |when: &str| Err(CliError::Failed(format!("the lock was lost{when}")));
     if lock.is_lost() {
         return lost(" before the command could start");
     }
-    tell(&lock);
+    on_acquired(&lock);
     let mut running = match command.split_first() {
         None => None,
-        Some((program, arguments)) => Some(Running::start(program, arguments, &lock)?),
+        Some((program, arguments)) => Some(ChildProcess::start(program, arguments, &lock)?),
     };
-    let margin = GRACE.min(ttl / DANGER);
+    let margin = GRACE.min(ttl / SIGTERM_TTL_DIVISOR);
     let ended = tokio::select! {
         biased;
-        () = lock.ends_within(margin) => Ended::Lost,
-        status = finished(&mut running) => Ended::Command(status?),
-        _ = told.word() => Ended::Told,
+        () = lock.ends_within(margin) => StopReason::Lost,
+        status = finished(&mut running) => StopReason::Command(status?),
+        _ = signals.recv() => StopReason::Signal,
     };
     // Once the lock is lost, the next holder may start, so the command gets no more time.
-    let latest = async { drop(tokio::time::timeout(GRACE, lock.lost()).await) };
+    let kill_deadline = async { drop(tokio::time::timeout(GRACE, lock.lost()).await) };
     let status = match (ended, running) {
-        (Ended::Command(status), _) => status,
-        (Ended::Told, Some(mut running)) => running.end(latest).await?,
-        (Ended::Told, None) => return Ok(0), // without a command, it was to lead until interrupted
-        (Ended::Lost, None) => return lost(""),
-        (Ended::Lost, Some(mut running)) => {
-            running.end(latest).await?;
+        (StopReason::Command(status), _) => status,
+        (StopReason::Signal, Some(mut running)) => running.end(kill_deadline).await?,
+        (StopReason::Signal, None) => return Ok(0), // without a command, an interrupt is the normal end
+        (StopReason::Lost, None) => return lost(""),
+        (StopReason::Lost, Some(mut running)) => {
+            running.end(kill_deadline).await?;
             return lost(", so the command was stopped");
         }
     };
@@ -191,9 +193,9 @@ async fn run_holding(
     Ok(exit_code(status))
 }
 
-/// As a shell would report it.
+/// Converts an exit status to the exit code that a shell would report.
 fn exit_code(status: ExitStatus) -> u8 {
-    let code = status.code().or_else(|| Some(BY_SIGNAL + status.signal()?));
+    let code = status.code().or_else(|| Some(SIGNAL_EXIT_BASE + status.signal()?));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }
 
@@ -201,27 +203,27 @@ fn by_signal(signal: SignalKind) -> u8 {
     exit_code(ExitStatus::from_raw(signal.as_raw_value()))
 }
 
-/// Signals that tell this process to end. It must handle them: the kernel does not deliver them to the first process of a
-/// container otherwise.
-struct Told {
+/// Listeners for SIGINT, SIGTERM and SIGHUP. Handlers are required because the kernel does not deliver unhandled
+/// signals to PID 1 of a container.
+struct ShutdownSignals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
-    /// `None`: hangups are ignored, as under `nohup`.
+    /// `None` if SIGHUP was set to be ignored, as under `nohup`.
     hangup: Option<unix::Signal>,
 }
 
-impl Told {
-    fn listen() -> Result<Told, CliError> {
+impl ShutdownSignals {
+    fn listen() -> Result<ShutdownSignals, CliError> {
         let listen = |kind| {
             unix::signal(kind).map_err(|error| CliError::Failed(format!("cannot handle signals: {error}")))
         };
         let hangup =
             if balsa_background::ignores_hangups() { None } else { Some(listen(SignalKind::hangup())?) };
         let (interrupt, terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
-        Ok(Told { interrupt, terminate, hangup })
+        Ok(ShutdownSignals { interrupt, terminate, hangup })
     }
 
-    async fn word(&mut self) -> SignalKind {
+    async fn recv(&mut self) -> SignalKind {
         let hung_up = async {
             match &mut self.hangup {
                 Some(hangup) => hangup.recv().await,
@@ -236,16 +238,16 @@ impl Told {
     }
 }
 
-/// A running command. Without a terminal it gets a process group of its own, so that everything it has started ends with it;
-/// with one it would lose the terminal's signals and input that way.
-struct Running {
+/// The command that runs under the lock. Without a terminal, it gets its own process group, so that its descendants can
+/// be stopped with it. With a terminal it does not, because it would lose the terminal's input and signals.
+struct ChildProcess {
     child: Child,
     pid: Option<Pid>,
     has_group: bool,
 }
 
-impl Running {
-    fn start(program: &str, arguments: &[String], lock: &Lock) -> Result<Running, CliError> {
+impl ChildProcess {
+    fn start(program: &str, arguments: &[String], lock: &Lock) -> Result<ChildProcess, CliError> {
         let has_group = std::fs::File::open("/dev/tty").is_err();
         let mut command = Command::new(program);
         command.args(arguments).env(TOKEN_VARIABLE, lock.token().to_string()).kill_on_drop(true);
@@ -255,7 +257,7 @@ impl Running {
         let spawned = command.spawn();
         let child = spawned.map_err(|error| CliError::Usage(format!("cannot run {program}: {error}")))?;
         let pid = child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
-        Ok(Running { child, pid, has_group })
+        Ok(ChildProcess { child, pid, has_group })
     }
 
     async fn wait(&mut self) -> Result<ExitStatus, CliError> {
@@ -263,21 +265,21 @@ impl Running {
         self.child.wait().await.map_err(failed)
     }
 
-    /// Sends SIGTERM, then SIGKILL if it has not ended when `latest` resolves.
-    async fn end(&mut self, latest: impl Future<Output = ()>) -> Result<ExitStatus, CliError> {
+    /// Sends SIGTERM, then SIGKILL if the command has not exited when `kill_deadline` resolves.
+    async fn end(&mut self, kill_deadline: impl Future<Output = ()>) -> Result<ExitStatus, CliError> {
         self.signal(Signal::TERM);
         let ending = async {
             let status = self.wait().await;
             while self.has_group
                 && self.pid.is_some_and(|group| process::test_kill_process_group(group).is_ok())
             {
-                tokio::time::sleep(LOOK_INTERVAL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             status
         };
         tokio::select! {
             status = ending => return status,
-            () = latest => {}
+            () = kill_deadline => {}
         }
         self.signal(Signal::KILL);
         self.wait().await
@@ -285,15 +287,17 @@ impl Running {
 
     fn signal(&self, signal: Signal) {
         let Some(pid) = self.pid else { return };
-        let _ = match self.has_group {
-            true => process::kill_process_group(pid, signal),
-            false => process::kill_process(pid, signal),
-        }; // an error means that it has ended
+        // An error means that the process has already exited.
+        let _ = if self.has_group {
+            process::kill_process_group(pid, signal)
+        } else {
+            process::kill_process(pid, signal)
+        };
     }
 }
 
-/// Resolves when the command ends; never, if there is none.
-async fn finished(running: &mut Option<Running>) -> Result<ExitStatus, CliError> {
+/// Waits for the child command to exit. Never resolves if there is no command.
+async fn finished(running: &mut Option<ChildProcess>) -> Result<ExitStatus, CliError> {
     match running {
         None => std::future::pending().await,
         Some(running) => running.wait().await,

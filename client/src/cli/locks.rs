@@ -1,4 +1,4 @@
-//! `balsa locks` and `balsa unlock`: who holds what.
+//! `balsa locks` and `balsa unlock`: list the held locks, and force the release of one.
 
 use super::error::CliError;
 use super::output::Output;
@@ -21,13 +21,13 @@ pub(super) async fn locks(client: &Client, output: &Output, prefix: &str) -> Res
     if all.is_empty() {
         output.note("no lock is held");
     }
-    if output.is_seen() && !all.is_empty() {
+    if output.is_terminal() && !all.is_empty() {
         let rows = all.iter().map(|lock| row(output, lock).map(Cell::plain).to_vec());
         output.line(table(&["lock", "held by", "for", "waiting", "ends unless renewed"], rows).trim_end());
         return Ok(());
     }
     for lock in &all {
-        if !output.line(&output.form(lock, || row(output, lock).join("\t"))) {
+        if !output.line(&output.render(lock, || row(output, lock).join("\t"))) {
             break;
         }
     }
@@ -48,7 +48,7 @@ fn row(output: &Output, lock: &ListedLock) -> [String; 5] {
 pub(super) async fn unlock(client: &Client, output: &Output, name: &str) -> Result<(), CliError> {
     let state = client.lock_details(name).await?;
     let Some(holder) = state.holder else {
-        return Err(CliError::Failed(format!("nobody holds the lock `{}`", output.shown(name))));
+        return Err(CliError::Failed(format!("nobody holds the lock `{}`", output.escaped(name))));
     };
     let done = client.release_lock(name, holder.known.token).await?;
     output.note(&format!("it was {}, who may still be working", held(output, &holder.details)));
@@ -56,12 +56,12 @@ pub(super) async fn unlock(client: &Client, output: &Output, name: &str) -> Resu
     Ok(())
 }
 
-/// `held by ci-7 for 3 min`.
+/// Describes a lock's holder, as in `held by ci-7 for 3 min`.
 pub(super) fn held(output: &Output, details: &HolderDetails) -> String {
     let by = details
         .owner
         .as_ref()
-        .map_or_else(|| "somebody".to_owned(), |owner| output.shown(owner).into_owned());
+        .map_or_else(|| "somebody".to_owned(), |owner| output.escaped(owner).into_owned());
     let since = details.held_ms.map_or_else(String::new, |ms| format!(" for {}", spoken(ms)));
     format!("held by {by}{since}")
 }

@@ -1,4 +1,4 @@
-//! `balsa completion` and `balsa man`, both generated from the definition of the arguments.
+//! `balsa completion` and `balsa man`, both generated from the clap definition.
 
 use super::args::Args;
 use super::error::CliError;
@@ -9,7 +9,7 @@ use clap_mangen::Man;
 use std::io;
 use std::path::Path;
 
-/// What makes bash complete names, too.
+/// The addition to clap's bash script that completes keys, slots and lock names by querying the cluster.
 const BASH: &str = r#"
 _with_names_of_balsa() {
     _balsa "$@"
@@ -29,7 +29,7 @@ _with_names_of_balsa() {
 }
 complete -F _with_names_of_balsa -o bashdefault -o default balsa
 "#;
-/// The same for zsh.
+/// The addition to clap's zsh script that completes keys, slots and lock names.
 const ZSH: &str = r#"
 _balsa_names() {
     local -a names
@@ -37,11 +37,11 @@ _balsa_names() {
     if (( $#names )); then compadd -S '' -a names; else _default; fi
 }
 "#;
-/// The same for fish.
+/// The addition to clap's fish script that completes keys, slots and lock names.
 const FISH: &str = r#"
 complete -c balsa -n "test (count (commandline -opc)) -ge 2" -a "(balsa complete-names -- (commandline -opc)[2..-1] (commandline -ct) 2>/dev/null)"
 "#;
-/// Arguments that are names of something in the cluster, as zsh's script has them.
+/// The arguments that take a key or a lock name, as they are called in the generated zsh script.
 const NAMES: [&str; 6] = ["key", "keys", "prefix", "name", "a", "b"];
 
 /// Prints a shell's completion script.
@@ -52,7 +52,7 @@ pub(super) fn completion(shell: Shell, output: &Output) -> Result<(), CliError> 
     printed(output, with_names(shell, &script).as_bytes())
 }
 
-/// A script without hidden commands that completes names of the cluster, too.
+/// Removes hidden commands from a generated script, and adds the completion of keys, slots and lock names.
 fn with_names(shell: Shell, script: &str) -> String {
     let command = Args::command();
     let hidden: Vec<&str> =
@@ -80,13 +80,13 @@ fn with_names(shell: Shell, script: &str) -> String {
     match shell {
         Shell::Bash => tidied + "\n" + BASH,
         Shell::Fish => tidied + "\n" + FISH,
-        // Its functions must be there before the script ends by calling one.
+        // The zsh script calls `_balsa` on its last line, so the helper function must be defined earlier.
         Shell::Zsh => tidied.replacen("_balsa() {", &format!("{}\n_balsa() {{", ZSH.trim()), 1) + "\n",
         _ => tidied + "\n",
     }
 }
 
-/// Prints the page of a command, or of the tool.
+/// Prints the man page of a subcommand, or of `balsa` itself.
 pub(super) fn page(of: Option<&str>, output: &Output) -> Result<(), CliError> {
     let mut whole = Args::command();
     whole.build();
@@ -103,7 +103,7 @@ pub(super) fn page(of: Option<&str>, output: &Output) -> Result<(), CliError> {
     printed(output, &roff)
 }
 
-/// Writes the pages of all commands to a folder, which is created if it does not exist.
+/// Writes the man pages of all commands to a directory, creating it if necessary.
 pub(super) fn pages(folder: &Path) -> Result<(), CliError> {
     let written =
         std::fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(Args::command(), folder));

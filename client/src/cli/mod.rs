@@ -1,8 +1,9 @@
-//! The command line tool: arguments in, one call of the client, text or JSON out, an exit code that says what is true.
+//! The `balsa` command line tool. It parses arguments, calls the [`Client`], and prints the result as text or JSON. The
+//! exit code says whether a write was applied.
 //!
-//! It adds nothing to the client: whatever it does, a program can do, too. Each family of commands has a file. `args`
-//! defines the arguments, `input` reads files, `value` tells JSON from text, `output` prints (`terminal` and `table` for people),
-//! `error` has the exit codes.
+//! Each family of commands has its own module. The shared modules are `args` (the clap definition), `input` (files and
+//! standard input), `value` (JSON detection), `output` (printing, with `terminal` and `table`) and `error` (exit
+//! codes).
 
 mod access;
 mod args;
@@ -13,15 +14,15 @@ mod table;
 mod terminal;
 mod value;
 
+mod batch;
 mod complete;
 mod edit;
 mod files;
+mod history;
 mod kv;
 mod leases;
 mod lock;
 mod locks;
-mod many;
-mod past;
 mod range;
 mod tree;
 mod txn;
@@ -39,6 +40,8 @@ mod check;
 mod failover_test;
 mod load;
 mod manual;
+#[cfg(test)]
+mod reference;
 
 pub use args::Args;
 pub use error::{EXIT_NOT_APPLIED, EXIT_UNKNOWN, EXIT_USAGE};
@@ -53,21 +56,21 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-/// The shortest deadline of a backup: it begins only once a node has written out its state.
+/// The minimum timeout of `balsa backup`. A node sends the first byte only after it has written a snapshot.
 const BACKUP_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
-/// After this time without an answer, a person wants to know what happens.
-const WONDER: Duration = Duration::from_secs(1);
+/// How long an interactive command waits for a response before it prints a notice.
+const SLOW_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
-/// Runs the command, prints its answer and returns the exit code.
+/// Runs the command, prints its result and returns the exit code.
 pub async fn run(args: Args) -> ExitCode {
     let output = Output::new(args.output);
-    let (is_question, endpoints) = (args.command.is_question(), args.endpoints.clone());
+    let (is_interactive, endpoints) = (args.command.is_interactive(), args.endpoints.clone());
     let is_status = matches!(args.command, Command::Status(_));
-    let done = patiently(&output, is_question, &endpoints, run_command(args, &output)).await;
-    if let Some(unwritten) = output.unwritten() {
-        output.error(&format!("the output is incomplete: {}", unwritten.error), None);
-        if unwritten.was_answer {
+    let done = with_slow_notice(&output, is_interactive, &endpoints, run_command(args, &output)).await;
+    if let Some(failure) = output.failure() {
+        output.error(&format!("the output is incomplete: {}", failure.error), None);
+        if failure.was_result {
             return ExitCode::from(EXIT_NOT_APPLIED);
         }
     }
@@ -81,15 +84,16 @@ pub async fn run(args: Args) -> ExitCode {
                     && error.is_unanswered_attempt()
                     && let Some(outage) = status::outage(&endpoints).await
                 {
-                    output.note(&output.shown(&outage));
+                    output.note(&output.escaped(&outage));
                 }
                 let code = error.problem().map(|problem| problem.code_text().to_owned());
                 if code.as_deref() == Some("credentials_required") {
-                    output.note("here, BALSA_TOKEN has the token, or BALSA_TOKEN_FILE names a file with it");
-                } else if error.is_of_cluster() && output.progress_is_seen() {
-                    output.note(match is_status {
-                        false => "`balsa status` says how the cluster is",
-                        true => "--endpoints, or BALSA_ENDPOINTS, says where it is",
+                    output.note("to authenticate, set BALSA_TOKEN to a token, or BALSA_TOKEN_FILE to a file that contains one");
+                } else if error.suggests_outage() && output.stderr_is_terminal() {
+                    output.note(if is_status {
+                        "check the cluster's address in --endpoints or BALSA_ENDPOINTS"
+                    } else {
+                        "run `balsa status` to check the cluster's health"
                     });
                 }
             }
@@ -98,19 +102,19 @@ pub async fn run(args: Args) -> ExitCode {
     })
 }
 
-/// Says what it waits for, if a person would begin to wonder.
-async fn patiently<T>(
+/// Runs `work`. If an interactive command is slow, tells the user on the terminal which endpoints it is waiting for.
+async fn with_slow_notice<T>(
     output: &Output,
-    is_question: bool,
+    is_interactive: bool,
     endpoints: &str,
     work: impl Future<Output = T>,
 ) -> T {
     let mut work = pin!(work);
-    if is_question && output.progress_is_seen() && output.format() == args::Format::Text {
+    if is_interactive && output.stderr_is_terminal() && output.format() == args::Format::Text {
         tokio::select! {
             done = &mut work => return done,
-            () = tokio::time::sleep(WONDER) => {
-                output.note(&format!("waiting for an answer from {endpoints} ..."));
+            () = tokio::time::sleep(SLOW_NOTICE_DELAY) => {
+                output.note(&format!("waiting for a response from {endpoints} ..."));
             }
         }
     }
@@ -136,10 +140,10 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         one_cluster::check(&client()?).await?;
     }
     match command {
-        // The exit code is that of another program.
+        // These commands determine their own exit code.
         Command::Lock(args) => return lock::lock(&client()?, output, args).await,
         Command::Elect(args) => return lock::elect(&client()?, output, args).await,
-        Command::Diff(args) => return past::diff(&client()?, output, args).await,
+        Command::Diff(args) => return history::diff(&client()?, output, args).await,
         Command::Restore { arguments } => return restore::run(&arguments),
 
         Command::Get(args) => kv::get(&client()?, output, args).await?,
@@ -148,8 +152,8 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Range(args) => range::range(&client()?, output, args).await?,
         Command::Ls(args) => tree::ls(&client()?, output, args).await?,
         Command::Edit { key } => edit::edit(&client()?, output, key).await?,
-        Command::History(args) => past::history(&client()?, output, args).await?,
-        Command::Undo(args) => past::undo(&client()?, output, args).await?,
+        Command::History(args) => history::history(&client()?, output, args).await?,
+        Command::Undo(args) => history::undo(&client()?, output, args).await?,
         Command::Export(args) => files::export(&client()?, output, args).await?,
         Command::Import(args) => files::import(&client()?, output, args).await?,
         Command::Wait(args) => wait::wait(&client()?, output, args, timeout).await?,
@@ -183,12 +187,12 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Load(args) => load::run(&endpoints, &client()?, args, output).await?,
         Command::FailoverTest(args) => {
             if !args.processes {
-                client()?; // says what is wrong with the endpoints
+                client()?; // validates the endpoints
             }
             failover_test::run(&endpoints, args, output).await?;
         }
         Command::Bench(args) => {
-            client()?; // likewise
+            client()?; // validates the endpoints
             bench::run(&endpoints, args, output).await?;
         }
         Command::BenchBaseline => {
@@ -225,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn backups_and_checks_are_heavy_and_questions_are_not() {
+    fn only_backup_and_check_run_at_low_priority() {
         for (arguments, is_heavy) in [
             (["balsa", "backup", "file"], true),
             (["balsa", "check", "file"], true),

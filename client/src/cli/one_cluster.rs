@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// An endpoint that takes longer is left out of the comparison, so that a hung node delays a command only briefly.
+/// The timeout for reading an endpoint's cluster ID. Slower endpoints are left out of the comparison, so that a hung
+/// node delays a command only briefly.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Fails if the client's endpoints belong to several clusters that have a leader.
@@ -25,8 +26,8 @@ pub(super) async fn check(client: &Client) -> Result<(), CliError> {
     for endpoint in endpoints {
         let transport = client.transport().clone();
         requests.spawn(async move {
-            let request = plain(Method::GET, "/livez".to_owned(), Retry::Harmless);
-            let headers = transport.ask_once(&endpoint, &request, timeout).await.ok()?.headers;
+            let request = plain(Method::GET, "/livez".to_owned(), Retry::Idempotent);
+            let headers = transport.send_once(&endpoint, &request, timeout).await.ok()?.headers;
             headers.get(header::LEADER)?;
             Some((endpoint, headers.get(header::CLUSTER)?.to_str().ok()?.to_owned()))
         });

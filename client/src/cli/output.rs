@@ -1,10 +1,10 @@
-//! What is printed: text for people, JSON for programs. It is no error if the reader goes away; it is one if the disk is
-//! full.
+//! Printing of results and errors, as text or JSON. A closed pipe is not reported, but other write errors, such as a
+//! full disk, are.
 
 use super::args::Format;
 use super::table::{Cell, table};
-use super::terminal::{self, Look};
-use crate::client::Told;
+use super::terminal::{self, JsonStyle};
+use crate::client::NodeStatus;
 use crate::failover::Report;
 use balsa_wire::access::Security;
 use balsa_wire::backup::BackupAnswer;
@@ -20,41 +20,43 @@ use std::borrow::Cow;
 use std::io::{self, IsTerminal as _, Write};
 use std::sync::{Arc, OnceLock};
 
-/// Where answers go.
+/// Prints results to standard output and diagnostics to standard error, in the selected format.
 #[derive(Clone, Debug)]
 pub(super) struct Output {
     format: Format,
-    /// Text goes to a terminal, and so to a person.
-    is_seen: bool,
-    /// That, and NO_COLOR is not set.
+    /// Whether the format is text and standard output is a terminal.
+    is_terminal: bool,
+    /// Whether to use colours: `is_terminal` is set and `NO_COLOR` is not.
     colours: bool,
-    /// The first output that could not be written, unless nobody reads any more.
-    unwritten: Arc<OnceLock<Unwritten>>,
+    /// The first error from writing to standard output, other than a broken pipe.
+    failure: Arc<OnceLock<OutputFailure>>,
 }
 
-/// The first thing that could not be written to standard output.
+/// A failed write to standard output.
 #[derive(Debug)]
-pub(super) struct Unwritten {
+pub(super) struct OutputFailure {
     pub(super) error: io::Error,
-    /// It was what the command was run for. Else it was only the receipt of a write, which is done whoever hears of it.
-    pub(super) was_answer: bool,
+    /// Whether the lost output was the command's result, which makes the command fail. Otherwise it was only the
+    /// confirmation of a write that has succeeded anyway.
+    pub(super) was_result: bool,
 }
 
 impl Output {
     pub(super) fn new(format: Format) -> Output {
         let wanted = std::env::var_os("NO_COLOR").is_none_or(|said| said.is_empty());
-        let is_seen = format == Format::Text && io::stdout().is_terminal();
-        Output { format, is_seen, colours: wanted && is_seen, unwritten: Arc::default() }
+        let is_terminal = format == Format::Text && io::stdout().is_terminal();
+        Output { format, is_terminal, colours: wanted && is_terminal, failure: Arc::default() }
     }
 
-    /// Whether text goes to a terminal, where people read it.
-    pub(super) fn is_seen(&self) -> bool {
-        self.is_seen
+    /// Returns whether the format is text and standard output is a terminal.
+    pub(super) fn is_terminal(&self) -> bool {
+        self.is_terminal
     }
 
-    /// A key or another text of users: as it is for programs, without effect on a terminal.
+    /// Prepares a key or other user data for standard output: escapes control characters on a terminal, but not in a
+    /// pipe.
     pub(super) fn text<'a>(&self, text: &'a str) -> Cow<'a, str> {
-        if self.is_seen { terminal::visible(text) } else { text.into() }
+        if self.is_terminal { terminal::visible(text) } else { text.into() }
     }
 
     /// Like [`Output::text`], for text that may span lines.
@@ -71,32 +73,32 @@ impl Output {
         }
     }
 
-    /// A value on one line.
+    /// Formats an item's value on one line, escaped if it goes to a terminal.
     pub(super) fn value(&self, item: &Item) -> String {
         self.text(&value_line(item)).into_owned()
     }
 
-    /// Whether colours are wanted and seen.
+    /// Returns whether the output should be coloured.
     pub(super) fn has_colours(&self) -> bool {
         self.colours
     }
 
-    /// A text of users within a remark, which always goes to a person.
-    pub(super) fn shown<'a>(&self, text: &'a str) -> Cow<'a, str> {
+    /// Escapes control characters in user data that is quoted in a note or an error.
+    pub(super) fn escaped<'a>(&self, text: &'a str) -> Cow<'a, str> {
         terminal::visible(text)
     }
 
-    /// JSON as people read it; for programs as it is.
+    /// Pretty-prints JSON for a terminal, and leaves it unchanged for a pipe.
     pub(super) fn json<'a>(&self, json: &'a str) -> Cow<'a, str> {
-        match (self.is_seen, self.colours) {
+        match (self.is_terminal, self.colours) {
             (false, _) => json.into(),
-            (true, false) => terminal::arranged(json, Look::Plain).into(),
-            (true, true) => terminal::arranged(json, Look::Coloured).into(),
+            (true, false) => terminal::pretty(json, JsonStyle::Plain).into(),
+            (true, true) => terminal::pretty(json, JsonStyle::Coloured).into(),
         }
     }
 
-    /// Bytes as they are; `false`: they cannot be written, since nobody reads any more, which is normal, or for the
-    /// reason in [`Output::unwritten`].
+    /// Writes bytes to standard output. Returns `false` if the pipe is closed, or on another error, which
+    /// [`Output::failure`] then returns.
     pub(super) fn bytes(&self, bytes: &[u8]) -> bool {
         self.write(bytes, true)
     }
@@ -107,38 +109,39 @@ impl Output {
             Ok(()) => true,
             Err(error) => {
                 if error.kind() != io::ErrorKind::BrokenPipe {
-                    let _ = self.unwritten.set(Unwritten { error, was_answer: is_answer }); // the first one says why
+                    // Keep only the first error.
+                    let _ = self.failure.set(OutputFailure { error, was_result: is_answer });
                 }
                 false
             }
         }
     }
 
-    pub(super) fn unwritten(&self) -> Option<&Unwritten> {
-        self.unwritten.get()
+    pub(super) fn failure(&self) -> Option<&OutputFailure> {
+        self.failure.get()
     }
 
-    /// A line on standard error, without any secret that it quotes.
-    pub(super) fn aside(&self, text: &str) {
+    /// Prints a line to standard error, masking any token or cluster key in it.
+    pub(super) fn to_stderr(&self, text: &str) {
         let masked = balsa_wire::secrets::masked(text);
-        // Errors quote keys and values.
-        let _ = writeln!(io::stderr(), "{}", terminal::visible_lines(&masked)); // if nobody reads it, nothing is lost
+        // Messages may quote keys and values, so control characters are escaped.
+        let _ = writeln!(io::stderr(), "{}", terminal::visible_lines(&masked)); // a closed standard error is harmless
     }
 
-    /// A remark that no program has to read.
+    /// Prints an informational message to standard error.
     pub(super) fn note(&self, text: &str) {
         match self.format {
-            Format::Text => self.aside(&format!("balsa: {text}")),
-            Format::Json => self.aside(&json(&serde_json::json!({ "note": text }))),
+            Format::Text => self.to_stderr(&format!("balsa: {text}")),
+            Format::Json => self.to_stderr(&json(&serde_json::json!({ "note": text }))),
         }
     }
 
-    /// Whether progress would be seen: standard error is a terminal.
-    pub(super) fn progress_is_seen(&self) -> bool {
+    /// Returns whether standard error is a terminal, in which case progress and hints are shown.
+    pub(super) fn stderr_is_terminal(&self) -> bool {
         io::stderr().is_terminal()
     }
 
-    /// A line; as [`Output::bytes`].
+    /// Prints a line to standard output. Returns `false` if it could not be written.
     pub(super) fn line(&self, text: &str) -> bool {
         self.bytes(format!("{text}\n").as_bytes())
     }
@@ -149,7 +152,7 @@ impl Output {
 
     /// Prints a value. Stored text is printed as text, and on a terminal so is a JSON string.
     pub(super) fn item(&self, item: &Item) {
-        let is_text = self.format == Format::Text && (item.content_type.is_some() || self.is_seen);
+        let is_text = self.format == Format::Text && (item.content_type.is_some() || self.is_terminal);
         match item.json::<String>() {
             Ok(text) if is_text => self.document(&text),
             _ => self.print(item, || self.json(&value_text(item)).into_owned()),
@@ -174,12 +177,15 @@ impl Output {
         item.map_or_else(String::new, |item| format!("\n{}", self.multiline(&value_text(item))))
     }
 
-    /// As [`Output::bytes`]. `end`: what comes after each.
+    /// Prints items, each followed by `end`. Returns `false` if they could not be written.
     pub(super) fn items(&self, items: &[Item], keys_only: bool, end: &str) -> bool {
         items.iter().all(|item| {
-            let line = self.form(item, || match keys_only {
-                true => self.text(&item.key).into_owned(),
-                false => format!("{}\t{}", self.text(&item.key), self.value(item)),
+            let line = self.render(item, || {
+                if keys_only {
+                    self.text(&item.key).into_owned()
+                } else {
+                    format!("{}\t{}", self.text(&item.key), self.value(item))
+                }
             });
             self.bytes(format!("{line}{end}").as_bytes())
         })
@@ -235,16 +241,16 @@ impl Output {
         });
     }
 
-    /// As [`Output::bytes`].
+    /// Prints one line per lease. Returns `false` if they could not be written.
     pub(super) fn leases(&self, leases: &[LeaseState]) -> bool {
         leases.iter().all(|lease| self.print(lease, || format!("{}\t{}", lease.lease, time_left(lease))))
     }
 
-    pub(super) fn leads(&self, name: &str, token: u64, aside: bool) {
+    pub(super) fn leads(&self, name: &str, token: u64, to_stderr: bool) {
         let answer = serde_json::json!({ "name": name, "token": token });
         let text = || format!("leads {}, token {token}", self.text(name));
-        if aside {
-            self.aside(&self.form(&answer, text));
+        if to_stderr {
+            self.to_stderr(&self.render(&answer, text));
         } else {
             self.print_receipt(&answer, text);
         }
@@ -254,38 +260,39 @@ impl Output {
         self.print_receipt(answer, || deleted_text(answer.deleted, answer.revision));
     }
 
-    /// As [`Output::bytes`]. `keys`: which member has which cluster keys, if any has one.
-    pub(super) fn status(&self, Told { seen, whole }: &Told, keys: Option<String>) -> bool {
-        self.print(whole, || {
+    /// Prints the cluster's state and member table. `keys` describes which cluster keys the members have loaded.
+    /// Returns `false` if the output could not be written.
+    pub(super) fn status(&self, NodeStatus { state, raw }: &NodeStatus, keys: Option<String>) -> bool {
+        self.print(raw, || {
             let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "none".to_owned());
             let mut lines = format!(
                 "cluster   {}\nleader    {} at {}\nterm      {}\nlevel     {}\nrevision  {}\ncommitted {}\nasked     {} ({}, {})\n",
-                text(&seen.cluster),
-                text(&seen.leader),
-                text(&seen.leader_address),
-                seen.term,
-                seen.feature_level,
-                seen.store.revision,
-                seen.commit_index,
-                text(&seen.node),
-                name(&seen.role),
-                name(&seen.phase),
+                text(&state.cluster),
+                text(&state.leader),
+                text(&state.leader_address),
+                state.term,
+                state.feature_level,
+                state.store.revision,
+                state.commit_index,
+                text(&state.node),
+                name(&state.role),
+                name(&state.phase),
             );
-            if let (Some(keys), Ok(Security { anonymous, .. })) = (keys, Security::deserialize(&whole["security"])) {
+            if let (Some(keys), Ok(Security { anonymous, .. })) = (keys, Security::deserialize(&raw["security"])) {
                 lines += &format!("keys      {keys}; without a name: {}\n", name(&anonymous));
             }
-            if let Some(waiting) = &seen.waiting_for {
+            if let Some(waiting) = &state.waiting_for {
                 lines += &format!("waits for {waiting}\n");
             }
-            if let Some(why) = &seen.storage_full {
+            if let Some(why) = &state.storage_full {
                 lines += &format!("full      writes that need space are refused: {why}\n");
             }
-            lines + &member_table(&seen.members, self.colours)
+            lines + &member_table(&state.members, self.colours)
         })
     }
 
-    pub(super) fn status_members(&self, seen: &ClusterAnswer) {
-        self.print(&seen.members, || member_table(&seen.members, self.colours));
+    pub(super) fn status_members(&self, state: &ClusterAnswer) {
+        self.print(&state.members, || member_table(&state.members, self.colours));
     }
 
     pub(super) fn members(&self, members: &[MemberAddress]) {
@@ -304,8 +311,8 @@ impl Output {
         });
     }
 
-    pub(super) fn backup(&self, whole: &BackupAnswer) {
-        self.print(whole, || backup_text(whole));
+    pub(super) fn backup(&self, raw: &BackupAnswer) {
+        self.print(raw, || backup_text(raw));
     }
 
     pub(super) fn report(&self, report: &Report) {
@@ -322,17 +329,17 @@ impl Output {
 
     pub(super) fn error(&self, text: &str, problem: Option<&Problem>) {
         match (self.format, problem) {
-            (Format::Text, _) => self.aside(&format!("balsa: {text}")),
+            (Format::Text, _) => self.to_stderr(&format!("balsa: {text}")),
             (Format::Json, Some(problem)) => {
                 // `Code` has no variants for access errors or for the codes of newer nodes.
                 let code = format!(r#""code":{}"#, json(&problem.code_text()));
-                self.aside(&json(problem).replacen(r#""code":"other""#, &code, 1));
+                self.to_stderr(&json(problem).replacen(r#""code":"other""#, &code, 1));
             }
-            (Format::Json, None) => self.aside(&json(&serde_json::json!({ "detail": text }))),
+            (Format::Json, None) => self.to_stderr(&json(&serde_json::json!({ "detail": text }))),
         }
     }
 
-    pub(super) fn form(&self, answer: &impl Serialize, text: impl FnOnce() -> String) -> String {
+    pub(super) fn render(&self, answer: &impl Serialize, text: impl FnOnce() -> String) -> String {
         match self.format {
             Format::Text => text(),
             // JSON allows DEL, C1 controls and bidirectional marks unescaped. Escaping them does not change its meaning.
@@ -340,7 +347,7 @@ impl Output {
         }
     }
 
-    /// Prints an answer that has no form of its own here.
+    /// Prints a response as JSON, or as the text that `text` returns, depending on the output format.
     pub(super) fn answer(&self, answer: &impl Serialize, text: impl FnOnce() -> String) {
         self.print(answer, text);
     }
@@ -349,13 +356,13 @@ impl Output {
         self.write(self.lines(answer, text).as_bytes(), true)
     }
 
-    /// Prints that a write is done, and what it gave.
+    /// Prints the confirmation of a write. A failure to print it does not change the exit code.
     fn print_receipt(&self, answer: &impl Serialize, text: impl FnOnce() -> String) {
         self.write(self.lines(answer, text).as_bytes(), false);
     }
 
     fn lines(&self, answer: &impl Serialize, text: impl FnOnce() -> String) -> String {
-        let mut lines = self.form(answer, text);
+        let mut lines = self.render(answer, text);
         if !lines.ends_with('\n') {
             lines.push('\n');
         }
@@ -371,7 +378,8 @@ fn time_left(lease: &LeaseState) -> String {
     format!("{} of {} left", format_ms(lease.remaining_ms.min(lease.ttl_ms)), format_ms(lease.ttl_ms))
 }
 
-/// JSON on one line. Values are kept as they were written, line breaks included; those are never within a string.
+/// Serializes a value as JSON on one line. Stored JSON may contain newlines, but never inside a string, so they are
+/// safely replaced by spaces.
 pub(super) fn json(answer: &impl Serialize) -> String {
     let text = serde_json::to_string(answer).unwrap_or_else(|error| format!("\"{error}\""));
     on_one_line(text)
@@ -381,7 +389,7 @@ pub(super) fn on_one_line(json: String) -> String {
     if json.contains(['\n', '\r']) { json.replace(['\n', '\r'], " ") } else { json }
 }
 
-/// The name of an enum's variant, as the API writes it.
+/// Returns the name that an enum variant has in the JSON API.
 pub(super) fn name(value: &impl Serialize) -> String {
     json(value).trim_matches('"').to_owned()
 }
@@ -391,7 +399,7 @@ pub(super) fn backup_text(BackupAnswer { backup, bytes }: &BackupAnswer) -> Stri
     format!("complete: revision {revision}, {keys} keys, {bytes} bytes, cluster {cluster}")
 }
 
-/// As [`value_text`], on one line, for lists.
+/// Formats an item's value like [`value_text`], but on one line, for lists.
 pub(super) fn value_line(item: &Item) -> String {
     on_one_line(value_text(item))
 }

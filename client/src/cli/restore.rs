@@ -1,4 +1,5 @@
-//! `balsa restore`: runs the node's program, which knows data directories.
+//! `balsa restore`: delegates to `balsa-node restore`, because only the node binary knows the format of a data
+//! directory.
 
 use super::error::CliError;
 use std::ffi::OsString;
@@ -18,7 +19,7 @@ pub(super) fn run(arguments: &[OsString]) -> Result<u8, CliError> {
     Ok(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(super::EXIT_NOT_APPLIED))
 }
 
-/// The node's program: in the same directory as this one, or else on the `PATH`.
+/// Locates the `balsa-node` binary: next to this executable, or else on the `PATH`.
 pub(super) fn node_binary() -> PathBuf {
     let beside = std::env::current_exe().ok().map(|own| own.with_file_name("balsa-node"));
     beside.filter(|path| path.is_file()).unwrap_or_else(|| PathBuf::from("balsa-node"))

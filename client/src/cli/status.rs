@@ -1,13 +1,13 @@
-//! `balsa status`: asks every node at the same time, and says first how the cluster is.
+//! `balsa status`: queries all nodes concurrently, and prints a health summary followed by the details.
 
 use super::args::{Format, StatusArgs};
 use super::error::CliError;
 use super::one_cluster;
 use super::output::Output;
 use crate::Client;
-use crate::client::Told;
+use crate::client::NodeStatus;
 use crate::error::Cause;
-use crate::transport::{Answer, Retry, parse, plain};
+use crate::transport::{BufferedResponse, Retry, parse, plain};
 use balsa_wire::access::Security;
 use balsa_wire::address;
 use balsa_wire::cluster::{Member, Phase, Role};
@@ -18,38 +18,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// How long a node has to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// How long a node has to respond after another command has failed.
+/// How long to wait for each node's status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for each node's status when diagnosing the failure of another command.
 const OUTAGE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The pause between two pictures of `--watch`.
+/// The refresh interval of `--watch`.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Empties a terminal.
-const ANEW: &[u8] = b"\x1b[H\x1b[2J";
-/// What a node says that is no member any more is old.
-pub(super) const REMOVED: &str =
-    "this node was removed from the cluster, so this is old; ask another one with --endpoints";
+/// The ANSI escape sequence that clears the terminal.
+const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J";
+/// The warning for a status that comes from a removed node, whose view of the cluster is no longer updated.
+pub(super) const REMOVED: &str = "this node was removed from the cluster, so its status is out of date; query another node with --endpoints";
 
 pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -> Result<(), CliError> {
     loop {
-        let round = ask_all(client, output.format()).await;
+        let round = query_all(client, output.format()).await;
         let mut keys: Keys = round.answers.iter().filter_map(keys_of).collect();
-        let told = match best(round.answers) {
-            Some(told) => told,
+        let report = match best(round.answers) {
+            Some(report) => report,
             None if args.watch => {
                 output.note("no node answers");
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
-            None => client.status_as_told().await?, // patiently: a node may be about to start
+            None => client.status_with_json().await?, // retry until the timeout: a node may be starting
         };
-        if args.watch && output.is_seen() {
-            output.bytes(ANEW);
+        if args.watch && output.is_terminal() {
+            output.bytes(CLEAR_SCREEN);
         }
-        let (verdict, findings) = verdict(&told);
-        say(output, &told, &verdict, &findings);
-        keys.extend(keys_of(&told));
-        let is_read = output.status(&told, keys_in_words(&told.seen.members, &keys));
+        let (verdict, findings) = verdict(&report);
+        print_verdict(output, &report, &verdict, &findings);
+        keys.extend(keys_of(&report));
+        let is_open = output.status(&report, describe_keys(&report.state.members, &keys));
         for (address, why) in &round.silent {
             output.note(&format!("{address} does not answer: {why}"));
         }
@@ -59,14 +58,14 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
             Some(conflict) => output.note(&conflict),
             None => {}
         }
-        if args.watch && is_read {
+        if args.watch && is_open {
             tokio::time::sleep(PAUSE).await;
             continue;
         }
-        return match told.seen.leader {
+        return match report.state.leader {
             Some(_) if args.check && verdict.tone != Tone::Good => Err(CliError::Failed(verdict.title)),
             Some(_) => Ok(()),
-            None if told.seen.phase == Phase::Removed => Err(CliError::Failed(REMOVED.to_owned())),
+            None if report.state.phase == Phase::Removed => Err(CliError::Failed(REMOVED.to_owned())),
             None => Err(CliError::Failed(
                 "there is no leader: a majority of the voters must be running and able to reach each other"
                     .to_owned(),
@@ -81,86 +80,94 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
 pub(super) async fn outage(endpoints: &str) -> Option<String> {
     let client =
         Client::builder().endpoints(address::endpoints(endpoints)).timeout(OUTAGE_TIMEOUT).build().ok()?;
-    let told = best(ask_all(&client, Format::Json).await.answers)?;
-    let (Verdict { tone, title, text }, _) = verdict(&told);
-    (tone == Tone::Bad).then(|| format!("slot {} is running, and reports: {title} {text}", told.seen.slot))
+    let report = best(query_all(&client, Format::Json).await.answers)?;
+    let (Verdict { tone, title, text }, _) = verdict(&report);
+    (tone == Tone::Bad).then(|| format!("slot {} is running, and reports: {title} {text}", report.state.slot))
 }
 
-/// What was heard in one round.
+/// The results of querying all nodes once.
 #[derive(Default)]
-struct Round {
-    answers: Vec<Told>,
-    /// The endpoints that did not answer, and why.
+struct Poll {
+    answers: Vec<NodeStatus>,
+    /// The configured endpoints that did not respond, each with its error.
     silent: Vec<(String, Cause)>,
-    /// The cluster ID of each endpoint that is a member of one.
+    /// The cluster ID reported by each configured endpoint that is a running member.
     clusters: BTreeMap<String, String>,
 }
 
-/// Asks the endpoints, and the members that they name. It waits for all endpoints, but for other members only as long as no leader
-/// has answered: their addresses may lead nowhere from here. Only for the text about their keys does it wait for all.
-async fn ask_all(client: &Client, format: Format) -> Round {
-    let (transport, limit) = (client.transport(), PATIENCE.min(client.timeout()));
+/// Queries the configured endpoints and the members that they list.
+///
+/// Always waits for the configured endpoints. Waits for other members only until the leader has responded, because
+/// their addresses may be unreachable from this machine. The exception is text output for a cluster with cluster keys,
+/// which needs every member's response.
+async fn query_all(client: &Client, format: Format) -> Poll {
+    let (transport, limit) = (client.transport(), STATUS_TIMEOUT.min(client.timeout()));
     let given = transport.given();
     let mut known: BTreeSet<String> = given.iter().cloned().collect();
-    let mut asking: JoinSet<(String, Result<Answer, Cause>)> = JoinSet::new();
-    let ask = |asking: &mut JoinSet<_>, address: String| {
+    let mut requests: JoinSet<(String, Result<BufferedResponse, Cause>)> = JoinSet::new();
+    let query = |requests: &mut JoinSet<_>, address: String| {
         let transport = transport.clone();
-        asking.spawn(async move {
-            let request = plain(Method::GET, "/v1/cluster".to_owned(), Retry::Harmless);
-            let answered = transport.ask_once(&address, &request, limit).await;
+        requests.spawn(async move {
+            let request = plain(Method::GET, "/v1/cluster".to_owned(), Retry::Idempotent);
+            let answered = transport.send_once(&address, &request, limit).await;
             (address, answered)
         });
     };
-    given.iter().for_each(|address| ask(&mut asking, address.clone()));
-    let (mut round, mut given_left) = (Round::default(), given.len());
-    while let Some(asked) = asking.join_next().await {
+    given.iter().for_each(|address| query(&mut requests, address.clone()));
+    let (mut round, mut given_left) = (Poll::default(), given.len());
+    while let Some(asked) = requests.join_next().await {
         let Ok((address, answered)) = asked else { continue };
         let is_given = given.contains(&address);
         given_left -= usize::from(is_given);
-        match answered.and_then(|answer| parse::<Told>(&answer)) {
-            // From here, a member's address may lead to an unrelated cluster, as behind a port forward.
-            Ok(told) if !is_given && round.answers.iter().all(|it| it.seen.cluster != told.seen.cluster) => {}
-            Ok(told) => {
-                if is_given && told.seen.phase == Phase::Running {
-                    round.clusters.extend(told.seen.cluster.clone().map(|cluster| (address, cluster)));
+        match answered.and_then(|answer| parse::<NodeStatus>(&answer)) {
+            // Behind a port-forward, a member's address may lead to an unrelated cluster. Ignore such a response.
+            Ok(report)
+                if !is_given && round.answers.iter().all(|it| it.state.cluster != report.state.cluster) => {}
+            Ok(report) => {
+                if is_given && report.state.phase == Phase::Running {
+                    round.clusters.extend(report.state.cluster.clone().map(|cluster| (address, cluster)));
                 }
-                for member in &told.seen.members {
+                for member in &report.state.members {
                     if known.insert(member.client_address.clone()) {
-                        ask(&mut asking, member.client_address.clone());
+                        query(&mut requests, member.client_address.clone());
                     }
                 }
-                round.answers.push(told);
+                round.answers.push(report);
             }
             Err(why) if is_given => round.silent.push((address, why)),
             Err(_) => {}
         }
         let needs_all = format == Format::Text
             && round.answers.iter().filter_map(keys_of).any(|(_, keys)| !keys.is_empty());
-        if given_left == 0 && !needs_all && round.answers.iter().any(|told| told.seen.role == Role::Leader) {
+        if given_left == 0
+            && !needs_all
+            && round.answers.iter().any(|report| report.state.role == Role::Leader)
+        {
             break;
         }
     }
     round
 }
 
-/// The answer that knows most: of the newest term with a leader, and of that leader itself if it answers.
-fn best(answers: Vec<Told>) -> Option<Told> {
-    answers.into_iter().max_by_key(|Told { seen, .. }| {
-        let is_member = seen.phase == Phase::Running;
-        (is_member && seen.leader.is_some(), is_member, seen.term, seen.role == Role::Leader)
+/// Picks the most authoritative status: from a running member that knows a leader, with the highest term, preferably
+/// from the leader itself.
+fn best(answers: Vec<NodeStatus>) -> Option<NodeStatus> {
+    answers.into_iter().max_by_key(|NodeStatus { state, .. }| {
+        let is_member = state.phase == Phase::Running;
+        (is_member && state.leader.is_some(), is_member, state.term, state.role == Role::Leader)
     })
 }
 
-/// The names of the cluster keys of the nodes that have answered, by their IDs.
+/// The names of the cluster keys that each responding node has loaded, by node ID.
 type Keys = BTreeMap<String, Vec<String>>;
 
-fn keys_of(Told { seen, whole }: &Told) -> Option<(String, Vec<String>)> {
-    let keys = Security::deserialize(&whole["security"]).map(|security| security.keys);
-    Some((seen.node.clone()?, keys.unwrap_or_default()))
+fn keys_of(NodeStatus { state, raw }: &NodeStatus) -> Option<(String, Vec<String>)> {
+    let keys = Security::deserialize(&raw["security"]).map(|security| security.keys);
+    Some((state.node.clone()?, keys.unwrap_or_default()))
 }
 
-/// Which member has which keys; `None`: none is known to have any.
-fn keys_in_words(members: &[Member], keys: &Keys) -> Option<String> {
+/// Describes which members have which cluster keys. Returns `None` if no member is known to have one.
+fn describe_keys(members: &[Member], keys: &Keys) -> Option<String> {
     members.iter().filter_map(|member| keys.get(&member.id)).find(|keys| !keys.is_empty())?;
     let mut slots: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for member in members {
@@ -179,19 +186,20 @@ fn keys_in_words(members: &[Member], keys: &Keys) -> Option<String> {
     Some(groups.collect::<Vec<_>>().join("; "))
 }
 
-/// The node's own verdict, or what an older node would say.
-fn verdict(Told { seen, whole }: &Told) -> (Verdict, Vec<Finding>) {
-    match Outlook::deserialize(whole) {
+/// Returns the health verdict from a node's status. Older nodes send none, so it is then computed locally.
+fn verdict(NodeStatus { state, raw }: &NodeStatus) -> (Verdict, Vec<Finding>) {
+    match Outlook::deserialize(raw) {
         Ok(Outlook { name: Some(name), verdict, findings, .. }) => {
             (Verdict { title: format!("{name}: {}", verdict.title), ..verdict }, findings)
         }
         Ok(Outlook { verdict, findings, .. }) => (verdict, findings),
-        Err(_) => judge(seen, &[], &Place::Machines),
+        Err(_) => judge(state, &[], &Place::Machines),
     }
 }
 
-/// People read it first. Programs get what they always got, and their logs only what is wrong.
-fn say(output: &Output, told: &Told, verdict: &Verdict, findings: &[Finding]) {
+/// Prints the health verdict and the suggested repairs. On a terminal they precede the table. In a pipe, standard
+/// output keeps its stable format, and only an unhealthy verdict is printed, to standard error.
+fn print_verdict(output: &Output, report: &NodeStatus, verdict: &Verdict, findings: &[Finding]) {
     let mut lines = vec![format!("{} {}", verdict.title, verdict.text)];
     for finding in findings {
         lines.extend([String::new(), finding.sentence.clone()]);
@@ -199,12 +207,12 @@ fn say(output: &Output, told: &Told, verdict: &Verdict, findings: &[Finding]) {
             lines.extend([format!("  {}. {}", at + 1, step.text), format!("     {}", step.run)]);
         }
     }
-    let is_first = told.seen.store.revision == 0 && verdict.tone == Tone::Good;
+    let is_first = report.state.store.revision == 0 && verdict.tone == Tone::Good;
     if is_first {
         lines.push("It is ready for its first key: balsa put hello world".to_owned());
     }
-    let said = lines.iter().map(|line| output.shown(line)).collect::<Vec<_>>().join("\n");
-    if output.is_seen() {
+    let said = lines.iter().map(|line| output.escaped(line)).collect::<Vec<_>>().join("\n");
+    if output.is_terminal() {
         output.line(&format!("{said}\n"));
     } else if verdict.tone != Tone::Good {
         output.note(&said);
@@ -217,13 +225,13 @@ mod tests {
     use balsa_wire::cluster::ClusterAnswer;
     use serde_json::json;
 
-    fn told(node: &str, phase: &str, role: &str, term: u64, leader: Option<&str>) -> Told {
-        let whole = json!({
+    fn report(node: &str, phase: &str, role: &str, term: u64, leader: Option<&str>) -> NodeStatus {
+        let raw = json!({
             "cluster": "c", "node": node, "slot": 0, "version": "1", "phase": phase, "waiting_for": null, "role": role,
             "term": term, "leader": leader, "leader_address": null, "leader_changes": 0, "first_index": 1, "last_index": 1,
             "commit_index": 1, "caught_up": true, "store": { "applied_index": 1, "revision": 1, "digest": "" }, "members": [],
         });
-        Told { seen: ClusterAnswer::deserialize(&whole).unwrap(), whole }
+        NodeStatus { state: ClusterAnswer::deserialize(&raw).unwrap(), raw }
     }
 
     #[test]
@@ -236,10 +244,10 @@ mod tests {
         };
         let members: Vec<Member> = serde_json::from_value(json!([0, 1, 2].map(member))).unwrap();
         let answer = |(slot, keys): (usize, &&str)| {
-            let mut told = told(&slot.to_string(), "running", "follower", 1, None);
+            let mut report = report(&slot.to_string(), "running", "follower", 1, None);
             let keys: Vec<&str> = keys.split_whitespace().collect();
-            told.whole["security"] = json!({ "peers": "tls", "anonymous": "nothing", "keys": keys });
-            keys_of(&told)
+            report.raw["security"] = json!({ "peers": "tls", "anonymous": "nothing", "keys": keys });
+            keys_of(&report)
         };
         for (answers, words) in [
             (&["a b", "a b", "a b"][..], Some("a, b at all members")),
@@ -249,17 +257,17 @@ mod tests {
             (&["", ""], None),
         ] {
             let keys = answers.iter().enumerate().filter_map(answer).collect();
-            assert_eq!(keys_in_words(&members, &keys).as_deref(), words);
+            assert_eq!(describe_keys(&members, &keys).as_deref(), words);
         }
     }
 
     #[test]
     fn a_removed_or_isolated_node_does_not_speak_for_the_cluster() {
-        let removed = || told("removed", "removed", "follower", 9, None);
-        let isolated = || told("isolated", "running", "candidate", 40, None);
-        let follower = || told("follower", "running", "follower", 7, Some("leader"));
-        let leader = || told("leader", "running", "leader", 7, Some("leader"));
-        let deposed = || told("deposed", "running", "leader", 6, Some("deposed"));
+        let removed = || report("removed", "removed", "follower", 9, None);
+        let isolated = || report("isolated", "running", "candidate", 40, None);
+        let follower = || report("follower", "running", "follower", 7, Some("leader"));
+        let leader = || report("leader", "running", "leader", 7, Some("leader"));
+        let deposed = || report("deposed", "running", "leader", 6, Some("deposed"));
         for (answers, expected) in [
             (vec![removed(), isolated(), follower()], "follower"),
             (vec![leader(), follower(), removed()], "leader"),
@@ -267,7 +275,7 @@ mod tests {
             (vec![removed(), isolated()], "isolated"),
             (vec![removed()], "removed"),
         ] {
-            assert_eq!(best(answers).unwrap().seen.node.as_deref(), Some(expected));
+            assert_eq!(best(answers).unwrap().state.node.as_deref(), Some(expected));
         }
         assert!(best(Vec::new()).is_none());
     }

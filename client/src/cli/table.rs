@@ -2,11 +2,11 @@
 
 use balsa_wire::cluster::Health;
 
-/// A cell of a table, and its colour.
+/// A table cell with an optional colour.
 #[derive(Clone)]
 pub(super) struct Cell {
     text: String,
-    /// The escape sequence of its colour; empty: none.
+    /// The ANSI escape sequence of the cell's colour, or empty for no colour.
     paint: &'static str,
 }
 
@@ -32,7 +32,7 @@ impl Cell {
     }
 }
 
-/// Columns as wide as their widest cell, two spaces apart.
+/// Formats a table. Each column is as wide as its widest cell, and columns are two spaces apart.
 pub(super) fn table(head: &[&str], rows: impl Iterator<Item = Vec<Cell>>) -> String {
     let mut lines = vec![head.iter().map(|cell| Cell::plain(*cell)).collect::<Vec<_>>()];
     lines.extend(rows);
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tables_are_aligned_whatever_the_paint() {
+    fn colours_do_not_affect_alignment() {
         let cell = |text: &str| Cell::plain(text);
         let rows = [vec![cell("1"), cell("long cell")], vec![cell("22"), cell("x")]];
         assert_eq!(table(&["a", "b"], rows.into_iter()), "a   b\n1   long cell\n22  x\n");

@@ -1,4 +1,5 @@
-//! How text looks on a terminal: JSON arranged and coloured, and control characters shown instead of obeyed. Pure.
+//! Text formatting for terminals: pretty-prints and colours JSON, and escapes control characters so that stored data
+//! cannot inject escape sequences.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -9,10 +10,10 @@ const TEXT: &str = "\x1b[32m";
 const NUMBER: &str = "\x1b[33m";
 const WORD: &str = "\x1b[35m";
 
-/// Indentation may add this many bytes for each byte of JSON, plus [`INDENT_BYTES_FREE`].
+/// The budget for pretty-printing: indentation may add this many bytes per byte of JSON, plus [`INDENT_BYTES_FREE`].
 const INDENT_BYTES_PER_BYTE: usize = 16;
 const INDENT_BYTES_FREE: usize = 1 << 20;
-/// The depth down to which JSON is indented when indenting all of it would exceed that budget.
+/// The maximum depth that is indented when indenting the whole JSON text would exceed the indentation budget.
 const SHALLOW_DEPTH: usize = 8;
 
 /// Escapes control characters and bidirectional marks as JSON does, so that the text stays on one line.
@@ -25,7 +26,7 @@ pub(super) fn visible_lines(text: &str) -> Cow<'_, str> {
     escaped(text, |rest| rest.starts_with(['\n', '\t']) || rest.starts_with("\r\n"))
 }
 
-/// Escapes each hidden character, unless `keep` accepts the text that starts with it.
+/// Escapes each control character and bidirectional mark, unless `keep` accepts the text that starts with it.
 fn escaped(text: &str, keep: impl Fn(&str) -> bool) -> Cow<'_, str> {
     let is_hidden = |c: char| {
         c.is_control()
@@ -47,7 +48,7 @@ fn escaped(text: &str, keep: impl Fn(&str) -> bool) -> Cow<'_, str> {
     shown.into()
 }
 
-/// A part of a JSON text.
+/// A lexical token of JSON.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Token<'a> {
     Text(&'a str),
@@ -56,7 +57,7 @@ enum Token<'a> {
     Sign(char),
 }
 
-/// The parts of valid JSON, without the space between them.
+/// Splits valid JSON into tokens, skipping whitespace.
 fn tokens(json: &str) -> impl Iterator<Item = Token<'_>> {
     let mut rest = json.trim_start();
     std::iter::from_fn(move || {
@@ -84,14 +85,14 @@ fn tokens(json: &str) -> impl Iterator<Item = Token<'_>> {
     })
 }
 
-/// Where arranged JSON goes.
+/// The style of pretty-printed JSON.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Look {
-    /// To a file, which must mean the same.
+pub(super) enum JsonStyle {
+    /// For a file: strings are left exactly as they are.
     File,
-    /// To a terminal.
+    /// For a terminal: control characters in strings are escaped.
     Plain,
-    /// To a terminal with colours.
+    /// For a terminal: control characters are escaped, and tokens are coloured.
     Coloured,
 }
 
@@ -112,7 +113,7 @@ fn indented_depth_max(json: &str) -> usize {
 }
 
 /// Pretty-prints valid JSON. Numbers and strings stay as they are written.
-pub(super) fn arranged(json: &str, look: Look) -> String {
+pub(super) fn pretty(json: &str, look: JsonStyle) -> String {
     let depth_max = indented_depth_max(json);
     let mut out = String::with_capacity(2 * json.len());
     let mut tokens = tokens(json).peekable();
@@ -133,7 +134,7 @@ pub(super) fn arranged(json: &str, look: Look) -> String {
         let (paint, part) = match token {
             Token::Sign(':') => ("", Cow::Borrowed(": ")),
             Token::Sign(sign) => ("", Cow::Owned(sign.to_string())),
-            Token::Text(text) if look == Look::File => ("", Cow::Borrowed(text)),
+            Token::Text(text) if look == JsonStyle::File => ("", Cow::Borrowed(text)),
             Token::Text(text) if tokens.peek() == Some(&Token::Sign(':')) => (NAME, visible(text)),
             Token::Text(text) => (TEXT, visible(text)),
             Token::Word(word) if word.starts_with(|c: char| c.is_ascii_digit() || c == '-') => {
@@ -141,9 +142,10 @@ pub(super) fn arranged(json: &str, look: Look) -> String {
             }
             Token::Word(word) => (WORD, Cow::Borrowed(word)),
         };
-        match look == Look::Coloured && !paint.is_empty() {
-            true => drop(write!(out, "{paint}{part}{PLAIN}")),
-            false => out.push_str(&part),
+        if look == JsonStyle::Coloured && !paint.is_empty() {
+            let _ = write!(out, "{paint}{part}{PLAIN}");
+        } else {
+            out.push_str(&part);
         }
         if matches!(token, Token::Sign('{' | '[')) {
             depth += 1;
@@ -152,7 +154,7 @@ pub(super) fn arranged(json: &str, look: Look) -> String {
     out
 }
 
-/// Valid JSON without the space between its parts.
+/// Minifies valid JSON by removing the whitespace between tokens.
 pub(super) fn compact(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     for token in tokens(json) {
@@ -172,35 +174,38 @@ mod tests {
         r#"{"a":[1,250.00,9007199254740993],"b":{},"c":{"d\"":"x, {y}: [z]"},"e":[],"f":null}"#;
 
     #[test]
-    fn json_is_arranged_without_changing_a_number() {
+    fn pretty_printing_preserves_numbers() {
         let lines = "{\n  \"a\": [\n    1,\n    250.00,\n    9007199254740993\n  ],\n  \"b\": {},\n  \"c\": {\n    \"d\\\"\": \"x, {y}: [z]\"\n  \
                      },\n  \"e\": [],\n  \"f\": null\n}";
-        assert_eq!(arranged(JSON, Look::File), lines);
-        assert_eq!(arranged(lines, Look::Plain), lines);
+        assert_eq!(pretty(JSON, JsonStyle::File), lines);
+        assert_eq!(pretty(lines, JsonStyle::Plain), lines);
         assert_eq!(compact(lines), JSON);
         for scalar in ["1", "\"a b\"", "true", "-1.50e3"] {
             assert_eq!(
-                (arranged(scalar, Look::File), compact(scalar)),
+                (pretty(scalar, JsonStyle::File), compact(scalar)),
                 (scalar.to_owned(), scalar.to_owned())
             );
         }
-        assert_eq!(arranged("{\"a\": 1}", Look::Coloured), "{\n  \x1b[36m\"a\"\x1b[0m: \x1b[33m1\x1b[0m\n}");
+        assert_eq!(
+            pretty("{\"a\": 1}", JsonStyle::Coloured),
+            "{\n  \x1b[36m\"a\"\x1b[0m: \x1b[33m1\x1b[0m\n}"
+        );
     }
 
     #[test]
     fn indentation_is_linear_in_the_size_at_any_depth() {
         for (depth, elements) in [(30_000, 1), (500, 30_000), (20, 200_000)] {
             let json = format!("{}{}{}", "[".repeat(depth), vec!["1"; elements].join(","), "]".repeat(depth));
-            let lines = arranged(&json, Look::File);
+            let lines = pretty(&json, JsonStyle::File);
             assert!(lines.len() < 2 * json.len(), "{} bytes at depth {depth}", lines.len());
             assert_eq!(compact(&lines), json);
         }
         let small = format!("{}1{}", "[".repeat(100), "]".repeat(100));
-        assert_eq!(arranged(&small, Look::File).lines().count(), 201);
+        assert_eq!(pretty(&small, JsonStyle::File).lines().count(), 201);
     }
 
     #[test]
-    fn control_characters_are_shown_and_not_obeyed() {
+    fn control_characters_are_escaped() {
         assert_eq!(visible("a\n\x1b[31m\u{202e}b"), "a\\n\\u001b[31m\\u202eb");
         assert_eq!(visible_lines("a\r\n\tb\rc\u{9b}"), "a\r\n\tb\\rc\\u009b");
         assert!(matches!(visible("plain é"), Cow::Borrowed(_)));

@@ -1,4 +1,4 @@
-//! `balsa ls`: one level of the tree of keys.
+//! `balsa ls`: lists keys like a directory, one level at a time.
 
 use super::args::LsArgs;
 use super::error::CliError;
@@ -6,18 +6,18 @@ use super::output::Output;
 use crate::Client;
 use serde_json::json;
 
-/// What separates folders.
+/// The separator that divides keys into folders.
 pub(super) const DELIMITER: &str = "/";
 
 pub(super) async fn ls(client: &Client, output: &Output, args: LsArgs) -> Result<(), CliError> {
     let LsArgs { prefix, recursive, revision, null } = args;
     let (prefix, end) = (prefix.unwrap_or_default(), if null { "\0" } else { "\n" });
-    let mut asking = client.range().prefix(prefix.as_str());
+    let mut request = client.range().prefix(prefix.as_str());
     if let Some(revision) = revision {
-        asking = asking.revision(revision);
+        request = request.revision(revision);
     }
     if recursive {
-        while let Some(page) = asking.page().await? {
+        while let Some(page) = request.page().await? {
             if !output.items(&page.items, false, end) {
                 break;
             }
@@ -25,8 +25,8 @@ pub(super) async fn ls(client: &Client, output: &Output, args: LsArgs) -> Result
         return Ok(());
     }
     let mut is_empty = true;
-    while let Some(page) = asking.level(DELIMITER).await? {
-        // Both lists are sorted.
+    while let Some(page) = request.level(DELIMITER).await? {
+        // Folders and keys are each sorted, so merge the two lists.
         let (mut folders, mut items) = (page.folders.iter().peekable(), page.items.iter().peekable());
         loop {
             let is_folder = match (folders.peek(), items.peek()) {
@@ -35,11 +35,11 @@ pub(super) async fn ls(client: &Client, output: &Output, args: LsArgs) -> Result
                 (folder, _) => folder.is_some(),
             };
             is_empty = false;
-            let is_read = if is_folder {
+            let is_open = if is_folder {
                 let Some(folder) = folders.next() else { break };
                 let more = if folder.more { "+" } else { "" };
                 let keys = if folder.keys == 1 && !folder.more { "key" } else { "keys" };
-                let line = output.form(&json!(folder), || {
+                let line = output.render(&json!(folder), || {
                     format!("{}\t{}{more} {keys}", output.text(&folder.folder), folder.keys)
                 });
                 output.bytes(format!("{line}{end}").as_bytes())
@@ -47,13 +47,13 @@ pub(super) async fn ls(client: &Client, output: &Output, args: LsArgs) -> Result
                 let Some(item) = items.next() else { break };
                 output.items(std::slice::from_ref(item), false, end)
             };
-            if !is_read {
+            if !is_open {
                 return Ok(());
             }
         }
     }
     if is_empty && !prefix.is_empty() {
-        output.note(&format!("no key starts with `{}`", output.shown(&prefix)));
+        output.note(&format!("no key starts with `{}`", output.escaped(&prefix)));
     }
     Ok(())
 }

@@ -1,13 +1,14 @@
-//! `balsa txn`.
+//! `balsa txn`: runs a transaction that is given as JSON.
 
-use super::error::{CliError, unanswered};
+use super::error::{CliError, require_response};
 use super::input;
 use super::output::Output;
 use crate::Client;
 use balsa_wire::txn::TxnRequest;
 use std::path::Path;
 
-/// Runs the transaction in a file, or the one that is given in place of its name.
+/// Runs the transaction in `file`. If no such file exists and the argument starts with `{`, the argument itself is the
+/// JSON.
 pub(super) async fn run(client: &Client, output: &Output, file: &Path) -> Result<(), CliError> {
     let given = file.to_str().filter(|name| name.trim_start().starts_with('{') && !file.exists());
     let text = given.map_or_else(|| input::text(file), |given| Ok(given.to_owned()))?;
@@ -17,7 +18,7 @@ pub(super) async fn run(client: &Client, output: &Output, file: &Path) -> Result
             file.display()
         ))
     })?;
-    let done = client.txn().request(request).await.map_err(unanswered)?;
+    let done = client.txn().request(request).await.map_err(require_response)?;
     output.txn(&done);
     if done.succeeded {
         Ok(())

@@ -1,5 +1,4 @@
-//! Values as people type them: which are JSON, which are text, and which were probably meant as something else. Pure, but for
-//! a look at whether a file exists.
+//! Interpretation of values given on the command line: decides between JSON and text, and detects likely mistakes.
 
 use super::error::CliError;
 use balsa_wire::kv::Item;
@@ -7,10 +6,11 @@ use balsa_wire::text::{BYTE_ORDER_MARK, decoded};
 use serde_json::value::{RawValue, to_raw_value};
 use std::path::Path;
 
-/// What to do if a value on the command line looks like JSON but is not: most likely the shell has removed its quotes.
+/// The advice for an argument that looks like JSON but is invalid. Most likely the shell has removed its quotes.
 pub(super) const QUOTE_IT: &str = "quote it for the shell, as in '{\"color\":\"blue\"}'";
 
-/// JSON is kept byte for byte; any other text becomes a JSON string. `advice`: what to do if it looks like JSON but is not.
+/// Converts user input to a JSON value: valid JSON is kept byte for byte, and other text becomes a string. Input that
+/// looks like malformed JSON is rejected with `advice` in the error.
 pub(super) fn json(bytes: Vec<u8>, advice: &str) -> Result<Box<RawValue>, CliError> {
     let text = utf8(bytes)?;
     let unmarked = text.trim_start_matches(BYTE_ORDER_MARK).trim();
@@ -23,14 +23,14 @@ pub(super) fn json(bytes: Vec<u8>, advice: &str) -> Result<Box<RawValue>, CliErr
     }
 }
 
-/// What is said to be JSON must be.
+/// Parses input that was declared to be JSON, and rejects it if it is not valid.
 pub(super) fn only_json(bytes: Vec<u8>) -> Result<Box<RawValue>, CliError> {
     let text = utf8(bytes)?;
     let value = serde_json::from_str::<&RawValue>(text.trim_start_matches(BYTE_ORDER_MARK).trim());
     value.map(RawValue::to_owned).map_err(|error| CliError::Usage(format!("the value is not JSON: {error}")))
 }
 
-/// Text becomes a JSON string, whatever it looks like. `is_piped`: the line break at its end is not a part of it.
+/// Converts input to a JSON string, even if it is valid JSON. If `is_piped` is set, one trailing newline is removed.
 pub(super) fn text(bytes: Vec<u8>, is_piped: bool) -> Result<Box<RawValue>, CliError> {
     let text = utf8(bytes)?;
     let text = text.trim_start_matches(BYTE_ORDER_MARK);
@@ -63,8 +63,8 @@ pub(super) fn string(text: &str) -> Result<Box<RawValue>, CliError> {
     to_raw_value(text).map_err(|error| CliError::Usage(error.to_string()))
 }
 
-/// Whether a text that is not JSON was probably meant to be: it begins as an object or an array does, with its quotes or
-/// after a shell has removed them. Other texts begin with a bracket, too: `[server]`, `{{ .Port }}`, `[::1]:3000`.
+/// Returns whether invalid JSON was probably meant to be JSON: it starts like an object or array, possibly with its
+/// quotes removed by a shell. Other bracketed text, such as `[server]`, `{{ .Port }}` or `[::1]:3000`, does not count.
 fn is_meant_as_json(text: &str) -> bool {
     let Some(inner) = text.strip_prefix(['{', '[']).map(str::trim_start) else { return false };
     let ends_word = |c: char| c.is_whitespace() || "{}[],:\"'".contains(c);
@@ -74,18 +74,15 @@ fn is_meant_as_json(text: &str) -> bool {
         let is_nested = text.starts_with('[') && is_meant_as_json(inner);
         return inner.is_empty() || inner.starts_with(['"', '\'']) || is_nested;
     }
-    match text.starts_with('{') {
-        true => after.starts_with(':'),
-        false => after.starts_with(',') || after == "]",
-    }
+    if text.starts_with('{') { after.starts_with(':') } else { after.starts_with(',') || after == "]" }
 }
 
-/// If something else was probably meant by `argument` than what was stored: how to get that. `json`: the value, if it was
-/// stored by [`json`].
+/// Returns a hint if the stored value is probably not what the user meant by `argument`. `json` is the stored value, if
+/// [`json`] produced it.
 pub(super) fn hint(argument: &str, json: Option<&RawValue>) -> Option<String> {
     if let Some(file) = argument.strip_prefix('@').filter(|file| Path::new(file).is_file()) {
         return Some(format!(
-            "`{argument}` was stored as text; `balsa put KEY - < {file}` stores what is in the file"
+            "`{argument}` was stored as text; `balsa put KEY - < {file}` stores the file's contents"
         ));
     }
     if is_open_file(argument) {
@@ -105,12 +102,12 @@ pub(super) fn hint(argument: &str, json: Option<&RawValue>) -> Option<String> {
     }
 }
 
-/// Whether this names a file that a shell has opened, as for `<(command)`.
+/// Returns whether the argument is the path of an open file descriptor, as a shell passes for `<(command)`.
 fn is_open_file(argument: &str) -> bool {
     argument == "/dev/stdin" || argument.starts_with("/dev/fd/") || argument.starts_with("/proc/self/fd/")
 }
 
-/// Versions, identifiers and the like look like numbers, but most programs do not read them back as they were.
+/// Returns a hint if a JSON number would not survive a round trip through `f64`, like the version `1.10` or a long ID.
 fn number_hint(json: &str) -> Option<String> {
     let number: f64 = json.parse().ok()?;
     (number.to_string() != json).then(|| {

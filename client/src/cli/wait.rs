@@ -1,7 +1,7 @@
-//! `balsa wait`: reads a key, and then watches it from there, so that no change is missed.
+//! `balsa wait`: reads a key, and then watches it from the revision of that read, so that no change is missed.
 
 use super::args::WaitArgs;
-use super::error::{CliError, is_refusal};
+use super::error::{CliError, is_rejection};
 use super::output::Output;
 use super::value;
 use crate::{Cause, Client, ReadError, WatchError, WatchEvent};
@@ -17,11 +17,12 @@ pub(super) async fn wait(
     timeout: Duration,
 ) -> Result<(), CliError> {
     let wanted = args.value.map(|value| value::json(value.into_bytes(), value::QUOTE_IT)).transpose()?;
-    // Why nothing is known now.
-    let silence = RefCell::new(Some(Cause::Deadline));
-    let waiting = until(client, &args.key, wanted.as_deref(), args.absent, &silence);
+    // The last connection error, or `None` while the key's state is known. It distinguishes an outage from an unmet
+    // condition.
+    let last_failure = RefCell::new(Some(Cause::Deadline));
+    let waiting = until(client, &args.key, wanted.as_deref(), args.absent, &last_failure);
     let waited = tokio::time::timeout(timeout, waiting).await;
-    if let (Err(_), Some(cause)) = (&waited, silence.take()) {
+    if let (Err(_), Some(cause)) = (&waited, last_failure.take()) {
         return Err(ReadError { cause }.into());
     }
     match waited {
@@ -37,8 +38,8 @@ pub(super) async fn wait(
                 (Some(_), _) => "does not have that value",
                 (None, _) => "does not exist",
             };
-            let key = output.shown(&args.key).into_owned();
-            let more = "; --timeout says how long to wait";
+            let key = output.escaped(&args.key).into_owned();
+            let more = "; use --timeout to wait longer";
             Err(CliError::Failed(format!("`{key}` {what} after {} s{more}", timeout.as_secs_f64())))
         }
     }
@@ -50,13 +51,13 @@ fn has_value(item: &Item, wanted: &RawValue) -> bool {
         || (item.content_type.is_some() && item.json::<String>().is_ok_and(|text| text == wanted.get()))
 }
 
-/// The key as it was when it came to pass.
+/// Waits until the key meets the condition, and returns its item at that moment, or `None` if the key is absent.
 async fn until(
     client: &Client,
     key: &str,
     wanted: Option<&RawValue>,
     absent: bool,
-    silence: &RefCell<Option<Cause>>,
+    last_failure: &RefCell<Option<Cause>>,
 ) -> Result<Option<Item>, CliError> {
     let fits = |item: Option<&Item>| match (item, wanted) {
         (None, _) => absent,
@@ -66,13 +67,13 @@ async fn until(
     loop {
         let page = match client.range().start(key).end(format!("{key}\0")).page().await {
             Ok(page) => page,
-            Err(error) if is_refusal(&error.cause) => return Err(error.into()),
+            Err(error) if is_rejection(&error.cause) => return Err(error.into()),
             Err(error) => {
-                silence.replace(Some(error.cause));
+                last_failure.replace(Some(error.cause));
                 continue;
             }
         };
-        silence.take();
+        last_failure.take();
         let Some(page) = page else { continue };
         let item = page.items.into_iter().next();
         if fits(item.as_ref()) {
@@ -81,7 +82,7 @@ async fn until(
         let mut watch = client.watch_key(key).from(page.revision + 1);
         loop {
             let event = watch.next().await;
-            silence.replace(match &event {
+            last_failure.replace(match &event {
                 Err(WatchError::Failed(cause)) => Some(cause.clone()),
                 _ => None,
             });
@@ -89,7 +90,7 @@ async fn until(
                 Ok(WatchEvent::Put { item, .. }) => Some(item),
                 Ok(WatchEvent::Delete { .. }) => None,
                 Ok(WatchEvent::Progress { .. }) => continue,
-                Err(_) => break, // read it again
+                Err(_) => break, // start over with a new read
             };
             if fits(item.as_ref()) {
                 return Ok(item);

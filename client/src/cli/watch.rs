@@ -1,7 +1,7 @@
-//! `balsa watch`: one line per change.
+//! `balsa watch`: prints one line per change.
 
 use super::args::{Events, WatchArgs};
-use super::error::{CliError, is_refusal};
+use super::error::{CliError, is_rejection};
 use super::output::Output;
 use super::tree::DELIMITER;
 use crate::{Client, WatchError, WatchEvent};
@@ -9,10 +9,10 @@ use balsa_wire::kv::Item;
 use serde::Serialize;
 use std::time::Duration;
 
-/// How long to wait before trying again when no node continues the watch.
+/// The pause before retrying when no node can resume the watch.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// A change as JSON.
+/// A watch event in the form that `-o json` prints.
 #[derive(Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub(super) enum Line<'a> {
@@ -21,10 +21,13 @@ pub(super) enum Line<'a> {
     Progress { revision: u64 },
 }
 
-/// Prints changes until the watch fails or enough were printed.
+/// Prints changes until the watch fails or `--count` is reached.
 pub(super) async fn run(client: &Client, output: &Output, args: WatchArgs) -> Result<(), CliError> {
     if let Some(key) = args.key.as_ref().filter(|key| key.ends_with(DELIMITER) && !args.recursive) {
-        output.note(&format!("this watches the single key `{}`; -r watches all below it", output.shown(key)));
+        output.note(&format!(
+            "this watches the single key `{}`; use -r to watch all keys with this prefix",
+            output.escaped(key)
+        ));
     }
     let mut watch = match (&args.key, &args.prefix) {
         (Some(key), _) if args.recursive => client.watch_prefix(key),
@@ -47,9 +50,10 @@ pub(super) async fn run(client: &Client, output: &Output, args: WatchArgs) -> Re
     while left > 0 {
         let event = match watch.next().await {
             Ok(event) => event,
-            // Go on here: this watch knows its place, and one that was started again by a supervisor would not.
-            Err(WatchError::Failed(cause)) if has_begun && !is_refusal(&cause) => {
-                output.aside(&format!("balsa: no node answers, trying again: {cause}"));
+            // Retry instead of exiting: this watch knows its last revision, which a process restarted by a supervisor
+            // would lose.
+            Err(WatchError::Failed(cause)) if has_begun && !is_rejection(&cause) => {
+                output.to_stderr(&format!("balsa: no node answers, trying again: {cause}"));
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
@@ -57,8 +61,8 @@ pub(super) async fn run(client: &Client, output: &Output, args: WatchArgs) -> Re
         };
         has_begun = true;
         left -= u64::from(!matches!(event, WatchEvent::Progress { .. }));
-        if !output.line(&output.form(&line(&event), || text(output, &event))) {
-            break; // nobody reads any more
+        if !output.line(&output.render(&line(&event), || text(output, &event))) {
+            break; // standard output is closed
         }
     }
     Ok(())

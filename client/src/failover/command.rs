@@ -1,11 +1,12 @@
-//! A striker that runs a command.
+//! A [`Striker`] that kills the leader with a shell command.
 
 use super::Striker;
 use balsa_wire::cluster::Member;
 use std::process::Stdio;
 
-/// Strikes by `sh -c COMMAND`. The command finds the leader in its environment: `BALSA_LEADER_ID`, `BALSA_LEADER_SLOT`,
-/// `BALSA_LEADER_ADDRESS` (for clients) and `BALSA_LEADER_PEER_ADDRESS`. Another such command may bring the node back.
+/// Kills the leader by running `sh -c COMMAND`. These environment variables identify the leader: `BALSA_LEADER_ID`,
+/// `BALSA_LEADER_SLOT`, `BALSA_LEADER_ADDRESS` (for clients) and `BALSA_LEADER_PEER_ADDRESS`. A second command can
+/// restart the node.
 #[derive(Clone, Debug)]
 pub struct Command {
     strike: String,
@@ -13,12 +14,13 @@ pub struct Command {
 }
 
 impl Command {
-    /// Strikes with this command. Something else has to bring the node back, or [`Command::heal_by`].
+    /// Uses the shell command `strike` to kill the leader. A supervisor must restart the node, unless
+    /// [`Command::heal_by`] is set.
     pub fn new(strike: impl Into<String>) -> Command {
         Command { strike: strike.into(), heal: None }
     }
 
-    /// Brings the node back with this command.
+    /// Sets the shell command that restarts the killed node.
     pub fn heal_by(mut self, heal: impl Into<String>) -> Command {
         self.heal = Some(heal.into());
         self

@@ -3,14 +3,14 @@
 //! A node counts leader changes from the start of its process. After an election, the count has therefore grown if the same
 //! process responds, and has started over if the node was restarted.
 
-use super::{Failure, LOOK_INTERVAL};
+use super::{Failure, POLL_INTERVAL};
 use crate::Client;
 use crate::transport::{Retry, parse, plain};
 use balsa_wire::cluster::{ClusterAnswer, Member};
 use reqwest::Method;
 use std::time::Duration;
 
-/// How long the node may take to respond.
+/// The timeout for reading the probed node's status.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Polls one node, the leader at the time of [`LeaderProbe::connect`].
@@ -36,7 +36,7 @@ impl LeaderProbe {
             if self.has_new_leader(&now) {
                 return self.is_same_process(&now) && now.leader != now.node;
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         false
     }
@@ -58,8 +58,8 @@ impl LeaderProbe {
 
 /// Reads the state of the node at `address`. [`Client::status`] would redirect to the leader.
 async fn status(client: &Client, address: &str) -> Result<ClusterAnswer, Failure> {
-    let request = plain(Method::GET, "/v1/cluster".to_owned(), Retry::Harmless);
-    let answer = client.transport().ask_once(address, &request, REQUEST_TIMEOUT).await;
+    let request = plain(Method::GET, "/v1/cluster".to_owned(), Retry::Idempotent);
+    let answer = client.transport().send_once(address, &request, REQUEST_TIMEOUT).await;
     let state = answer.and_then(|answer| parse(&answer));
     state.map_err(|cause| Failure(format!("cannot read the state of {address}: {cause}")))
 }

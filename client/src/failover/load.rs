@@ -1,9 +1,9 @@
-//! An open loop of writes and reads: each operation starts when it is due, however long those before it take.
+//! The open-loop load of the failover test: each operation starts on schedule, however long earlier ones take.
 //!
-//! The number of operations in flight is bounded by rate times deadline. Each write has a key of its own. Each read takes
-//! a key whose write was acknowledged before the read started, so a key that is not found was lost.
+//! The number of operations in flight is bounded by the rate times the timeout. Each write uses a unique key. Each read
+//! picks a key whose write was acknowledged before the read started, so a missing key proves a lost write.
 
-use super::record::{Found, Read, Records, Write, Wrote};
+use super::record::{Read, ReadResult, Records, Write, WriteResult};
 use super::{Failure, Plan};
 use crate::Client;
 use balsa_wire::kv::Item;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// The load, running.
+/// A handle to the running load.
 pub(super) struct Load {
     stop: watch::Sender<bool>,
     writes: JoinHandle<Vec<Write>>,
@@ -22,19 +22,19 @@ pub(super) struct Load {
 /// A write that was acknowledged: its key, value and revision.
 type Acknowledged = (String, u64, u64);
 
-/// The acknowledged writes, for readers to choose from.
+/// The acknowledged writes, from which reads pick their keys.
 #[derive(Default)]
-struct Shelf(Mutex<Vec<Acknowledged>>);
+struct AcknowledgedWrites(Mutex<Vec<Acknowledged>>);
 
-impl Shelf {
+impl AcknowledgedWrites {
     fn put(&self, acknowledged: Acknowledged) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push(acknowledged);
     }
 
     fn any(&self) -> Option<Acknowledged> {
-        let shelf = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let acknowledged_writes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let at = crate::transport::random() as usize;
-        (!shelf.is_empty()).then(|| shelf[at % shelf.len()].clone())
+        (!acknowledged_writes.is_empty()).then(|| acknowledged_writes[at % acknowledged_writes.len()].clone())
     }
 }
 
@@ -42,21 +42,22 @@ impl Load {
     pub(super) fn start(plan: &Plan) -> Result<Load, Failure> {
         let clients: Vec<Client> = (0..plan.clients).map(|_| plan.client()).collect::<Result<_, _>>()?;
         let clients = Arc::new(clients);
-        let shelf = Arc::new(Shelf::default());
+        let acknowledged_writes = Arc::new(AcknowledgedWrites::default());
         let (stop, stopped) = watch::channel(false);
-        let (prefix, on_shelf, writers) = (plan.prefix.clone(), Arc::clone(&shelf), Arc::clone(&clients));
+        let (prefix, shared_writes, writers) =
+            (plan.prefix.clone(), Arc::clone(&acknowledged_writes), Arc::clone(&clients));
         let writes = open_loop(plan.writes_per_second, stopped.clone(), move |number| {
             let client = writers[number as usize % writers.len()].clone();
-            Some(write(client, format!("{prefix}/{number}"), number, Arc::clone(&on_shelf)))
+            Some(write(client, format!("{prefix}/{number}"), number, Arc::clone(&shared_writes)))
         });
         let reads = open_loop(plan.reads_per_second, stopped, move |number| {
             let client = clients[number as usize % clients.len()].clone();
-            shelf.any().map(|acknowledged| read(client, acknowledged))
+            acknowledged_writes.any().map(|acknowledged| read(client, acknowledged))
         });
         Ok(Load { stop, writes: tokio::spawn(writes), reads: tokio::spawn(reads) })
     }
 
-    /// Starts no more operations, and waits for those in flight.
+    /// Stops starting operations, waits for those in flight, and returns the records of all.
     pub(super) async fn finish(self) -> Records {
         self.stop.send_replace(true);
         Records { writes: unwrap(self.writes.await), reads: unwrap(self.reads.await) }
@@ -95,19 +96,24 @@ async fn open_loop<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
     ended
 }
 
-/// A panic of an operation is a bug in the test, so it ends the test.
+/// Returns a task's result, or propagates its panic, which would be a bug in the test itself.
 fn unwrap<T>(done: Result<T, tokio::task::JoinError>) -> T {
     done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
-async fn write(client: Client, key: String, value: u64, shelf: Arc<Shelf>) -> Write {
+async fn write(
+    client: Client,
+    key: String,
+    value: u64,
+    acknowledged_writes: Arc<AcknowledgedWrites>,
+) -> Write {
     let started = Instant::now();
     let wrote = match client.put(key.as_str(), &value).await {
         Ok(answer) => {
-            shelf.put((key.clone(), value, answer.revision));
-            Wrote::Acknowledged { revision: answer.revision }
+            acknowledged_writes.put((key.clone(), value, answer.revision));
+            WriteResult::Acknowledged { revision: answer.revision }
         }
-        Err(error) => Wrote::Failed { outcome: error.outcome(), why: error.to_string() },
+        Err(error) => WriteResult::Failed { outcome: error.outcome(), why: error.to_string() },
     };
     Write { key, value, wrote, ended: Instant::now(), took: started.elapsed() }
 }
@@ -116,16 +122,16 @@ async fn read(client: Client, (key, value, revision): Acknowledged) -> Read {
     let started = Instant::now();
     let found = match client.get(key.as_str()).await {
         Ok(Some(item)) => match deviation(&item, value, Some(revision)) {
-            None => Found::Right,
-            Some(deviation) => Found::Wrong(format!("{key}: {deviation}")),
+            None => ReadResult::Right,
+            Some(deviation) => ReadResult::Wrong(format!("{key}: {deviation}")),
         },
-        Ok(None) => Found::Wrong(format!("{key}: acknowledged at revision {revision}, but not found")),
-        Err(error) => Found::Failed(error.to_string()),
+        Ok(None) => ReadResult::Wrong(format!("{key}: acknowledged at revision {revision}, but not found")),
+        Err(error) => ReadResult::Failed(error.to_string()),
     };
     Read { found, took: started.elapsed() }
 }
 
-/// How an item differs from what was written, if it does.
+/// Describes how an item differs from the single write that created it. Returns `None` if it matches.
 pub(super) fn deviation(item: &Item, value: u64, revision: Option<u64>) -> Option<String> {
     let right = item.version == 1
         && item.create_revision == item.revision

@@ -1,13 +1,13 @@
-//! The failover test: kills the leader of any cluster under load, and checks that it is replaced and that every write is
-//! what its client was told.
+//! The failover test: kills the leader of any cluster under load, and checks that a new leader is elected and that every
+//! write matches the outcome reported to its client.
 //!
-//! 1. Basic operations, each read back.
+//! 1. A smoke test checks the basic operations.
 //! 2. Several clients write unique keys and read acknowledged ones at a constant rate, each operation with a deadline.
 //!    Meanwhile a [`Striker`] kills the leader, once or several times.
-//! 3. Every write is read back. Acknowledged ones must exist, at their revision and in their first version; those that
-//!    were not applied must not exist; none may have been applied twice.
+//! 3. Every write is read back. An acknowledged write must exist at its revision and with version 1. A write that was
+//!    reported as not applied must not exist. No write may have been applied twice.
 //!
-//! How a leader is killed is up to the striker.
+//! [`Command`] kills the leader with a shell command, and [`Processes`] runs and kills its own local nodes.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), balsa_client::failover::Failure> {
@@ -40,33 +40,34 @@ use balsa_wire::cluster::{ClusterAnswer, Health, Member, Role};
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// What to run.
+/// The configuration of a failover test.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The cluster: `http://HOST:PORT` or `HOST:PORT`, one or more.
+    /// One or more endpoints of the cluster, each `http://HOST:PORT` or `HOST:PORT`.
     pub endpoints: Vec<String>,
-    /// Number of clients, each with connections and a session of its own.
+    /// The number of clients, each with its own connections and session.
     pub clients: usize,
     /// Writes per second, over all clients.
     pub writes_per_second: u32,
     /// Reads per second, over all clients.
     pub reads_per_second: u32,
-    /// The deadline of each operation.
+    /// The timeout of each operation, including retries.
     pub timeout: Duration,
-    /// How often the leader is killed.
+    /// The number of times that the leader is killed.
     pub strikes: u32,
-    /// How long the load runs undisturbed before and after each strike.
+    /// How long the load runs undisturbed before and after each kill.
     pub calm: Duration,
-    /// How long the cluster may take to elect a new leader, and to have all members back before the next strike.
+    /// The time limit for electing a new leader, and for all members to recover before the next kill.
     pub patience: Duration,
-    /// The prefix of all keys.
+    /// The prefix of all keys that the test writes.
     pub prefix: String,
-    /// Whether the keys are deleted at the end; else they are left in the cluster.
+    /// Whether to delete the test's keys at the end.
     pub clean: bool,
 }
 
 impl Plan {
-    /// The default load: 200 writes/s and 200 reads/s by 8 clients, 5 s for each operation, one strike.
+    /// Returns the default plan: 200 writes/s and 200 reads/s from 8 clients, a 5 s timeout, and one kill of the
+    /// leader.
     pub fn new<T: Into<String>>(endpoints: impl IntoIterator<Item = T>) -> Plan {
         Plan {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
@@ -88,37 +89,37 @@ impl Plan {
     }
 }
 
-/// Kills the leader, or disturbs it in another way, and brings it back.
+/// A fault injector: kills or otherwise disrupts the leader (a *strike*), and restores it afterwards.
 pub trait Striker {
-    /// Strikes `leader`, and resolves when that is done.
+    /// Injects the fault into `leader`, and resolves once the fault is in effect.
     fn strike(&mut self, leader: &Member) -> impl Future<Output = Result<(), String>> + Send;
 
-    /// Brings back the node that was struck. Does nothing if something else does that.
+    /// Restores the node after the fault. May do nothing if a supervisor restarts the node.
     fn heal(&mut self, leader: &Member) -> impl Future<Output = Result<(), String>> + Send;
 }
 
-/// Why the test could not go on, or why its result is not good.
+/// An error that stopped the failover test, or the reason why its result is a failure.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Failure(pub String);
 
-/// How often the cluster is asked who leads.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// How often the cluster's status is polled while waiting for a leader or for recovery.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Runs the test. What it found is in the report, violations included.
+/// Runs the failover test. Violations are returned in the report, not as an error.
 pub async fn run(plan: &Plan, striker: &mut impl Striker) -> Result<Report, Failure> {
     if plan.clients == 0 || plan.writes_per_second == 0 {
         return Err(Failure("a failover test needs at least one client and one write per second".to_owned()));
     }
     let client = plan.client()?;
-    wait_until_whole(&client, plan.patience).await?;
+    wait_until_healthy(&client, plan.patience).await?;
     verify::basics(&client, &plan.prefix).await?;
 
     under_load(plan, async || {
         let mut strikes = Vec::new();
         for _ in 0..plan.strikes {
             tokio::time::sleep(plan.calm).await;
-            let (leader, term) = wait_until_whole(&client, plan.patience).await?;
+            let (leader, term) = wait_until_healthy(&client, plan.patience).await?;
             let at = Instant::now();
             striker.strike(&leader).await.map_err(Failure)?;
             wait_until_elected(&client, term, plan.patience).await?;
@@ -131,15 +132,15 @@ pub async fn run(plan: &Plan, striker: &mut impl Striker) -> Result<Report, Fail
     .await
 }
 
-/// Runs the plan's load while `deed` does something to the cluster, and reports what clients saw. `deed` returns the
-/// times of its strikes, and the report has the gap after each. The plan's own strikes are not used.
+/// Runs the plan's load while `action` disrupts the cluster, and reports what the clients saw. `action` returns the
+/// times of its faults, and the report has the write outage after each. [`Plan::strikes`] is ignored.
 pub async fn under_load(
     plan: &Plan,
-    deed: impl AsyncFnOnce() -> Result<Vec<Instant>, Failure>,
+    action: impl AsyncFnOnce() -> Result<Vec<Instant>, Failure>,
 ) -> Result<Report, Failure> {
     let client = plan.client()?;
     let load = load::Load::start(plan)?;
-    let outcome = deed().await;
+    let outcome = action().await;
     let records = load.finish().await;
     let moments = outcome?;
     let findings = verify::read_back(&client, &records.writes).await?;
@@ -150,23 +151,23 @@ pub async fn under_load(
 }
 
 /// Waits until all members are healthy and have caught up. Returns the leader and its term.
-async fn wait_until_whole(client: &Client, patience: Duration) -> Result<(Member, u64), Failure> {
+async fn wait_until_healthy(client: &Client, patience: Duration) -> Result<(Member, u64), Failure> {
     let whole = |seen: &ClusterAnswer| {
         let healthy = seen.members.iter().all(|member| member.health == Health::Healthy);
         let caught_up = seen.members.iter().all(|member| member.lag.is_some_and(|lag| lag < 1_000));
         let leads = seen.role == Role::Leader && healthy && caught_up;
         seen.members.iter().find(|member| leads && member.leader).map(|leader| (leader.clone(), seen.term))
     };
-    look_until("all members to answer the leader", client, patience, whole).await
+    poll_until("all members to become healthy", client, patience, whole).await
 }
 
-/// Waits for a leader of a later term. It may be the same node, if it is back soon enough.
+/// Waits for a leader in a term after `term`. It may be the killed node, if that restarts quickly enough.
 async fn wait_until_elected(client: &Client, term: u64, patience: Duration) -> Result<(), Failure> {
     let elected = |seen: &ClusterAnswer| (seen.leader.is_some() && seen.term > term).then_some(());
-    look_until(&format!("a leader of a later term than {term}"), client, patience, elected).await
+    poll_until(&format!("a leader of a later term than {term}"), client, patience, elected).await
 }
 
-async fn look_until<T>(
+async fn poll_until<T>(
     what: &str,
     client: &Client,
     patience: Duration,
@@ -183,6 +184,6 @@ async fn look_until<T>(
                 "gave up waiting for {what} after {patience:?}; the cluster's last state: {seen:?}"
             )));
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,4 +1,4 @@
-//! A striker with a cluster of its own: three node processes on loopback, which it kills with -9 and starts again.
+//! A [`Striker`] with its own cluster: three node processes on loopback, which it kills with SIGKILL and restarts.
 
 use super::{Failure, Striker};
 use balsa_wire::cluster::Member;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use tokio::process::{Child, Command};
 
-/// The processes. Dropping this kills them and removes their folder.
+/// A local three-node cluster. Dropping it kills the processes and removes their data.
 #[derive(Debug)]
 pub struct Processes {
     binary: PathBuf,
@@ -22,15 +22,16 @@ struct Process {
     child: Option<Child>,
 }
 
-/// How many nodes are started.
+/// The size of the local cluster.
 const NODES: usize = 3;
 
 impl Processes {
-    /// Starts a cluster. `binary`: the program `balsa-node`; `data`: where to create a folder for the nodes' data.
+    /// Starts a local cluster. `binary` is the path of `balsa-node`, and the nodes' data goes in a new directory under
+    /// `data`.
     pub fn start(binary: &Path, data: &Path) -> Result<Processes, Failure> {
         let folder = data.join(format!("balsa-failover-test-{:08x}", crate::transport::random()));
         std::fs::create_dir_all(&folder)
-            .map_err(|error| Failure(format!("cannot make the folder {}: {error}", folder.display())))?;
+            .map_err(|error| Failure(format!("cannot create the directory {}: {error}", folder.display())))?;
         let mut cluster = Processes { binary: binary.to_owned(), folder, nodes: Vec::new() };
         let mut clients = free_addresses(2 * NODES)?;
         let peers = clients.split_off(NODES);
@@ -55,7 +56,7 @@ impl Processes {
         Ok(cluster)
     }
 
-    /// The nodes' addresses for clients, `host:port` each.
+    /// Returns the nodes' client addresses, each as `host:port`.
     pub fn endpoints(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.address.clone()).collect()
     }
@@ -89,7 +90,7 @@ impl Striker for Processes {
     async fn strike(&mut self, leader: &Member) -> Result<(), String> {
         let at = self.find(leader)?;
         let Some(mut child) = self.nodes[at].child.take() else {
-            return Err(format!("node {at} is said to lead, but is not running"));
+            return Err(format!("node {at} is reported as the leader, but is not running"));
         };
         child.kill().await.map_err(|error| format!("cannot kill node {at}: {error}"))
     }
@@ -104,14 +105,14 @@ impl Drop for Processes {
     fn drop(&mut self) {
         for node in &mut self.nodes {
             if let Some(child) = &mut node.child {
-                let _ = child.start_kill(); // it may have ended
+                let _ = child.start_kill(); // it may have exited already
             }
         }
-        let _ = std::fs::remove_dir_all(&self.folder); // whatever cannot be removed does no harm
+        let _ = std::fs::remove_dir_all(&self.folder); // best-effort cleanup
     }
 }
 
-/// Addresses with free ports. All are bound at the same time, so that they differ.
+/// Finds `count` loopback addresses with free ports. All are bound at the same time, so that the ports differ.
 fn free_addresses(count: usize) -> Result<Vec<String>, Failure> {
     let failed = |error: std::io::Error| Failure(format!("cannot find a free port: {error}"));
     let held: Vec<TcpListener> =

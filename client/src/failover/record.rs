@@ -1,48 +1,48 @@
-//! What is recorded of each operation.
+//! The records that the failover test keeps of each operation.
 
 use balsa_wire::problem::Outcome;
 use std::time::{Duration, Instant};
 
-/// How a write ended.
+/// The result of a write, as its client saw it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Wrote {
-    /// Acknowledged, at this revision.
+pub(super) enum WriteResult {
+    /// The write was acknowledged at this revision.
     Acknowledged { revision: u64 },
-    /// An error: what became of the write, and why.
+    /// The write failed with this outcome and error message.
     Failed { outcome: Outcome, why: String },
 }
 
-/// A write.
+/// The record of one write.
 #[derive(Clone, Debug)]
 pub(super) struct Write {
     pub(super) key: String,
     /// The value, a JSON number.
     pub(super) value: u64,
-    pub(super) wrote: Wrote,
-    /// When its outcome was known.
+    pub(super) wrote: WriteResult,
+    /// The time at which the client received the result.
     pub(super) ended: Instant,
     pub(super) took: Duration,
 }
 
-/// A read of a key whose write was acknowledged before.
+/// The record of one read of a key whose write had already been acknowledged.
 #[derive(Clone, Debug)]
 pub(super) struct Read {
-    pub(super) found: Found,
+    pub(super) found: ReadResult,
     pub(super) took: Duration,
 }
 
-/// What a read found.
+/// The result of a read, compared with the acknowledged write.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Found {
-    /// What was written.
+pub(super) enum ReadResult {
+    /// The read returned the written value.
     Right,
-    /// Something else: a violation.
+    /// The read missed the write or returned another value, which is a violation.
     Wrong(String),
-    /// An error.
+    /// The read failed with this error.
     Failed(String),
 }
 
-/// All operations of the load.
+/// The records of all operations of the load.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Records {
     pub(super) writes: Vec<Write>,

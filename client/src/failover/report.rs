@@ -1,73 +1,75 @@
-//! The result of a failover test, and its table.
+//! The report of a failover test, and its text form.
 
 use super::Failure;
-use super::record::{Found, Records, Wrote};
+use super::record::{ReadResult, Records, WriteResult};
 use super::verify::Findings;
 use balsa_wire::problem::Outcome;
 use serde::Serialize;
 use std::fmt;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// What a failover test measured and found. In JSON, times are in milliseconds.
+/// The measurements and violations of a failover test. In JSON, times are in milliseconds.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// The load's writes.
+    /// The number of writes by outcome.
     pub writes: Counts,
-    /// The load's reads.
+    /// The number of reads by outcome.
     pub reads: Counts,
-    /// For each strike, the longest time between two acknowledged writes until the next strike.
+    /// The write outage after each injected fault: the longest time between two acknowledged writes before the next
+    /// fault.
     #[serde(rename = "gaps_ms", serialize_with = "all_ms")]
     pub gaps: Vec<Duration>,
     /// The longest time between two acknowledged writes during the whole load.
     #[serde(rename = "gap_longest_ms", serialize_with = "ms")]
     pub gap_longest: Duration,
-    /// All pauses of the load, in order.
+    /// All intervals of 50 ms or more without an acknowledged write, in order.
     pub pauses: Vec<Pause>,
-    /// The longest operation.
+    /// The latency of the slowest operation.
     #[serde(rename = "operation_longest_ms", serialize_with = "ms")]
     pub operation_longest: Duration,
-    /// Acknowledged writes that were not found, a sentence each.
+    /// A description of each acknowledged write that was missing afterwards.
     pub lost: Vec<String>,
-    /// Writes that were found, but not as if applied once.
+    /// A description of each write whose key has a different version, value or revision than applying it once would
+    /// give.
     pub twice: Vec<String>,
-    /// Other violations: a write that was reported as not applied, but was found; a read during the load that missed a
-    /// write.
+    /// A description of each other violation: a write that exists although it was reported as not applied, or a read
+    /// during the load that missed an acknowledged write.
     pub untrue: Vec<String>,
-    /// Writes of unknown outcome that turned out to be applied.
+    /// The number of writes with an unknown outcome that turned out to be applied.
     pub unknown_applied: u64,
-    /// The first errors, a sentence each. They are not violations.
+    /// The messages of the first few failed operations. Errors are not violations.
     pub first_errors: Vec<String>,
 }
 
-/// A time without an acknowledged write, of 50 ms or more.
+/// An interval of 50 ms or more without an acknowledged write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct Pause {
-    /// When it began, by this machine's clock, in milliseconds since 1970.
+    /// The start of the pause on this machine's clock, in milliseconds since the Unix epoch.
     pub began_unix_ms: u64,
-    /// How long it was, in milliseconds.
+    /// The length of the pause, in milliseconds.
     pub ms: u64,
 }
 
-/// Operations by outcome.
+/// Counts of operations by outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Counts {
-    /// Successful.
+    /// Operations that succeeded.
     pub ok: u64,
-    /// Not applied; or a read that failed.
+    /// Writes that were not applied, or reads that failed.
     pub not_applied: u64,
-    /// Applied, but the answer was lost.
+    /// Writes that were applied, but whose response was lost.
     pub applied: u64,
-    /// Of unknown outcome.
+    /// Writes with an unknown outcome.
     pub unknown: u64,
 }
 
 impl Counts {
-    /// All of them.
+    /// Returns the total number of operations.
     pub fn all(&self) -> u64 {
         self.ok + self.errors()
     }
 
-    /// Those that failed.
+    /// Returns the number of operations that returned an error.
     pub fn errors(&self) -> u64 {
         self.not_applied + self.applied + self.unknown
     }
@@ -75,8 +77,8 @@ impl Counts {
 
 /// The shortest time without an acknowledged write that counts as a [`Pause`].
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// How many errors and violations are printed.
-const ERRORS_TOLD: usize = 5;
+/// The maximum number of errors and violations that the report lists.
+const ERRORS_PRINTED: usize = 5;
 
 impl Report {
     pub(super) fn of(records: Records, findings: Findings, strikes: &[Instant]) -> Report {
@@ -89,7 +91,7 @@ impl Report {
             operation_longest: Duration::ZERO,
             lost: findings.lost,
             twice: findings.twice,
-            untrue: findings.undead,
+            untrue: findings.phantom,
             unknown_applied: findings.unknown_applied,
             first_errors: Vec::new(),
         };
@@ -97,11 +99,11 @@ impl Report {
         for write in records.writes {
             report.operation_longest = report.operation_longest.max(write.took);
             match write.wrote {
-                Wrote::Acknowledged { .. } => {
+                WriteResult::Acknowledged { .. } => {
                     report.writes.ok += 1;
                     acknowledged.push(write.ended);
                 }
-                Wrote::Failed { outcome, why } => {
+                WriteResult::Failed { outcome, why } => {
                     match outcome {
                         Outcome::NotApplied => report.writes.not_applied += 1,
                         Outcome::Applied => report.writes.applied += 1,
@@ -114,12 +116,12 @@ impl Report {
         for read in records.reads {
             report.operation_longest = report.operation_longest.max(read.took);
             match read.found {
-                Found::Right => report.reads.ok += 1,
-                Found::Wrong(why) => {
+                ReadResult::Right => report.reads.ok += 1,
+                ReadResult::Wrong(why) => {
                     report.reads.ok += 1;
                     report.untrue.push(format!("read under load: {why}"));
                 }
-                Found::Failed(why) => {
+                ReadResult::Failed(why) => {
                     report.reads.not_applied += 1;
                     report.tell(why);
                 }
@@ -131,29 +133,29 @@ impl Report {
         report
     }
 
-    /// All violations, a sentence each. Errors are not violations: see [`Report::errors`].
+    /// Returns a description of every violation. Failed operations are not violations; see [`Report::errors`].
     pub fn violations(&self) -> Vec<&str> {
         let all = self.lost.iter().chain(&self.twice).chain(&self.untrue);
         all.map(String::as_str).collect()
     }
 
-    /// How many operations of the load failed.
+    /// Returns the number of reads and writes that failed.
     pub fn errors(&self) -> u64 {
         self.writes.errors() + self.reads.errors()
     }
 
-    /// Fails if there was a violation or an error, with a sentence for people.
+    /// Returns an error with a readable summary if the report has any violation or failed operation.
     pub fn judge(&self) -> Result<(), Failure> {
         match (self.violations().len(), self.errors()) {
             (0, 0) => Ok(()),
             (0, errors) => Err(Failure(format!("{errors} operations failed"))),
             (violations, _) => Err(Failure(format!(
-                "{violations} violations: writes were lost or not what their clients were told"
+                "{violations} violations: writes were lost or contradict the responses that clients received"
             ))),
         }
     }
 
-    /// The median of [`Report::gaps`].
+    /// Returns the median of [`Report::gaps`].
     pub fn gap_median(&self) -> Duration {
         let mut gaps = self.gaps.clone();
         gaps.sort_unstable();
@@ -161,13 +163,14 @@ impl Report {
     }
 
     fn tell(&mut self, error: String) {
-        if self.first_errors.len() < ERRORS_TOLD {
+        if self.first_errors.len() < ERRORS_PRINTED {
             self.first_errors.push(error);
         }
     }
 }
 
-/// The longest gap of all, and the longest after each strike. `acknowledged`: in order of time.
+/// Returns the longest gap between acknowledged writes overall, and the longest after each fault. `acknowledged` must
+/// be sorted.
 fn gaps(acknowledged: &[Instant], strikes: &[Instant]) -> (Duration, Vec<Duration>) {
     let pairs = || acknowledged.windows(2).map(|pair| (pair[0], pair[1]));
     let longest = |from: Option<Instant>, to: Option<Instant>| {
@@ -181,7 +184,8 @@ fn gaps(acknowledged: &[Instant], strikes: &[Instant]) -> (Duration, Vec<Duratio
     (longest(None, None), after_each.collect())
 }
 
-/// `now` and `now_by_calendar` are the same moment.
+/// Finds the pauses between acknowledged writes. `now` and `now_by_calendar` must be the same moment, to convert
+/// instants to wall-clock time.
 fn pauses(acknowledged: &[Instant], now: Instant, now_by_calendar: SystemTime) -> Vec<Pause> {
     let pause = |before: Instant, after: Instant| {
         let began = now_by_calendar.checked_sub(now.saturating_duration_since(before))?;
@@ -218,7 +222,7 @@ impl fmt::Display for Report {
         write!(f, "other violations                   {:>8}", self.untrue.len())?;
         let errors = self.first_errors.iter().map(String::as_str).collect();
         for (name, sentences) in [("violation", self.violations()), ("error", errors)] {
-            for sentence in sentences.iter().take(ERRORS_TOLD) {
+            for sentence in sentences.iter().take(ERRORS_PRINTED) {
                 write!(f, "\n{name}: {sentence}")?;
             }
         }

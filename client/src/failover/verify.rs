@@ -2,28 +2,28 @@
 
 use super::Failure;
 use super::load::deviation;
-use super::record::{Write, Wrote};
+use super::record::{Write, WriteResult};
 use crate::{Client, ReadError, WriteError};
 use balsa_wire::problem::Outcome;
 use tokio::task::JoinSet;
 
-/// How many writes are read back at the same time.
+/// The number of concurrent readers that verify the writes.
 const READERS: usize = 16;
 
-/// What was found wrong when the writes were read back, a sentence each.
+/// The discrepancies found by reading back all writes, with one description each.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Findings {
-    /// Acknowledged, but not found.
+    /// Writes that were acknowledged, but are missing.
     pub(super) lost: Vec<String>,
-    /// Found with another version, value or revision than written.
+    /// Writes whose key has an unexpected version, value or revision.
     pub(super) twice: Vec<String>,
-    /// Reported as not applied, but found.
-    pub(super) undead: Vec<String>,
-    /// Of unknown outcome, and found.
+    /// Writes that were reported as not applied, but exist.
+    pub(super) phantom: Vec<String>,
+    /// The number of writes with an unknown outcome that exist.
     pub(super) unknown_applied: u64,
 }
 
-/// Tries each operation once, on a key of its own.
+/// Smoke-tests put, get and delete on a separate key.
 pub(super) async fn basics(client: &Client, prefix: &str) -> Result<(), Failure> {
     let key = format!("{prefix}/basics");
     let put = client.put(key.as_str(), "exampleValue").await.map_err(write_failed)?;
@@ -44,7 +44,7 @@ pub(super) async fn basics(client: &Client, prefix: &str) -> Result<(), Failure>
     check(client.get(key.as_str()).await.map_err(read_failed)?.is_none(), "a deleted key is gone")
 }
 
-/// Reads all writes back.
+/// Reads back every write, and compares the result with the outcome that its client saw.
 pub(super) async fn read_back(client: &Client, writes: &[Write]) -> Result<Findings, Failure> {
     let mut readers = JoinSet::new();
     for reader in 0..READERS {
@@ -63,13 +63,13 @@ pub(super) async fn read_back(client: &Client, writes: &[Write]) -> Result<Findi
         let found = found.map_err(|error| Failure(format!("reading back failed: {error}")))??;
         all.lost.extend(found.lost);
         all.twice.extend(found.twice);
-        all.undead.extend(found.undead);
+        all.phantom.extend(found.phantom);
         all.unknown_applied += found.unknown_applied;
     }
     Ok(all)
 }
 
-/// Deletes what was written.
+/// Deletes the keys that the load wrote.
 pub(super) async fn delete_all(client: &Client, writes: &[Write]) -> Result<(), Failure> {
     let mut deleters = JoinSet::new();
     for deleter in 0..READERS {
@@ -94,13 +94,13 @@ impl Findings {
         let key = &write.key;
         let found = client.get(key.as_str()).await.map_err(read_failed)?;
         let acknowledged = match &write.wrote {
-            Wrote::Acknowledged { revision } => Some(*revision),
-            Wrote::Failed { .. } => None,
+            WriteResult::Acknowledged { revision } => Some(*revision),
+            WriteResult::Failed { .. } => None,
         };
         let Some(item) = found else {
             let must_be_there = match &write.wrote {
-                Wrote::Acknowledged { .. } => true,
-                Wrote::Failed { outcome, .. } => *outcome == Outcome::Applied,
+                WriteResult::Acknowledged { .. } => true,
+                WriteResult::Failed { outcome, .. } => *outcome == Outcome::Applied,
             };
             if must_be_there {
                 self.lost.push(format!("{key}: {:?}, but not found", write.wrote));
@@ -111,11 +111,11 @@ impl Findings {
             self.twice.push(format!("{key}: {deviation}"));
         }
         match &write.wrote {
-            Wrote::Failed { outcome: Outcome::NotApplied, why } => {
-                self.undead.push(format!("{key}: reported as not applied ({why}), but found"));
+            WriteResult::Failed { outcome: Outcome::NotApplied, why } => {
+                self.phantom.push(format!("{key}: reported as not applied ({why}), but found"));
             }
-            Wrote::Failed { outcome: Outcome::Unknown, .. } => self.unknown_applied += 1,
-            Wrote::Failed { .. } | Wrote::Acknowledged { .. } => {}
+            WriteResult::Failed { outcome: Outcome::Unknown, .. } => self.unknown_applied += 1,
+            WriteResult::Failed { .. } | WriteResult::Acknowledged { .. } => {}
         }
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! An election: one of several candidates leads, everybody can see which, and the next one takes over when it is gone.
+//! Leader election on top of a lock: one candidate leads and publishes a value, and the next in the queue takes over
+//! when it resigns or dies.
 
 use super::lock::Lock;
 use crate::client::Client;
@@ -7,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
-/// An election between the candidates for one name. While a candidate leads, the key of that name has its value.
+/// A leader election among the candidates for one name. The key with that name holds the current leader's value.
 #[derive(Clone, Debug)]
 pub struct Election {
     client: Client,
@@ -23,14 +24,14 @@ impl Client {
 }
 
 impl Election {
-    /// How long a leader that died remains the leader. Default: 10 s.
+    /// Sets the TTL of the leadership: how long a candidate remains leader after its process dies. The default is 10 s.
     pub fn ttl(mut self, ttl: Duration) -> Election {
         self.ttl = ttl;
         self
     }
 
-    /// Becomes a candidate, and waits for up to `wait` to become the leader. `value`: the key's value while this
-    /// candidate leads. With `Duration::MAX`, it waits for as long as its lease lasts.
+    /// Joins the election, and waits up to `wait` to become the leader. While this candidate leads, the election's key
+    /// holds `value`. With `Duration::MAX`, the candidate waits for as long as its lease lasts.
     pub async fn campaign(
         &self,
         value: &(impl Serialize + ?Sized),
@@ -40,7 +41,7 @@ impl Election {
         Ok(Leadership(request.show(self.name.clone(), value).await?))
     }
 
-    /// The value of the leader. `None`: there is no leader.
+    /// Returns the value that the current leader has published, or `None` if there is no leader.
     pub async fn leader<T: DeserializeOwned>(&self) -> Result<Option<T>, ReadError> {
         let item = self.client.get(self.name.clone()).await?;
         let value = item.map(|item| item.json::<T>()).transpose();
@@ -48,27 +49,27 @@ impl Election {
     }
 }
 
-/// Proof that this candidate leads. Dropping it resigns in the background.
+/// A guard for the leadership of an election. Dropping it resigns in the background.
 #[derive(Debug)]
 pub struct Leadership(Lock);
 
 impl Leadership {
-    /// The fencing token of this leadership: see [`Lock::token`].
+    /// Returns the fencing token of this leadership; see [`Lock::token`].
     pub fn token(&self) -> u64 {
         self.0.token()
     }
 
-    /// Whether the leadership can no longer be relied on.
+    /// Returns whether the leadership may have been lost.
     pub fn is_lost(&self) -> bool {
         self.0.is_lost()
     }
 
-    /// Resolves when the leadership can no longer be relied on.
+    /// Resolves as soon as the leadership may have been lost.
     pub fn lost(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
         self.0.lost()
     }
 
-    /// Resigns, and waits until that is done.
+    /// Resigns, and waits for the cluster to confirm it.
     pub async fn resign(self) -> Result<(), WriteError> {
         self.0.release().await
     }

@@ -1,4 +1,4 @@
-//! Keep-alives of a lease, sent in the background.
+//! Background renewal of a lease.
 
 use super::validity::{Renewal, Schedule, Validity};
 use crate::boot_clock::BootInstant;
@@ -7,12 +7,13 @@ use balsa_wire::problem::Code;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// How many keep-alives are sent within the time to live.
+/// The number of keep-alives sent per TTL.
 pub(super) const RENEWALS_PER_TTL: u32 = 3;
-/// The pause after a keep-alive that failed.
+/// The pause before a failed keep-alive is retried.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A lease that is kept alive, shared by the guards that depend on it. When it is dropped, the lease expires by itself.
+/// The renewal task of a lease, shared by the guards that depend on the lease. Dropping it stops the renewals, and the
+/// lease then expires.
 #[derive(Debug)]
 pub(super) struct KeepAlive {
     lease: u64,
@@ -22,10 +23,10 @@ pub(super) struct KeepAlive {
 }
 
 impl KeepAlive {
-    /// Keeps a lease alive. `asked`: when the request that granted it was sent.
-    pub(super) fn start(client: Client, lease: u64, ttl: Duration, asked: BootInstant) -> KeepAlive {
+    /// Starts renewing a lease. `sent_at` is the time at which the request that granted the lease was sent.
+    pub(super) fn start(client: Client, lease: u64, ttl: Duration, sent_at: BootInstant) -> KeepAlive {
         let schedule = Schedule { ttl, interval: ttl / RENEWALS_PER_TTL, retry_pause: PAUSE };
-        let validity = Validity::start(schedule, asked, move |timeout| {
+        let validity = Validity::start(schedule, sent_at, move |timeout| {
             let client = client.clone();
             async move {
                 match client.keep_lease_within(lease, timeout).await {
@@ -56,18 +57,18 @@ impl KeepAlive {
         self.ends_within(Duration::ZERO)
     }
 
-    /// Resolves when the lease is certain to last for no longer than `time`.
+    /// Resolves when the lease's guaranteed remaining time drops to `time`.
     pub(super) fn ends_within(&self, time: Duration) -> impl Future<Output = ()> + Send + 'static + use<> {
         self.validity.ends_within(time)
     }
 
-    /// Runs `work` in the background, also if the guard is dropped outside of the runtime.
+    /// Spawns `work` on the runtime that created the lease, so that a guard can also be dropped outside a runtime.
     pub(super) fn in_background(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(work);
     }
 
     /// Stops the keep-alives; the lease counts as lost from now on.
-    pub(super) fn give_up(&self) {
+    pub(super) fn stop(&self) {
         self.validity.end();
     }
 }

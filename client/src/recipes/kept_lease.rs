@@ -1,4 +1,4 @@
-//! A lease that lives as long as its owner, for keys and locks that should end with it.
+//! A lease with automatic renewal, for keys and locks that should expire when their process dies.
 
 use super::keep_alive::KeepAlive;
 use crate::boot_clock::BootInstant;
@@ -7,8 +7,8 @@ use crate::error::WriteError;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A lease that is kept alive as long as this value exists. Dropping it revokes the lease in the background, and with it its
-/// keys and locks.
+/// A lease that is renewed for as long as this value exists. Dropping it revokes the lease in the background, which
+/// deletes its keys and releases its locks.
 #[derive(Debug)]
 pub struct KeptLease {
     client: Client,
@@ -26,30 +26,31 @@ impl Client {
 }
 
 impl KeptLease {
-    /// Takes over a lease. `asked`: when the request that granted it was sent.
-    pub(super) fn of(client: Client, lease: u64, ttl: Duration, asked: BootInstant) -> KeptLease {
-        let keep_alive = Arc::new(KeepAlive::start(client.clone(), lease, ttl, asked));
+    /// Starts renewing an existing lease. `sent_at` is the time at which the request that granted the lease was sent.
+    pub(super) fn of(client: Client, lease: u64, ttl: Duration, sent_at: BootInstant) -> KeptLease {
+        let keep_alive = Arc::new(KeepAlive::start(client.clone(), lease, ttl, sent_at));
         KeptLease { client, keep_alive, is_closed: false }
     }
 
-    /// The lease: give it to [`crate::Put::lease`], or to [`super::LockRequest::session`].
+    /// Returns the lease ID, as [`crate::Put::lease`] takes it. To tie a lock to this lease, use
+    /// [`super::LockRequest::session`].
     pub fn lease(&self) -> u64 {
         self.keep_alive.lease()
     }
 
-    /// Whether the lease can no longer be relied on.
+    /// Returns whether the lease may have expired.
     pub fn is_lost(&self) -> bool {
         self.keep_alive.is_lost()
     }
 
-    /// Resolves when the lease can no longer be relied on.
+    /// Resolves as soon as the lease may have expired.
     pub fn lost(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
         self.keep_alive.lost()
     }
 
-    /// Revokes the lease, and waits until that is done.
+    /// Revokes the lease, and waits for the cluster to confirm it.
     pub async fn close(mut self) -> Result<(), WriteError> {
-        self.keep_alive.give_up(); // its locks count as lost from here on
+        self.keep_alive.stop(); // from here on, its locks count as lost
         self.client.revoke_lease(self.lease()).await?;
         self.is_closed = true;
         Ok(())
@@ -65,10 +66,10 @@ impl Drop for KeptLease {
         if self.is_closed {
             return;
         }
-        self.keep_alive.give_up();
+        self.keep_alive.stop();
         let (client, lease) = (self.client.clone(), self.lease());
         self.keep_alive.in_background(async move {
-            let _ = client.revoke_lease(lease).await; // if this fails, the lease ends by itself
+            let _ = client.revoke_lease(lease).await; // on failure, the lease still expires
         });
     }
 }

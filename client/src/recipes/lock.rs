@@ -1,4 +1,4 @@
-//! A lock: fair, with a fencing token, and lost as soon as its lease expires or another caller releases it.
+//! A fair distributed lock with fencing tokens. The lock is lost when its lease expires or another client releases it.
 
 use super::keep_alive::{KeepAlive, RENEWALS_PER_TTL};
 use super::kept_lease::KeptLease;
@@ -8,7 +8,7 @@ use crate::boot_clock::BootInstant;
 use crate::client::{Client, RequestFuture, with_json};
 use crate::error::{Cause, WriteError};
 use crate::leases::{duration_text, lock_target};
-use crate::transport::{Progress, Request, Retry, parse};
+use crate::transport::{CallState, Request, Retry, parse};
 use balsa_wire::leases::{AcquireLock, LockAnswer};
 use balsa_wire::problem::{Code, Outcome};
 use balsa_wire::{header, percent};
@@ -18,26 +18,27 @@ use std::future::IntoFuture;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The default time to live.
+/// The default TTL of a lock's lease.
 const TTL: Duration = Duration::from_secs(10);
-/// How much longer a request may take than it waits for the lock.
+/// The time that a lock request may take in addition to its wait for the lock.
 const GRACE: Duration = Duration::from_secs(5);
-/// The pause after a release that failed.
+/// The pause before a failed background request is retried.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The longest time between two checks that a lock is still held.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// A request for a lock. `.await` gives the [`Lock`], or an error with `Code::LockBusy` if it is held.
+/// A request to acquire a lock. `.await` returns the [`Lock`], or an error with `Code::LockBusy` if another client
+/// still holds it after the wait.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct LockRequest {
     client: Client,
     name: String,
-    asked: AcquireLock,
+    body: AcquireLock,
     ttl: Duration,
     wait: Duration,
-    given: Option<Arc<KeepAlive>>,
-    /// The lease serves only this request, and is revoked if the request fails.
+    given_lease: Option<Arc<KeepAlive>>,
+    /// Whether the lease serves only this request, and is revoked if the request fails.
     is_lease_dedicated: bool,
     owner: Option<String>,
     invalid: Option<String>,
@@ -49,10 +50,10 @@ impl Client {
         LockRequest {
             client: self.clone(),
             name: name.into(),
-            asked: AcquireLock::default(),
+            body: AcquireLock::default(),
             ttl: TTL,
             wait: Duration::ZERO,
-            given: None,
+            given_lease: None,
             is_lease_dedicated: true,
             owner: None,
             invalid: None,
@@ -61,29 +62,32 @@ impl Client {
 }
 
 impl LockRequest {
-    /// How long the lock stays taken if its holder dies. Default: 10 s.
+    /// Sets the lock's TTL: how long it stays held after its holder dies. The default is 10 s.
     pub fn ttl(mut self, ttl: Duration) -> LockRequest {
         self.ttl = ttl;
         self
     }
 
-    /// How long to wait for the lock; with `Duration::MAX`, for as long as the lease lasts. Default: do not wait.
+    /// Sets how long to wait for the lock. The default is not to wait. With `Duration::MAX`, the request waits for as
+    /// long as its lease lasts.
     ///
-    /// The request keeps its position in the queue. With a [`LockRequest::session`], it queues again every 10 minutes.
+    /// The request keeps its position in the queue, except with [`LockRequest::session`], where it queues again every
+    /// 10 minutes.
     pub fn wait(mut self, wait: Duration) -> LockRequest {
         self.wait = wait;
         self
     }
 
-    /// What the holder is called, for people who see the lock: such as its host and program. At most 256 bytes count.
+    /// Sets a label that identifies the holder in lock listings, such as its host and program. It is truncated to 256
+    /// bytes.
     pub fn owner(mut self, owner: impl Into<String>) -> LockRequest {
         self.owner = Some(owner.into());
         self
     }
 
-    /// Ties the lock to this lease instead of one of its own.
+    /// Ties the lock to an existing lease, instead of granting a new lease for it.
     pub fn session(mut self, lease: &KeptLease) -> LockRequest {
-        self.given = Some(lease.keep_alive());
+        self.given_lease = Some(lease.keep_alive());
         self.is_lease_dedicated = false;
         self
     }
@@ -96,9 +100,9 @@ impl LockRequest {
 
     /// Sets a key to a value for as long as the lock is held, for others to read or watch.
     pub fn show(mut self, key: impl Into<String>, value: &(impl Serialize + ?Sized)) -> LockRequest {
-        self.asked.key = Some(key.into());
+        self.body.key = Some(key.into());
         match serde_json::value::to_raw_value(value) {
-            Ok(value) => self.asked.value = Some(value),
+            Ok(value) => self.body.value = Some(value),
             Err(error) => self.invalid = Some(format!("the value cannot be serialised as JSON: {error}")),
         }
         self
@@ -109,23 +113,24 @@ impl LockRequest {
             return Err(WriteError::NotApplied(Cause::Invalid(why)));
         }
         if !self.is_lease_dedicated || self.wait.is_zero() {
-            // In a task, so that it runs to its end if the caller is cancelled: a lock that is granted then is released.
-            let asking = tokio::spawn(self.ask(None));
-            return asking
+            // Run in a task, so that the request completes even if the caller is cancelled. A lock that is then granted
+            // is dropped, and so released.
+            let acquiring = tokio::spawn(self.wait_for_grant(None));
+            return acquiring
                 .await
                 .unwrap_or_else(|error| Err(WriteError::Unknown(Cause::Invalid(error.to_string()))));
         }
-        if self.given.is_some() {
-            return self.ask(None).await;
+        if self.given_lease.is_some() {
+            return self.wait_for_grant(None).await;
         }
-        // The lease is kept alive while waiting, too: the place in the queue goes with it if the caller dies or is
-        // cancelled.
+        // Renew the lease while waiting. If the caller dies or is cancelled, the lease ends and removes the queue
+        // entry.
         let own = self.client.session(self.ttl).await?;
-        self.ask(Some(own)).await
+        self.wait_for_grant(Some(own)).await
     }
 
-    async fn ask(self, own: Option<KeptLease>) -> Result<Lock, WriteError> {
-        let keep_alive = own.as_ref().map(KeptLease::keep_alive).or_else(|| self.given.clone());
+    async fn wait_for_grant(self, own: Option<KeptLease>) -> Result<Lock, WriteError> {
+        let keep_alive = own.as_ref().map(KeptLease::keep_alive).or_else(|| self.given_lease.clone());
         let lease = keep_alive.as_ref().map(|keep_alive| keep_alive.lease());
         let begun = BootInstant::now();
         let held = match &keep_alive {
@@ -158,59 +163,67 @@ impl LockRequest {
             lease,
             ttl: lease.is_none().then(|| duration_text(self.ttl)),
             wait: (!wait.is_zero()).then(|| duration_text(wait)),
-            ..self.asked.clone()
+            ..self.body.clone()
         };
-        let mut request = with_json(Method::POST, lock_target(&self.name), Retry::Recognised, &body)?;
+        let mut request = with_json(Method::POST, lock_target(&self.name), Retry::Deduplicated, &body)?;
         if let Some(owner) = &self.owner {
             let short = &owner[..owner.floor_char_boundary(header::OWNER_BYTES_MAX)];
             request.headers.push((header::OWNER, percent::encode_segment(short)));
         }
-        request.patience = wait.min(REQUEST_WAIT_MAX);
-        // See `give_up`.
-        request.lingers = self.given.is_some() || !wait.is_zero();
-        let deadline = deadline(&self.client, request.patience);
+        request.server_wait = wait.min(REQUEST_WAIT_MAX);
+        // With a shared lease, even a request that does not wait can stay unfinished for long in `release_if_granted`.
+        request.is_long_running = self.given_lease.is_some() || !wait.is_zero();
+        let deadline = deadline(&self.client, request.server_wait);
         let transport = self.client.transport();
-        let told = |(outcome, cause)| WriteError::of(outcome, cause);
-        let mut progress = transport.prepare(&request, deadline).await.map_err(told)?;
-        let answered = transport.go_on(&mut progress, &request, deadline).await;
-        let shared = self.given.as_ref().filter(|_| !self.is_lease_dedicated);
+        let into_error = |(outcome, cause)| WriteError::of(outcome, cause);
+        let mut progress = transport.prepare(&request, deadline).await.map_err(into_error)?;
+        let answered = transport.resume(&mut progress, &request, deadline).await;
+        let shared = self.given_lease.as_ref().filter(|_| !self.is_lease_dedicated);
         if let (Err((Outcome::Unknown | Outcome::Applied, _)), Some(keep_alive)) = (&answered, shared) {
-            let giving_up =
-                give_up(self.client.clone(), self.name.clone(), keep_alive.clone(), progress, request);
-            keep_alive.in_background(giving_up);
+            let cleanup = release_if_granted(
+                self.client.clone(),
+                self.name.clone(),
+                keep_alive.clone(),
+                progress,
+                request,
+            );
+            keep_alive.in_background(cleanup);
         }
-        parse(&answered.map_err(told)?).map_err(WriteError::Applied)
+        parse(&answered.map_err(into_error)?).map_err(WriteError::Applied)
     }
 }
 
-/// The deadline of a request that starts now.
+/// Returns the deadline for a lock request that starts now and waits up to `wait` at the node.
 fn deadline(client: &Client, wait: Duration) -> Instant {
     let beyond = if wait.is_zero() { wait } else { wait + GRACE };
     Instant::now() + client.timeout().max(beyond)
 }
 
-/// Finds out what became of a request for a lock whose answer never came, and releases the lock if it was granted.
-/// Otherwise it would stay taken for as long as the lease lives.
-async fn give_up(
+/// Retries a lock request whose response was lost until its outcome is known, and releases the lock if it was granted.
+/// Otherwise the lock would stay held for as long as the shared lease lives.
+async fn release_if_granted(
     client: Client,
     name: String,
     keep_alive: Arc<KeepAlive>,
-    mut progress: Progress,
+    mut progress: CallState,
     request: Request,
 ) {
     let lost = keep_alive.lost();
-    let asking = async {
+    let acquiring = async {
         loop {
-            match client.transport().go_on(&mut progress, &request, deadline(&client, request.patience)).await
+            match client
+                .transport()
+                .resume(&mut progress, &request, deadline(&client, request.server_wait))
+                .await
             {
                 Ok(answer) => return parse::<LockAnswer>(&answer).ok(),
-                Err((_, Cause::Problem(problem))) if problem.status < 500 => return None, // refused: it was not granted
+                Err((_, Cause::Problem(problem))) if problem.status < 500 => return None, // rejected, so not granted
                 Err(_) => tokio::time::sleep(PAUSE).await,
             }
         }
     };
     let held = tokio::select! {
-        held = asking => held,
+        held = acquiring => held,
         () = lost => None,
     };
     if let Some(held) = held {
@@ -227,22 +240,23 @@ impl IntoFuture for LockRequest {
     }
 }
 
-/// A lock that is held. Dropping it releases it in the background.
+/// A guard for a held lock. Dropping it releases the lock in the background.
 #[derive(Debug)]
 pub struct Lock {
     client: Client,
     name: String,
     token: u64,
     keep_alive: Arc<KeepAlive>,
-    /// Extended by each read that finds the lock still held. Keep-alives do not show that: the lease survives a release.
+    /// The time for which the lock is known to be held, extended by periodic reads. Keep-alives cannot confirm that,
+    /// because the lease survives a forced release.
     ownership: Validity,
-    /// The lock's own lease, if it was not given one.
+    /// The lease that was granted for this lock, unless the caller supplied one.
     own: Option<KeptLease>,
     is_released: bool,
 }
 
 impl Lock {
-    /// Takes over a lock that has just been granted.
+    /// Creates the guard for a lock that has just been granted, and starts checking that it is still held.
     fn new(
         client: Client,
         name: String,
@@ -267,34 +281,35 @@ impl Lock {
         Lock { client, name, token, keep_alive, ownership, own, is_released: false }
     }
 
-    /// The lock's name.
+    /// Returns the lock's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The fencing token, higher than that of any former holder. Use it as a condition of writes
-    /// ([`crate::Txn::if_lock`]), or send it to other systems that refuse a token lower than the highest they have seen.
+    /// Returns the fencing token, which is higher than that of any former holder. Use it as a condition of writes
+    /// ([`crate::Txn::if_lock`]), or send it to other systems that reject a token lower than the highest they have
+    /// seen.
     pub fn token(&self) -> u64 {
         self.token
     }
 
-    /// The lease that the lock is tied to.
+    /// Returns the ID of the lease that the lock is tied to.
     pub fn lease(&self) -> u64 {
         self.keep_alive.lease()
     }
 
-    /// Whether the lock can no longer be relied on.
+    /// Returns whether the lock may have been lost.
     pub fn is_lost(&self) -> bool {
         self.keep_alive.is_lost() || self.ownership.is_lost()
     }
 
-    /// Resolves when the lock can no longer be relied on: when its lease may have expired, or within a time to live (normally
-    /// a second) after another caller has released it.
+    /// Resolves as soon as the lock may have been lost: when its lease may have expired, or within one TTL (normally a
+    /// second) after another client has released it.
     pub fn lost(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
         self.ends_within(Duration::ZERO)
     }
 
-    /// Resolves when the lock can be relied on for no longer than `time`, unless a renewal succeeds.
+    /// Resolves when the lock's guaranteed remaining time drops to `time`.
     pub(crate) fn ends_within(&self, time: Duration) -> impl Future<Output = ()> + Send + 'static + use<> {
         let (lease, ownership) = (self.keep_alive.ends_within(time), self.ownership.ends_within(time));
         async move {
@@ -305,13 +320,14 @@ impl Lock {
         }
     }
 
-    /// Releases the lock, and waits until that is done.
+    /// Releases the lock, and waits for the cluster to confirm it.
     pub async fn release(mut self) -> Result<(), WriteError> {
         self.ownership.end();
         if let Some(own) = self.own.take() {
             self.is_released = true;
             return match own.close().await {
-                Err(error) if error.cause().code() == Some(Code::LeaseNotFound) => Ok(()), // the lease had ended before
+                // The lease had already expired.
+                Err(error) if error.cause().code() == Some(Code::LeaseNotFound) => Ok(()),
                 closed => closed,
             };
         }
@@ -324,12 +340,12 @@ impl Lock {
 impl Drop for Lock {
     fn drop(&mut self) {
         if self.is_released || self.own.is_some() {
-            return; // released already, or by dropping its own lease
+            return; // already released, or released by dropping `own`
         }
         let (client, name, token) = (self.client.clone(), std::mem::take(&mut self.name), self.token);
         let lost = self.keep_alive.lost();
         self.keep_alive.in_background(async move {
-            // The lease lives on, and keeps the lock until the cluster has released it.
+            // The shared lease stays alive and would hold the lock indefinitely, so retry until the release succeeds.
             let releasing = async {
                 while client.release_lock(&name, token).await.is_err() {
                     tokio::time::sleep(PAUSE).await;

@@ -1,12 +1,12 @@
-//! Built on leases and locks: a [`KeptLease`] that lives as long as its owner, a [`Lock`], an [`Election`].
+//! Coordination recipes built on leases and locks: [`KeptLease`], [`Lock`] and [`Election`].
 //!
-//! Each is a guard that keeps its lease alive in the background and says at once when it can no longer rely on it. It
-//! counts the lease's time from when the last keep-alive was *sent*, by its own clock, so it never trusts the lease for
-//! longer than the cluster does. A lock can also be released by another caller, so its guard reads it every second, and counts
-//! it as lost if it has another holder, or could not be read for a time to live.
+//! Each guard renews its lease in the background, and reports as soon as the lease may have expired. It measures the
+//! TTL on its own clock from when the last successful keep-alive was *sent*, so it never trusts the lease for longer
+//! than the cluster does. Another client can force the release of a lock, so a lock's guard also reads the lock every
+//! second. The lock counts as lost if it has another holder, or could not be read for one TTL.
 //!
-//! Still, writes under a lock should carry its fencing token ([`Lock::token`]): a process
-//! that was paused learns of the loss only when it resumes.
+//! Writes under a lock should still carry its fencing token ([`Lock::token`]), because a paused process learns of the
+//! loss only when it resumes.
 
 mod election;
 mod keep_alive;
@@ -19,5 +19,5 @@ pub use election::{Election, Leadership};
 pub use kept_lease::KeptLease;
 pub use lock::{Lock, LockRequest};
 
-/// Another name for [`KeptLease`]. It has nothing to do with the sessions that make writes safe to repeat.
+/// An alias for [`KeptLease`]. It is unrelated to the client sessions that deduplicate retried writes.
 pub use kept_lease::KeptLease as Session;

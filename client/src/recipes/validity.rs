@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 /// A deadline that a background task keeps extending. Dropping it stops the task.
 #[derive(Debug)]
 pub(super) struct Validity {
-    /// `None`: lost for good.
+    /// The end of the validity, or `None` once it is permanently lost.
     until: watch::Sender<Option<BootInstant>>,
     task: JoinHandle<()>,
 }
@@ -19,7 +19,7 @@ pub(super) struct Validity {
 /// The timing of renewals.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Schedule {
-    /// How long a successful renewal is valid.
+    /// How long the lease or lock stays valid after a successful renewal.
     pub(super) ttl: Duration,
     /// The time between renewals.
     pub(super) interval: Duration,
@@ -30,14 +30,15 @@ pub(super) struct Schedule {
 /// The result of one renewal.
 pub(super) enum Renewal {
     Valid,
-    /// The cluster says that the lease or lock is gone.
+    /// The cluster reports that the lease or lock is gone.
     Lost,
     /// The request failed, and may be retried.
     Failed,
 }
 
 impl Validity {
-    /// Starts renewing something that was valid at `since`. `renew` is given the timeout for its request.
+    /// Starts the renewal task for a lease or lock that was valid at `since`. `renew` sends one renewal with the given
+    /// timeout.
     pub(super) fn start<F: Future<Output = Renewal> + Send + 'static>(
         schedule: Schedule,
         since: BootInstant,
@@ -65,8 +66,8 @@ impl Validity {
                 let until = deadline.borrow().map(|until| until.before(time));
                 let Some(until) = until.filter(|until| !until.left().is_zero()) else { return };
                 tokio::select! {
-                    _ = deadline.wait_for(Option::is_none) => return, // also if the sender is gone, and with it the renewals
-                    () = until.wait() => {} // a renewal may have succeeded meanwhile
+                    _ = deadline.wait_for(Option::is_none) => return, // also returns if the sender was dropped
+                    () = until.wait() => {} // a renewal may have moved the deadline
                 }
             }
         }

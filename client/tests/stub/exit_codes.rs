@@ -1,11 +1,11 @@
-//! The exit codes of the command line tool: what scripts are told about a write.
+//! Tests that the exit codes of `balsa` report the true outcome of a write.
 
 use crate::server::{Reply, Stub};
 use balsa_client::wire::problem::{Code, Outcome};
 use std::process::Output;
 use tokio::process::Command;
 
-/// Runs the tool at a server that follows this script.
+/// Runs `balsa` against a stub server that follows `script`.
 async fn balsa(script: impl Into<Vec<Reply>>, arguments: &str) -> Output {
     let stub = Stub::start(script).await;
     let mut command = Command::new(env!("CARGO_BIN_EXE_balsa"));
@@ -14,7 +14,7 @@ async fn balsa(script: impl Into<Vec<Reply>>, arguments: &str) -> Output {
 }
 
 #[tokio::test]
-async fn they_say_what_is_true() {
+async fn exit_codes_report_the_outcome_of_a_write() {
     let refused = Reply::problem(412, Code::PreconditionFailed, Some(Outcome::NotApplied));
     let no_leader = Reply::problem(503, Code::NoLeader, Some(Outcome::NotApplied));
     let leaderless = Reply::ok(
@@ -28,7 +28,7 @@ async fn they_say_what_is_true() {
         (no_leader.clone(), "put a 1", 1),
         (Reply::Hang, "put a 1", 3),
         (Reply::Half, "put a 1", 0),
-        // Whoever needs the answer to go on has none.
+        // These commands need the response, so losing it counts as an unknown outcome.
         (Reply::Half, "lease grant 10s", 3),
         (Reply::Half, r#"txn {"then":[]}"#, 3),
         (Reply::problem(404, Code::KeyNotFound, None), "get a", 1),
@@ -36,7 +36,7 @@ async fn they_say_what_is_true() {
         (no_leader, "get a", 3),
         (leaderless, "status", 1),
         (Reply::problem(410, Code::Compacted, None), "watch a --from 1", 1),
-        // No answer about the lock, but its lease has ended, and the lock with it.
+        // The lock request gets no valid response, but revoking the lease guarantees that the lock is not held.
         (Reply::ok(r#"{"lease":3,"ttl_ms":10000,"deleted":0,"revision":7}"#), "lock l -- true", 1),
     ] {
         let done = balsa([reply.clone()], arguments).await;

@@ -1,4 +1,5 @@
-//! The client against stub servers that answer what a script says: retries, sessions, hints, and the three outcomes.
+//! Tests of the client against scripted stub servers: retries, sessions, leader hints, watches, locks and write
+//! outcomes.
 
 mod exit_codes;
 mod server;
@@ -9,7 +10,7 @@ use server::{Reply, Stub, dead_address};
 use std::future::IntoFuture as _;
 use std::time::{Duration, Instant};
 
-/// A deadline that is met only where the test is about it.
+/// A timeout long enough that tests do not reach it by accident.
 const LONG: Duration = Duration::from_secs(20);
 const SHORT: Duration = Duration::from_millis(900);
 
@@ -40,7 +41,7 @@ async fn a_key_is_read_and_absence_is_no_error() {
 }
 
 #[tokio::test]
-async fn a_write_whose_connection_broke_is_sent_again_under_its_number() {
+async fn a_write_whose_connection_broke_is_retried_with_the_same_sequence_number() {
     let stub = Stub::start([session(5), Reply::Close, Reply::Close, put_done(), put_done()]).await;
     let client = client(&[stub.address()], LONG, ExactlyOnce::Session);
     assert_eq!(client.put("a", &1).if_absent().await.unwrap().revision, 7);
@@ -85,7 +86,7 @@ async fn an_expired_session_after_doubt_is_unknown() {
 }
 
 #[tokio::test]
-async fn a_refusal_is_not_applied_and_says_why() {
+async fn a_rejected_write_is_not_applied_and_reports_the_cause() {
     let refused = Reply::problem(412, Code::PreconditionFailed, Some(Outcome::NotApplied));
     let stub = Stub::start([session(1), refused]).await;
     let client = client(&[stub.address()], LONG, ExactlyOnce::Session);
@@ -95,7 +96,7 @@ async fn a_refusal_is_not_applied_and_says_why() {
 }
 
 #[tokio::test]
-async fn at_the_deadline_the_truth_depends_on_what_was_sent() {
+async fn the_outcome_at_the_deadline_depends_on_whether_the_write_was_sent() {
     let (_held, nobody) = dead_address();
     let unreachable = client(&[&nobody], SHORT, ExactlyOnce::IdempotencyKey);
     assert!(matches!(unreachable.clear().await.unwrap_err(), WriteError::NotApplied(Cause::NoAnswer { .. })));
@@ -119,7 +120,7 @@ async fn at_the_deadline_the_truth_depends_on_what_was_sent() {
 }
 
 #[tokio::test]
-async fn a_node_is_told_how_long_it_is_waited_for() {
+async fn the_attempt_timeout_is_sent_to_the_node() {
     let stub = Stub::start([put_done()]).await;
     let client = client(&[stub.address()], Duration::from_secs(6), ExactlyOnce::IdempotencyKey);
     client.put("a", &1).await.unwrap();
@@ -138,7 +139,7 @@ async fn a_change_of_members_is_not_repeated_in_doubt() {
 }
 
 #[tokio::test]
-async fn a_dead_endpoint_and_a_dead_leader_are_not_noticed() {
+async fn a_dead_endpoint_or_leader_causes_no_error() {
     let (_held, nobody) = dead_address();
     let item = r#"{"key":"a","value":1,"revision":3,"create_revision":3,"version":1}"#;
     let stub = Stub::start([Reply::ok(item).leader(&nobody)]).await;
@@ -148,7 +149,7 @@ async fn a_dead_endpoint_and_a_dead_leader_are_not_noticed() {
             assert!(client.get("a").await.unwrap().is_some());
         }
     }
-    // Through a port-forward: the hint leads nowhere, or to a node of another cluster.
+    // Behind a port-forward, the leader hint may be unreachable or point to a node of another cluster.
     let of_another = r#"{"cluster":"c2","node":"1","slot":0,"version":"1","phase":"running","waiting_for":null,"role":"leader",
         "term":1,"leader":null,"leader_address":null,"leader_changes":0,"first_index":1,"last_index":1,"commit_index":1,
         "caught_up":true,"store":{"applied_index":1,"revision":1,"digest":"0"},"members":[]}"#;
@@ -179,7 +180,7 @@ async fn a_leader_among_the_endpoints_is_followed() {
     assert!(follower.heads().len() <= 1 && leader.heads().len() >= 5);
 }
 
-/// While it is unfinished, the cluster keeps the replies to all later writes of its session.
+/// While a lock request is unfinished, the cluster must retain the responses to all later writes in its session.
 #[tokio::test]
 async fn a_lock_that_is_waited_for_has_a_session_of_its_own() {
     let granted = Reply::ok(r#"{"lease":3,"ttl_ms":10000}"#);
@@ -208,7 +209,7 @@ async fn a_node_that_hangs_leaves_time_to_keep_a_lease_by_another() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_for_whoever_never_waits_long() {
+async fn a_watch_makes_progress_when_next_is_repeatedly_cancelled() {
     let events = Reply::events("event: progress\nid: 7\ndata: {\"revision\":7}\n\n");
     let stub = Stub::start([Reply::Close, Reply::Close, Reply::Close, Reply::Close, events]).await;
     let client = client(&[stub.address()], LONG, ExactlyOnce::Session);
@@ -234,9 +235,9 @@ async fn an_expired_session_of_locks_is_replaced_too() {
     assert!(stub.heads()[5].contains("balsa-session: 7:1:1\r\n"), "{:?}", stub.heads());
 }
 
-/// The cluster counts from when it heard the question, which was before its answer came.
+/// The cluster starts the TTL when it receives the keep-alive, which is before the client gets the response.
 #[tokio::test]
-async fn a_lease_lasts_from_when_its_sign_of_life_was_sent() {
+async fn a_lease_ttl_counts_from_when_the_keep_alive_was_sent() {
     let ttl = Duration::from_millis(1_200);
     let kept = Reply::ok(r#"{"lease":3,"ttl_ms":1200}"#);
     let late = kept.clone().late(Duration::from_millis(300));
@@ -249,7 +250,7 @@ async fn a_lease_lasts_from_when_its_sign_of_life_was_sent() {
 }
 
 #[tokio::test]
-async fn a_watch_that_breaks_within_a_revision_gives_the_rest_of_it_and_nothing_twice() {
+async fn a_watch_resumes_within_a_revision_without_duplicates() {
     let begin = "id: 7\nevent: progress\ndata: {\"revision\":7}\n\n";
     let gone =
         |id: &str, key: &str| format!("{id}event: delete\ndata: {{\"key\":\"{key}\",\"revision\":8}}\n\n");
@@ -267,9 +268,9 @@ async fn a_watch_that_breaks_within_a_revision_gives_the_rest_of_it_and_nothing_
     assert!(stub.heads()[1].contains("last-event-id: 7\r\n"), "{:?}", stub.heads());
 }
 
-/// The node that is asked next may be behind.
+/// The node that the watch reconnects to may lag behind the previous one.
 #[tokio::test]
-async fn a_watch_that_breaks_between_revisions_goes_on_after_the_last_one() {
+async fn a_watch_resumes_after_the_last_complete_revision() {
     let gone =
         |id: &str, key: &str| format!("{id}event: delete\ndata: {{\"key\":\"{key}\",\"revision\":8}}\n\n");
     let first = Reply::events(&format!("{}{}", gone("", "a"), gone("id: 8\n", "b")));
@@ -288,15 +289,15 @@ async fn a_watch_that_breaks_between_revisions_goes_on_after_the_last_one() {
 }
 
 #[tokio::test]
-async fn a_watch_says_where_it_can_begin_if_its_revisions_are_gone() {
+async fn a_compacted_watch_reports_the_oldest_revision() {
     let stub = Stub::start([Reply::problem(410, Code::Compacted, None)]).await;
     let mut watch = client(&[stub.address()], LONG, ExactlyOnce::Session).watch_prefix("").from(3);
     assert_eq!(watch.next().await.unwrap_err(), WatchError::Compacted { oldest_revision: 12 });
 }
 
-/// A proxy may have put them into one piece.
+/// A proxy may deliver the last events and the final error in a single chunk.
 #[tokio::test]
-async fn a_watch_that_ends_gives_what_came_before_its_end() {
+async fn a_watch_delivers_buffered_events_before_its_error() {
     let gone = "id: 8\nevent: delete\ndata: {\"key\":\"a\",\"revision\":8}\n\n";
     let compacted = "event: compacted\ndata: {\"oldest_revision\":12}\n\n";
     let stub = Stub::start([Reply::events(&format!("{gone}{compacted}"))]).await;
@@ -305,9 +306,9 @@ async fn a_watch_that_ends_gives_what_came_before_its_end() {
     assert_eq!(watch.next().await.unwrap_err(), WatchError::Compacted { oldest_revision: 12 });
 }
 
-/// Nor from when it was told that they were got.
+/// The TTL of a new lease or lock must not be counted from the response that granted it.
 #[tokio::test]
-async fn a_session_and_a_lock_last_from_when_they_were_asked_for() {
+async fn a_new_lease_or_lock_ttl_counts_from_when_the_request_was_sent() {
     let (ttl, late) = (Duration::from_millis(1_200), Duration::from_millis(600));
     let is_over = |begun: Instant| tokio::time::sleep_until((begun + ttl + late / 2).into());
 
@@ -338,7 +339,8 @@ async fn a_lock_is_waited_for_beyond_the_time_of_other_requests() {
     assert_eq!(client.lock("l").wait(Duration::from_secs(5)).await.unwrap().token(), 4);
 }
 
-/// The cluster forgets a request long before a standby stops waiting. A second request would go to the back of the queue.
+/// The cluster forgets a request long before a standby stops waiting. Sending it again would move the waiter to the
+/// back of the queue.
 #[tokio::test]
 async fn a_long_wait_keeps_its_position_when_its_request_is_forgotten() {
     let granted = Reply::ok(r#"{"lease":3,"ttl_ms":600000}"#);
@@ -373,7 +375,7 @@ async fn a_long_wait_is_repeated_at_a_node_that_limits_it() {
     assert_eq!(rejected.cause().code(), Some(Code::InvalidJson));
 }
 
-/// Its session goes on, and would keep it for ever.
+/// A lock on a shared lease must be released explicitly, because the lease would otherwise hold it forever.
 #[tokio::test]
 async fn a_lock_is_released_wherever_it_is_dropped() {
     let granted = Reply::ok(r#"{"lease":3,"ttl_ms":60000}"#);
@@ -387,7 +389,7 @@ async fn a_lock_is_released_wherever_it_is_dropped() {
     assert!(stub.heads()[4].starts_with("DELETE /v1/locks/l?token=4 "), "{:?}", stub.heads());
 }
 
-/// Else the session, which goes on, would keep it, and nobody would know.
+/// If a lock is granted after its request timed out, the shared lease would hold it without the caller knowing.
 #[tokio::test]
 async fn a_lock_whose_answer_came_too_late_is_released() {
     let granted = Reply::ok(r#"{"lease":3,"ttl_ms":60000}"#);
@@ -399,7 +401,7 @@ async fn a_lock_whose_answer_came_too_late_is_released() {
 
     let begun = stub.heads().len();
     let locked = Reply::ok(r#"{"name":"l","token":4,"lease":3,"ttl_ms":60000}"#);
-    stub.go_on_with([locked, Reply::ok(r#"{"name":"l","released":true,"revision":8}"#)]);
+    stub.set_script([locked, Reply::ok(r#"{"name":"l","released":true,"revision":8}"#)]);
     tokio::time::timeout(LONG, stub.asked(begun + 2)).await.unwrap();
     let heads = &stub.heads()[begun..];
     assert!(
@@ -410,7 +412,7 @@ async fn a_lock_whose_answer_came_too_late_is_released() {
 }
 
 #[tokio::test]
-async fn where_others_have_taken_all_sessions_a_write_has_a_key() {
+async fn a_write_uses_an_idempotency_key_when_the_session_table_is_full() {
     let full = Reply::problem(503, Code::ReplyTableFull, Some(Outcome::NotApplied));
     let stub = Stub::start([full, put_done()]).await;
     let client = client(&[stub.address()], LONG, ExactlyOnce::Session);
@@ -420,13 +422,13 @@ async fn where_others_have_taken_all_sessions_a_write_has_a_key() {
 }
 
 #[tokio::test]
-async fn a_stranger_among_the_endpoints_is_not_taken_for_a_node() {
+async fn a_foreign_server_among_the_endpoints_is_skipped() {
     for page in ["200 OK", "404 Not Found"] {
         let page = format!("HTTP/1.1 {page}\r\ncontent-length: 5\r\n\r\nhello");
         let stranger = Stub::start([Reply::Whole(page)]).await;
         let events = Reply::events("event: progress\ndata: {\"revision\":3}\n\n");
         let node = Stub::start([put_done(), put_done(), put_done(), put_done(), events]).await;
-        // Whichever of them it begins with.
+        // Repeat, because the client starts at a random endpoint.
         for _ in 0..4 {
             let addresses = [stranger.address(), node.address()];
             client(&addresses, LONG, ExactlyOnce::IdempotencyKey).put("a", &1).await.unwrap();
@@ -438,7 +440,7 @@ async fn a_stranger_among_the_endpoints_is_not_taken_for_a_node() {
 }
 
 #[tokio::test]
-async fn a_watch_does_not_go_on_in_another_cluster() {
+async fn a_watch_does_not_resume_in_another_cluster() {
     let events = |cluster: &str| match Reply::events("event: progress\ndata: {\"revision\":3}\n\n") {
         Reply::Whole(text) => {
             Reply::Whole(text.replace("balsa-cluster: c1", &format!("balsa-cluster: {cluster}")))
@@ -451,9 +453,9 @@ async fn a_watch_does_not_go_on_in_another_cluster() {
     assert_eq!(watch.next().await.unwrap_err(), WatchError::OtherCluster("c2".to_owned()));
 }
 
-/// A third of the call is enough for most requests, but not for these.
+/// An attempt normally gets a third of the call's timeout, but these requests need more.
 #[tokio::test]
-async fn what_takes_long_is_not_sent_twice() {
+async fn a_slow_request_is_not_sent_twice() {
     let (timeout, late) = (Duration::from_secs(3), Duration::from_millis(1_500));
     let large = Stub::start([put_done().late(late)]).await;
     let asking = client(&[large.address()], timeout, ExactlyOnce::IdempotencyKey);
@@ -468,9 +470,9 @@ async fn what_takes_long_is_not_sent_twice() {
     assert!(removed.is_ok(), "{removed:?}");
 }
 
-/// An attempt ends where nothing moves, not where it takes long.
+/// An attempt times out when no data arrives, not merely because the response is slow.
 #[tokio::test]
-async fn an_answer_that_comes_slowly_is_read_to_its_end() {
+async fn a_slow_response_body_is_read_to_the_end() {
     let stub =
         Stub::start([Reply::Slow(r#"{"key":"a","revision":7}"#.to_owned(), Duration::from_millis(100))])
             .await;

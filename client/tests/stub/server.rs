@@ -1,4 +1,4 @@
-//! A server that answers requests in order from a script; the last reply is given again and again.
+//! A stub HTTP server that responds from a script, in order. The last reply is repeated for all further requests.
 
 use balsa_client::wire::problem::{CONTENT_TYPE, Code, Outcome, Problem};
 use std::sync::{Arc, Mutex};
@@ -7,22 +7,22 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 
-/// What to do with a request once all of it is there.
+/// The stub's reaction to a request that it has received completely.
 #[derive(Clone, Debug)]
 pub(crate) enum Reply {
-    /// Answer this.
+    /// Send this HTTP response.
     Whole(String),
-    /// Close the connection without a word.
+    /// Close the connection without a response.
     Close,
-    /// Answer this after a while.
+    /// Send this HTTP response after a delay.
     Late(String, Duration),
-    /// Answer a success with this body, byte by byte, with such pauses.
+    /// Send a success with this body, one byte at a time, with this pause between bytes.
     Slow(String, Duration),
-    /// Never answer.
+    /// Never respond.
     Hang,
-    /// Answer a success whose body breaks off.
+    /// Send a success, and close the connection in the middle of its body.
     Half,
-    /// Answer a success of whose body only a part ever comes.
+    /// Send a success with part of its body, and then stall.
     HalfThenSilence,
 }
 
@@ -61,7 +61,7 @@ impl Reply {
         ))
     }
 
-    /// The same, but after a while.
+    /// Delays this reply by `after`.
     pub(crate) fn late(self, after: Duration) -> Reply {
         match self {
             Reply::Whole(text) => Reply::Late(text, after),
@@ -69,7 +69,7 @@ impl Reply {
         }
     }
 
-    /// With a hint at the leader.
+    /// Adds a leader hint with this address to the reply.
     pub(crate) fn leader(self, address: &str) -> Reply {
         match self {
             Reply::Whole(text) => {
@@ -86,7 +86,7 @@ pub(crate) struct Stub {
     script: Script,
 }
 
-/// Replies, and which request gets the first.
+/// The index of the request that gets the first reply, and the replies.
 type Script = Arc<Mutex<(usize, Vec<Reply>)>>;
 
 impl Stub {
@@ -104,8 +104,8 @@ impl Stub {
         Stub { address, heads, script }
     }
 
-    /// From the next request on it follows this script.
-    pub(crate) fn go_on_with(&self, script: impl Into<Vec<Reply>>) {
+    /// Replaces the script, starting with the next request.
+    pub(crate) fn set_script(&self, script: impl Into<Vec<Reply>>) {
         *self.script.lock().unwrap() = (self.heads.borrow().len(), script.into());
     }
 
@@ -113,18 +113,19 @@ impl Stub {
         &self.address
     }
 
-    /// The heads of all requests so far.
+    /// Returns the request line and headers of every request received so far.
     pub(crate) fn heads(&self) -> Vec<String> {
         self.heads.borrow().clone()
     }
 
-    /// Waits until so many requests have come.
+    /// Waits until the stub has received `times` requests.
     pub(crate) async fn asked(&self, times: usize) {
         self.heads.subscribe().wait_for(|heads| heads.len() >= times).await.unwrap();
     }
 }
 
-/// An address at which nobody listens for as long as the socket is held: one that is only free may be somebody's in a moment.
+/// Returns an address that refuses connections for as long as the returned socket is held. A merely unused port could
+/// be taken by another test.
 pub(crate) fn dead_address() -> (TcpSocket, String) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();

@@ -1,30 +1,31 @@
-//! Arguments of commands about roles and tokens.
+//! Arguments of the RBAC commands, `balsa role` and `balsa token`.
 
 use super::duration::duration;
 use balsa_wire::access::{Right, Rule};
 use clap::Subcommand;
 use std::time::Duration;
 
-/// What to do with roles.
+/// The subcommands of `balsa role`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum RoleCommand {
-    /// List all roles: name, rights and members
+    /// List all roles with their permissions and members
     List,
-    /// Set what a role allows, or its members; what you leave out stays as it is
+    /// Create a role, or replace its permissions or members; a flag that you omit leaves that part unchanged
     #[command(after_help = "\
 Examples:
   balsa role put shop --allow shop/=read,write,lock --member web
   balsa role put viewer --allow =read --member alice          all keys
-  balsa role put anonymous --allow public/=read               what everybody may do, also without a token
+  balsa role put anonymous --allow public/=read               every client, even without a token
 
-Rights add up. Members are names of tokens, or kubernetes:NAMESPACE/ACCOUNT, where * stands for any.")]
+A caller has the permissions of all its roles. A member is a principal name, as given to `balsa token new`, or a
+service account, written as kubernetes:NAMESPACE/ACCOUNT, where * is a wildcard.")]
     Put {
-        /// Its name
+        /// Name of the role
         name: String,
-        /// What its members may do with the keys of a prefix; may be repeated
+        /// Grant these permissions (read, write, lock, admin) on the keys with this prefix; may be repeated
         #[arg(long, value_name = "PREFIX=RIGHT,...", value_parser = rule)]
         allow: Vec<Rule>,
-        /// A member; may be repeated. Replaces all current members; `role add-member` keeps them
+        /// Give the role to this member; may be repeated. Replaces all current members; `role add-member` keeps them
         #[arg(long, value_name = "NAME")]
         member: Vec<String>,
     },
@@ -32,9 +33,9 @@ Rights add up. Members are names of tokens, or kubernetes:NAMESPACE/ACCOUNT, whe
     #[command(after_help = "\
 Examples:
   balsa role add-member shop worker
-  balsa role add-member admin alice          alice may do everything")]
+  balsa role add-member admin alice          make alice an administrator")]
     AddMember {
-        /// The role's name
+        /// Name of the role
         name: String,
         /// The members to add
         #[arg(required = true)]
@@ -42,38 +43,38 @@ Examples:
     },
     /// Remove members from a role, and keep its other members
     RemoveMember {
-        /// The role's name
+        /// Name of the role
         name: String,
         /// The members to remove
         #[arg(required = true)]
         members: Vec<String>,
     },
-    /// Delete a role; of `anonymous`, the rights go: after this, everybody needs a token
+    /// Delete a role; deleting `anonymous` only removes its permissions, so that every client needs a token
     Delete {
-        /// Its name
+        /// Name of the role
         name: String,
     },
 }
 
-/// What to do with tokens.
+/// The subcommands of `balsa token`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum TokenCommand {
-    /// List all tokens: ID, name and remaining time
+    /// List all tokens with their ID, principal name and time until expiry
     List,
-    /// Make a token that proves a name, and print it; nobody can see it again
+    /// Create a token that authenticates a principal, and print it; the token cannot be shown again
     New {
-        /// The name; `balsa role put` says what it may do
+        /// Name of the principal; use `balsa role put` to give it permissions
         name: String,
-        /// How long it lasts; default: until it is revoked
+        /// Time until the token expires [default: valid until revoked]
         #[arg(long, value_parser = duration, value_name = "TIME")]
         ttl: Option<Duration>,
     },
-    /// Revoke a token, or all of a name
+    /// Revoke one token, or all tokens of a principal
     Delete {
-        /// The token's ID, or a leaked token itself
+        /// ID of the token to revoke, or the token itself
         #[arg(required_unless_present = "name", conflicts_with = "name")]
         id: Option<String>,
-        /// All tokens of this name
+        /// Revoke all tokens of the principal with this name
         #[arg(long)]
         name: Option<String>,
     },

@@ -1,68 +1,68 @@
-//! Arguments of commands about the cluster as a whole.
+//! Arguments of the cluster administration commands: `backup`, `status` and `members`.
 
 use clap::{Args as ClapArgs, Subcommand};
 use std::path::PathBuf;
 
-/// What to back up, and where to.
+/// Arguments of `balsa backup`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct BackupArgs {
-    /// The file; `-` for standard output
+    /// Backup file to write, or to read with --verify; `-` for standard output or input
     pub file: PathBuf,
-    /// Check an existing backup instead, and print a summary of it
+    /// Verify an existing backup file and print a summary, instead of taking a backup
     #[arg(long)]
     pub verify: bool,
 }
 
-/// How to show the cluster.
+/// Arguments of `balsa status`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct StatusArgs {
-    /// Exit with 1 unless all is well
+    /// Exit with code 1 unless the cluster is fully healthy
     #[arg(long)]
     pub check: bool,
-    /// Show it again every second, until interrupted
+    /// Refresh the status every second until interrupted
     #[arg(long)]
     pub watch: bool,
 }
 
-/// What to do with members.
+/// The subcommands of `balsa members`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum MembersCommand {
-    /// List the members
+    /// List the members of the cluster
     List,
-    /// Add a node by hand; a node that is started with --join adds itself
+    /// Add a node as a learner manually; a node that is started with --join adds itself
     Add {
-        /// The node's identity, in hexadecimal
+        /// Node ID, in hexadecimal
         id: String,
-        /// The node's address for other nodes
+        /// Address at which other nodes reach the node
         #[arg(long, value_name = "HOST:PORT")]
         peer_address: String,
-        /// The node's address for clients
+        /// Address at which clients reach the node
         #[arg(long, value_name = "HOST:PORT")]
         client_address: String,
-        /// The node's slot; default: the lowest free one
+        /// Slot (stable member number) for the node [default: the lowest free slot]
         #[arg(long)]
         slot: Option<u32>,
     },
-    /// Make a learner a voter now; the leader does this by itself once the learner has caught up
+    /// Promote a learner to a voter; the leader does this automatically once the learner has caught up
     Promote(MemberArgs),
-    /// Remove a member for good; if it is the leader, it hands leadership over first
+    /// Remove a member permanently; a leader transfers its leadership first
     Remove {
-        /// Which member
+        /// The member to remove
         #[command(flatten)]
         which: MemberArgs,
-        /// Only say what would be left
+        /// Only report how many failures the cluster would tolerate without the member
         #[arg(long)]
         dry_run: bool,
     },
 }
 
-/// Which member.
+/// Selects a member by node ID or by slot.
 #[derive(Clone, Debug, ClapArgs)]
 #[group(required = true, multiple = false)]
 pub struct MemberArgs {
-    /// The member's identity, in hexadecimal
+    /// Node ID of the member, in hexadecimal
     pub id: Option<String>,
-    /// The member's slot
+    /// Slot of the member, instead of its node ID
     #[arg(long)]
     pub slot: Option<u32>,
 }

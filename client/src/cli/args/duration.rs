@@ -1,24 +1,24 @@
-//! Durations as arguments.
+//! Parsers for duration arguments.
 
 use balsa_wire::duration::parse_ms;
 use std::time::Duration;
 
-/// A year: the longest that a lease lasts.
+/// The longest duration accepted: one year, which is also the longest TTL of a lease.
 const DURATION_MS_MAX: u64 = 8_760 * 3_600_000;
 
-/// A duration as people write it: `500ms`, `5s`, `2m`, `1h`.
+/// Parses a positive duration with a unit, such as `500ms`, `5s`, `2m` or `1h`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let ms = parse_ms(text).filter(|ms| (1..=DURATION_MS_MAX).contains(ms));
     let ms = ms.ok_or("use a number with ms, s, m or h, as in 5s, from 1ms to a year (8760h)")?;
     Ok(Duration::from_millis(ms))
 }
 
-/// As [`duration`], or zero.
+/// Parses a duration like [`duration`], but also accepts zero.
 pub(super) fn wait(text: &str) -> Result<Duration, String> {
     if parse_ms(text) == Some(0) { Ok(Duration::ZERO) } else { duration(text) }
 }
 
-/// A wait without a limit.
+/// The duration that stands for `--wait forever`.
 pub(crate) const FOREVER: Duration = Duration::MAX;
 
 /// Parses how long to wait for a lock: a duration, zero, or `forever`.

@@ -1,32 +1,32 @@
-//! Arguments of commands about keys.
+//! Arguments of the key-value commands: `get`, `put`, `delete`, `range` and `watch`.
 
 use super::duration::duration;
 use clap::{Args as ClapArgs, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Which key to read, and how.
+/// Arguments of `balsa get`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct GetArgs {
-    /// The key, or several; slashes are part of it
+    /// One or more keys to read; a key may contain slashes
     #[arg(value_name = "KEY", required = true)]
     pub keys: Vec<String>,
-    /// Print the value's bytes and nothing else
+    /// Print exactly the stored bytes of the value
     #[arg(long)]
     pub raw: bool,
-    /// Print a string without its quotes, for scripts
+    /// Print a JSON string without its quotes, for scripts
     #[arg(long, conflicts_with = "raw")]
     pub text: bool,
-    /// The same with exactly one line break at the end, whatever the value is: for `while read`
+    /// Print a string without quotes, and end any value with a newline, as `while read` needs
     #[arg(short = 'r', long, conflicts_with_all = ["raw", "text"])]
     pub line: bool,
-    /// Print a string's exact bytes, without quotes or an added line break; print any other value like --raw
+    /// Print a string's exact bytes, without quotes or an added newline; print any other value like --raw
     #[arg(long, conflicts_with_all = ["raw", "text", "line"])]
     pub exact: bool,
-    /// Print this if the key certainly does not exist; exit code 0
+    /// Print this value and exit with code 0 if the key does not exist; a failed read is still an error
     #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
     pub default: Option<String>,
-    /// Read from the node that is asked, without a quorum: faster, but the value may be out of date
+    /// Read the contacted node's local state without a quorum: faster, but the value may be out of date
     #[arg(long)]
     pub stale: bool,
     /// Read the value as it was at this revision
@@ -34,50 +34,50 @@ pub struct GetArgs {
     pub revision: Option<u64>,
 }
 
-/// What to write.
+/// Arguments of `balsa put`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct PutArgs {
-    /// The key; slashes are part of it
+    /// Key to set; it may contain slashes
     pub key: String,
-    /// The value: JSON is stored as it is, other text as a JSON string; `-` for standard input
+    /// Value to store: valid JSON is stored as is, other text as a JSON string; `-` reads standard input
     #[arg(required_unless_present = "file")]
     pub value: Option<String>,
-    /// Take the value from this file, without one line break at its end
+    /// Read the value from this file; one trailing newline is removed unless --content-type is given
     #[arg(long, value_name = "FILE", conflicts_with = "value")]
     pub file: Option<PathBuf>,
-    /// Store the value as bytes of this type instead of JSON, as in text/plain
+    /// Store the value as raw bytes with this content type, such as text/plain, instead of as JSON
     #[arg(long, value_name = "TYPE")]
     pub content_type: Option<String>,
-    /// Store text as a JSON string, whatever it looks like; of standard input without the line break at its end
+    /// Store the value as a JSON string even if it is valid JSON; removes one trailing newline from standard input
     #[arg(long, visible_alias = "string", conflicts_with = "content_type")]
     pub text: bool,
     /// Print the previous value
     #[arg(long)]
     pub prev: bool,
-    /// Delete the key after this time, unless it is set again before
+    /// Delete the key after this time to live, unless it is overwritten first
     #[arg(long, value_parser = duration, value_name = "TIME", conflicts_with = "lease")]
     pub ttl: Option<Duration>,
-    /// Delete the key when this lease ends
+    /// Attach the key to the lease with this ID, so that it is deleted when the lease expires or is revoked
     #[arg(long, value_name = "N")]
     pub lease: Option<u64>,
-    /// Delete the key when it would have been deleted before: without this, it stays for good
+    /// Keep the key's current TTL or lease; without this flag, overwriting a key removes its expiry
     #[arg(long, conflicts_with_all = ["ttl", "lease"])]
     pub keep_ttl: bool,
-    /// When to write
+    /// The precondition of the write
     #[command(flatten)]
     pub condition: ConditionArgs,
 }
 
-/// What to delete.
+/// Arguments of `balsa delete`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct DeleteArgs {
-    /// The key, or several
+    /// One or more keys to delete
     #[arg(value_name = "KEY", required = true)]
     pub keys: Vec<String>,
-    /// Only if the key is at this revision
+    /// Delete only if the key was last modified at this revision
     #[arg(long, value_name = "REVISION", conflicts_with = "if_exists")]
     pub if_revision: Option<u64>,
-    /// Only if the key exists; else it is an error
+    /// Fail if the key does not exist
     #[arg(long)]
     pub if_exists: bool,
     /// Print the previous value
@@ -85,25 +85,25 @@ pub struct DeleteArgs {
     pub prev: bool,
 }
 
-/// When to write.
+/// The mutually exclusive precondition flags of `balsa put`.
 #[derive(Clone, Debug, ClapArgs)]
 #[group(multiple = false)]
 pub struct ConditionArgs {
-    /// Only if the key is at this revision
+    /// Write only if the key was last modified at this revision (compare-and-swap)
     #[arg(long, value_name = "REVISION")]
     pub if_revision: Option<u64>,
-    /// Only if the key does not exist
+    /// Write only if the key does not exist
     #[arg(long)]
     pub if_absent: bool,
-    /// Only if the key exists
+    /// Write only if the key exists
     #[arg(long)]
     pub if_exists: bool,
 }
 
-/// The condition that was chosen.
+/// The precondition of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Condition {
-    /// The key is at this revision.
+    /// The key was last modified at this revision.
     Revision(u64),
     /// The key does not exist.
     Absent,
@@ -112,7 +112,7 @@ pub enum Condition {
 }
 
 impl ConditionArgs {
-    /// The one that was chosen.
+    /// Returns the precondition that the flags select, if any.
     pub fn chosen(&self) -> Option<Condition> {
         match self.if_revision {
             Some(revision) => Some(Condition::Revision(revision)),
@@ -122,19 +122,19 @@ impl ConditionArgs {
     }
 }
 
-/// What to read of a range.
+/// Arguments of `balsa range`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct RangeArgs {
-    /// Keys that start with this; default: all keys
+    /// Print the keys with this prefix [default: all keys]
     #[arg(conflicts_with_all = ["start", "end"])]
     pub prefix: Option<String>,
-    /// The same as PREFIX, for those used to `balsa watch`
+    /// Alternative to the PREFIX argument, matching the flag of `balsa watch`
     #[arg(long = "prefix", value_name = "PREFIX", conflicts_with_all = ["prefix", "start", "end"])]
     pub prefix_option: Option<String>,
-    /// The first key
+    /// Start the range at this key (inclusive)
     #[arg(long, value_name = "KEY")]
     pub start: Option<String>,
-    /// Stop before this key
+    /// End the range before this key (exclusive)
     #[arg(long, value_name = "KEY")]
     pub end: Option<String>,
     /// Print at most this many keys
@@ -146,7 +146,7 @@ pub struct RangeArgs {
     /// Print keys without their values
     #[arg(long)]
     pub keys: bool,
-    /// End each line with a zero byte: for programs, since keys may contain line breaks
+    /// End each entry with a NUL byte instead of a newline, because keys may contain newlines
     #[arg(short = '0', long)]
     pub null: bool,
     /// Print only the number of keys
@@ -155,30 +155,30 @@ pub struct RangeArgs {
     /// Read the range as it was at this revision
     #[arg(long, value_name = "REVISION")]
     pub revision: Option<u64>,
-    /// Read from the node that is asked, without a quorum: faster, but values may be out of date
+    /// Read the contacted node's local state without a quorum: faster, but values may be out of date
     #[arg(long)]
     pub stale: bool,
 }
 
-/// What to watch.
+/// Arguments of `balsa watch`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct WatchArgs {
-    /// The key
+    /// Key to watch
     #[arg(required_unless_present = "prefix")]
     pub key: Option<String>,
-    /// Watch all keys that start with this; empty: all keys
+    /// Watch all keys with this prefix; an empty prefix matches every key
     #[arg(long, value_name = "PREFIX", conflicts_with = "key")]
     pub prefix: Option<String>,
     /// Watch all keys that start with KEY
     #[arg(short = 'r', long, conflicts_with = "prefix")]
     pub recursive: bool,
-    /// Start with the changes of this revision; default: from now on
+    /// Replay changes starting at this revision [default: only new changes]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub from: Option<u64>,
     /// Print only changes of this kind
     #[arg(long, value_enum)]
     pub events: Option<Events>,
-    /// Print previous values, too (with -o json)
+    /// Include each key's previous value (with -o json)
     #[arg(long)]
     pub prev: bool,
     /// Stop after this many changes
@@ -186,7 +186,7 @@ pub struct WatchArgs {
     pub count: Option<u64>,
 }
 
-/// Kinds of changes.
+/// The event types that `balsa watch --events` can select.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Events {
     /// A key was set

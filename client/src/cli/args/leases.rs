@@ -1,75 +1,75 @@
-//! Arguments of commands about leases and locks.
+//! Arguments of `balsa lease`, `balsa lock` and `balsa elect`.
 
 use super::duration::{duration, lock_wait};
 use clap::{Args as ClapArgs, Subcommand};
 use std::time::Duration;
 
-/// What to do with leases.
+/// The subcommands of `balsa lease`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum LeaseCommand {
-    /// Grant a lease, and print its number, a tab and its time; it is not renewed automatically
+    /// Grant a lease, and print its ID and TTL separated by a tab; the lease is not renewed automatically
     Grant {
-        /// How long it lasts unless it is renewed
+        /// Time to live (TTL): the lease expires after this time unless it is renewed
         #[arg(value_parser = duration, value_name = "TIME")]
         ttl: Duration,
     },
-    /// Renew a lease once: its full time starts again
+    /// Renew a lease once, restarting its TTL
     #[command(name = "keepalive", visible_alias = "keep")]
     KeepAlive {
-        /// The lease's number
+        /// Lease ID
         lease: u64,
     },
-    /// End a lease, and with it its keys and locks
+    /// Revoke a lease, which deletes its keys and releases its locks
     Revoke {
-        /// The lease's number
+        /// Lease ID
         lease: u64,
     },
-    /// Show a lease and its keys
+    /// Show a lease's remaining time and attached keys
     Get {
-        /// The lease's number
+        /// Lease ID
         lease: u64,
     },
     /// List all leases
     List,
 }
 
-/// What to run under which lock.
+/// Arguments of `balsa lock`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct LockArgs {
-    /// The lock's name; slashes are part of it
+    /// Name of the lock; it may contain slashes
     pub name: String,
-    /// How long the lock stays taken if this process dies
+    /// Time to live of the lock: how long it stays held if this process dies
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub ttl: Duration,
-    /// How long to wait for the lock, or `forever`; default: do not wait
+    /// How long to wait for the lock, or `forever` [default: do not wait]
     #[arg(long, default_value = "0s", value_parser = lock_wait, value_name = "TIME", hide_default_value = true)]
     pub wait: Duration,
-    /// A key that exists while the lock is held
+    /// Create this key while the lock is held, so that other clients can read or watch it
     #[arg(long, value_name = "KEY")]
     pub show: Option<String>,
-    /// The value of that key: JSON is stored as it is, other text as a JSON string; default: held
+    /// Value of the --show key: valid JSON is stored as is, other text as a JSON string [default: held]
     #[arg(long, requires = "show")]
     pub value: Option<String>,
-    /// The command and its arguments
+    /// Command to run while holding the lock, with its arguments
     #[arg(last = true, required = true)]
     pub command: Vec<String>,
 }
 
-/// Which election to take part in, and what to run.
+/// Arguments of `balsa elect`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct ElectArgs {
-    /// The election's name, which is also the key that shows the leader
+    /// Name of the election, which is also the key that holds the current leader's value
     pub name: String,
-    /// The key's value while this candidate leads: JSON is stored as it is, other text as a JSON string
+    /// Value to publish while this candidate leads: valid JSON is stored as is, other text as a JSON string
     #[arg(long)]
     pub value: String,
-    /// How long this candidate stays leader if it dies
+    /// Time to live of the leadership: how long this candidate remains leader if its process dies
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub ttl: Duration,
     /// How long to wait to become the leader
     #[arg(long, default_value = "forever", value_parser = lock_wait, value_name = "TIME")]
     pub wait: Duration,
-    /// The command and its arguments
+    /// Command to run while leading, with its arguments
     #[arg(last = true)]
     pub command: Vec<String>,
 }

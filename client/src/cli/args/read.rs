@@ -1,4 +1,5 @@
-//! Reads the arguments of this process as people write them: values that begin with a dash, variables that are empty.
+//! Command line parsing on top of clap: accepts values that begin with a dash, and treats an empty `BALSA_ENDPOINTS` as
+//! unset.
 
 use super::{Args, ENDPOINTS};
 use balsa_wire::address;
@@ -7,39 +8,39 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Command, CommandFactory, Error, FromArgMatches};
 use std::ffi::OsString;
 
-/// Commands with an argument `value`, which may begin with a dash.
+/// The commands whose `value` argument may begin with a dash.
 const WITH_VALUE: [&str; 3] = ["put", "lock", "elect"];
 
-/// Commands that delete much: they are never offered in place of one that does not exist.
+/// Commands that delete many keys. They are never suggested as the correction of a mistyped command.
 const DESTRUCTIVE: [&str; 2] = ["clear", "delete-prefix"];
 
 impl Args {
-    /// The arguments of this process. If they make no sense, this says why, and ends the process.
+    /// Parses the arguments of this process. On a usage error, prints the error and exits.
     pub fn of_process() -> Args {
         Args::read(&std::env::args_os().collect::<Vec<_>>())
             .unwrap_or_else(|error| without_secrets(error).exit())
     }
 
     pub(in crate::cli) fn read(line: &[OsString]) -> Result<Args, Error> {
-        let matches = matches(line).map_err(|error| tidied(error, line))?;
+        let matches = matches(line).map_err(|error| improve_error(error, line))?;
         let mut args = Args::from_arg_matches(&matches)?;
         let from_variable = matches.value_source("endpoints") == Some(ValueSource::EnvVariable);
         if from_variable && address::endpoints(&args.endpoints).next().is_none() {
-            args.endpoints = ENDPOINTS.to_owned(); // as if the variable were not set
+            args.endpoints = ENDPOINTS.to_owned(); // treat an empty variable as unset
         }
         Ok(args)
     }
 }
 
-/// An error quotes the argument that it is about, which may be a token or a key.
+/// Masks secrets in a clap error. Such an error quotes the offending argument, which may be a token or a cluster key.
 fn without_secrets(error: Error) -> Error {
     let text = error.to_string();
     let shown = balsa_wire::secrets::masked(&text);
     if shown == text { error } else { Error::raw(error.kind(), shown.trim_start_matches("error: ")) }
 }
 
-/// The same error as a person should see it.
-fn tidied(mut error: Error, line: &[OsString]) -> Error {
+/// Removes destructive commands from a clap error's suggestions, and corrects its usage line.
+fn improve_error(mut error: Error, line: &[OsString]) -> Error {
     if let Some(ContextValue::Strings(names)) = error.get(ContextKind::SuggestedSubcommand) {
         let harmless = names.iter().filter(|name| !DESTRUCTIVE.contains(&name.as_str())).cloned().collect();
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(harmless));
@@ -47,7 +48,7 @@ fn tidied(mut error: Error, line: &[OsString]) -> Error {
     if error.kind() != ErrorKind::MissingRequiredArgument {
         return error;
     }
-    // The usage would name options that the environment has set, as if they were required.
+    // clap's usage line would list options that are set by the environment as if they were required.
     let without = Args::command().mut_arg("endpoints", |endpoints| endpoints.env(None::<&str>));
     let again = without.try_get_matches_from(line).err().filter(|again| again.kind() == error.kind());
     if let Some(usage) = again.and_then(|again| again.get(ContextKind::Usage).cloned()) {
@@ -56,7 +57,8 @@ fn tidied(mut error: Error, line: &[OsString]) -> Error {
     error
 }
 
-/// What looks like an option is one. Only if there is no such option, it may be a value.
+/// Parses the command line. An argument that begins with a dash is tried as an option first, and as a value only if
+/// that fails.
 fn matches(line: &[OsString]) -> Result<ArgMatches, Error> {
     Args::command().try_get_matches_from(line).or_else(|mut error| {
         if error.kind() == ErrorKind::MissingRequiredArgument && lacks(&error, "<VALUE>") {
@@ -66,26 +68,26 @@ fn matches(line: &[OsString]) -> Result<ArgMatches, Error> {
         let lacks_value =
             matches!(error.get(ContextKind::InvalidValue), Some(ContextValue::String(value)) if value.is_empty());
         let may_be_value = match error.kind() {
-            // `-5`, but not `--if-absnt`
+            // `-5` may be a value, but `--if-absnt` is a mistyped option.
             ErrorKind::UnknownArgument => error.get(ContextKind::SuggestedArg).is_none(),
-            // `-old` and `-headless`, which were taken for `-o ld` and `-h`; `--value -5`
+            // clap reads the values `-old` and `-headless` as `-o ld` and `-h`, and rejects `--value -5`.
             ErrorKind::InvalidValue | ErrorKind::DisplayHelp => true,
             _ => false,
         };
         let read = may_be_value.then(|| with_dashes().try_get_matches_from(line).ok()).flatten();
-        // In `--value --ttl=5s` the value is missing.
+        // In `--value --ttl=5s`, the value is missing: `--ttl=5s` must not be taken for it.
         let value = |read: &ArgMatches| read.subcommand()?.1.get_one::<String>("value").cloned();
         let is_option = |read: &ArgMatches| value(read).is_some_and(|value| value.starts_with("--"));
         read.filter(|read| !(lacks_value && is_option(read))).ok_or(error)
     })
 }
 
-/// Whether this argument is missing.
+/// Returns whether `error` reports `argument` as missing.
 fn lacks(error: &Error, argument: &str) -> bool {
     matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::Strings(missing)) if missing.iter().any(|name| name == argument))
 }
 
-/// The same arguments, with values that may begin with a dash.
+/// Returns the command definition, modified so that `value` arguments may begin with a dash.
 fn with_dashes() -> Command {
     WITH_VALUE.into_iter().fold(Args::command(), |whole, command| {
         let allow = |value: clap::Arg| value.allow_hyphen_values(true);

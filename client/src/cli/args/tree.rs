@@ -1,30 +1,30 @@
-//! Arguments of commands about many keys at once, and about the past.
+//! Arguments of `ls`, `history`, `diff`, `undo`, `export`, `import` and `wait`.
 
 use clap::{Args as ClapArgs, ValueEnum};
 use std::path::PathBuf;
 
-/// Which level of the tree to list.
+/// Arguments of `balsa ls`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct LsArgs {
-    /// The folder; default: the top
+    /// Key prefix to list, such as app/ [default: the top level]
     pub prefix: Option<String>,
-    /// List everything below it
+    /// List all keys with the prefix instead of one level
     #[arg(short = 'r', long)]
     pub recursive: bool,
-    /// List it as it was at this revision
+    /// List the keys as they were at this revision
     #[arg(long, value_name = "REVISION")]
     pub revision: Option<u64>,
-    /// End each line with a zero byte: for programs, since keys may contain line breaks
+    /// End each entry with a NUL byte instead of a newline, because keys may contain newlines
     #[arg(short = '0', long)]
     pub null: bool,
 }
 
-/// Whose history to show.
+/// Arguments of `balsa history`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct HistoryArgs {
-    /// The key
+    /// Key to show the history of
     pub key: String,
-    /// Show what each change did to the value
+    /// Show a diff of the value for each change
     #[arg(long)]
     pub diff: bool,
     /// Show at most this many changes
@@ -32,32 +32,32 @@ pub struct HistoryArgs {
     pub limit: Option<usize>,
 }
 
-/// What to compare.
+/// Arguments of `balsa diff`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct DiffArgs {
-    /// A key, or a folder, whose name ends with a slash
+    /// Key to compare, or a folder (a prefix that ends with a slash)
     pub a: String,
-    /// Another one; default: the same as it is now
+    /// Key or folder to compare it with [default: the current state of A]
     #[arg(required_unless_present = "revision")]
     pub b: Option<String>,
-    /// Take the first one as it was at this revision
+    /// Read A as it was at this revision
     #[arg(long, value_name = "REVISION")]
     pub revision: Option<u64>,
 }
 
-/// What to take back.
+/// Arguments of `balsa undo`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct UndoArgs {
-    /// The key whose last change to take back
+    /// Key whose last change to revert
     #[arg(required_unless_present = "prefix", conflicts_with = "prefix")]
     pub key: Option<String>,
-    /// Bring all keys that start with this back to what they were at a revision
+    /// Restore all keys with this prefix to their state at the revision given by --to
     #[arg(long, requires = "to")]
     pub prefix: Option<String>,
-    /// That revision; of a single key, too
+    /// Revision to restore the key or prefix to
     #[arg(long, value_name = "REVISION")]
     pub to: Option<u64>,
-    /// Only say what would be written
+    /// Only show which keys would be written or deleted
     #[arg(long)]
     pub dry_run: bool,
 }
@@ -65,22 +65,22 @@ pub struct UndoArgs {
 /// File formats of `export` and `import`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum FileFormat {
-    /// A JSON object: the keys without the prefix, and their values
+    /// One JSON object that maps keys, without the prefix, to values
     Json,
-    /// Lines KEY=VALUE
+    /// KEY=VALUE lines, as in a .env file
     Env,
-    /// One JSON object per key and line; the only format that preserves every value and content type
+    /// One JSON object per line and key; the only format that preserves every value and content type
     Items,
 }
 
-/// What to write to a file.
+/// Arguments of `balsa export`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct ExportArgs {
-    /// Keys that start with this; it is left out in the file
+    /// Export the keys with this prefix; the prefix is removed from the keys in the file
     pub prefix: String,
-    /// The file; default: standard output
+    /// File to write [default: standard output]
     pub file: Option<PathBuf>,
-    /// The file's format
+    /// File format
     #[arg(long, value_enum, default_value_t = FileFormat::Json)]
     pub format: FileFormat,
     /// Export the keys as they were at this revision
@@ -88,12 +88,12 @@ pub struct ExportArgs {
     pub revision: Option<u64>,
 }
 
-/// What to read from a file.
+/// Arguments of `balsa import`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct ImportArgs {
-    /// What to put before each key of the file
+    /// Prefix to prepend to each key in the file
     pub prefix: String,
-    /// The file; `-` for standard input
+    /// File to read; `-` for standard input
     pub file: PathBuf,
     /// File format [default: auto-detect]
     #[arg(long, value_enum)]
@@ -101,20 +101,20 @@ pub struct ImportArgs {
     /// Store strings as text/plain instead of JSON, so that etcd clients read them without quotes
     #[arg(long)]
     pub plain: bool,
-    /// Delete keys with the prefix that the file does not have
+    /// Also delete the keys with the prefix that are not in the file
     #[arg(long)]
     pub prune: bool,
-    /// Only say what would be written
+    /// Only show which keys would be written or deleted
     #[arg(long)]
     pub dry_run: bool,
 }
 
-/// What to wait for.
+/// Arguments of `balsa wait`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct WaitArgs {
-    /// The key; by default, the command waits until it exists
+    /// Key to wait for; by default, the command waits until the key exists
     pub key: String,
-    /// Wait until the key has this value: JSON, or other text as a JSON string
+    /// Wait until the key has this value; text that is not valid JSON is compared as a JSON string
     #[arg(long, conflicts_with = "absent", allow_hyphen_values = true)]
     pub value: Option<String>,
     /// Wait until the key does not exist

@@ -36,7 +36,7 @@ struct EtcdRange {
 #[derive(Deserialize)]
 struct EtcdEntry {
     key: String,
-    /// Absent if the value is empty.
+    /// The value in base64. etcdctl omits the field if the value is empty.
     value: Option<String>,
 }
 
@@ -145,7 +145,7 @@ fn text_format(text: &str, file: &Path) -> Option<&'static str> {
         "toml" => Some("TOML"),
         "hcl" | "tfvars" => Some("HCL"),
         "csv" | "tsv" => Some("a table"),
-        // Without these characters, properties and env files mean the same.
+        // Without escapes, quotes or `#`, a Java properties file can be read as an env file.
         "properties" if lines.any(|line| line.contains(['\\', '"', '\'', '#'])) => {
             Some("Java properties with escapes, quotes or `#` in a value")
         }

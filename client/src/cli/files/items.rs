@@ -57,7 +57,7 @@ fn item(line: &str) -> anyhow::Result<Item> {
     if let Some(name) = fields.keys().find(|name| !METADATA.contains(&name.as_str())) {
         bail!("the field `{name}` cannot be imported");
     }
-    // If the two disagree, somebody has edited `value`.
+    // `value_text` applies only if it matches `value`. If they differ, the user has edited `value`, which wins.
     if let Some(exact) = value_text
         && value.as_ref().is_some_and(|value| value.get() == on_one_line(exact.clone()))
     {

@@ -2,7 +2,7 @@
 
 use super::value_json;
 use crate::cli::output::json;
-use crate::cli::terminal::{Look, arranged, compact};
+use crate::cli::terminal::{JsonStyle, compact, pretty};
 use crate::cli::value::json_item;
 use anyhow::Context as _;
 use balsa_wire::kv::Item;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 pub(super) fn write(items: &[Item]) -> String {
     let fields: Vec<String> =
         items.iter().map(|item| format!("{}:{}", json(&item.key), value_json(item))).collect();
-    arranged(&format!("{{{}}}", fields.join(",")), Look::File) + "\n"
+    pretty(&format!("{{{}}}", fields.join(",")), JsonStyle::File) + "\n"
 }
 
 /// Parses an object. A value that spans lines is compacted, because its indentation belongs to the file.

@@ -1,11 +1,11 @@
-//! `balsa history`, `balsa diff` and `balsa undo`: what keys were.
+//! `balsa history`, `balsa diff` and `balsa undo`: the commands that read earlier revisions (MVCC history).
 
 use super::args::{DiffArgs, Format, HistoryArgs, UndoArgs};
 use super::error::CliError;
 use super::output::Output;
-use super::terminal::{Look, arranged};
+use super::terminal::{JsonStyle, pretty};
 use super::watch::line;
-use super::{many, tree};
+use super::{batch, tree};
 use crate::{Client, WatchError, WatchEvent};
 use balsa_wire::duration::spoken;
 use balsa_wire::kv::Item;
@@ -15,15 +15,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::time::Duration;
 
-/// Lines around a change.
+/// The number of unchanged lines shown around each change in a diff.
 const CONTEXT: usize = 3;
-/// After this long, a diff is completed coarsely: the shortest one takes quadratic time.
+/// The time limit for computing a minimal diff, which takes quadratic time. After it, the rest of the diff is
+/// approximate.
 const DIFF_TIMEOUT: Duration = Duration::from_secs(2);
 /// Exit code of `balsa diff` if there are differences.
 const DIFFERENT: u8 = 1;
 
-/// Gives all changes of a key from a revision on that can still be read to `add`, the oldest first, each with the value before.
-/// Returns whether there were others.
+/// Calls `add` for each change to `key` since revision `from`, oldest first and with the previous value. Returns `true`
+/// if part of that history was compacted.
 async fn changes(
     client: &Client,
     key: &str,
@@ -53,12 +54,13 @@ async fn changes(
     }
 }
 
-/// When a revision was reached, as far as the answering node remembers: `6 min ago`.
+/// Estimates the age of a revision from the node's recent samples, as in `6 min ago`. Returns `-` if it is unknown.
 fn ago(samples: Option<&SamplesAnswer>, revision: u64) -> String {
     let when = samples.and_then(|samples| {
         let at = samples.revision.partition_point(|reached| *reached < revision);
         let at_ms = samples.at_ms.get(at).copied().unwrap_or(samples.now_ms);
-        (at > 0).then(|| samples.now_ms.saturating_sub(at_ms)) // the first sample may be long after it
+        // A revision older than the first sample has no known age.
+        (at > 0).then(|| samples.now_ms.saturating_sub(at_ms))
     });
     when.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", spoken(ms)))
 }
@@ -68,13 +70,16 @@ pub(super) async fn history(client: &Client, output: &Output, args: HistoryArgs)
     let is_cut = changes(client, &args.key, 1, |event| all.push(event)).await?;
     let begins = matches!(all.first(), Some(WatchEvent::Put { item, .. }) if item.version == 1);
     if all.is_empty() {
-        let why = if is_cut { "no change of it can be read any more" } else { "it was never set" };
-        return Err(CliError::Failed(format!("there is no history of `{}`: {why}", output.shown(&args.key))));
+        let why = if is_cut { "any changes to it have been compacted" } else { "it was never set" };
+        return Err(CliError::Failed(format!(
+            "there is no history of `{}`: {why}",
+            output.escaped(&args.key)
+        )));
     }
     let samples = client.read::<SamplesAnswer>("/v1/samples".to_owned()).await.ok();
     for event in all.iter().rev().take(args.limit.unwrap_or(usize::MAX)) {
         let text = match output.format() {
-            Format::Json => output.form(&line(event), String::new),
+            Format::Json => output.render(&line(event), String::new),
             Format::Text => {
                 let what = match event {
                     WatchEvent::Put { item, prev: None } => format!("created\t{}", output.value(item)),
@@ -113,7 +118,7 @@ fn comparable(output: &Output, sides: [Option<&Item>; 2]) -> [String; 2] {
     let strings = sides.map(|side| side.map_or_else(|| Ok(String::new()), Item::json::<String>));
     match strings {
         [Ok(old), Ok(new)]
-            if old != new && (output.is_seen() || old.contains('\n') || new.contains('\n')) =>
+            if old != new && (output.is_terminal() || old.contains('\n') || new.contains('\n')) =>
         {
             [old, new]
         }
@@ -121,10 +126,10 @@ fn comparable(output: &Output, sides: [Option<&Item>; 2]) -> [String; 2] {
     }
 }
 
-/// A value as lines that can be compared.
+/// Formats a value for a line-by-line diff: JSON is pretty-printed, and binary data is base64.
 fn lines(item: &Item) -> String {
     match (&item.value, &item.content_type) {
-        (Some(value), None) => arranged(value.get(), Look::File),
+        (Some(value), None) => pretty(value.get(), JsonStyle::File),
         (Some(_), Some(_)) => item.json::<String>().unwrap_or_default(),
         (None, _) => item.value_base64.clone().unwrap_or_default(),
     }
@@ -143,45 +148,47 @@ fn difference(output: &Output, sides: [Option<&Item>; 2]) -> String {
                 ChangeTag::Equal => (' ', ""),
             };
             let value = output.multiline(change.value().trim_end_matches('\n'));
-            let _ = match output.has_colours() && !paint.is_empty() {
-                true => write!(text, "\n{paint}{sign} {value}\x1b[0m"),
-                false => write!(text, "\n{sign} {value}"),
+            let _ = if output.has_colours() && !paint.is_empty() {
+                write!(text, "\n{paint}{sign} {value}\x1b[0m")
+            } else {
+                write!(text, "\n{sign} {value}")
             };
         }
     }
     text
 }
 
-/// A key, or the keys of a folder, without their common name.
+/// Reads one side of a diff: a single key, or all keys in a folder. The map's keys are relative to `name`.
 async fn state(
     client: &Client,
     name: &str,
     revision: Option<u64>,
 ) -> Result<BTreeMap<String, Item>, CliError> {
     if !name.ends_with(tree::DELIMITER) {
-        let mut asking = client.get(name);
+        let mut request = client.get(name);
         if let Some(revision) = revision {
-            asking = asking.at_revision(revision);
+            request = request.at_revision(revision);
         }
-        return Ok(asking.await?.into_iter().map(|item| (String::new(), item)).collect());
+        return Ok(request.await?.into_iter().map(|item| (String::new(), item)).collect());
     }
     let items = items(client, name, revision).await?;
     Ok(items.into_iter().map(|(key, item)| (key[name.len()..].to_owned(), item)).collect())
 }
 
-/// All keys with a prefix.
+/// Reads all keys with a prefix, at `revision` if one is given. Fails if a key is not valid UTF-8.
 pub(super) async fn items(
     client: &Client,
     prefix: &str,
     revision: Option<u64>,
 ) -> Result<BTreeMap<String, Item>, CliError> {
-    let mut asking = client.range().prefix(prefix);
+    let mut request = client.range().prefix(prefix);
     if let Some(revision) = revision {
-        asking = asking.revision(revision);
+        request = request.revision(revision);
     }
     let mut items = BTreeMap::new();
-    for item in asking.await? {
-        // Keys of etcd's clients may not be text. Under the name that stands for them, they would be mixed up or renamed.
+    for item in request.await? {
+        // etcd clients can write keys that are not UTF-8. The HTTP API shows those with replacement characters, so
+        // using the displayed name would merge or rename them.
         let key = item.key.clone();
         let is_text = !key.contains(char::REPLACEMENT_CHARACTER) || {
             let same = client.range().start(&key).end(format!("{key}\0")).keys_only();
@@ -197,16 +204,16 @@ pub(super) async fn items(
     Ok(items)
 }
 
-/// Returns the exit code.
+/// Prints the differences, and returns the exit code: 1 if there are any, and 0 otherwise.
 pub(super) async fn diff(client: &Client, output: &Output, args: DiffArgs) -> Result<u8, CliError> {
     let other = args.b.as_deref().unwrap_or(&args.a);
     if args.a.ends_with(tree::DELIMITER) != other.ends_with(tree::DELIMITER) {
         return Err(CliError::Usage("a key and a folder cannot be compared".to_owned()));
     }
-    // Exit code 1 is an answer here, so an error must have another one, whatever it is.
+    // Exit code 1 means "there are differences" here, so no error may use it.
     let unanswered = |error: CliError| match error {
         CliError::Usage(_) => error,
-        error => CliError::Unanswered(Box::new(error)),
+        error => CliError::Indeterminate(Box::new(error)),
     };
     let old = state(client, &args.a, args.revision).await.map_err(unanswered)?;
     let new = state(client, other, None).await.map_err(unanswered)?;
@@ -214,7 +221,7 @@ pub(super) async fn diff(client: &Client, output: &Output, args: DiffArgs) -> Re
     for key in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
         let sides = [old.get(key), new.get(key)];
         if let [Some(one), Some(two)] = sides
-            && many::is_same(one, two)
+            && batch::is_same(one, two)
         {
             continue;
         }
@@ -250,9 +257,14 @@ pub(super) async fn undo(client: &Client, output: &Output, args: UndoArgs) -> Re
             let (revision, existed, exists) = match last {
                 Some(WatchEvent::Put { item, prev }) => (item.revision, prev.is_some(), true),
                 Some(WatchEvent::Delete { revision, prev, .. }) => (revision, prev.is_some(), false),
-                _ => return Err(CliError::Failed(format!("no change of `{}` is known", output.shown(key)))),
+                _ => {
+                    return Err(CliError::Failed(format!(
+                        "there is no change to `{}` in the retained history",
+                        output.escaped(key)
+                    )));
+                }
             };
-            // Server-sent events normalize line breaks in JSON, so the exact values have to be read.
+            // Watch events normalize line breaks in JSON, so read the exact values instead of using the event's.
             let read = |revision| client.get(key.as_str()).at_revision(revision);
             let then = if existed { read(revision - 1).await? } else { None };
             (if exists { read(revision).await? } else { None }, then)
@@ -265,16 +277,16 @@ pub(super) async fn undo(client: &Client, output: &Output, args: UndoArgs) -> Re
             then.retain(|key, item| item.lease.is_none() || now.contains_key(key));
             if then.len() < all {
                 let gone = all - then.len();
-                output.note(&format!("{gone} keys ended with their time to live, and are not brought back"));
+                output.note(&format!("{gone} deleted keys had a TTL or lease, and are not restored"));
             }
-            let changes = many::changes(&now, then);
-            many::warn_about_siblings(output, prefix, &changes);
-            return many::write(client, output, changes, args.dry_run).await;
+            let changes = batch::changes(&now, then);
+            batch::warn_about_siblings(output, prefix, &changes);
+            return batch::write(client, output, changes, args.dry_run).await;
         }
     };
     if now.is_none() && then.as_ref().is_some_and(|item| item.lease.is_some()) {
-        output.note("it had a time to live; from now on it stays");
+        output.note("the key had a TTL or lease; it is restored without one and will not expire");
     }
     let of = |item: Option<Item>| item.into_iter().map(|item| (item.key.clone(), item)).collect();
-    many::write(client, output, many::changes(&of(now), of(then)), args.dry_run).await
+    batch::write(client, output, batch::changes(&of(now), of(then)), args.dry_run).await
 }

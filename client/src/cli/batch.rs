@@ -1,6 +1,7 @@
-//! Changes of many keys: what is to be written so that a state becomes another one, and how that is written.
+//! Multi-key writes for `import`, `undo` and `edit`: computes the changes between two states, and applies them in
+//! transactions.
 //!
-//! Each change is made only if its key is as it was when the change was decided, so nobody's write is lost.
+//! Every change is a compare-and-swap on the revision that was read, so a concurrent write is never overwritten.
 
 use super::error::CliError;
 use super::output::Output;
@@ -13,17 +14,17 @@ use balsa_wire::txn::{Condition, KeyOp, Op, PutOp, TxnRequest};
 use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The most operations of a transaction.
-const AT_ONCE: usize = 128;
-/// About as many bytes of values as a node takes in a transaction, unless it is told otherwise.
-const BYTES_AT_ONCE: usize = 1 << 20;
+/// The maximum number of operations in one transaction.
+const TXN_OPS_MAX: usize = 128;
+/// The approximate total size of the values that a node with default settings accepts in one transaction.
+const TXN_BYTES_MAX: usize = 1 << 20;
 const OCTET_STREAM: &str = "application/octet-stream";
 
-/// A change of a key.
+/// A put or delete of one key, conditional on the key's revision.
 #[derive(Clone)]
 pub(super) struct Change {
     key: String,
-    /// The key's revision until now; 0: it does not exist.
+    /// The revision that the key must still have, or 0 if the key must not exist.
     revision: u64,
     op: Op,
     /// The key's current lease, which a put keeps.
@@ -42,7 +43,7 @@ impl Change {
     }
 }
 
-/// Whether both have the same value, byte for byte.
+/// Returns whether two items have the same content type and exactly the same value.
 pub(super) fn is_same(one: &Item, other: &Item) -> bool {
     let value = |item: &Item| item.value.as_ref().map(|value| value.get().to_owned());
     (value(one), &one.value_base64, &one.content_type)
@@ -81,7 +82,7 @@ pub(super) fn warn_about_siblings(output: &Output, prefix: &str, changes: &[Chan
     if prefix.ends_with(char::is_alphanumeric)
         && let Some(first) = siblings.next()
     {
-        let (prefix, key) = (output.shown(prefix), output.shown(&first.key));
+        let (prefix, key) = (output.escaped(prefix), output.escaped(&first.key));
         output.note(&format!(
             "warning: the prefix `{prefix}` does not end with a slash, so this deletes {} keys outside `{prefix}/`, such as `{key}`",
             1 + siblings.count()
@@ -103,10 +104,10 @@ pub(super) async fn replace(
         lease: old.and_then(|item| item.lease),
         op: Op::Put(put(new.key.clone(), new)),
     };
-    write_part(client, output, &[change]).await
+    write_batch(client, output, &[change]).await
 }
 
-/// Makes the changes, or says what they are.
+/// Applies the changes in batches. With `dry_run`, only prints them.
 pub(super) async fn write(
     client: &Client,
     output: &Output,
@@ -118,8 +119,8 @@ pub(super) async fn write(
     if dry_run {
         for change in &changes {
             let what = if change.is_delete() { "delete" } else { "put" };
-            let line =
-                output.form(&json!({ what: change.key }), || format!("{what} {}", output.text(&change.key)));
+            let line = output
+                .render(&json!({ what: change.key }), || format!("{what} {}", output.text(&change.key)));
             if !output.line(&line) {
                 break;
             }
@@ -127,13 +128,15 @@ pub(super) async fn write(
         output.note(&format!("{put} keys would be put, and {deleted} deleted"));
         return Ok(());
     }
-    let mut left = in_parts(changes);
+    let mut left = into_batches(changes);
     if left.len() > 1 {
-        output.note(&format!("these {all} changes are too many for one revision, so they are made in parts"));
+        output.note(&format!(
+            "these {all} changes do not fit in one transaction, so they are applied in several batches"
+        ));
     }
     let (mut revision, mut done) = (None, 0);
     while let Some(mut part) = left.pop_front() {
-        let why = match write_part(client, output, &part).await {
+        let why = match write_batch(client, output, &part).await {
             Ok(Some(at)) => {
                 (revision, done) = (Some(at), done + part.len());
                 continue;
@@ -148,7 +151,11 @@ pub(super) async fn write(
             }
             Err(error) => error.into(),
         };
-        return Err(if done == 0 { why } else { CliError::Partly { done, all, why: why.to_string() } });
+        return Err(if done == 0 {
+            why
+        } else {
+            CliError::PartiallyApplied { done, all, why: why.to_string() }
+        });
     }
     let answer = json!({ "put": put, "deleted": deleted, "revision": revision });
     output.answer(&answer, || match revision {
@@ -158,15 +165,16 @@ pub(super) async fn write(
     Ok(())
 }
 
-/// The changes as they fit into transactions. Those of keys that keep a lease are alone, since no transaction can do that.
-fn in_parts(changes: Vec<Change>) -> VecDeque<Vec<Change>> {
+/// Splits the changes into batches that each fit in a transaction. A put that keeps the key's lease gets its own batch,
+/// because transactions have no option to keep a lease.
+fn into_batches(changes: Vec<Change>) -> VecDeque<Vec<Change>> {
     let (alone, together): (Vec<Change>, Vec<Change>) =
         changes.into_iter().partition(|change| change.lease.is_some());
     let (mut parts, mut bytes) = (VecDeque::new(), 0);
     for change in together {
         bytes += change.bytes();
         match parts.back_mut() {
-            Some(part) if Vec::len(part) < AT_ONCE && bytes <= BYTES_AT_ONCE => part.push(change),
+            Some(part) if Vec::len(part) < TXN_OPS_MAX && bytes <= TXN_BYTES_MAX => part.push(change),
             _ => {
                 bytes = change.bytes();
                 parts.push_back(vec![change]);
@@ -178,7 +186,7 @@ fn in_parts(changes: Vec<Change>) -> VecDeque<Vec<Change>> {
 }
 
 /// Applies changes at one revision, and returns that revision, or `None` if a key has changed meanwhile.
-async fn write_part(client: &Client, output: &Output, part: &[Change]) -> Result<Option<u64>, WriteError> {
+async fn write_batch(client: &Client, output: &Output, part: &[Change]) -> Result<Option<u64>, WriteError> {
     let [change @ Change { op: Op::Put(put), lease: Some(lease), .. }] = part else {
         return transact(client, part).await;
     };
@@ -193,7 +201,7 @@ async fn write_part(client: &Client, output: &Output, part: &[Change]) -> Result
         }
         output.note(&format!(
             "to keep its lease, `{}` gets the content type {OCTET_STREAM}",
-            output.shown(&put.key)
+            output.escaped(&put.key)
         ));
         put.content_type = Some(OCTET_STREAM.to_owned());
     }
@@ -247,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_differs_is_written_on_condition_that_nobody_changed_it() {
+    fn only_differences_are_written_with_compare_and_swap() {
         let now = items(&[("same", "1.0", 3), ("other", "1", 4), ("new", "1", 5)]);
         let wanted = items(&[("same", "1.0", 1), ("other", "2", 1), ("gone", "3", 1)]);
         let all = changes(&now, wanted);
@@ -270,10 +278,10 @@ mod tests {
             .collect();
         let mut now = items(&[("l0", "2", 5)]);
         now.get_mut("l0").unwrap().lease = Some(7);
-        let parts = in_parts(changes(&now, items(&all)));
+        let parts = into_batches(changes(&now, items(&all)));
         let sizes: Vec<usize> = parts.iter().map(Vec::len).collect();
         assert_eq!(sizes, [3, 3 + 125, 128, 47, 1]);
-        assert!(parts.iter().all(|part| part.iter().map(Change::bytes).sum::<usize>() <= BYTES_AT_ONCE));
+        assert!(parts.iter().all(|part| part.iter().map(Change::bytes).sum::<usize>() <= TXN_BYTES_MAX));
         assert!(parts.back().unwrap()[0].lease == Some(7));
     }
 }
