@@ -1,8 +1,8 @@
-//! Platform-specific calls: thread scheduling, direct I/O, clocks and process limits.
+//! Platform-specific system calls for thread scheduling, direct I/O, clocks and process limits.
 //!
-//! `linux.rs` implements them with Linux's system calls, and `portable.rs` with what every Unix has. The fallback gives up
-//! only speed. Durability never depends on this crate, but on std's `sync_all` and `sync_data`, which use `F_FULLFSYNC` on macOS.
-//! The feature `portable` selects the fallback on Linux too, so that it can be tested there.
+//! `linux.rs` uses Linux system calls, and `portable.rs` is a fallback for other Unix systems that affects only
+//! performance. Durability never depends on this crate: it relies on std's `sync_all` and `sync_data`, which use
+//! `F_FULLFSYNC` on macOS. The `portable` feature selects the fallback on Linux too, so that it can be tested there.
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 #[path = "linux.rs"]
@@ -11,39 +11,42 @@ mod os;
 #[path = "portable.rs"]
 mod os;
 
-use os::times_waited;
-pub use os::{disable_huge_pages, give_way, preallocate, reopen_direct, set_direct};
+use os::times_blocked;
+pub use os::{disable_huge_pages, lower_thread_priority, preallocate, reopen_direct, set_direct};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::cell::Cell;
 use std::mem::MaybeUninit;
 use std::time::Duration;
 
-/// What [`noting_waits`] knows so far.
+/// The per-thread state of [`detect_blocking`].
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Waits {
-    NotNoted,
-    NoneYet,
-    /// Possible, since the thread had waited this often.
+enum Tracking {
+    Off,
+    Armed,
+    /// [`may_block`] was called when the thread had blocked this many times.
     Since(u64),
 }
 
 thread_local! {
-    static WAITS: Cell<Waits> = const { Cell::new(Waits::NotNoted) };
+    static TRACKING: Cell<Tracking> = const { Cell::new(Tracking::Off) };
 }
 
-/// Runs `work`. The second result tells whether this thread has waited for something other than a processor since `work` called
-/// [`may_wait`]. To ask the kernel costs as much as a read from memory, so it is not asked for work that stays there.
-pub fn noting_waits<T>(work: impl FnOnce() -> T) -> (T, impl FnOnce() -> bool) {
-    WAITS.set(Waits::NoneYet);
+/// Runs `work`, and returns its result with a closure that reports whether the thread has blocked since `work` called
+/// [`may_block`]. Preemption does not count as blocking.
+///
+/// Querying the kernel costs about as much as serving a read from memory, so no system call is made unless `work` calls
+/// [`may_block`].
+pub fn detect_blocking<T>(work: impl FnOnce() -> T) -> (T, impl FnOnce() -> bool) {
+    TRACKING.set(Tracking::Armed);
     let done = work();
-    let waits = WAITS.replace(Waits::NotNoted);
-    (done, move || matches!(waits, Waits::Since(before) if times_waited() > before))
+    let tracking = TRACKING.replace(Tracking::Off);
+    (done, move || matches!(tracking, Tracking::Since(before) if times_blocked() > before))
 }
 
-/// Says that what follows may wait, e.g. for a disk; see [`noting_waits`].
-pub fn may_wait() {
-    if WAITS.get() == Waits::NoneYet {
-        WAITS.set(Waits::Since(times_waited()));
+/// Tells an enclosing [`detect_blocking`] call that the following code may block, for example on disk I/O.
+pub fn may_block() {
+    if TRACKING.get() == Tracking::Armed {
+        TRACKING.set(Tracking::Since(times_blocked()));
     }
 }
 

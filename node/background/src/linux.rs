@@ -21,7 +21,7 @@ const NICENESS: i32 = 5;
 const SLICE_NS: u64 = 20_000_000;
 
 /// Lowers the priority of the calling thread, and of the threads that it spawns afterwards. Best effort.
-pub fn give_way() {
+pub fn lower_thread_priority() {
     if let Some(mut attributes) = sys::attributes() {
         attributes.sched_nice = attributes.sched_nice.max(NICENESS);
         attributes.sched_runtime = SLICE_NS;
@@ -56,11 +56,11 @@ pub fn preallocate(file: &File, len_bytes: u64) -> io::Result<()> {
 }
 
 /// Returns how often the calling thread has blocked.
-pub(crate) fn times_waited() -> u64 {
+pub(crate) fn times_blocked() -> u64 {
     sys::voluntary_switches()
 }
 
-/// sched_getattr(2), sched_setattr(2) and getrusage(2), of the calling thread.
+/// Wrappers for sched_getattr(2), sched_setattr(2) and getrusage(2), applied to the calling thread.
 #[allow(unsafe_code, reason = "the first two have no functions in the C library, the third has no safe one")]
 mod sys {
     use libc::{
@@ -81,19 +81,19 @@ mod sys {
             sched_deadline: 0,
             sched_period: 0,
         };
-        // SAFETY: the kernel writes no more than SIZE bytes, all of them numbers.
+        // SAFETY: the kernel writes at most `SIZE` bytes, and every field of `sched_attr` is an integer.
         let failed = unsafe { syscall(SYS_sched_getattr, 0, &raw mut attributes, SIZE, 0) };
         (failed == 0).then_some(attributes)
     }
 
     pub(super) fn set_attributes(attributes: &sched_attr) {
-        // SAFETY: the kernel only reads, and only during the call.
+        // SAFETY: the kernel only reads `attributes`, and does not keep the pointer after the call.
         unsafe { syscall(SYS_sched_setattr, 0, &raw const *attributes, 0) };
     }
 
     pub(super) fn voluntary_switches() -> u64 {
         let mut usage = MaybeUninit::<rusage>::zeroed();
-        // SAFETY: the kernel writes only numbers, and zeros are valid ones.
+        // SAFETY: `rusage` contains only integers, so it is valid both when zeroed and after the kernel fills it in.
         let usage = unsafe {
             getrusage(RUSAGE_THREAD, usage.as_mut_ptr());
             usage.assume_init()
@@ -110,32 +110,32 @@ mod tests {
 
     #[test]
     fn only_waits_count_as_such_not_work() {
-        let before = times_waited();
+        let before = times_blocked();
         thread::sleep(Duration::from_millis(1));
-        let waited = times_waited();
+        let waited = times_blocked();
         assert!(waited > before);
         let begun = Instant::now();
         while begun.elapsed() < Duration::from_millis(20) {}
-        assert_eq!(times_waited(), waited);
+        assert_eq!(times_blocked(), waited);
     }
 
-    fn asked() -> (i32, u64) {
+    fn scheduling() -> (i32, u64) {
         let attributes = sys::attributes().unwrap();
         (attributes.sched_nice, attributes.sched_runtime)
     }
 
     #[test]
     fn one_thread_gives_way_with_those_it_starts_and_no_other_does() {
-        let before = asked();
-        let giving_way = thread::spawn(|| {
-            give_way();
-            (asked(), thread::spawn(asked).join().unwrap())
+        let before = scheduling();
+        let background = thread::spawn(|| {
+            lower_thread_priority();
+            (scheduling(), thread::spawn(scheduling).join().unwrap())
         });
-        let (own, started) = giving_way.join().unwrap();
+        let (own, started) = background.join().unwrap();
         assert_eq!(own.0, NICENESS.max(before.0));
-        // Older kernels have no slices, and report 0.
+        // Older kernels do not support per-thread time slices, and report 0.
         assert!(own.1 == SLICE_NS || (own.1, before.1) == (0, 0), "{own:?}, before {before:?}");
         assert_eq!(started, own);
-        assert_eq!((asked(), thread::spawn(asked).join().unwrap()), (before, before));
+        assert_eq!((scheduling(), thread::spawn(scheduling).join().unwrap()), (before, before));
     }
 }

@@ -10,7 +10,7 @@ pub(crate) const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 pub(crate) const OPEN_FILES_MAX: Option<u64> = Some(10_240);
 
 /// Does nothing: background threads keep the normal priority.
-pub fn give_way() {}
+pub fn lower_thread_priority() {}
 
 /// Does nothing: only Linux has transparent huge pages that a process can disable.
 pub fn disable_huge_pages() {}
@@ -31,6 +31,6 @@ pub fn preallocate(_file: &File, _len_bytes: u64) -> io::Result<()> {
 }
 
 /// Returns 0: there is no portable count of how often a thread has blocked.
-pub(crate) fn times_waited() -> u64 {
+pub(crate) fn times_blocked() -> u64 {
     0
 }

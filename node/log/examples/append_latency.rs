@@ -1,7 +1,9 @@
-//! Measures the cost of a durable write on this machine: `append_latency [FOLDER]` (default: the current folder). Prints
-//! the latency of a bare fdatasync after overwriting 4 KiB, and of append and sync for several batch sizes.
+//! A benchmark of durable write latency: `append_latency [DIRECTORY]`, which defaults to the current directory.
+//!
+//! It measures a plain 4 KiB overwrite with fdatasync as a baseline, and then a log append and sync for several batch
+//! sizes.
 
-use balsa_log::{DiskFile, Folder, Log, LogConfig, LogIdentity, LogStart, LogWrite, RealDisk};
+use balsa_log::{DiskDir, DiskFile, Log, LogConfig, LogIdentity, LogStart, LogWrite, RealDisk};
 use balsa_raft::{Entry, EntryKind, HardState, Index, Term};
 use bytes::Bytes;
 use std::error::Error;
@@ -14,27 +16,26 @@ const ROUNDS: usize = 1000;
 fn main() -> Result<(), Box<dyn Error>> {
     let base = std::env::args().nth(1).map_or_else(|| PathBuf::from("."), PathBuf::from);
     let path = base.join(format!("append-latency-{}", std::process::id()));
-    let folder = Folder { disk: Arc::new(RealDisk), path: path.clone() };
-    folder.disk.create_dir_all(&path)?;
-    let result = measure(&folder);
+    let dir = DiskDir { disk: Arc::new(RealDisk), path: path.clone() };
+    dir.disk.create_dir_all(&path)?;
+    let result = measure(&dir);
     std::fs::remove_dir_all(&path)?;
     result
 }
 
-fn measure(folder: &Folder) -> Result<(), Box<dyn Error>> {
-    let bare = folder.disk.create(&folder.path.join("bare"))?;
+fn measure(dir: &DiskDir) -> Result<(), Box<dyn Error>> {
+    let bare = dir.disk.create(&dir.path.join("bare"))?;
     bare.allocate_zeroed(16 << 20)?;
     bare.sync_data()?;
     report("fdatasync of 4 KiB", 1, &mut bare_syncs(&*bare)?);
 
-    report("zero-fill and fdatasync of 16 MiB", 1, &mut zero_fills(folder)?);
+    report("zero-fill and fdatasync of 16 MiB", 1, &mut zero_fills(dir)?);
 
     let identity = LogIdentity { cluster: 1, node: 1 };
     let start = LogStart::default();
-    let log_folder = Folder { disk: folder.disk.clone(), path: folder.path.join("log") };
+    let log_dir = DiskDir { disk: dir.disk.clone(), path: dir.path.join("log") };
     let config = LogConfig::default();
-    let mut log =
-        Log::create(log_folder.clone(), config.clone(), identity, start, HardState::default(), &[])?;
+    let mut log = Log::create(log_dir.clone(), config.clone(), identity, start, HardState::default(), &[])?;
     for (entries, bytes) in [(1, 256), (16, 256), (256, 256), (1, 64 << 10)] {
         let name = format!("append and sync of {entries} x {bytes} B");
         report(&name, entries, &mut appends(&mut log, entries, bytes)?);
@@ -42,7 +43,7 @@ fn measure(folder: &Folder) -> Result<(), Box<dyn Error>> {
     let size_bytes = log.size_bytes();
     drop(log);
     let begin = Instant::now();
-    let (_, recovered) = Log::open(log_folder, config, identity)?;
+    let (_, recovered) = Log::open(log_dir, config, identity)?;
     let (took, entries) = (begin.elapsed(), recovered.entries.len());
     println!("open a log of {} MiB, {entries} entries: {took:.1?}", size_bytes >> 20);
     Ok(())
@@ -59,10 +60,10 @@ fn bare_syncs(file: &dyn DiskFile) -> std::io::Result<Vec<Duration>> {
     (0..ROUNDS).map(once).collect()
 }
 
-fn zero_fills(folder: &Folder) -> std::io::Result<Vec<Duration>> {
+fn zero_fills(dir: &DiskDir) -> std::io::Result<Vec<Duration>> {
     let once = |round: usize| {
         let begin = Instant::now();
-        let file = folder.disk.create(&folder.path.join(format!("zeros-{round}")))?;
+        let file = dir.disk.create(&dir.path.join(format!("zeros-{round}")))?;
         file.allocate_zeroed(16 << 20)?;
         file.sync_data()?;
         Ok(begin.elapsed())
@@ -82,7 +83,7 @@ fn appends(log: &mut Log, count: usize, bytes: usize) -> Result<Vec<Duration>, B
         log.append(&LogWrite { entries: &entries, ..LogWrite::default() })?;
         log.sync()?;
         took.push(begin.elapsed());
-        // The owner of a log does this when idle.
+        // Compact the log and prepare the next segment outside the timed section, as a node does between writes.
         if log.size_bytes() > 48 << 20 {
             log.release(&LogStart { index: log.last_index(), term: Term(1), membership: Bytes::new() })?;
         }

@@ -1,52 +1,54 @@
-//! A batch: the unit that is written and validated as a whole. Pure: bytes in, values out.
+//! The on-disk format of a batch: a group of records that is written and checksummed as a unit. This module performs no
+//! I/O.
 //!
 //! ```text
 //! 0 magic u32 | 4 payload crc u32 | 8 salt u64 | 16 sequence u64 | 24 payload length u32 | 28 zero u32
 //! 32 own offset u64 | 40 synced end: segment u64 | 48 synced end: offset u64 | 56 zero u32 | 60 header crc u32
 //! 64 payload
 //! ```
-//! Little endian. The header's checksum covers the payload's checksum, so together they cover everything. They are
-//! separate because a header often survives if its payload is torn, and its synced end is still evidence.
+//! All fields are little-endian, and the checksums are CRC-32C. The header and the payload have separate checksums
+//! because a header often survives when its payload is torn, and recovery can still use its synced end.
 //!
-//! A reader finds the next batch at the next multiple of 512. A writer begins each batch in a [physical
-//! block](crate::files::BLOCK_BYTES) of its own, so that no new batch ever touches a block with durable data. It fills the
-//! payload up to the end of its last block with [`Marker`](crate::record::Record::Marker) records, which mean nothing there.
-//! So each sync takes at least a block of the log, however little was appended. If a log ends within a block, an older build
-//! wrote it. It then continues in the next segment.
+//! Every batch starts in a fresh [physical block](crate::files::BLOCK_BYTES), so a torn write never damages durable
+//! data. The payload is padded to the end of its last block with [`Marker`](crate::record::Record::Marker) records.
+//! Each sync therefore uses at least one block, however little was appended.
+//!
+//! Older builds aligned batches to 512 bytes, so readers look for batches at every multiple of 512. If such a log ends
+//! in the middle of a block, writing continues in the next segment.
 
 use crate::files::BLOCK_BYTES;
 use crate::record::MARKER;
 use crate::segment::{u32_at, u64_at};
 
-/// The size of the header, which precedes the payload.
+/// The size of a batch header, in bytes.
 pub(crate) const HEADER_BYTES: usize = 64;
-/// A reader looks for batches at multiples of this many bytes.
+/// The alignment at which recovery looks for batches, in bytes.
 pub(crate) const ALIGN_BYTES: u64 = 512;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"BaTc");
 
-/// A position in the log. Positions sort in log order.
+/// A byte position in the log, given as a segment and an offset. Positions compare in log order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Position {
-    /// The sequence number of a segment.
+    /// The segment's sequence number.
     pub(crate) segment: u64,
-    /// The offset in its file, in bytes.
+    /// The byte offset in the segment file.
     pub(crate) offset: u64,
 }
 
-/// A batch's description of itself.
+/// The fields of a batch header, apart from the payload's length and checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BatchHeader {
     pub(crate) salt: u64,
-    /// Increases by one from batch to batch across all segments, from 1.
+    /// The batch's sequence number. Batches are numbered consecutively from 1, across segments.
     pub(crate) sequence: u64,
-    /// The position where it was written, in bytes from the beginning of its file.
+    /// The byte offset in the segment file at which the batch was written.
     pub(crate) offset: u64,
-    /// Everything before this position was durable when the batch was written.
+    /// The synced end: the position up to which the log was durable when this batch was written.
     pub(crate) synced: Position,
 }
 
-/// A valid header, found in a segment's contents.
+/// A batch header that was read from a segment and passed its checksum. The payload has not been verified yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FoundHeader {
     pub(crate) header: BatchHeader,
@@ -55,12 +57,13 @@ pub(crate) struct FoundHeader {
 }
 
 impl FoundHeader {
-    /// Where the next batch begins, in bytes.
+    /// Returns the byte offset at which the next batch starts.
     pub(crate) fn end(&self) -> u64 {
         (self.header.offset + (HEADER_BYTES + self.payload_bytes) as u64).next_multiple_of(ALIGN_BYTES)
     }
 
-    /// The payload, if it is valid too.
+    /// Returns the batch's payload from the segment contents `image`, or `None` if it is cut short or fails its
+    /// checksum.
     pub(crate) fn payload<'a>(&self, image: &'a [u8]) -> Option<&'a [u8]> {
         let begin = self.header.offset as usize + HEADER_BYTES;
         let payload = image.get(begin..begin.checked_add(self.payload_bytes)?)?;
@@ -68,8 +71,8 @@ impl FoundHeader {
     }
 }
 
-/// Turns `buffer` into a batch. It must hold `HEADER_BYTES` of free room followed by the payload. This fills in the header,
-/// and fills up the last block, or what the segment has `left` of it.
+/// Completes a batch in `buffer`, which must contain `HEADER_BYTES` of reserved space followed by the payload. Pads the
+/// payload to a block boundary, without exceeding the `left` bytes that remain in the segment, and fills in the header.
 pub(crate) fn seal(buffer: &mut Vec<u8>, header: &BatchHeader, left: usize) {
     assert!(buffer.len() <= left, "{} bytes at {} do not fit", buffer.len(), header.offset);
     buffer.resize(buffer.len().next_multiple_of(BLOCK_BYTES).min(left), MARKER);
@@ -90,7 +93,7 @@ pub(crate) fn seal(buffer: &mut Vec<u8>, header: &BatchHeader, left: usize) {
     buffer[60..64].copy_from_slice(&header_crc.to_le_bytes());
 }
 
-/// The valid header with this segment's salt at `offset` of `image`, if there is one.
+/// Returns the batch header at `offset` in the segment contents `image`, if it is valid and has this segment's salt.
 pub(crate) fn find(image: &[u8], offset: u64, salt: u64) -> Option<FoundHeader> {
     let begin = offset as usize;
     let bytes = image.get(begin..begin.checked_add(HEADER_BYTES)?)?;

@@ -1,22 +1,24 @@
-//! The settings and identity that the owner of a log passes in.
+//! Configuration of the write-ahead log.
 
 use crate::error::LogError;
 use crate::{batch, segment};
 
-/// The default for the largest payload of an entry and the largest membership, in bytes.
+/// The default size limit for an entry's payload or an encoded membership, in bytes.
 pub const RECORD_BYTES_MAX: usize = 4 << 20;
 
-/// Settings of a log. They may change between one opening and the next.
+/// The settings of a write-ahead log. An existing log can be reopened with different settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {
-    /// Length of new segment files in bytes. The first segment of a log may be longer.
+    /// The length of new segment files, in bytes. A log's first segment is longer if its initial entries need more
+    /// space.
     pub segment_bytes: u64,
-    /// The largest payload of an entry, and the largest membership, in bytes.
+    /// The size limit for an entry's payload or an encoded membership, in bytes.
     pub max_record_bytes: usize,
-    /// How many retired segments are kept for recycling, which is much cheaper than zero-filling new ones.
+    /// The number of retired segments to keep for reuse, which is much cheaper than zero-filling new files.
     pub recycle_segments: usize,
-    /// Mixed into the salt of each new segment. It should be unpredictable to those who write values, so that no value
-    /// can look like a batch. The simulator passes a seeded number. Any value protects against accidents.
+    /// The seed from which each segment's salt is derived. It should be unpredictable to clients, so that they cannot
+    /// store a value that recovery would mistake for a batch. Any seed protects against accidental matches. The
+    /// simulator passes a deterministic one.
     pub salt: u64,
 }
 
@@ -32,9 +34,9 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
-    /// Checks that a segment has room for a batch with a base record and the largest entry.
+    /// Checks that `segment_bytes` is aligned, and large enough for a base record plus the largest entry.
     pub fn validate(&self) -> Result<(), LogError> {
-        // A base record carries a membership, so the first batch of a segment may hold two large payloads.
+        // A base record contains a membership, so a segment's first batch can hold two payloads of the maximum size.
         let needed = segment::HEADER_BYTES
             + (batch::HEADER_BYTES + 512) as u64
             + 2 * (self.max_record_bytes as u64 + 128);
@@ -55,8 +57,8 @@ impl LogConfig {
         Ok(())
     }
 
-    /// A batch is written out before it grows beyond this many bytes, so that its buffer stays small and segments fill
-    /// up. A larger record gets its own batch.
+    /// Returns the size at which a batch is written out without waiting for a sync, in bytes. The limit keeps the write
+    /// buffer small and wastes little space at the end of a segment. A larger record gets a batch of its own.
     pub(crate) fn batch_bytes_max(&self) -> usize {
         (self.segment_bytes / 8).min(2 << 20) as usize
     }

@@ -1,34 +1,37 @@
-//! Small files that are written as a whole: each is either there as written, or not there at all.
+//! Atomic, durable writes of small files. A crash leaves either the old contents or the new ones, never a mix.
 
-use crate::Folder;
+use crate::DiskDir;
 use std::io;
 
 const BYTES_MAX: u64 = 16 << 20;
 
-/// Writes `bytes` as the file `name`, replacing it; durable when this returns.
-pub fn write(folder: &Folder, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let (path, new) = (folder.path.join(name), folder.path.join(format!("{name}.new")));
-    folder.disk.create_dir_all(&folder.path)?;
-    if folder.disk.exists(&new)? {
-        folder.disk.remove(&new)?;
+/// Atomically creates or replaces the file `name`, by writing a temporary file and renaming it. The file is durable on
+/// return.
+pub fn write(dir: &DiskDir, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let (path, new) = (dir.path.join(name), dir.path.join(format!("{name}.new")));
+    dir.disk.create_dir_all(&dir.path)?;
+    if dir.disk.exists(&new)? {
+        dir.disk.remove(&new)?;
     }
-    let file = folder.disk.create(&new)?;
+    let file = dir.disk.create(&new)?;
     file.write_all_at(bytes, 0)?;
     file.sync_data()?;
-    folder.disk.rename(&new, &path)?;
-    folder.disk.sync_dir(&folder.path)
+    dir.disk.rename(&new, &path)?;
+    dir.disk.sync_dir(&dir.path)
 }
 
-/// The file's bytes; `None`: there is no such file.
-pub fn read(folder: &Folder, name: &str) -> io::Result<Option<Vec<u8>>> {
-    let path = folder.path.join(name);
-    if !folder.disk.exists(&path)? {
+/// Reads the whole file `name`, or returns `None` if it does not exist. A file larger than 16 MiB is an error.
+pub fn read(dir: &DiskDir, name: &str) -> io::Result<Option<Vec<u8>>> {
+    let path = dir.path.join(name);
+    if !dir.disk.exists(&path)? {
         return Ok(None);
     }
-    let file = folder.disk.open(&path)?;
+    let file = dir.disk.open(&path)?;
     let len = file.len_bytes()?;
     if len > BYTES_MAX {
-        return Err(io::Error::other(format!("{name} has {len} bytes, more than any such file")));
+        return Err(io::Error::other(format!(
+            "{name} has {len} bytes, which exceeds the limit of {BYTES_MAX}"
+        )));
     }
     let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
     file.read_exact_at(&mut bytes, 0)?;

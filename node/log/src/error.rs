@@ -1,67 +1,68 @@
-//! The errors of a log: of writing, and of opening.
+//! Errors from writing and opening the write-ahead log.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Why a write to the log failed. Unless a variant says otherwise, the log can no longer be used: the node stops, and
-/// finds out what is durable by opening the log again.
+/// An error from writing to the log. Unless a variant says otherwise, the log is unusable afterwards: the node must
+/// stop, and reopen the log to find out which writes are durable.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// A call to the disk failed. It is never retried, because after a failed fsync the page cache cannot be trusted
-    /// (fsyncgate, ATC 2020).
-    #[error("cannot {doing} {}: {source}", path.display())]
+    /// A disk operation failed. It is never retried, because the page cache cannot be trusted after a failed fsync
+    /// ("fsyncgate"; see also ATC 2020).
+    #[error("cannot {operation} {}: {source}", path.display())]
     Io {
-        /// What was attempted.
-        doing: &'static str,
-        /// The file or folder.
+        /// The operation that failed, such as "write" or "sync".
+        operation: &'static str,
+        /// The file or directory that the operation was applied to.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The disk is full. Nothing was changed and the log remains usable: release what is not needed, then try again.
+    /// The disk is full. The log is unchanged and remains usable: release entries that are no longer needed, then
+    /// retry.
     #[error("the disk is full: cannot allocate {}: {source}", path.display())]
     Full {
-        /// What could not be allocated.
+        /// The file that could not be allocated.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// An earlier call failed, with this message.
+    /// The log rejects all writes because an earlier operation failed. Contains that operation's error message.
     #[error("the log accepts no writes since an earlier failure: {0}")]
     Poisoned(String),
-    /// The folder already contains a log. Nothing was changed.
+    /// The directory already contains a log, which was left unchanged.
     #[error("{} already contains a log", .0.display())]
     Exists(PathBuf),
-    /// A payload is larger than the log allows. Nothing was changed and the log remains usable.
+    /// A payload exceeds `max_record_bytes`. The log is unchanged and remains usable.
     #[error("a payload of {bytes} bytes is larger than max_record_bytes {max}")]
     TooLarge {
-        /// Its size in bytes.
+        /// The size of the payload, in bytes.
         bytes: usize,
-        /// The largest size allowed, in bytes.
+        /// The size limit, in bytes.
         max: usize,
     },
-    /// A setting is wrong.
+    /// The log's configuration is invalid.
     #[error("{0}")]
     Config(String),
 }
 
-/// Why a log did not open. Nothing was changed, except parts that the log proved to be a torn tail.
+/// An error from opening the log. A failed open destroys no data, except for a torn tail that was never acknowledged.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The folder contains no log.
+    /// The directory contains no log.
     #[error("{} contains no log", .0.display())]
     Missing(PathBuf),
-    /// Data that was durable, and may have been acknowledged, can no longer be read.
+    /// The log is corrupt: data that was durable, and may have been acknowledged, can no longer be read.
     #[error(
         "{} is damaged at byte {offset}: {why}. The node does not start, because data that it acknowledged may be lost",
         file.display()
     )]
     Damaged {
-        /// The segment.
+        /// The corrupt segment file.
         file: PathBuf,
-        /// The position of the damage, in bytes.
+        /// The byte offset of the corruption in the file.
         offset: u64,
-        /// What was found there.
+        /// A description of the corruption.
         why: String,
     },
     /// The log belongs to another cluster or node.
@@ -71,39 +72,39 @@ pub enum OpenError {
         file.display()
     )]
     Identity {
-        /// The segment.
+        /// The segment file with the unexpected header.
         file: PathBuf,
-        /// The cluster that its header names.
+        /// The cluster ID in the segment header.
         found_cluster: u64,
-        /// The node that its header names.
+        /// The node ID in the segment header.
         found_node: u64,
-        /// The cluster that was expected.
+        /// The expected cluster ID.
         cluster: u64,
-        /// The node that was expected.
+        /// The expected node ID.
         node: u64,
     },
-    /// A newer Balsa wrote the log.
+    /// The log was written by a newer version of Balsa, in a format that this version cannot read.
     #[error("{} has format version {found}, this Balsa reads {supported}: run the newer Balsa", file.display())]
     Version {
-        /// The segment.
+        /// The segment file with the unsupported format.
         file: PathBuf,
-        /// Its version.
+        /// The format version in the segment header.
         found: u32,
-        /// The version that this code reads.
+        /// The format version that this build supports.
         supported: u32,
     },
-    /// A call to the disk failed, or a setting is wrong.
+    /// A disk operation failed, or the configuration is invalid.
     #[error(transparent)]
     Log(#[from] LogError),
 }
 
-/// Adds the operation and the path to an error of the disk.
-pub(crate) trait Doing<T> {
-    fn doing(self, doing: &'static str, path: &std::path::Path) -> Result<T, LogError>;
+/// Converts an I/O error into a [`LogError`] that names the failed operation and its path.
+pub(crate) trait IoContext<T> {
+    fn context(self, operation: &'static str, path: &std::path::Path) -> Result<T, LogError>;
 }
 
-impl<T> Doing<T> for io::Result<T> {
-    fn doing(self, doing: &'static str, path: &std::path::Path) -> Result<T, LogError> {
-        self.map_err(|source| LogError::Io { doing, path: path.to_path_buf(), source })
+impl<T> IoContext<T> for io::Result<T> {
+    fn context(self, operation: &'static str, path: &std::path::Path) -> Result<T, LogError> {
+        self.map_err(|source| LogError::Io { operation, path: path.to_path_buf(), source })
     }
 }

@@ -1,7 +1,8 @@
-//! The only access to the disk. Everything that Balsa itself writes (log, identity, snapshots) goes through [`Disk`] and
-//! [`DiskFile`], so that tests can lose power, tear writes, flip bits and make calls fail.
+//! The disk abstraction. Balsa writes its log, identity and snapshots through [`Disk`] and [`DiskFile`], so that tests
+//! can inject power losses, torn writes, bit flips and I/O errors.
 //!
-//! [`RealDisk`] is the machine's disk. [`SimDisk`] is in memory, deterministic, and behaves as badly as a disk may.
+//! [`RealDisk`] uses the operating system's file system. [`SimDisk`] is a deterministic in-memory disk with worst-case
+//! crash behaviour.
 
 mod direct;
 mod real;
@@ -14,9 +15,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What a disk writes at once, in bytes: a physical block (`physical_block_size` in Linux' sysfs; larger ones are rare, and
-/// not provided for). To write a part of it, the disk writes all of it, and if power fails meanwhile, all of it may be lost.
-/// So a block with durable data is never written again, except as a whole and with the same content.
+/// The assumed size of a physical disk block, in bytes (`physical_block_size` in Linux's sysfs). Larger blocks are rare
+/// and are not supported.
+///
+/// A disk rewrites the whole block to change any part of it, so a power loss during the write can destroy all of it.
+/// The log therefore never writes to a block that holds durable data, except to rewrite the whole block with identical
+/// contents.
 pub const BLOCK_BYTES: usize = 4096;
 
 /// A file system, with the operations that Balsa needs.
@@ -25,53 +29,56 @@ pub trait Disk: Send + Sync + 'static {
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
     /// Opens `path`, which must exist, for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
-    /// The names in a folder, sorted.
+    /// Returns the sorted names of the entries in a directory.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
-    /// Whether there is a file or folder at `path`.
+    /// Returns whether a file or directory exists at `path`.
     fn exists(&self, path: &Path) -> io::Result<bool>;
-    /// Renames a file, replacing any file at `to`. Durable only after [`Disk::sync_dir`] of the folder(s).
+    /// Renames a file, replacing any file at `to`. The rename is durable only after [`Disk::sync_dir`] of both
+    /// directories.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Removes a file. Durable only after [`Disk::sync_dir`].
+    /// Removes a file. The removal is durable only after [`Disk::sync_dir`].
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Removes a folder with all its contents. Durable only after [`Disk::sync_dir`] of its parent. After a crash, parts
-    /// of it may remain.
+    /// Removes a directory and its contents. The removal is durable only after [`Disk::sync_dir`] of the parent, and a
+    /// crash can leave it partly done.
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
-    /// Creates a folder and its missing parents, all durable on return.
+    /// Creates a directory and any missing parents, and makes them durable.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
-    /// Makes creations, renames and removals in `dir` durable.
+    /// Makes all file creations, renames and removals in `dir` durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// The free space in bytes.
+    /// Returns the free space on the file system that contains `dir`, in bytes.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
 }
 
-/// An open file. Every call names its offset; there is no cursor.
+/// An open file with positional I/O. Every read and write takes an offset, and there is no cursor.
 pub trait DiskFile: Send + Sync {
     /// Reads exactly `buf.len()` bytes at `offset`.
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
-    /// Writes all of `buf` at `offset`. Not durable before [`DiskFile::sync_data`].
+    /// Writes all of `buf` at `offset`. The data is durable only after [`DiskFile::sync_data`].
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()>;
-    /// Calls fdatasync. A failure is final: the caller must stop and never try again (fsyncgate, ATC 2020).
+    /// Makes the file's data durable with fdatasync. The caller must treat a failure as fatal and never retry, because
+    /// the kernel may have dropped the dirty pages ("fsyncgate"; see also ATC 2020).
     fn sync_data(&self) -> io::Result<()>;
-    /// The length in bytes.
+    /// Returns the file's length in bytes.
     fn len_bytes(&self) -> io::Result<u64>;
-    /// Sets the length; new bytes read as zero.
+    /// Truncates or extends the file. Added bytes read as zero.
     fn set_len(&self, len_bytes: u64) -> io::Result<()>;
-    /// Announces that writes will be small from now on, each followed by a sync. If the file system supports it, writes
-    /// of whole blocks then bypass its cache, so that a sync has nothing left to write.
-    /// This is only a hint: it does not change what is written, read or durable.
+    /// Hints that future writes will be small and each followed by a sync. If the file system supports direct I/O,
+    /// writes of whole blocks then bypass the page cache, which makes the sync cheaper. The hint affects only
+    /// performance.
     fn prefer_direct(&mut self) {}
-    /// Reserves blocks and fills `[0, len_bytes)` with zeros, so that later writes change no metadata.
+    /// Allocates the first `len_bytes` of the file and fills them with zeros, so that later writes need no metadata
+    /// update.
     fn allocate_zeroed(&self, len_bytes: u64) -> io::Result<()>;
 }
 
-/// A disk shared by several users.
+/// A shared handle to a [`Disk`].
 pub type SharedDisk = Arc<dyn Disk>;
 
-/// A folder on a disk.
+/// A directory on a real or simulated [`Disk`].
 #[derive(Clone)]
-pub struct Folder {
-    /// The disk.
+pub struct DiskDir {
+    /// The disk that contains the directory.
     pub disk: SharedDisk,
-    /// The folder's path.
+    /// The directory's path.
     pub path: PathBuf,
 }

@@ -1,49 +1,60 @@
-//! balsa-log: the write-ahead log of the consensus core.
+//! The write-ahead log (WAL) that stores Raft's persistent state: the term, the vote and the log entries (Raft thesis
+//! 3.8).
 //!
-//! What the core requires to be *durable* (term, vote, entries; Raft thesis 3.8) is durable once [`Log::sync`] has
-//! returned `Ok`. The log knows indexes and terms, but neither keys nor members (a membership is just bytes to it). It
-//! has no thread, no clock and no randomness, and it reads entries back only when it is opened.
+//! [`Log::append`] buffers a write, which is durable once [`Log::sync`] returns `Ok`. Entry payloads and memberships
+//! are opaque bytes. The log has no threads, clock or randomness of its own, and reads entries back only when it is
+//! opened. `docs/internals/log.md` is a guided tour.
 //!
+//! The log is a directory of fixed-length segment files:
 //! ```text
-//! folder/0000000000000007.log    oldest segment: its first batch begins with a Base, the state to start replay from
-//!        0000000000000008.log    active segment: batches up to the end of the log, then zeros or recycled bytes
-//!        0000000000000009.log    prepared: a header, no batch yet
-//!        0000000000000003.spare  retired, to be recycled; the last one is a reserve for releases and votes
-//!        000000000000000a.new    being made, not part of the log
+//! 0000000000000007.log    oldest segment: replay starts from the base record in its first batch
+//! 0000000000000008.log    active segment: batches up to the end of the log, then zeros or recycled bytes
+//! 0000000000000009.log    prepared segment: has a header, but no batches yet
+//! 0000000000000003.spare  retired segment, kept for reuse; the last spare is reserved for a full disk
+//! 000000000000000a.new    segment being created, not yet part of the log
 //! ```
-//! `append` encodes into one buffer. `sync` writes that as one checksummed batch and calls fdatasync once, however many
-//! appends there were (group commit). Each batch header records how far the log was durable when the batch was written,
-//! the *synced end*. Damage below any synced end has hit acknowledged data, so the log refuses to open. Whatever is
-//! invalid above them all is a torn tail and is cut off (FAST'18, protocol-aware recovery).
+//! **Group commit.** `append` encodes records into a buffer. `sync` writes the buffer as one checksummed batch and
+//! calls fdatasync once, however many appends it covers.
+//!
+//! **Recovery.** Each batch header records the *synced end*: the position up to which the log was durable when the
+//! batch was written. Invalid data before any synced end is corruption of data that may have been acknowledged, so the
+//! log refuses to open. Invalid data after all of them is a *torn tail* left by a crash, and is discarded
+//! (protocol-aware recovery, FAST '18).
 //!
 //! ```
-//! use balsa_log::{Folder, Log, LogConfig, LogIdentity, LogStart, LogWrite, SimDisk};
+//! use balsa_log::{DiskDir, Log, LogConfig, LogIdentity, LogStart, LogWrite, SimDisk};
 //! use balsa_raft::{Entry, EntryKind, HardState, Index, Term};
 //!
-//! let folder = Folder { disk: SimDisk::new().shared(), path: "/node/log".into() };
+//! let dir = DiskDir { disk: SimDisk::new().shared(), path: "/node/log".into() };
 //! let (config, identity) = (LogConfig::default(), LogIdentity { cluster: 7, node: 9 });
 //! let (start, hard_state) = (LogStart::default(), HardState::default());
-//! let mut log = Log::create(folder.clone(), config.clone(), identity, start, hard_state, &[])?;
+//! let mut log = Log::create(dir.clone(), config.clone(), identity, start, hard_state, &[])?;
 //!
 //! let entry = Entry { index: Index(1), term: Term(1), kind: EntryKind::Noop, data: Default::default() };
 //! let hard_state = Some(HardState { term: Term(1), vote: None });
 //! log.append(&LogWrite { hard_state, entries: &[entry.clone()], ..LogWrite::default() })?;
-//! log.sync()?; // only now may the core count on it
+//! log.sync()?; // the write is durable only after this returns
 //! drop(log);
 //!
-//! let (_, recovered) = Log::open(folder, config, identity)?;
+//! let (_, recovered) = Log::open(dir, config, identity)?;
 //! assert_eq!(recovered.entries, [entry]);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Invariants, in the order in which they come into play: a segment gets its name only after its header is durable; the
-//! log moves on to the next segment only after all of this one is durable; segments are removed from the front, one at a
-//! time, and only after a durable record says that nothing in them is needed.
+//! # Invariants
+//! - A segment gets its `.log` name only after its header is durable.
+//! - The log moves on to the next segment only after the current one is completely durable.
+//! - Segments are removed oldest first, one at a time, and only after a durable record shows that they are not needed.
 //!
-//! Modules in reading order: [`files`] (the disk, real or simulated); `config`; `segment`, `batch` and `record` (the
-//! format); `state` and `replay` (what the records mean); `recovery` (opening); `segments` (creating and retiring files);
-//! `next_segment` (creating one in parallel with writes); `writer`; [`Log`].
-//! [`durable_file`] is for small files beside the log.
+//! # Reading order
+//! 1. [`files`]: the disk abstraction, real or simulated.
+//! 2. `config`, `segment`, `batch` and `record`: the settings and the on-disk format.
+//! 3. `state` and `replay`: the meaning of the records.
+//! 4. `recovery`: opening a log after a crash.
+//! 5. `segments` and `next_segment`: creating, recycling and removing files.
+//! 6. `writer` and [`Log`]: the write path and the public API.
+//!
+//! [`durable_file`] atomically writes small files that are not part of the log.
 
 mod batch;
 mod config;
@@ -62,7 +73,7 @@ mod writer;
 
 pub use config::{LogConfig, RECORD_BYTES_MAX};
 pub use error::{LogError, OpenError};
-pub use files::{Disk, DiskFile, Folder, RealDisk, SharedDisk, SimDisk};
+pub use files::{Disk, DiskDir, DiskFile, RealDisk, SharedDisk, SimDisk};
 pub use log::{Log, LogWrite};
 pub use next_segment::NextSegment;
 pub use recovery::Recovered;

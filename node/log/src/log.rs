@@ -1,9 +1,9 @@
-//! The log as its owner uses it. See the crate documentation for its invariants and how a write proceeds.
+//! The public API of the write-ahead log. The crate documentation describes the write path and the invariants.
 
 use crate::batch;
 use crate::config::LogConfig;
-use crate::error::{Doing, LogError, OpenError};
-use crate::files::Folder;
+use crate::error::{IoContext, LogError, OpenError};
+use crate::files::DiskDir;
 use crate::next_segment::NextSegment;
 use crate::record::{EntryRef, Record};
 use crate::recovery::{self, Recovered};
@@ -14,38 +14,43 @@ use crate::writer::{BATCH_OVERHEAD_BYTES, LAST_BATCH_OVERHEAD_BYTES, Writer};
 use balsa_raft::{Entry, HardState, Index};
 use std::collections::VecDeque;
 
-/// Enough room for a marker that needs no new segment, in bytes.
+/// The space that must remain in existing segments to write a marker without creating a segment, in bytes.
 const MARKER_BYTES_MAX: u64 = batch::ALIGN_BYTES;
 
-/// One write: what the core wants persisted, in this order. Empty fields require nothing.
+/// The changes that the Raft core persists in one write. The fields are applied in order, and empty fields are skipped.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogWrite<'a> {
-    /// Term and vote, if they changed.
+    /// The new term and vote, if either has changed.
     pub hard_state: Option<HardState>,
-    /// Restarts the log after this position and drops all entries. The snapshot must already be durable.
+    /// If set, discards all entries and restarts the log after this snapshot position. The snapshot must already be
+    /// durable.
     pub reset: Option<&'a LogStart>,
-    /// Contiguous entries to append. If the log already has an entry at or beyond the first index, it is truncated there.
+    /// Consecutive entries to append. Existing entries at or after the first new index are truncated.
     pub entries: &'a [Entry],
 }
 
-/// A write-ahead log, open for appending. It has a single owner, which must call it from a thread that may block.
-/// Dropping it writes nothing: whatever was not synced is lost, as in a crash.
+/// A write-ahead log that is open for appending.
+///
+/// Writes perform blocking I/O. Dropping the log does not flush it: unsynced writes may be lost, as in a crash.
 pub struct Log {
     writer: Writer,
-    /// The number of the batch after the last marker. While that batch is still to be written, there is nothing to mark.
+    /// The sequence number of the batch after the last marker. While that is the next batch, the log needs no new
+    /// marker.
     marked_until: Option<u64>,
-    /// Some segments may no longer be needed. This is checked after the next sync.
+    /// Whether to check for obsolete segments after the next sync.
     retire_wanted: bool,
 }
 
 impl Log {
-    /// Creates a log in a folder that contains none (the folder need not exist). The log is durable and marked on return.
-    /// If a crash interrupts this, [`Log::exists`] is false afterwards, and `create` can be called again.
+    /// Creates a log, and its directory if necessary. The directory must not already contain a log.
+    ///
+    /// Creation is atomic and durable. After a crash, either the complete log exists, or [`Log::exists`] returns false
+    /// and `create` can be called again.
     ///
     /// # Panics
-    /// If the entries do not continue `start`.
+    /// Panics if `entries` do not directly follow `start`.
     pub fn create(
-        folder: Folder,
+        dir: DiskDir,
         config: LogConfig,
         identity: LogIdentity,
         start: LogStart,
@@ -54,20 +59,19 @@ impl Log {
     ) -> Result<Log, LogError> {
         config.validate()?;
         check_sizes(&config, entries, Some(&start))?;
-        folder.disk.create_dir_all(&folder.path).doing("create", &folder.path)?;
-        if !Listing::read(&folder)?.live.is_empty() {
-            return Err(LogError::Exists(folder.path));
+        dir.disk.create_dir_all(&dir.path).context("create", &dir.path)?;
+        if !Listing::read(&dir)?.live.is_empty() {
+            return Err(LogError::Exists(dir.path));
         }
         let mut state = State::new(hard_state, start);
         let len_bytes = config.segment_bytes.max(first_segment_bytes(&config, &state, entries));
         state.enter(1, len_bytes);
-        let mut segments =
-            Segments { folder, config, identity, prepared: VecDeque::new(), spares: Vec::new() };
+        let mut segments = Segments { dir, config, identity, prepared: VecDeque::new(), spares: Vec::new() };
         segments.make_reserve()?;
         let active = segments.plan(1, len_bytes, Purpose::Entries).make()?;
         let writer = Writer::new(segments, state, active, segment::HEADER_BYTES, 1);
         let mut log = Log { writer, marked_until: None, retire_wanted: false };
-        // Everything goes into one segment that has no live name yet, so a partial log never exists.
+        // Write everything into one segment under a temporary name, so that a crash cannot leave a partial log.
         for entry in entries {
             log.writer.push(&Record::Entry(EntryRef::of(entry)))?;
         }
@@ -78,18 +82,18 @@ impl Log {
         Ok(log)
     }
 
-    /// Whether the folder contains a log.
-    pub fn exists(folder: &Folder) -> Result<bool, LogError> {
-        Ok(!Listing::read(folder)?.live.is_empty())
+    /// Returns whether the directory contains a log.
+    pub fn exists(dir: &DiskDir) -> Result<bool, LogError> {
+        Ok(!Listing::read(dir)?.live.is_empty())
     }
 
-    /// Opens the log and returns its contents, all of which is durable.
+    /// Opens the log, runs crash recovery, and returns the log with its contents. Everything returned is durable.
     pub fn open(
-        folder: Folder,
+        dir: DiskDir,
         config: LogConfig,
         identity: LogIdentity,
     ) -> Result<(Log, Recovered), OpenError> {
-        let opened = recovery::open(folder, config, identity)?;
+        let opened = recovery::open(dir, config, identity)?;
         check_base(&opened.segments.config, &opened.state)?;
         let recovered = Recovered {
             hard_state: opened.state.hard_state,
@@ -101,7 +105,8 @@ impl Log {
         let marked_until = opened.marked.then(|| writer.next_batch());
         let mut log = Log { writer, marked_until, retire_wanted: false };
         log.writer.retire()?;
-        // A full disk must not prevent a node from starting. Without a reserve, the log takes everything but entries.
+        // A full disk must not prevent the node from starting. Until the reserve segment exists again, the log rejects
+        // entries but accepts other records.
         match log.writer.segments.make_reserve() {
             Ok(()) => log.mark()?,
             Err(LogError::Full { .. }) if log.ready_bytes() >= MARKER_BYTES_MAX => log.mark()?,
@@ -111,13 +116,15 @@ impl Log {
         Ok((log, recovered))
     }
 
-    /// Takes a write. Nothing is durable until [`Log::sync`] returns; all appends before it share one fsync.
-    /// [`LogError::TooLarge`] and [`LogError::Full`] leave the log unchanged. A full disk refuses only writes with
-    /// entries: votes, releases and resets go into a reserve.
+    /// Buffers a write. It becomes durable at the next [`Log::sync`], which covers all earlier appends with one fsync
+    /// (group commit).
+    ///
+    /// [`LogError::TooLarge`] and [`LogError::Full`] leave the log unchanged. A full disk rejects only writes that
+    /// contain entries; votes, releases and resets use a reserved segment.
     ///
     /// # Panics
-    /// If the entries are not contiguous, leave a gap after the last entry, or lie at or below the start; or if the term
-    /// decreases or the vote changes within a term. The core never does that.
+    /// Panics if the entries are not consecutive, leave a gap, or lie at or before the log's start. Also panics if the
+    /// term decreases or the vote changes within a term. The Raft core never produces such writes.
     pub fn append(&mut self, write: &LogWrite<'_>) -> Result<(), LogError> {
         self.writer.check()?;
         let LogWrite { hard_state, reset, entries } = *write;
@@ -132,7 +139,8 @@ impl Log {
             .chain(entries.iter().map(|entry| Record::Entry(EntryRef::of(entry))));
         if !entries.is_empty() {
             let membership_bytes = reset.map_or(0, |start| start.membership.len());
-            self.writer.make_room(membership_bytes, records.clone().map(|record| record.encoded_bytes()))?;
+            self.writer
+                .reserve_space(membership_bytes, records.clone().map(|record| record.encoded_bytes()))?;
         }
         self.retire_wanted |= reset.is_some();
         for record in records {
@@ -141,8 +149,8 @@ impl Log {
         Ok(())
     }
 
-    /// Writes everything that was appended, and makes it durable. A failure is final: what was appended since the last
-    /// success may or may not be durable, and every later call fails.
+    /// Writes all buffered appends and makes them durable. After a failure, the unsynced appends may or may not be
+    /// durable, and every later write fails.
     pub fn sync(&mut self) -> Result<(), LogError> {
         self.writer.check()?;
         self.writer.sync()?;
@@ -153,8 +161,10 @@ impl Log {
         Ok(())
     }
 
-    /// Makes everything durable and records that in the log. If any of it is damaged later, the damage cannot be mistaken
-    /// for a torn tail. Call this in idle moments and before the process ends. Does nothing if the log is already marked.
+    /// Syncs the log, and then writes a marker batch which records that all earlier data is durable. Recovery can then
+    /// tell later corruption of that data from a torn tail.
+    ///
+    /// Call this when the log is idle and before shutdown. It does nothing if the log already ends with a marker batch.
     pub fn mark(&mut self) -> Result<(), LogError> {
         self.sync()?;
         if self.marked_until != Some(self.writer.next_batch()) {
@@ -165,12 +175,14 @@ impl Log {
         Ok(())
     }
 
-    /// Gives up the entries up to `to.index`, whose effect must be durable elsewhere. This also syncs everything that was
-    /// appended, then recycles or removes the segments that are no longer needed. Does nothing if the log already begins
-    /// at `to` or later.
+    /// Compacts the log by releasing the entries up to `to.index`, whose effects must already be durable in the state
+    /// machine.
+    ///
+    /// This syncs all buffered appends, and then recycles or deletes obsolete segments. It does nothing if the log
+    /// already starts at or after `to`.
     ///
     /// # Panics
-    /// If `to` is beyond the last entry.
+    /// Panics if `to` is past the last entry.
     pub fn release(&mut self, to: &LogStart) -> Result<(), LogError> {
         self.writer.check()?;
         if to.index <= self.start().index {
@@ -182,60 +194,65 @@ impl Log {
         self.sync()
     }
 
-    /// The next segment, to be created ahead of need and in parallel with writes. `None` if it exists, or was already
-    /// requested. Without this, the write that fills a segment waits until a new one is zero-filled (tens of ms) or
-    /// recycled (a few ms). [`LogError::Full`] means that there was no room for the segment requested last. The log is
-    /// unchanged.
+    /// Returns a handle with which another thread can create the next segment in advance, or `None` if that segment
+    /// exists or has already been requested.
+    ///
+    /// Without this, the write that fills a segment waits while a new one is zero-filled (tens of milliseconds) or
+    /// recycled (a few milliseconds). [`LogError::Full`] means that the disk had no space for the previously requested
+    /// segment, and leaves the log unchanged.
     pub fn next_segment(&mut self) -> Result<Option<NextSegment>, LogError> {
         self.writer.check()?;
         self.writer.next_segment()
     }
 
-    /// The bytes of all batches in the log, including those that are no longer needed but not yet retired.
+    /// Returns the number of bytes written to the log's segments, including released entries whose segments have not
+    /// been removed yet.
     pub fn size_bytes(&self) -> u64 {
         let extents = &self.writer.state.extents;
         let full = extents.iter().take(extents.len().saturating_sub(1)).map(|extent| extent.len_bytes);
         full.sum::<u64>() + self.writer.active_bytes()
     }
 
-    /// The disk space of the log's files in bytes, including prepared and spare ones.
+    /// Returns the disk space used by the log's files in bytes, including prepared and spare segments.
     pub fn disk_bytes(&self) -> u64 {
         let live = self.writer.state.extents.iter().map(|extent| extent.len_bytes);
         live.sum::<u64>() + self.writer.segments.idle_bytes()
     }
 
-    /// The bytes that can be written before a new segment is needed. That takes disk space, unless there is a spare
-    /// beyond the reserve. Nodes that keep a reserve for deletes check this.
+    /// Returns the number of bytes that fit into the active and prepared segments. Writing more needs additional disk
+    /// space, unless a spare segment other than the reserve can be recycled.
     pub fn ready_bytes(&self) -> u64 {
         self.writer.ready_bytes()
     }
 
-    /// The free space on the log's disk in bytes. If this fails, the log accepts no more writes.
+    /// Returns the free space on the log's file system, in bytes. If the query fails, the log rejects all further
+    /// writes.
     pub fn free_bytes(&mut self) -> Result<u64, LogError> {
         self.writer.free_bytes()
     }
 
-    /// Why the log accepts no more writes, if it does not.
+    /// Returns the error that made the log unusable, if any.
     pub fn failure(&self) -> Option<&str> {
         self.writer.failure()
     }
 
-    /// Where the log begins.
+    /// Returns the position after which the log starts.
     pub fn start(&self) -> &LogStart {
         &self.writer.state.start
     }
 
-    /// The index of the first entry in the log, or of the next one if the log is empty.
+    /// Returns the index of the first entry or, if the log is empty, of the next entry to be appended.
     pub fn first_index(&self) -> Index {
         self.start().index.next()
     }
 
-    /// The index of the last entry, appended but not necessarily durable; the start's index if there is none.
+    /// Returns the index of the last appended entry, which may not be durable yet. For an empty log, this is the start
+    /// index.
     pub fn last_index(&self) -> Index {
         self.writer.state.last
     }
 
-    /// The term and vote, appended but not necessarily durable.
+    /// Returns the last appended term and vote, which may not be durable yet.
     pub fn hard_state(&self) -> HardState {
         self.writer.state.hard_state
     }
@@ -250,7 +267,7 @@ fn check_sizes(config: &LogConfig, entries: &[Entry], start: Option<&LogStart>) 
     }
 }
 
-/// Every segment begins with a base record, and must have room for any record after it.
+/// Checks that a segment of the configured size can hold this log's base record plus a record of the maximum size.
 fn check_base(config: &LogConfig, state: &State) -> Result<(), LogError> {
     let needed = segment::HEADER_BYTES
         + (state.base().encoded_bytes() + config.max_record_bytes + 2 * LAST_BATCH_OVERHEAD_BYTES) as u64;
@@ -264,12 +281,12 @@ fn check_base(config: &LogConfig, state: &State) -> Result<(), LogError> {
     Ok(())
 }
 
-/// The length that the first segment needs to hold everything a log begins with, in bytes. This way, founding needs only
-/// one rename.
+/// Returns the segment length needed for all initial entries of a new log, in bytes. Keeping them in one segment lets a
+/// single rename create the log atomically.
 fn first_segment_bytes(config: &LogConfig, state: &State, entries: &[Entry]) -> u64 {
     let entries_bytes = entries.iter().map(|e| Record::Entry(EntryRef::of(e)).encoded_bytes()).sum::<usize>();
     let records_bytes = entries_bytes + state.base().encoded_bytes() + Record::Marker.encoded_bytes();
-    // Any two consecutive batches together hold more than the maximum of one.
+    // Any two consecutive batches together exceed the batch size limit, which bounds the number of batches.
     let batches = 3 + 2 * records_bytes / config.batch_bytes_max();
     let bytes = records_bytes + batches * BATCH_OVERHEAD_BYTES;
     segment::HEADER_BYTES + (bytes as u64).next_multiple_of(segment::HEADER_BYTES)

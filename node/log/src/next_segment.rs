@@ -1,54 +1,55 @@
-//! The segment that will be needed next, created in parallel with writes.
+//! Background creation of the next segment file.
 //!
-//! Zero-filling or recycling a file takes several syncs, and no write should wait for them. The segment is created either
-//! by a thread that has time or, if it is needed sooner, by the log itself.
+//! Zero-filling or recycling a file takes several syncs, which should not delay writes. A background thread normally
+//! creates the segment. If the log needs it before that thread has started, the log creates it itself.
 
 use crate::error::LogError;
 use crate::segments::{Plan, Segment};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The next segment of a log. [`NextSegment::make`] is meant for a thread other than the log's; calling it is optional.
-/// It must have returned before the log's folder is opened again.
+/// A handle for creating a log's next segment on another thread.
+///
+/// Calling [`NextSegment::make`] is optional, but the call must return before the log's directory is opened again.
 #[derive(Clone)]
-pub struct NextSegment(Arc<Mutex<Making>>);
+pub struct NextSegment(Arc<Mutex<Preparation>>);
 
-struct Making {
-    /// Present until somebody starts.
+struct Preparation {
+    /// The plan for the segment, until a thread starts to create it.
     plan: Option<Plan>,
-    /// Present from when it is done until the log takes it.
+    /// The created segment or the error, until the log takes it.
     made: Option<Result<Segment, LogError>>,
 }
 
 impl NextSegment {
     pub(crate) fn new(plan: Plan) -> NextSegment {
-        NextSegment(Arc::new(Mutex::new(Making { plan: Some(plan), made: None })))
+        NextSegment(Arc::new(Mutex::new(Preparation { plan: Some(plan), made: None })))
     }
 
-    /// Creates the segment, unless that has been done. Returns failures that are final; the log reports them too when it
-    /// is next used.
+    /// Creates the segment, unless it has already been created. Returns only fatal errors, not a full disk. The log
+    /// reports the same error when it collects the segment.
     pub fn make(&self) -> Result<(), String> {
-        let mut making = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        making.make();
-        match &making.made {
+        let mut preparation = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        preparation.make();
+        match &preparation.made {
             Some(Err(error)) if !matches!(error, LogError::Full { .. }) => Err(error.to_string()),
             _ => Ok(()),
         }
     }
 
-    /// The result. If nobody has started, this creates the segment first; if somebody has, it waits.
+    /// Takes the result. Creates the segment first if no thread has started to, or waits for the thread that has.
     pub(crate) fn finish(&self) -> Option<Result<Segment, LogError>> {
-        let mut making = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        making.make();
-        making.made.take()
+        let mut preparation = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        preparation.make();
+        preparation.made.take()
     }
 
-    /// The result, if there is one already.
+    /// Takes the result if it is ready, without blocking.
     pub(crate) fn take_made(&self) -> Option<Result<Segment, LogError>> {
         self.0.try_lock().ok()?.made.take()
     }
 }
 
-impl Making {
+impl Preparation {
     fn make(&mut self) {
         if let Some(plan) = self.plan.take() {
             self.made = Some(plan.make_live());

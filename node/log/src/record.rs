@@ -1,28 +1,29 @@
-//! The contents of a batch. Each record is a byte for its kind, then fixed fields (little endian), then byte strings
-//! preceded by their length. Pure: bytes in, values out.
+//! Encoding and decoding of log records, which make up the payload of a batch.
 //!
-//! An unknown kind is an error and is never skipped (hazard 49).
+//! A record is a one-byte type tag followed by little-endian fields. Byte strings are prefixed with a 32-bit length. An
+//! unknown tag is an error and is never skipped, because the record could change the log's contents (hazard 49).
 
 use crate::segment::{u32_at, u64_at};
 use balsa_raft::{Entry, EntryKind, HardState, Index, NodeId, Term};
 
-/// A record, borrowed from the batch that contains it or from the caller who writes it.
+/// A log record. Payloads are borrowed from the batch being read or from the caller that writes them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Record<'a> {
-    /// The term and vote from here on.
+    /// Sets the current term and vote.
     HardState(HardState),
-    /// The next entry.
+    /// Appends the next Raft entry.
     Entry(EntryRef<'a>),
-    /// Drops the entries above this index.
+    /// Removes all entries after this index.
     Truncate(Index),
-    /// Drops all entries. The log continues after this position.
+    /// Removes all entries and restarts the log after this position. Written when a snapshot is installed.
     Reset(StartRef<'a>),
-    /// Entries up to here are no longer needed.
+    /// Compacts the log: the entries up to this position are no longer needed.
     Release(StartRef<'a>),
-    /// Has no content of its own. Alone in a batch, it lets the batch's header say how far the log was durable; after other
-    /// records, it fills up the batch.
+    /// A record without content, used to pad a batch to a block boundary. A batch of only markers exists for its
+    /// header, which records how far the log is durable.
     Marker,
-    /// The first record of every segment: the sum of all earlier records.
+    /// The first record of every segment. It summarizes all earlier records as the hard state, the log start and the
+    /// last index, so that replay can begin at this segment.
     Base(HardState, StartRef<'a>, Index),
 }
 
@@ -54,12 +55,12 @@ const ENTRY: u8 = 2;
 const TRUNCATE: u8 = 3;
 const RESET: u8 = 4;
 const RELEASE: u8 = 5;
-/// All of a [`Record::Marker`].
+/// The type tag of a [`Record::Marker`], which is its entire encoding.
 pub(crate) const MARKER: u8 = 6;
 const BASE: u8 = 7;
 
 impl Record<'_> {
-    /// Its size when encoded, in bytes.
+    /// Returns the size of the encoded record, in bytes.
     pub(crate) fn encoded_bytes(&self) -> usize {
         1 + match self {
             Record::HardState(_) => 16,
@@ -121,7 +122,7 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// No vote is encoded as 0, which is not a node's identity.
+/// Encodes the term and vote. A missing vote is encoded as 0, which is never a valid node ID.
 fn put_hard_state(out: &mut Vec<u8>, hard_state: HardState) {
     put_u64(out, hard_state.term.0);
     put_u64(out, hard_state.vote.map_or(0, |node| node.0));
@@ -133,7 +134,8 @@ fn put_start(out: &mut Vec<u8>, start: StartRef<'_>) {
     put_bytes(out, start.membership);
 }
 
-/// Splits a payload into its records. Successive markers count as one: most batches have thousands.
+/// An iterator over the records in a batch's payload. It yields a run of markers as a single record, because the
+/// padding of a typical batch consists of thousands of them.
 pub(crate) struct Records<'a> {
     rest: &'a [u8],
 }

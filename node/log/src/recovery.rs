@@ -1,18 +1,20 @@
-//! Opening a log: finds the valid batches, decides whether what follows them is a torn tail or damage, and cuts off a
-//! torn tail.
+//! Crash recovery: replays the log, and tells a torn tail from corruption (protocol-aware recovery, FAST '18; hazards
+//! 24, 28 and 39 to 41).
 //!
-//! How damage is detected (FAST'18, protocol-aware recovery; hazards 24, 28, 39 to 41): batches are read in order as long
-//! as each is valid and continues the one before. The place where this ends is either the end of the durable data, or
-//! damaged. Any valid batch header further on says how far the log was durable when it was written. If that is beyond the
-//! place, acknowledged data is damaged, and the log does not open. Otherwise nothing after the place was ever
-//! acknowledged. It is durably overwritten with zeros, so that no later crash can bring it back.
+//! Replay stops at the first batch that is invalid or out of sequence. That position is either the end of the durable
+//! data or the site of corruption. To decide which, recovery scans the rest of the log for valid batch headers. Each
+//! header contains a *synced end*, the position up to which the log was durable when the batch was written.
+//! - If a synced end lies past the position where replay stopped, data that may have been acknowledged is corrupt, and
+//!   the log refuses to open.
+//! - Otherwise, the remainder is a torn tail. Recovery overwrites it with zeros and syncs, so that it cannot reappear
+//!   after a later crash.
 //!
-//! Memory use: one segment at a time, and the live entries.
+//! Recovery holds one segment and the live entries in memory.
 
 use crate::batch::{self, Position};
 use crate::config::LogConfig;
-use crate::error::{Doing, LogError, OpenError};
-use crate::files::{BLOCK_BYTES, Folder};
+use crate::error::{IoContext, LogError, OpenError};
+use crate::files::{BLOCK_BYTES, DiskDir};
 use crate::record::{Record, Records};
 use crate::replay::Replay;
 use crate::segment::{self, LogIdentity, SegmentHeader};
@@ -21,40 +23,40 @@ use crate::state::{LogStart, State};
 use balsa_raft::{Entry, HardState};
 use std::collections::VecDeque;
 
-/// What the core starts with.
+/// The durable contents of a log, from which the Raft core restarts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovered {
     /// The last persisted term and vote.
     pub hard_state: HardState,
-    /// Where the log begins.
+    /// The position after which the log starts.
     pub start: LogStart,
-    /// All entries after `start`, contiguous.
+    /// The consecutive entries that follow `start`.
     pub entries: Vec<Entry>,
-    /// The bytes cut off at the end because they were written but never confirmed as durable; 0 after a clean stop.
+    /// The size of the torn tail that recovery discarded, in bytes. It is 0 after a clean shutdown.
     pub torn_tail_bytes: u64,
 }
 
-/// What the writer continues with.
+/// The result of recovery: the log's contents, and the state that the writer needs to resume.
 pub(crate) struct Opened {
     pub(crate) segments: Segments,
     pub(crate) state: State,
     pub(crate) active: Segment,
-    /// The position of the next batch, in bytes from the beginning of the active segment.
+    /// The byte offset of the next batch in the active segment.
     pub(crate) end: u64,
     pub(crate) next_batch: u64,
-    /// The last batch is a marker that covers everything before it.
+    /// Whether the log ends with a marker batch, which records that all earlier data is durable.
     pub(crate) marked: bool,
     pub(crate) entries: Vec<Entry>,
     pub(crate) torn_tail_bytes: u64,
 }
 
-pub(crate) fn open(folder: Folder, config: LogConfig, identity: LogIdentity) -> Result<Opened, OpenError> {
+pub(crate) fn open(dir: DiskDir, config: LogConfig, identity: LogIdentity) -> Result<Opened, OpenError> {
     config.validate()?;
-    let listing = Listing::read(&folder)?;
+    let listing = Listing::read(&dir)?;
     if listing.live.is_empty() {
-        return Err(OpenError::Missing(folder.path));
+        return Err(OpenError::Missing(dir.path));
     }
-    let mut segments = Segments { folder, config, identity, prepared: VecDeque::new(), spares: Vec::new() };
+    let mut segments = Segments { dir, config, identity, prepared: VecDeque::new(), spares: Vec::new() };
     let mut live = open_live(&segments, &listing)?;
     let synced = Position { segment: 0, offset: 0 };
     let mut scan = Scan { replay: None, next_batch: 0, marked: false, synced, image: Vec::new() };
@@ -63,27 +65,27 @@ pub(crate) fn open(folder: Folder, config: LogConfig, identity: LogIdentity) -> 
         return Err(damaged(&live[0], segment::HEADER_BYTES, "the oldest segment has no valid first batch"));
     };
     replay.finish().map_err(|why| damaged(&live[0], segment::HEADER_BYTES, why))?;
-    let torn = scan.judge(&live, active, end)?;
-    // Only now is it certain that the log may be changed.
+    let torn = scan.find_torn_tail(&live, active, end)?;
+    // The log has passed all corruption checks, so it is now safe to modify it.
     let torn_tail_bytes = torn.iter().map(|torn| torn.end - torn.begin).sum();
     for torn in torn {
-        // Otherwise it begins in a block with durable data, and the log continues in the next segment (see `batch`). Nothing
-        // is written after it, so it stays invalid.
+        // A torn tail that starts in the middle of a block shares that block with durable data, so zeroing it is
+        // unsafe. In that case, writing continues in the next segment (see `batch`), and the tail stays invalid.
         if torn.begin.is_multiple_of(BLOCK_BYTES as u64) {
             zero(&live[torn.at], torn.begin, torn.end)?;
         }
     }
     let Scan { replay: Some(replay), next_batch, marked, synced, .. } = scan else {
-        unreachable!("a replay that was there is gone")
+        unreachable!("the replay state was checked above")
     };
 
     segments.prepared = live.split_off(active + 1).into();
     clear_leftovers(&mut segments, &listing)?;
     let Some(active) = live.pop() else { unreachable!("{} of {} segments", active, listing.live.len()) };
-    // Data read beyond the last batch's synced end may be only in the page cache.
+    // Data after the last batch's synced end may have been read from the page cache without being durable.
     let unsynced = if synced.segment == active.header.sequence { synced.offset } else { 0 };
-    write_again(&active, unsynced.max(segment::HEADER_BYTES), end)?;
-    segments::sync_dir(&segments.folder)?;
+    rewrite_and_sync(&active, unsynced.max(segment::HEADER_BYTES), end)?;
+    segments::sync_dir(&segments.dir)?;
     Ok(Opened {
         segments,
         state: replay.state,
@@ -100,7 +102,7 @@ fn damaged(segment: &Segment, offset: u64, why: impl Into<String>) -> OpenError 
     OpenError::Damaged { file: segment.path.clone(), offset, why: why.into() }
 }
 
-/// Opens every live segment and checks its header.
+/// Opens every `.log` segment and validates its header.
 fn open_live(segments: &Segments, listing: &Listing) -> Result<Vec<Segment>, OpenError> {
     let mut live: Vec<Segment> = Vec::with_capacity(listing.live.len());
     for &sequence in &listing.live {
@@ -111,10 +113,10 @@ fn open_live(segments: &Segments, listing: &Listing) -> Result<Vec<Segment>, Ope
             let why = format!("it follows segment {:x}: segments are missing", last.header.sequence);
             return Err(OpenError::Damaged { file: path, offset: 0, why });
         }
-        let file = segments.folder.disk.open(&path).doing("open", &path)?;
-        let len_bytes = file.len_bytes().doing("measure", &path)?;
+        let file = segments.dir.disk.open(&path).context("open", &path)?;
+        let len_bytes = file.len_bytes().context("measure", &path)?;
         let mut bytes = vec![0; len_bytes.min(segment::HEADER_BYTES) as usize];
-        file.read_exact_at(&mut bytes, 0).doing("read", &path)?;
+        file.read_exact_at(&mut bytes, 0).context("read", &path)?;
         let header = match SegmentHeader::decode(&bytes) {
             Ok(header) => header,
             Err(why) => return Err(OpenError::Damaged { file: path, offset: 0, why: why.into() }),
@@ -141,33 +143,33 @@ fn open_live(segments: &Segments, listing: &Listing) -> Result<Vec<Segment>, Ope
     Ok(live)
 }
 
-/// Handles files whose names are not part of the log: removes unfinished ones, and keeps as many spares as configured.
+/// Deletes unfinished `.new` segments, and spare segments that have the wrong length or exceed the configured number.
 fn clear_leftovers(segments: &mut Segments, listing: &Listing) -> Result<(), LogError> {
     for &sequence in &listing.new {
         let path = segments.path(&segment::new_name(sequence));
-        segments.folder.disk.remove(&path).doing("remove", &path)?;
+        segments.dir.disk.remove(&path).context("remove", &path)?;
     }
     for &sequence in &listing.spare {
         let path = segments.path(&segment::spare_name(sequence));
-        let file = segments.folder.disk.open(&path).doing("open", &path)?;
-        let len_bytes = file.len_bytes().doing("measure", &path)?;
+        let file = segments.dir.disk.open(&path).context("open", &path)?;
+        let len_bytes = file.len_bytes().context("measure", &path)?;
         if len_bytes == segments.config.segment_bytes && segments.spares.len() < segments.spares_max() {
             segments.spares.push(sequence);
         } else {
-            segments.folder.disk.remove(&path).doing("remove", &path)?;
+            segments.dir.disk.remove(&path).context("remove", &path)?;
         }
     }
     Ok(())
 }
 
-/// The state while batches are read.
+/// The state of a sequential scan through the log's batches.
 struct Scan {
-    /// `None` before the first batch.
+    /// The replayed contents, or `None` until the first batch has been read.
     replay: Option<Replay>,
-    /// The sequence number that continues the last batch.
+    /// The sequence number that the next batch must have.
     next_batch: u64,
     marked: bool,
-    /// How far the log was durable when the last batch was written.
+    /// The synced end in the last replayed batch: how far the log was durable when that batch was written.
     synced: Position,
     /// The contents of the segment being read.
     image: Vec<u8>,
@@ -176,10 +178,11 @@ struct Scan {
 impl Scan {
     fn load(&mut self, segment: &Segment) -> Result<(), LogError> {
         self.image.resize(segment.header.len_bytes as usize, 0);
-        segment.file.read_exact_at(&mut self.image, 0).doing("read", &segment.path)
+        segment.file.read_exact_at(&mut self.image, 0).context("read", &segment.path)
     }
 
-    /// Replays all batches that continue the log. Returns the segment and the byte where they end.
+    /// Replays batches until one is invalid or out of sequence. Returns the index in `live` of the segment where replay
+    /// stopped, and the byte offset in that segment.
     fn read_all(&mut self, live: &[Segment]) -> Result<(usize, u64), OpenError> {
         let mut at = 0;
         self.load(&live[at])?;
@@ -196,7 +199,7 @@ impl Scan {
         Ok((at, offset))
     }
 
-    /// Replays the batches of one segment that continue the log. Returns where they end.
+    /// Replays the valid, consecutive batches of one segment. Returns the byte offset at which they end.
     fn read_segment(&mut self, segment: &Segment) -> Result<u64, OpenError> {
         let mut offset = segment::HEADER_BYTES;
         let image = std::mem::take(&mut self.image);
@@ -244,9 +247,9 @@ impl Scan {
         Ok(())
     }
 
-    /// Decides between torn tail and damage, given where the valid batches end. Returns the parts to overwrite with
-    /// zeros.
-    fn judge(&mut self, live: &[Segment], active: usize, end: u64) -> Result<Vec<Torn>, OpenError> {
+    /// Examines the log after the last valid batch. Returns the ranges of the torn tail, or an error if a later batch
+    /// header shows that durable data is corrupt.
+    fn find_torn_tail(&mut self, live: &[Segment], active: usize, end: u64) -> Result<Vec<Torn>, OpenError> {
         let here = Position { segment: live[active].header.sequence, offset: end };
         let mut torn = Vec::new();
         for (at, segment) in live.iter().enumerate().skip(active) {
@@ -274,34 +277,36 @@ impl Scan {
     }
 }
 
-/// A part of the torn tail.
+/// The part of a torn tail that lies in one segment.
 struct Torn {
-    /// The index of the live segment.
+    /// The segment's index in the list of live segments.
     at: usize,
-    /// Where it begins in the segment, in bytes.
+    /// The byte offset at which the torn range starts.
     begin: u64,
-    /// Where it ends in the segment, in bytes.
+    /// The byte offset at which the torn range ends, exclusive.
     end: u64,
 }
 
-/// Writes part of a segment again, unchanged, and syncs it. A killed process may never have synced it. Or a sync failed:
-/// the kernel then treats the pages as clean, still returns what was written, and lets the next sync succeed without
-/// writing anything (hazard 38, ATC 2020). So a sync alone would prove nothing. It writes whole blocks, because only these
-/// survive a power loss meanwhile.
-fn write_again(segment: &Segment, begin: u64, end: u64) -> Result<(), LogError> {
+/// Makes part of a segment durable by rewriting it unchanged and syncing it.
+///
+/// The previous process may have died before syncing this range, or its sync may have failed. After a failed sync, the
+/// kernel marks the pages clean and keeps serving them from the cache, and the next sync succeeds without writing them
+/// (hazard 38, ATC 2020). A sync alone would therefore prove nothing. Whole blocks are rewritten, because a power loss
+/// during a partial block write can destroy the block.
+fn rewrite_and_sync(segment: &Segment, begin: u64, end: u64) -> Result<(), LogError> {
     let block = BLOCK_BYTES as u64;
     let (begin, end) = (begin - begin % block, end.next_multiple_of(block).min(segment.header.len_bytes));
     let mut bytes = vec![0; end.saturating_sub(begin) as usize];
-    segment.file.read_exact_at(&mut bytes, begin).doing("read", &segment.path)?;
-    segment.file.write_all_at(&bytes, begin).doing("write", &segment.path)?;
-    segment.file.sync_data().doing("sync", &segment.path)
+    segment.file.read_exact_at(&mut bytes, begin).context("read", &segment.path)?;
+    segment.file.write_all_at(&bytes, begin).context("write", &segment.path)?;
+    segment.file.sync_data().context("sync", &segment.path)
 }
 
 fn zero(segment: &Segment, begin: u64, end: u64) -> Result<(), LogError> {
     static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
     for offset in (begin..end).step_by(ZEROS.len()) {
         let bytes = (end - offset).min(ZEROS.len() as u64);
-        segment.file.write_all_at(&ZEROS[..bytes as usize], offset).doing("write", &segment.path)?;
+        segment.file.write_all_at(&ZEROS[..bytes as usize], offset).context("write", &segment.path)?;
     }
-    segment.file.sync_data().doing("sync", &segment.path)
+    segment.file.sync_data().context("sync", &segment.path)
 }

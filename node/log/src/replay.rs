@@ -1,8 +1,9 @@
-//! Turns records into what the core starts with. Pure: records in, the parts of [`Recovered`](crate::Recovered) out.
+//! Log replay: rebuilds the contents of [`Recovered`](crate::Recovered) from a sequence of records. This module
+//! performs no I/O.
 //!
-//! Replay begins with a base record, and some of the entries it refers to may have been in segments that have been
-//! removed. That is fine if the log itself says, by the end, that they are not needed. Truncations are always replayed
-//! (hazard 24): an entry is live only if no later record removes it.
+//! Replay starts at the base record of the oldest segment, which may refer to entries in segments that have since been
+//! deleted. That is valid only if later records release or remove those entries. Truncations are always replayed, so a
+//! removed entry never comes back (hazard 24).
 
 use crate::record::{EntryRef, Record};
 use crate::state::State;
@@ -12,14 +13,14 @@ use std::collections::VecDeque;
 
 pub(crate) struct Replay {
     pub(crate) state: State,
-    /// The live entries after `missing` and the start, contiguous up to the last.
+    /// The live entries read so far. They are consecutive, and start after both `missing` and the log's start.
     pub(crate) entries: VecDeque<Entry>,
-    /// Entries up to here have not been read. 0: all were.
+    /// The last index of the entries that were in deleted segments and could not be read, or 0 if there are none.
     missing: Index,
 }
 
 impl Replay {
-    /// Begins with the first record of the oldest segment.
+    /// Starts replay from the first record of the oldest segment, which must be a base record.
     pub(crate) fn begin(first: &Record<'_>) -> Result<Replay, String> {
         let Record::Base(hard_state, start, last) = *first else {
             return Err(format!("the log begins with {first:?} instead of a base record"));
@@ -33,9 +34,9 @@ impl Replay {
     }
 
     pub(crate) fn apply(&mut self, record: &Record<'_>) -> Result<(), String> {
-        self.state.note(record)?;
+        self.state.apply(record)?;
         match *record {
-            // Copied, because a slice would keep the whole segment in memory while one of its entries lives.
+            // Copy the payload, because a shared slice would keep the whole segment buffer alive.
             Record::Entry(EntryRef { index, term, kind, data }) => {
                 self.entries.push_back(Entry { index, term, kind, data: Bytes::copy_from_slice(data) });
             }
@@ -59,11 +60,11 @@ impl Replay {
         Ok(())
     }
 
-    /// Checks at the end that no needed entry is missing.
+    /// Checks, after the last record, that no live entry was in a deleted segment.
     pub(crate) fn finish(&self) -> Result<(), String> {
         if self.missing > self.state.start.index {
             return Err(format!(
-                "entries {} to {} are missing, with the segments that held them",
+                "entries {} to {} are missing because the segments that held them are gone",
                 self.state.start.index.next(),
                 self.missing
             ));

@@ -1,36 +1,38 @@
-//! A segment file's name and header. Pure: bytes in, values out.
+//! The file names and header format of log segments. This module performs no I/O.
 //!
-//! The header has a physical block to itself, so that no write of a batch ever touches it.
+//! The header occupies a whole physical block, so a torn batch write cannot damage it.
 
 use crate::files::BLOCK_BYTES;
 
-/// Where batches begin, in bytes.
+/// The size of the segment header in bytes, which is also the offset of the first batch.
 pub(crate) const HEADER_BYTES: u64 = BLOCK_BYTES as u64;
-/// The format that this code writes and reads.
+/// The on-disk format version that this build reads and writes.
 pub(crate) const VERSION: u32 = 1;
 
-/// The owner of a log. It is in the header of each segment: a log does not open for another cluster or node.
+/// The cluster and node that own a log. Every segment header stores them, so that no other node can open the log by
+/// mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogIdentity {
-    /// The cluster's id.
+    /// The cluster ID.
     pub cluster: u64,
-    /// The node's id.
+    /// The node ID.
     pub node: u64,
 }
 
 const MAGIC: [u8; 8] = *b"BALSALOG";
 const ENCODED_BYTES: usize = 64;
 
-/// A segment's description of itself.
+/// The header at the start of every segment file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SegmentHeader {
     pub(crate) version: u32,
     pub(crate) identity: LogIdentity,
-    /// Its number in the log, from 1, without gaps.
+    /// The segment's sequence number. Segments are numbered consecutively from 1.
     pub(crate) sequence: u64,
-    /// The file's length, which never changes. A shorter file has lost something.
+    /// The length of the file, which is fixed at creation. A shorter file has been truncated and has lost data.
     pub(crate) len_bytes: u64,
-    /// Repeated in every batch of this segment. The old contents of a recycled file have a different salt.
+    /// A per-segment value that every batch header repeats. Stale batches in a recycled file have a different salt, so
+    /// recovery ignores them.
     pub(crate) salt: u64,
 }
 
@@ -41,7 +43,7 @@ impl SegmentHeader {
         SegmentHeader { version: VERSION, identity, sequence, len_bytes, salt }
     }
 
-    /// `HEADER_BYTES` bytes.
+    /// Encodes the header, padded to `HEADER_BYTES`.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER_BYTES as usize);
         out.extend_from_slice(&MAGIC);
@@ -56,12 +58,12 @@ impl SegmentHeader {
         out
     }
 
-    /// Decodes the header at the beginning of `bytes`, or says what is wrong with it. The layout is the same for all
-    /// versions, so any version decodes.
+    /// Decodes the header at the start of `bytes`. All format versions share the header layout, so the caller can read
+    /// the version and check it.
     pub(crate) fn decode(bytes: &[u8]) -> Result<SegmentHeader, &'static str> {
         let Some(bytes) = bytes.get(..ENCODED_BYTES) else { return Err("the file is shorter than a header") };
         if bytes[..8] != MAGIC {
-            return Err("the segment header has no magic");
+            return Err("the segment header has the wrong magic number");
         }
         if crc32c::crc32c(&bytes[..56]) != u32_at(bytes, 56) {
             return Err("the segment header's checksum is wrong");
@@ -76,28 +78,29 @@ impl SegmentHeader {
     }
 }
 
-/// `NNNNNNNNNNNNNNNN.log`, in hex, so that names sort in order.
+/// Returns the file name of a segment that is part of the log. The number is fixed-width hex, so names sort in log
+/// order.
 pub(crate) fn live_name(sequence: u64) -> String {
     format!("{sequence:016x}.log")
 }
 
-/// The name of a segment under construction.
+/// Returns the temporary file name of a segment that is being created.
 pub(crate) fn new_name(sequence: u64) -> String {
     format!("{sequence:016x}.new")
 }
 
-/// The name of a retired segment.
+/// Returns the file name of a retired segment that is kept for reuse.
 pub(crate) fn spare_name(sequence: u64) -> String {
     format!("{sequence:016x}.spare")
 }
 
-/// What a file in the log's folder is, judged by its name alone.
+/// The type and sequence number of a file in the log directory, parsed from its name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FileName {
     Live(u64),
     New(u64),
     Spare(u64),
-    /// Not one of ours: left alone.
+    /// A file that the log did not create, and ignores.
     Other,
 }
 
@@ -124,7 +127,7 @@ pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(word)
 }
 
-/// The finaliser of splitmix64.
+/// Mixes the bits of `word` with the SplitMix64 finalizer.
 fn mix(word: u64) -> u64 {
     let mut z = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,34 +1,34 @@
-//! The files of a log: created, published, recycled, removed. Knows headers and names, but not what batches mean.
+//! The life cycle of segment files: creation, publication, recycling and deletion.
 //!
-//! The order in which names change makes a crash harmless at any point:
-//! - A new segment has a name that is not part of the log (`.new`, or the `.spare` that it is recycled from). It gets its
-//!   live name only after its header is durable.
-//! - A retiring segment durably loses its live name before its content is overwritten and before the next one retires, so
-//!   the live sequence numbers never have a gap.
-//! - A file with a live name is removed only if a durable record says that it is no longer needed.
+//! Renames and syncs are ordered so that a crash at any point leaves a valid log:
+//! - A new segment starts under a name that recovery does not replay (`.new`, or `.spare` if it is recycled). It is
+//!   *published*, that is, renamed to `.log`, only after its header is durable.
+//! - A segment is *retired* by renaming it to `.spare` or deleting it. The directory is synced before the file is
+//!   reused and before the next segment is retired, so the `.log` sequence numbers never have a gap.
+//! - A segment is retired only after a durable record shows that it is no longer needed.
 
 use crate::config::LogConfig;
-use crate::error::{Doing, LogError};
-use crate::files::{DiskFile, Folder};
+use crate::error::{IoContext, LogError};
+use crate::files::{DiskDir, DiskFile};
 use crate::segment::{self, FileName, LogIdentity, SegmentHeader};
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-/// How many spares are reserved for records that a full disk must not stop: a release can free space only if there is
-/// room to write it (hazard 43).
+/// The number of spare segments reserved for votes and releases when the disk is full. Releasing entries frees space
+/// only if the release record itself can be written (hazard 43).
 const RESERVE_SEGMENTS: usize = 1;
 
-/// The records that a segment is created for.
+/// The kind of record that a new segment is needed for, which decides whether it may use the reserve.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
-    /// Entries, now or later. Does not use the reserve.
+    /// Raft entries, which must not use the reserve segment.
     Entries,
-    /// A vote, a release, a reset or a marker.
+    /// A vote, release, reset or marker, which may use the reserve segment.
     Control,
 }
 
-/// An open segment.
+/// An open segment file.
 pub(crate) struct Segment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Box<dyn DiskFile>,
@@ -36,13 +36,13 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    /// The bytes available for batches.
+    /// Returns the number of bytes available for batches in an empty segment.
     pub(crate) fn capacity_bytes(&self) -> u64 {
         self.header.len_bytes.saturating_sub(segment::HEADER_BYTES)
     }
 }
 
-/// The log's files by kind, as sequence numbers.
+/// The sequence numbers of the files in the log directory, grouped by file type.
 #[derive(Default, Debug)]
 pub(crate) struct Listing {
     pub(crate) live: Vec<u64>,
@@ -51,13 +51,13 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    /// A missing folder counts as an empty one.
-    pub(crate) fn read(folder: &Folder) -> Result<Listing, LogError> {
+    /// Lists the log directory. A missing directory is treated as empty.
+    pub(crate) fn read(dir: &DiskDir) -> Result<Listing, LogError> {
         let mut listing = Listing::default();
-        if !folder.disk.exists(&folder.path).doing("look for", &folder.path)? {
+        if !dir.disk.exists(&dir.path).context("look for", &dir.path)? {
             return Ok(listing);
         }
-        for name in folder.disk.list(&folder.path).doing("list", &folder.path)? {
+        for name in dir.disk.list(&dir.path).context("list", &dir.path)? {
             match segment::parse_name(&name) {
                 FileName::Live(sequence) => listing.live.push(sequence),
                 FileName::New(sequence) => listing.new.push(sequence),
@@ -70,24 +70,24 @@ impl Listing {
     }
 }
 
-/// The log's folder, and the segments in it that hold no batches.
+/// The log directory, with the prepared and spare segments that do not contain batches yet.
 pub(crate) struct Segments {
-    pub(crate) folder: Folder,
+    pub(crate) dir: DiskDir,
     pub(crate) config: LogConfig,
     pub(crate) identity: LogIdentity,
-    /// Published ahead of need, in order of their sequence numbers.
+    /// Empty segments that were published in advance, in sequence order.
     pub(crate) prepared: VecDeque<Segment>,
-    /// Retired segments of the configured length, by the sequence number in their name.
+    /// The sequence numbers of retired segments that have the configured length and can be recycled.
     pub(crate) spares: Vec<u64>,
 }
 
 impl Segments {
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path.join(name)
+        self.dir.path.join(name)
     }
 
-    /// Plans the creation of a segment. The last spare is the reserve, for records that free space or that a full disk
-    /// must not stop.
+    /// Plans a new segment, recycling a spare if one is available. Only control records may take the last spare, which
+    /// is the reserve for a full disk.
     pub(crate) fn plan(&mut self, sequence: u64, len_bytes: u64, purpose: Purpose) -> Plan {
         let kept = match purpose {
             Purpose::Entries => RESERVE_SEGMENTS,
@@ -96,118 +96,120 @@ impl Segments {
         let recycles = self.spares.len() > kept && len_bytes == self.config.segment_bytes;
         let spare = if recycles { self.spares.pop() } else { None };
         let header = SegmentHeader::new(self.identity, sequence, len_bytes, self.config.salt);
-        Plan { folder: self.folder.clone(), header, spare }
+        Plan { dir: self.dir.clone(), header, spare }
     }
 
-    /// Makes sure that there is a reserve. A failure leaves the log unchanged.
+    /// Creates the reserve segment if there is no spare. A failure leaves the log's contents unchanged.
     pub(crate) fn make_reserve(&mut self) -> Result<(), LogError> {
         if self.spares.len() < RESERVE_SEGMENTS {
-            // No segment has sequence number 0, so no retiring segment takes this name.
+            // Sequence numbers start at 1, so no retired segment can collide with this name.
             let path = self.path(&segment::spare_name(0));
-            let file = allocate(&self.folder, &path, self.config.segment_bytes)?;
-            // Otherwise a power loss could remove it just when the disk is full.
-            file.sync_data().doing("sync", &path)?;
-            sync_dir(&self.folder)?;
+            let file = allocate(&self.dir, &path, self.config.segment_bytes)?;
+            // Sync the reserve, or a power loss could remove it and leave no space to recreate it.
+            file.sync_data().context("sync", &path)?;
+            sync_dir(&self.dir)?;
             self.spares.push(0);
         }
         Ok(())
     }
 
-    /// Takes the oldest segment out of the log. A failure is final.
+    /// Removes the oldest segment from the log, and keeps it as a spare if one is needed. A failure is fatal to the
+    /// log.
     pub(crate) fn retire(&mut self, sequence: u64, len_bytes: u64) -> Result<(), LogError> {
         let live = self.path(&segment::live_name(sequence));
         if len_bytes == self.config.segment_bytes && self.spares.len() < self.spares_max() {
             let spare = self.path(&segment::spare_name(sequence));
-            self.folder.disk.rename(&live, &spare).doing("rename", &live)?;
-            sync_dir(&self.folder)?;
+            self.dir.disk.rename(&live, &spare).context("rename", &live)?;
+            sync_dir(&self.dir)?;
             self.spares.push(sequence);
         } else {
-            self.folder.disk.remove(&live).doing("remove", &live)?;
-            sync_dir(&self.folder)?;
+            self.dir.disk.remove(&live).context("remove", &live)?;
+            sync_dir(&self.dir)?;
         }
         Ok(())
     }
 
-    /// How many retired segments to keep at most.
+    /// Returns the maximum number of spare segments to keep, including the reserve.
     pub(crate) fn spares_max(&self) -> usize {
         self.config.recycle_segments + RESERVE_SEGMENTS
     }
 
-    /// The sequence number for a new segment after the existing ones.
+    /// Returns the sequence number for the next new segment.
     pub(crate) fn next_sequence(&self, active: &Segment) -> u64 {
         self.prepared.back().unwrap_or(active).header.sequence + 1
     }
 
-    /// The bytes of segments that hold no batches.
+    /// Returns the total size of the prepared and spare segments, in bytes.
     pub(crate) fn idle_bytes(&self) -> u64 {
         let prepared: u64 = self.prepared.iter().map(|segment| segment.header.len_bytes).sum();
         prepared + self.spares.len() as u64 * self.config.segment_bytes
     }
 }
 
-/// Everything needed to create a segment, independently of the log.
+/// The parameters for creating one segment. A plan does not borrow the log, so another thread can carry it out.
 pub(crate) struct Plan {
-    folder: Folder,
+    dir: DiskDir,
     header: SegmentHeader,
-    /// The retired segment to recycle.
+    /// The sequence number of the spare segment to recycle, or `None` to allocate a new file.
     spare: Option<u64>,
 }
 
 impl Plan {
-    /// Creates a segment that is not yet part of the log. A failure leaves the log unchanged.
+    /// Creates the segment without publishing it. A failure leaves the log unchanged.
     pub(crate) fn make(self) -> Result<Segment, LogError> {
-        let Plan { folder, header, spare } = self;
+        let Plan { dir, header, spare } = self;
         let name = spare.map_or_else(|| segment::new_name(header.sequence), segment::spare_name);
-        let path = folder.path.join(name);
+        let path = dir.path.join(name);
         let file = match spare {
-            Some(_) => folder.disk.open(&path).doing("open", &path)?,
-            None => allocate(&folder, &path, header.len_bytes)?,
+            Some(_) => dir.disk.open(&path).context("open", &path)?,
+            None => allocate(&dir, &path, header.len_bytes)?,
         };
-        file.write_all_at(&header.encode(), 0).doing("write", &path)?;
+        file.write_all_at(&header.encode(), 0).context("write", &path)?;
         Ok(Segment { header, file, path })
     }
 
-    /// Creates a segment that is part of the log. [`LogError::Full`] leaves the log unchanged.
+    /// Creates the segment and publishes it as part of the log. [`LogError::Full`] leaves the log unchanged.
     pub(crate) fn make_live(self) -> Result<Segment, LogError> {
-        let folder = self.folder.clone();
+        let dir = self.dir.clone();
         let mut segment = self.make()?;
-        publish(&folder, &mut segment)?;
+        publish(&dir, &mut segment)?;
         Ok(segment)
     }
 }
 
-/// Makes a segment durable and then part of the log. A failure is final.
-pub(crate) fn publish(folder: &Folder, segment: &mut Segment) -> Result<(), LogError> {
-    segment.file.sync_data().doing("sync", &segment.path)?;
-    let live = folder.path.join(segment::live_name(segment.header.sequence));
-    folder.disk.rename(&segment.path, &live).doing("rename", &segment.path)?;
+/// Syncs a segment and renames it to its `.log` name, which makes it part of the log. A failure is fatal to the log.
+pub(crate) fn publish(dir: &DiskDir, segment: &mut Segment) -> Result<(), LogError> {
+    segment.file.sync_data().context("sync", &segment.path)?;
+    let live = dir.path.join(segment::live_name(segment.header.sequence));
+    dir.disk.rename(&segment.path, &live).context("rename", &segment.path)?;
     segment.path = live;
-    sync_dir(folder)
+    sync_dir(dir)
 }
 
-pub(crate) fn sync_dir(folder: &Folder) -> Result<(), LogError> {
-    folder.disk.sync_dir(&folder.path).doing("sync", &folder.path)
+pub(crate) fn sync_dir(dir: &DiskDir) -> Result<(), LogError> {
+    dir.disk.sync_dir(&dir.path).context("sync", &dir.path)
 }
 
-fn allocate(folder: &Folder, path: &Path, len_bytes: u64) -> Result<Box<dyn DiskFile>, LogError> {
-    let disk = &folder.disk;
-    if disk.exists(path).doing("look for", path)? {
-        disk.remove(path).doing("remove", path)?;
+fn allocate(dir: &DiskDir, path: &Path, len_bytes: u64) -> Result<Box<dyn DiskFile>, LogError> {
+    let disk = &dir.disk;
+    if disk.exists(path).context("look for", path)? {
+        disk.remove(path).context("remove", path)?;
     }
     let file = disk.create(path).map_err(|source| full_or_failed("create", path, source))?;
     if let Err(source) = file.allocate_zeroed(len_bytes) {
         drop(file);
-        // Free the space at once. If that fails, the next start does it, because the file is not part of the log.
+        // Delete the partial file to free its space. If that fails, the next startup cleans it up, because it is not
+        // part of the log.
         let _ = disk.remove(path);
         return Err(full_or_failed("allocate", path, source));
     }
     Ok(file)
 }
 
-fn full_or_failed(doing: &'static str, path: &Path, source: io::Error) -> LogError {
+fn full_or_failed(operation: &'static str, path: &Path, source: io::Error) -> LogError {
     let path = path.to_path_buf();
     match source.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => LogError::Full { path, source },
-        _ => LogError::Io { doing, path, source },
+        _ => LogError::Io { operation, path, source },
     }
 }

@@ -1,22 +1,25 @@
-//! What the records add up to, without the entries themselves. The writer keeps this in memory, a base record repeats it,
-//! and replay ends with it. Writing and replay share these rules, so they cannot differ. Pure.
+//! The log's metadata: the hard state, the range of entries, and the segments that hold them. This module performs no
+//! I/O.
 //!
-//! Invariants: `start.index <= last`; entries `start.index + 1 ..= last` are in the log; the term never decreases, and
-//! there is one vote per term (Raft thesis 3.4). A record that breaks the last two would break a promise.
+//! The writer and replay both update the metadata with [`State::apply`], so they cannot disagree about what a record
+//! means. Each segment's base record is a checkpoint of it.
+//!
+//! Invariants: `start.index <= last`, and the log contains the entries `start.index + 1 ..= last`. The term never
+//! decreases and the vote never changes within a term, as Raft's safety requires (Raft thesis 3.4).
 
 use crate::record::{Record, StartRef};
 use balsa_raft::{HardState, Index, Term};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// Where the log begins: the last entry that is *not* in it, because a snapshot or checkpoint includes its effect.
+/// The position after which the log starts: the last entry that was compacted into a snapshot or checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LogStart {
-    /// That entry's index; 0 if the log begins with entry 1.
+    /// The index of the last compacted entry, or 0 if the log starts with entry 1.
     pub index: Index,
-    /// That entry's term.
+    /// The term of the last compacted entry.
     pub term: Term,
-    /// The membership effective at `index`, as encoded by the core; opaque here.
+    /// The encoded membership at `index`. The log treats it as opaque bytes.
     pub membership: Bytes,
 }
 
@@ -32,13 +35,13 @@ impl StartRef<'_> {
     }
 }
 
-/// A segment and what it still holds.
+/// A segment's size and the highest live entry that it can contain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Extent {
     pub(crate) sequence: u64,
-    /// The file's length in bytes.
+    /// The length of the segment file, in bytes.
     pub(crate) len_bytes: u64,
-    /// No entry with a higher index in this segment is live. 0: no entry at all.
+    /// An upper bound on the indexes of this segment's live entries, or 0 if it has none.
     pub(crate) highest: Index,
 }
 
@@ -47,7 +50,7 @@ pub(crate) struct State {
     pub(crate) hard_state: HardState,
     pub(crate) start: LogStart,
     pub(crate) last: Index,
-    /// Oldest first; the last one is the active segment.
+    /// The segments that contain batches, oldest first. The last one is the active segment.
     pub(crate) extents: VecDeque<Extent>,
 }
 
@@ -56,24 +59,24 @@ impl State {
         State { hard_state, last: start.index, start, extents: VecDeque::new() }
     }
 
-    /// The record that a new segment begins with.
+    /// Returns the base record that starts a new segment.
     pub(crate) fn base(&self) -> Record<'_> {
         Record::Base(self.hard_state, self.start.borrow(), self.last)
     }
 
-    /// From now on, records are in this segment.
+    /// Registers a new active segment, to which all following records belong.
     pub(crate) fn enter(&mut self, sequence: u64, len_bytes: u64) {
         self.extents.push_back(Extent { sequence, len_bytes, highest: Index::ZERO });
     }
 
-    /// The oldest segment, if nothing in it is needed any more.
+    /// Returns the oldest segment if it contains no live entries and is not the active segment.
     pub(crate) fn removable(&self) -> Option<Extent> {
         let front = self.extents.front()?;
         (self.extents.len() > 1 && front.highest <= self.start.index).then_some(*front)
     }
 
-    /// Adds a record, or says why it cannot follow the earlier ones.
-    pub(crate) fn note(&mut self, record: &Record<'_>) -> Result<(), String> {
+    /// Applies a record to the metadata. Returns an error if the record is inconsistent with the earlier ones.
+    pub(crate) fn apply(&mut self, record: &Record<'_>) -> Result<(), String> {
         match *record {
             Record::HardState(next) => {
                 let HardState { term, vote } = self.hard_state;
@@ -124,7 +127,9 @@ impl State {
             }
             Record::Marker => {}
             Record::Base(..) if self.base() == *record => {}
-            Record::Base(..) => return Err(format!("{record:?} does not sum up {:?}", self.base())),
+            Record::Base(..) => {
+                return Err(format!("{record:?} does not match the replayed state {:?}", self.base()));
+            }
         }
         Ok(())
     }
@@ -144,12 +149,12 @@ mod tests {
         StartRef { index: Index(index), term: Term(1), membership: b"m" }
     }
 
-    /// Entries 4 to 6 in segment 1, 7 to 9 in segment 2; segment 3 is active.
+    /// Returns a log with entries 4 to 6 in segment 1, entries 7 to 9 in segment 2, and an empty active segment 3.
     fn state() -> State {
         let mut state = State::new(HardState::default(), to(3).to_owned());
         for segment in 1..=2 {
             state.enter(segment, 8192);
-            (1..=3).for_each(|n| state.note(&entry(3 * segment + n)).unwrap());
+            (1..=3).for_each(|n| state.apply(&entry(3 * segment + n)).unwrap());
         }
         state.enter(3, 8192);
         state
@@ -168,7 +173,7 @@ mod tests {
             Record::Release(to(10)),
             other,
         ] {
-            assert!(base.clone().note(&record).is_err(), "{record:?}");
+            assert!(base.clone().apply(&record).is_err(), "{record:?}");
         }
         for record in [
             entry(10),
@@ -179,7 +184,7 @@ mod tests {
             base.base(),
             Record::Reset(to(1)),
         ] {
-            base.clone().note(&record).unwrap();
+            base.clone().apply(&record).unwrap();
         }
     }
 
@@ -188,7 +193,7 @@ mod tests {
         let voted =
             |term, vote: u64| HardState { term: Term(term), vote: (vote != 0).then_some(NodeId(vote)) };
         let follows =
-            |before, after| State::new(before, LogStart::default()).note(&Record::HardState(after)).is_ok();
+            |before, after| State::new(before, LogStart::default()).apply(&Record::HardState(after)).is_ok();
         assert!(follows(voted(2, 0), voted(2, 7)) && follows(voted(2, 7), voted(2, 7)));
         assert!(follows(voted(2, 7), voted(3, 0)) && follows(voted(2, 7), voted(3, 8)));
         assert!(!follows(voted(2, 7), voted(2, 8)) && !follows(voted(2, 7), voted(2, 0)));
@@ -199,7 +204,7 @@ mod tests {
     fn a_segment_is_removable_once_no_live_entry_is_in_it() {
         let removable = |records: &[Record<'_>]| {
             let mut state = state();
-            records.iter().for_each(|record| state.note(record).unwrap());
+            records.iter().for_each(|record| state.apply(record).unwrap());
             let mut sequences = Vec::new();
             while let Some(extent) = state.removable() {
                 sequences.push(extent.sequence);

@@ -1,48 +1,49 @@
-//! Puts records into a batch, the active segment, and the next segment. Keeps track of what is durable.
+//! The log's write path: buffers records into batches, writes them to the active segment, rolls over to the next
+//! segment, and tracks how far the log is durable. [`crate::Log`] decides what to write and when to sync.
 //!
-//! It does not know when to sync or what a write consists of, as [`crate::Log`] does. Invariant: the writer leaves a
-//! segment only after all of it is durable, so only the last segment with batches can have a torn tail.
+//! Invariant: the writer leaves a segment only after it is completely durable, so only the last segment that contains
+//! batches can have a torn tail.
 
 use crate::batch::{self, BatchHeader, Position};
-use crate::error::{Doing, LogError};
-use crate::files::{BLOCK_BYTES, Folder};
+use crate::error::{IoContext, LogError};
+use crate::files::{BLOCK_BYTES, DiskDir};
 use crate::next_segment::NextSegment;
 use crate::record::Record;
 use crate::segment;
 use crate::segments::{self, Plan, Purpose, Segment, Segments};
 use crate::state::State;
 
-/// A buffer larger than this many bytes is freed after use.
+/// The capacity, in bytes, to which the write buffer shrinks after a large batch.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
-/// The most that a batch can need in addition to its records, in bytes.
+/// The maximum size of a batch's header and padding, in bytes.
 pub(crate) const BATCH_OVERHEAD_BYTES: usize = batch::HEADER_BYTES + BLOCK_BYTES;
-/// The same for the last batch of a segment, which need not fill up a block.
+/// The maximum size of the header and padding of a segment's last batch, which need not be padded to a whole block.
 pub(crate) const LAST_BATCH_OVERHEAD_BYTES: usize = batch::HEADER_BYTES + batch::ALIGN_BYTES as usize;
 
 pub(crate) struct Writer {
     pub(crate) segments: Segments,
-    /// The state after everything that was pushed.
+    /// The log's state after all pushed records, including those that are not durable yet.
     pub(crate) state: State,
     active: Segment,
-    /// The position of the next batch, in bytes from the beginning of the active segment: where a block begins, or the
-    /// segment's end.
+    /// The byte offset of the next batch in the active segment. It is always a block boundary or the end of the
+    /// segment.
     end: u64,
-    /// Everything before this position is durable.
+    /// The position up to which the log is durable.
     synced: Position,
-    /// Written since the last sync.
+    /// Whether a batch has been written since the last sync.
     dirty: bool,
-    /// The batch under construction: empty, or room for a header followed by records.
+    /// The batch being built: either empty, or space for the header followed by encoded records.
     buffer: Vec<u8>,
     next_batch: u64,
-    /// The segment after the prepared ones, if another thread may be creating it.
+    /// The segment that follows the prepared ones, while another thread may be creating it.
     next: Option<NextSegment>,
-    /// The failure after which nothing is written any more.
+    /// The error that poisoned the log. Once it is set, all writes are rejected.
     failure: Option<String>,
 }
 
 impl Writer {
-    /// Continues at `end` of the active segment, or in the next one if there is durable data in the same block. Everything
-    /// before is durable.
+    /// Creates a writer for a log that is durable up to offset `end` of the active segment. If `end` is in the middle
+    /// of a block, writing continues in the next segment, so that a torn write cannot damage that block.
     pub(crate) fn new(
         segments: Segments,
         state: State,
@@ -68,17 +69,17 @@ impl Writer {
         }
     }
 
-    /// The sequence number of the next batch that will be written.
+    /// Returns the sequence number of the next batch.
     pub(crate) fn next_batch(&self) -> u64 {
         self.next_batch
     }
 
-    /// The bytes of the active segment up to the end of what was pushed.
+    /// Returns the number of bytes used in the active segment, including buffered records.
     pub(crate) fn active_bytes(&self) -> u64 {
         self.end + self.buffer.len() as u64
     }
 
-    /// The bytes that still fit into existing segments.
+    /// Returns the number of bytes that still fit into the active and prepared segments.
     pub(crate) fn ready_bytes(&self) -> u64 {
         let prepared = self.segments.prepared.iter().map(Segment::capacity_bytes);
         self.active_bytes_left() + prepared.sum::<u64>()
@@ -88,10 +89,10 @@ impl Writer {
         self.active.header.len_bytes.saturating_sub(self.active_bytes())
     }
 
-    /// Adds a record to the current batch, or to the next one if it does not fit.
+    /// Adds a record to the current batch. If the record does not fit, writes that batch out and starts a new one.
     ///
     /// # Panics
-    /// If the record cannot follow the earlier ones.
+    /// Panics if the record is inconsistent with the earlier records.
     pub(crate) fn push(&mut self, record: &Record<'_>) -> Result<(), LogError> {
         let bytes = record.encoded_bytes();
         self.begin_batch();
@@ -104,13 +105,13 @@ impl Writer {
         while !self.fits(bytes) {
             self.write_out()?;
             let counted = !matches!(record, Record::Entry(_)) || !self.segments.prepared.is_empty();
-            debug_assert!(counted, "no room was made for an entry of {bytes} bytes");
+            debug_assert!(counted, "no space was reserved for an entry of {bytes} bytes");
             self.roll()?;
             self.begin_batch();
         }
         record.encode(&mut self.buffer);
-        if let Err(why) = self.state.note(record) {
-            panic!("the log was asked for what cannot be: {why}");
+        if let Err(why) = self.state.apply(record) {
+            panic!("inconsistent record appended to the log: {why}");
         }
         Ok(())
     }
@@ -129,13 +130,13 @@ impl Writer {
         self.end + batch_bytes <= self.active.header.len_bytes
     }
 
-    /// Writes what was pushed and makes it durable.
+    /// Writes the buffered records and makes them durable.
     pub(crate) fn sync(&mut self) -> Result<(), LogError> {
         self.write_out()?;
         self.sync_active()
     }
 
-    /// Writes the current batch, if it contains anything. It is not durable yet.
+    /// Writes the current batch to the active segment, without syncing it. An empty batch is discarded.
     fn write_out(&mut self) -> Result<(), LogError> {
         if self.buffer.len() <= batch::HEADER_BYTES {
             self.buffer.clear();
@@ -149,8 +150,9 @@ impl Writer {
         };
         batch::seal(&mut self.buffer, &header, (self.active.header.len_bytes - self.end) as usize);
         let bytes = self.buffer.len() as u64;
-        let written = self.active.file.write_all_at(&self.buffer, self.end).doing("write", &self.active.path);
-        self.final_if_failed(written)?;
+        let written =
+            self.active.file.write_all_at(&self.buffer, self.end).context("write", &self.active.path);
+        self.poison_on_error(written)?;
         self.end += bytes;
         self.next_batch += 1;
         self.dirty = true;
@@ -161,32 +163,32 @@ impl Writer {
 
     fn sync_active(&mut self) -> Result<(), LogError> {
         if self.dirty {
-            let synced = self.active.file.sync_data().doing("sync", &self.active.path);
-            self.final_if_failed(synced)?;
+            let synced = self.active.file.sync_data().context("sync", &self.active.path);
+            self.poison_on_error(synced)?;
             self.dirty = false;
             self.synced = Position { segment: self.active.header.sequence, offset: self.end };
         }
         Ok(())
     }
 
-    /// Makes the active segment part of the log by giving it its live name.
+    /// Renames the active segment to its `.log` name, which makes it part of the log.
     pub(crate) fn publish_active(&mut self) -> Result<(), LogError> {
-        let published = segments::publish(&self.segments.folder, &mut self.active);
-        self.final_if_failed(published)
+        let published = segments::publish(&self.segments.dir, &mut self.active);
+        self.poison_on_error(published)
     }
 
-    /// Moves on to the next segment once all of this one is durable, which recovery relies on.
+    /// Syncs the active segment and switches to the next one. Recovery relies on that order.
     fn roll(&mut self) -> Result<(), LogError> {
         self.sync_active()?;
         if self.segments.prepared.is_empty() {
-            // Entries have a prepared segment already (see `make_room`); other records have the reserve. If that is used
-            // up as well, part of a write may already have been taken. So this is not the clean refusal that `Full`
-            // stands for.
+            // Entries always have a prepared segment (see `reserve_space`), and other records use the reserve. If the
+            // reserve is gone too, part of a write may already be buffered. Report a fatal I/O error, because `Full`
+            // promises that the log is unchanged.
             let prepared = self.prepare(Purpose::Control).map_err(|error| match error {
-                LogError::Full { path, source } => LogError::Io { doing: "allocate", path, source },
+                LogError::Full { path, source } => LogError::Io { operation: "allocate", path, source },
                 error => error,
             });
-            self.final_if_failed(prepared)?;
+            self.poison_on_error(prepared)?;
         }
         let Some(mut next) = self.segments.prepared.pop_front() else {
             unreachable!("no segment is prepared behind {:x}", self.active.header.sequence)
@@ -198,16 +200,18 @@ impl Writer {
         Ok(())
     }
 
-    /// Prepares as many segments as records of these sizes need, in bytes, before any of them is pushed. So a full disk
-    /// refuses all of them or none. Counts as `push` does, rounding up. `membership_bytes` is the size of the membership
-    /// that a base record among them may have to include.
-    pub(crate) fn make_room(
+    /// Prepares enough segments for records of the given sizes before any of them is pushed, so that a full disk
+    /// rejects either the whole write or none of it.
+    ///
+    /// The estimate follows the logic of `push` and rounds up. `membership_bytes` is the size of a new membership that
+    /// the base record of a new segment may have to include.
+    pub(crate) fn reserve_space(
         &mut self,
         membership_bytes: usize,
         records_bytes: impl Iterator<Item = usize>,
     ) -> Result<(), LogError> {
         let reserved = self.segments.make_reserve();
-        self.final_if_failed(reserved)?;
+        self.poison_on_error(reserved)?;
         let base_bytes = self.state.base().encoded_bytes() + membership_bytes;
         let slack_bytes = (base_bytes + LAST_BATCH_OVERHEAD_BYTES) as u64;
         let batch_bytes_max = self.segments.config.batch_bytes_max();
@@ -235,17 +239,19 @@ impl Writer {
         Ok(())
     }
 
-    /// Adds one prepared segment.
+    /// Adds one prepared segment, using the one created in the background if it was requested.
     fn prepare(&mut self, purpose: Purpose) -> Result<(), LogError> {
         let made = match self.next.take().and_then(|next| next.finish()) {
-            // There was no room then. There may be room now, and records other than entries have a reserve.
+            // If background creation found the disk full, try again: space may have been freed, and control records can
+            // use the reserve.
             None | Some(Err(LogError::Full { .. })) => self.plan(purpose).make_live(),
             Some(made) => made,
         };
         self.add(made)
     }
 
-    /// The next segment, to be created in parallel with writes. `None` if it exists, or was already requested.
+    /// Returns a handle for creating the next segment in the background, or `None` if that segment exists or has
+    /// already been requested.
     pub(crate) fn next_segment(&mut self) -> Result<Option<NextSegment>, LogError> {
         if let Some(made) = self.next.as_ref().and_then(NextSegment::take_made) {
             self.next = None;
@@ -264,32 +270,33 @@ impl Writer {
     }
 
     fn add(&mut self, made: Result<Segment, LogError>) -> Result<(), LogError> {
-        let segment = self.final_if_failed(made)?;
+        let segment = self.poison_on_error(made)?;
         self.segments.prepared.push_back(segment);
         Ok(())
     }
 
-    /// Removes segments from the log that are no longer needed. Everything that was pushed must be durable.
+    /// Recycles or deletes the oldest segments that contain no live entries. All pushed records must be durable.
     pub(crate) fn retire(&mut self) -> Result<(), LogError> {
         assert!(self.buffer.is_empty() && !self.dirty, "segments retire before a sync");
         while let Some(extent) = self.state.removable() {
             let retired = self.segments.retire(extent.sequence, extent.len_bytes);
-            self.final_if_failed(retired)?;
+            self.poison_on_error(retired)?;
             self.state.extents.pop_front();
         }
         Ok(())
     }
 
-    /// The free space on the disk in bytes.
+    /// Returns the free space on the log's file system, in bytes.
     pub(crate) fn free_bytes(&mut self) -> Result<u64, LogError> {
         self.check()?;
-        let Folder { disk, path } = &self.segments.folder;
-        let free = disk.free_bytes(path).doing("determine the free space for", path);
-        self.final_if_failed(free)
+        let DiskDir { disk, path } = &self.segments.dir;
+        let free = disk.free_bytes(path).context("determine the free space for", path);
+        self.poison_on_error(free)
     }
 
-    /// Remembers a failure, unless it leaves everything unchanged.
-    fn final_if_failed<T>(&mut self, result: Result<T, LogError>) -> Result<T, LogError> {
+    /// Poisons the log if `result` is an error. A full disk does not poison it, because that error leaves the log
+    /// unchanged.
+    fn poison_on_error<T>(&mut self, result: Result<T, LogError>) -> Result<T, LogError> {
         if let Err(error) = &result
             && !matches!(error, LogError::Full { .. })
         {

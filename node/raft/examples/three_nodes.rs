@@ -1,7 +1,8 @@
-//! Three nodes in one process: elects a leader, replicates a few entries, and prints what each node applies.
+//! A minimal Raft driver. Runs three nodes in one process, elects a leader, replicates a few entries, and prints what
+//! each node applies.
 //!
-//! The loop in [`Node::drive`] is all that a driver has to do. Here, the disk is a `Vec` and the network a queue. A real
-//! driver writes to a log that survives a crash, and reports to the core only what has reached the disk.
+//! [`Node::drive`] is the complete driver loop. Here the disk is a `Vec` and the network is a queue. A real driver uses
+//! a write-ahead log, and reports a write to the core only after it is durable.
 //!
 //! `cargo run -p balsa-raft --example three_nodes`
 
@@ -10,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 struct Node {
     raft: Raft,
-    /// What a restarted node would begin with.
+    /// The simulated durable state, from which the node would restart.
     disk: (HardState, Vec<Entry>),
 }
 
@@ -21,15 +22,15 @@ impl Node {
             if ready.is_empty() {
                 return;
             }
-            network.extend(ready.send); // promises nothing that the disk could lose
+            network.extend(ready.send); // these messages do not depend on a disk write
             if let Some(persist) = ready.persist {
                 let (hard_state, log) = &mut self.disk;
                 *hard_state = persist.hard_state.unwrap_or(*hard_state);
                 if let Some(first) = persist.entries.first() {
-                    log.truncate(first.index.0 as usize - 1); // a new leader may replace what had not committed
+                    log.truncate(first.index.0 as usize - 1); // a new leader can overwrite uncommitted entries
                 }
                 log.extend(persist.entries);
-                network.extend(persist.then_send); // only now, after the write
+                network.extend(persist.then_send); // these messages must wait until the write is durable
                 self.raft.handle_persisted(persist.token);
             }
             for entry in ready.apply {

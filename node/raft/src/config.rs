@@ -1,70 +1,73 @@
-//! The settings of the core. All times are in ticks, all sizes in bytes. Only the driver knows how long a tick is.
+//! Configuration of the Raft core. Times are in ticks, whose length the driver chooses, and sizes are in bytes.
 
 use crate::types::NodeId;
 use thiserror::Error;
 
-/// The settings of one node's core.
+/// The Raft configuration of one node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This node's identity; not 0.
+    /// This node's ID. Must not be 0.
     pub id: NodeId,
-    /// The shortest election timeout in ticks while links and disks are fast. Each timeout is drawn at random from
-    /// `[election_ticks, 2 * election_ticks)`. A leader also steps down after this time if it hears from no quorum or its
-    /// disk has stalled, provided that the other voters form a quorum; otherwise it waits `election_stretch_max` times as long.
+    /// The minimum election timeout, in ticks. Each timeout is chosen at random from `[election_ticks, 2 *
+    /// election_ticks)`, unless slow links or disks have stretched the range.
+    ///
+    /// A leader steps down after this time if it has not heard from a quorum (CheckQuorum) or its disk has stalled. If
+    /// the other voters cannot form a quorum without it, the leader waits `election_stretch_max` times as long.
     pub election_ticks: u32,
-    /// The factor by which `election_ticks` may be stretched while links or disks are slow; 1: never.
-    pub election_stretch_max: u32, // second evening: pace
-    /// Ticks between a leader's heartbeats; at least 1 and below half of `election_ticks`.
+    /// The maximum factor by which the election timeout grows while links or disks are slow. 1 disables the adaptation.
+    pub election_stretch_max: u32,
+    /// The heartbeat interval, in ticks. Must be at least 1 and less than half of `election_ticks`.
     pub heartbeat_ticks: u32,
-    /// The limit for the entries of one append message, in bytes by [`crate::Entry::size_bytes`]. A single entry is sent
-    /// whatever its size.
+    /// The maximum total size of the entries in one append message, measured by [`crate::Entry::size_bytes`]. A larger
+    /// entry is sent on its own.
     pub max_append_bytes: usize,
-    /// The number of appends to one peer that may be unanswered.
+    /// The maximum number of unacknowledged append messages per peer.
     pub max_inflight_appends: usize,
-    /// Whether new entries wait for the answer to the previous append, for a tick at most, and are then sent together.
-    /// This means fewer messages and larger disk writes, for a little more delay when there are many writers.
-    pub gather_appends: bool, // second evening: gathering
-    /// Bytes of entries to one peer that may be unanswered.
+    /// Enables append batching: new entries wait until the previous append is acknowledged, for at most one tick, and
+    /// are then sent together. With many writers, this trades a little latency for fewer messages and larger disk
+    /// writes.
+    pub gather_appends: bool,
+    /// The maximum total size of unacknowledged entries per peer.
     pub max_inflight_bytes: usize,
-    /// The bytes of proposals that may be uncommitted before further ones are refused. A single proposal is accepted
-    /// whatever its size.
+    /// The maximum total size of uncommitted entries. Beyond it, the leader rejects proposals (backpressure). A
+    /// proposal of any size is accepted when nothing is uncommitted.
     pub max_uncommitted_bytes: usize,
-    /// The bytes of entries that may be handed out and not yet reported as applied. A single entry is handed out whatever
-    /// its size.
+    /// The maximum total size of the entries that the driver has received to apply but not yet reported as applied. A
+    /// larger entry is passed to the driver on its own.
     pub max_apply_bytes: usize,
-    /// The number of reads that may wait for confirmation before further ones are refused.
+    /// The maximum number of reads that can wait for quorum confirmation. Further reads are rejected.
     pub max_pending_reads: usize,
-    /// Seeds the election timeouts; equal seeds and inputs give equal outputs.
+    /// The seed for randomized election timeouts. The same seed and inputs always produce the same outputs.
     pub seed: u64,
 }
 
-/// A setting that cannot work. The message gives its name, its value and what would be valid.
+/// An invalid Raft configuration. The message names the setting, its value and the valid range.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum ConfigError {
-    /// Identity 0.
+    /// The node ID is 0.
     #[error("id is 0: use any other number")]
     ZeroId,
-    /// A limit of 0.
+    /// A setting that must be positive is 0.
     #[error("{setting} is 0: it must be at least 1")]
     Zero {
         /// The setting's name.
         setting: &'static str,
     },
-    /// Too few heartbeats in an election timeout.
+    /// The heartbeat interval is too long for the election timeout.
     #[error(
         "heartbeat_ticks is {heartbeat} and election_ticks {election}: heartbeat_ticks must be less than half of \
          election_ticks, so that one lost heartbeat causes no election"
     )]
     HeartbeatTooSlow {
-        /// `heartbeat_ticks`.
+        /// The configured `heartbeat_ticks`.
         heartbeat: u32,
-        /// `election_ticks`.
+        /// The configured `election_ticks`.
         election: u32,
     },
 }
 
 impl Config {
-    /// Settings that suit a node on a local network; the driver chooses identity and seed.
+    /// Returns a configuration with the given ID and seed, and defaults that suit a local network.
     pub fn with_defaults(id: NodeId, seed: u64) -> Config {
         Config {
             id,
@@ -82,7 +85,7 @@ impl Config {
         }
     }
 
-    /// Checks the relations between the settings; fills nothing in.
+    /// Checks that each setting is in range and consistent with the others.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.id == NodeId(0) {
             return Err(ConfigError::ZeroId);

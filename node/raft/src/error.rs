@@ -1,91 +1,92 @@
-//! What can be refused, with one type per operation. Nothing here is about a disk or a network: the core has neither.
+//! Errors of the Raft core, with one type per operation. There are no I/O errors, because the core performs no I/O.
 
 use crate::config::ConfigError;
 use crate::membership::{ChangeError, DecodeError};
 use crate::types::{Index, NodeId, Term};
 use thiserror::Error;
 
-/// Why a proposal was not appended. It was not applied, and never will be.
+/// The reason why a proposal was rejected. A rejected proposal is not in the log and will never be applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum ProposeError {
-    /// Only a leader appends.
+    /// This node is not the leader.
     #[error("not the leader")]
     NotLeader {
-        /// Who leads, as far as this node knows.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// `max_uncommitted_bytes` are waiting for a quorum. Try again when some of them have committed.
+    /// The uncommitted entries have reached `max_uncommitted_bytes`. Retry after some of them have committed.
     #[error("too many bytes are uncommitted")]
     Overloaded,
-    /// Leadership is being handed over. This succeeds or is aborted within an election timeout.
+    /// A leadership transfer is in progress. It completes or is aborted within one election timeout.
     #[error("leadership is being transferred")]
     Transferring,
 }
 
-/// Why a membership change was not appended.
+/// The reason why a membership change was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum MembershipError {
-    /// Only a leader appends.
+    /// This node is not the leader.
     #[error("not the leader")]
     NotLeader {
-        /// Who leads, as far as this node knows.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// An earlier change is uncommitted or joint, or no entry of the leader's term has committed yet (hazard 14).
+    /// The previous membership change is uncommitted or still in joint consensus, or the leader has not yet committed
+    /// an entry of its own term (hazard 14).
     #[error("an earlier membership change is under way")]
     Busy,
-    /// Leadership is being handed over.
+    /// A leadership transfer is in progress.
     #[error("leadership is being transferred")]
     Transferring,
-    /// The changes do not lead to a valid membership.
+    /// The changes would produce an invalid membership.
     #[error(transparent)]
     Invalid(#[from] ChangeError),
 }
 
-/// Why a read was not queued.
+/// The reason why a linearizable read was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum ReadError {
-    /// Only a leader confirms reads.
+    /// This node is not the leader.
     #[error("not the leader")]
     NotLeader {
-        /// Who leads, as far as this node knows.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// `max_pending_reads` reads are waiting.
+    /// The number of reads waiting for quorum confirmation has reached `max_pending_reads`.
     #[error("too many reads are waiting")]
     Overloaded,
 }
 
-/// Why a leadership transfer did not begin.
+/// The reason why a leadership transfer was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum TransferError {
-    /// Only a leader hands over.
+    /// This node is not the leader.
     #[error("not the leader")]
     NotLeader {
-        /// Who leads, as far as this node knows.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// A transfer to another node is under way.
+    /// A leadership transfer to a different node is in progress.
     #[error("leadership is being transferred to {to}")]
     InProgress {
-        /// Its target.
+        /// The target of the transfer in progress.
         to: NodeId,
     },
-    /// The target is this leader itself, or not a voter.
+    /// The requested target is the leader itself or is not a voter.
     #[error("node {to} cannot take over: it must be a voter other than the leader")]
     NotAVoter {
-        /// The target asked for.
+        /// The requested target.
         to: NodeId,
     },
-    /// No other voter has been heard from lately.
+    /// No target was given, and no other voter has responded recently.
     #[error("no other voter is active")]
     NoTarget,
 }
 
-/// Why a node cannot start from what its driver read from disk. None of this is repaired by guessing.
+/// The reason why a node cannot start from its persisted state. The core never tries to repair inconsistent state.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum RestoreError {
-    /// A setting cannot work.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The log has a gap, or does not begin right after the snapshot.
@@ -96,28 +97,28 @@ pub enum RestoreError {
         /// The index that was found.
         found: Index,
     },
-    /// An entry's term is below the one before it, or above the hard state's.
+    /// An entry's term is lower than the previous entry's term, or higher than the term in the hard state.
     #[error(
         "log entry {index} has term {term} after term {before}, with the hard state at term {hard_state}"
     )]
     TermOutOfOrder {
-        /// The entry.
+        /// The index of the offending entry.
         index: Index,
-        /// Its term.
+        /// The term of the offending entry.
         term: Term,
-        /// The term of the entry (or snapshot) before it.
+        /// The term of the previous entry, or of the snapshot.
         before: Term,
         /// The term of the hard state.
         hard_state: Term,
     },
-    /// The applied state is older than the beginning of the log, or newer than its end.
+    /// The state machine's applied index is before the start of the log or after its end.
     #[error(
         "applied index {applied} is outside the log, which is compacted up to {compacted} and ends at {last}"
     )]
     AppliedOutsideLog {
-        /// The index that the state has applied.
+        /// The state machine's applied index.
         applied: Index,
-        /// The snapshot's index.
+        /// The index of the last compacted entry.
         compacted: Index,
         /// The log's last index.
         last: Index,
@@ -125,9 +126,9 @@ pub enum RestoreError {
     /// A membership entry cannot be decoded.
     #[error("membership entry {index}: {source}")]
     Membership {
-        /// The entry.
+        /// The index of the membership entry.
         index: Index,
-        /// What is wrong with it.
+        /// The decoding error.
         source: DecodeError,
     },
 }

@@ -1,59 +1,67 @@
-//! balsa-raft: the consensus core. A log replicated with the Raft algorithm, as a synchronous state machine without I/O.
+//! The Raft consensus algorithm as a synchronous state machine without I/O (sans-IO).
 //!
-//! It deals in bytes, terms and indexes. It deliberately does not know keys, files, sockets, clocks or threads. Time
-//! comes in ticks and randomness from a seed, so equal inputs give equal outputs. `README.md` is a guided tour of the
-//! modules. *Thesis* means Ongaro's dissertation, "Consensus: Bridging Theory and Practice" (2014); *hazard* a row of the
-//! table in `docs/internals/correctness.md`, which lists the known ways to get such a system wrong.
+//! [`Raft`] is the state of one node. The code that embeds it, the *driver*, passes in clock ticks, messages and
+//! proposals, and then takes a [`Ready`], which lists the I/O to perform. This crate works on terms, indexes and opaque
+//! bytes; it has no files, sockets, clocks or threads. Randomness comes from a seed, so the same inputs always produce
+//! the same outputs.
+//!
+//! `README.md` is a guided tour. In comments, *thesis* refers to Diego Ongaro's dissertation, "Consensus: Bridging
+//! Theory and Practice" (2014). *Hazard N* refers to the table of known implementation mistakes in
+//! `docs/internals/correctness.md`.
 //!
 //! # The algorithm
 //! Time is divided into terms, each with at most one leader. The leader appends proposals to its log and *replicates*
-//! them. An entry that a quorum holds durably is *committed*, and every node *applies* committed entries in order.
-//! - **Elections.** A follower that hears from no leader for a random time first asks whether it would get votes
-//!   (pre-vote), then asks for them. In each term, a node votes for the first candidate that asks and whose log is not
-//!   behind its own. It does not vote while a leader is alive, unless that leader itself hands over. A candidate with
-//!   votes from a quorum becomes the leader.
-//! - **Commit.** A leader counts a peer as holding an entry when the peer says so, and itself when its own disk says so.
-//!   It commits only entries of its own term, which commits all earlier entries too.
-//! - **Safety.** Any two quorums share a node. So whoever is elected has every entry committed before.
-//! - **Reads** need no entry: if a quorum acknowledges a leader after the read arrived, it was still the leader then.
-//! - **Membership** is itself an entry, effective as soon as it is appended. To change more than one voter, there is a
-//!   joint phase, in which every decision needs both the old and the new majority.
+//! them. An entry is *committed* once a quorum has stored it durably, and every node *applies* committed entries in
+//! order.
+//! - **Leader election.** A follower that hears from no leader for a randomized election timeout runs a pre-vote, and
+//!   then an election. In each term, a node votes for the first candidate whose log is at least as up-to-date as its
+//!   own. A node that has a live leader does not vote, except during a leadership transfer. A candidate that gets the
+//!   votes of a quorum becomes the leader.
+//! - **Commit.** The leader counts a peer toward the quorum for an entry when the peer acknowledges the entry, and
+//!   counts itself when its own write is durable. It commits only entries of its own term by counting; earlier entries
+//!   commit with them.
+//! - **Safety.** Any two quorums overlap, so every elected leader has all committed entries.
+//! - **Linearizable reads** use ReadIndex and write no entry: the leader confirms its leadership with a quorum after
+//!   the read has arrived.
+//! - **Membership changes** are log entries that take effect as soon as they are appended. A change of more than one
+//!   voter uses joint consensus, in which every decision needs a majority of both the old and the new voters.
 //!
-//! # The contract with the driver
-//! Inputs are methods of [`Raft`]; each returns at once. After one or more of them, the driver takes a [`Ready`] and does
-//! this:
+//! # The driver's contract
+//! Inputs are methods of [`Raft`], and none of them blocks. After one or more inputs, the driver takes a [`Ready`] and
+//! handles its fields:
 //! ```text
 //!   take_ready ─┬─ send      now
 //!               ├─ persist   write in the order of tokens ──▶ then_send, handle_persisted(token)
 //!               ├─ apply     in order ──────────────────────▶ handle_applied(index)
 //!               └─ reads_confirmed, snapshots_wanted, ...
 //! ```
-//! Messages that may leave before the disk has confirmed are in another field than those that may not, so there is no
-//! order to remember. Many writes may be in flight; a completion confirms all writes before it. The core does not handle
-//! disk errors: a driver that cannot write stops.
+//! Messages that can be sent immediately and messages that must wait for a disk write are in different fields, so the
+//! types enforce the ordering. Many writes can be in flight, and completing one also confirms all earlier ones. The
+//! core does not handle disk errors: a driver that cannot write must stop.
 //!
-//! These relations always hold between indexes:
+//! These relations between indexes always hold, where `stable` is the last index that is durable on this node:
 //! ```text
 //!   compacted <= applied <= commit <= last        compacted <= stable <= last        applied <= stable
 //! ```
-//! `commit` may be beyond `stable`, because a quorum may be durable without this node. Entries are handed out to be
-//! applied once they are both committed and stable. A restarted node does not know what is committed beyond its applied
-//! state until a leader tells it.
+//! `commit` can exceed `stable`, because a quorum can store an entry without this node. The driver receives an entry to
+//! apply only when it is both committed and stable. After a restart, the commit index equals the applied index until a
+//! leader advances it.
 //!
-//! **Snapshots.** [`Ready::snapshots_wanted`] names followers that are behind the compacted log. The driver streams a
-//! state to them, in the term of that Ready, and reports with [`Raft::handle_snapshot_sent`]. On the receiver, the driver
-//! asks [`Raft::offer_snapshot`], makes the state durable, and calls [`Raft::install_snapshot`]. The new state replaces
-//! the old one only if that returns `true`.
+//! **Snapshots.** [`Ready::snapshots_wanted`] lists followers that need entries which have been compacted. The driver
+//! streams a snapshot to each of them, in the term of that `Ready`, and reports the result with
+//! [`Raft::handle_snapshot_sent`]. The receiving driver calls [`Raft::offer_snapshot`], makes the snapshot durable, and
+//! calls [`Raft::install_snapshot`]. It replaces its state machine only if that call returns `true`.
 //!
-//! **Founding.** Every founder writes [`Raft::bootstrap_entry`] and a hard state of term 1 without a vote. A node that
-//! joins later starts blank ([`Restored::blank`]) and is proposed as a learner.
+//! **Bootstrap.** Every initial member writes [`Raft::bootstrap_entry`] and a hard state of term 1 without a vote. A
+//! node that joins later starts from [`Restored::blank`] and is added as a learner.
 //!
-//! # What may never happen
-//! Two leaders in one term, a committed entry overwritten, terms or applied entries going back: if one of these shows, or
-//! an invariant of a module fails, the core panics with the values, in release builds too. It must not go on.
+//! # Panics
+//! The core panics, in release builds too, if it detects a safety violation: two leaders in one term, an overwritten
+//! committed entry, a term or applied index that moves backwards, or a broken module invariant. Continuing could lose
+//! data.
 
-// The first evening, in the order of the tour. Skip what is marked "second evening" in these, and every call to `self.pace`:
-// its `timeout()` is the election timeout.
+// The basic algorithm, in reading order. On a first reading, skip code marked "Extension" and calls to
+// `self.adaptive_timeout`, whose `ticks()` is the election timeout.
 pub mod types;
 
 pub mod message;
@@ -74,24 +82,24 @@ pub mod membership;
 
 mod node;
 
-// To look things up.
+// Reference: settings, status and errors.
 pub mod config;
 
 pub mod status;
 
 pub mod error;
 
-// The second evening: held messages, and pace.
+// Extensions: pipelined disk writes and the adaptive election timeout.
 mod persist;
 
-mod pace;
+mod adaptive_timeout;
 
 pub use config::{Config, ConfigError};
 pub use error::{MembershipError, ProposeError, ReadError, RestoreError, TransferError};
 pub use membership::{Change, ChangeError, Membership};
 pub use message::{Body, Message};
 pub use node::{Raft, Restored};
-pub use ready::{Persist, PersistToken, ReadConfirmed, ReadId, Ready, Resignation, SnapshotMeta};
+pub use ready::{Persist, PersistToken, ReadConfirmed, ReadId, Ready, SnapshotMeta, StepDownReason};
 pub use role::{SnapshotDecision, SnapshotOutcome};
 pub use status::{PeerState, PeerStatus, Role, Status};
 pub use types::{Entry, EntryKind, HardState, Index, NodeId, Term};

@@ -1,18 +1,17 @@
-//! The log in memory, and how far it is stable, committed and applied.
+//! The in-memory Raft log, with its stable, commit and applied indexes.
 //!
-//! It holds every entry since the compaction point; the driver bounds it by compacting. It also holds the memberships in
-//! that range, because a membership is effective as soon as its entry is appended, and is rolled back when that entry is
-//! truncated (Raft thesis 4.1, hazard 15).
+//! The log holds every entry after the compaction point, and the driver bounds its size by compacting. It also tracks
+//! the memberships in that range, because a membership takes effect when its entry is appended and is rolled back if
+//! that entry is truncated (thesis 4.1, hazard 15).
 //!
-//! Invariants, asserted by [`Log::check`] after every input:
+//! [`Log::check`] asserts these invariants after every input:
 //! ```text
 //! compacted <= applied <= handed_out <= commit <= last
 //! compacted <= stable <= last,   handed_out <= stable,   stable < unsent <= last + 1
 //! ```
-//! `commit` may be beyond `stable`, on followers and leaders alike, because a quorum may be durable without this node.
-//! Such entries are not handed out yet: after a crash, the state must not be ahead of the log.
-//!
-//! This module does not know who leads, nor what a quorum is.
+//! `commit` can exceed `stable` on followers and leaders alike, because a quorum can store an entry without this node.
+//! Such an entry is not applied until it is durable locally, so that the state machine is never ahead of the log after
+//! a crash.
 
 use crate::membership::{DecodeError, Membership};
 use crate::ready::SnapshotMeta;
@@ -20,31 +19,33 @@ use crate::types::{Entry, EntryKind, Index, NodeId, Term};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The log of one node.
+/// A node's in-memory Raft log.
 #[derive(Clone, Debug)]
 pub(crate) struct Log {
-    /// The last entry removed by compaction; (0, 0) initially.
+    /// The index and term of the last compacted entry, or (0, 0) if the log was never compacted.
     compacted: (Index, Term),
-    /// Contiguous from `compacted + 1`.
+    /// Consecutive entries, starting at `compacted + 1`.
     entries: VecDeque<Entry>,
-    /// The sum of their sizes.
+    /// The total size of `entries`, in bytes.
     bytes: usize,
-    /// Each membership with the index that made it effective, ascending. The first is the one effective at `compacted`.
+    /// The memberships in the log with their entry indexes, oldest first. The first one is the membership at
+    /// `compacted`.
     memberships: VecDeque<(Index, Arc<Membership>)>,
     commit: Index,
     applied: Index,
-    /// Entries up to here were handed to the driver to apply.
+    /// The last index passed to the driver to apply.
     handed_out: Index,
-    /// The total size of the entries that were handed out and not yet reported as applied.
+    /// The total size of the entries passed to the driver but not yet reported as applied.
     handed_out_bytes: usize,
-    /// Durable up to here, with the present content.
+    /// The last index up to which the log on disk is known to match the log in memory.
     stable: Index,
-    /// The first index that is in no persist yet.
+    /// The first index not yet passed to the driver to persist.
     unsent: Index,
 }
 
 impl Log {
-    /// The log as read from disk: all of it is durable, and nothing beyond `applied` is known to be committed.
+    /// Creates the log from persisted entries. All of them are durable, but only those up to `applied` are known to be
+    /// committed.
     pub(crate) fn new(
         snapshot: SnapshotMeta,
         entries: Vec<Entry>,
@@ -106,17 +107,17 @@ impl Log {
         self.bytes
     }
 
-    /// The effective membership: that of the newest membership entry, committed or not.
+    /// Returns the effective membership, which is the latest one in the log, whether or not it is committed.
     pub(crate) fn membership(&self) -> &Arc<Membership> {
         &self.newest_membership().1
     }
 
-    /// The index that made the membership effective.
+    /// Returns the log index of the effective membership.
     pub(crate) fn membership_index(&self) -> Index {
         self.newest_membership().0
     }
 
-    /// Whether the node is a voter in the committed membership or in a later one.
+    /// Returns whether the node is a voter in the last committed membership or in any later one.
     pub(crate) fn is_possible_voter(&self, id: NodeId) -> bool {
         for (at, membership) in self.memberships.iter().rev() {
             if membership.is_voter(id) {
@@ -134,7 +135,7 @@ impl Log {
         newest.unwrap_or_else(|| panic!("the log at {:?} has lost its memberships", self.compacted))
     }
 
-    /// The term at `index`; `None` if that is compacted or beyond the end.
+    /// Returns the term of the entry at `index`, or `None` if the index is past the end or before the compaction point.
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.compacted.0 {
             return Some(self.compacted.1);
@@ -142,27 +143,29 @@ impl Log {
         self.entries.get(self.position(index)?).map(|entry| entry.term)
     }
 
-    /// Whether the log holds this entry.
+    /// Returns whether the log has an entry with this index and term.
     pub(crate) fn matches(&self, index: Index, term: Term) -> bool {
         self.term_at(index) == Some(term)
     }
 
-    /// The position of a snapshot taken at `index`.
+    /// Returns the metadata for a snapshot taken at `index`.
     pub(crate) fn snapshot_meta_at(&self, index: Index) -> Option<SnapshotMeta> {
         let term = self.term_at(index)?;
         let newest = self.memberships.iter().rev().find(|(at, _)| *at <= index)?;
         Some(SnapshotMeta { index, term, membership: Arc::clone(&newest.1) })
     }
 
-    /// Whether a candidate whose log ends with this entry may get a vote: the later last term wins, then the longer log
-    /// (thesis 3.6.1).
+    /// Returns whether a candidate's log is at least as up-to-date as this one: compares the last terms first, and then
+    /// the lengths (the election restriction, thesis 3.6.1).
     pub(crate) fn is_up_to_date(&self, last_index: Index, last_term: Term) -> bool {
         (last_term, last_index) >= (self.last_term(), self.last())
     }
 
-    /// The greatest index at or below `index` whose term is at most `term`. The entries after it cannot match a log whose
-    /// entry at `index` has that term. Terms never decrease along a log, so this is a binary search. The result is not
-    /// below the compaction point, unless `index` is.
+    /// Returns the highest index at or below `index` whose term is at most `term`. Later entries cannot match a log
+    /// that has `term` at `index`, so conflict resolution skips them.
+    ///
+    /// Terms never decrease along a log, which allows a binary search. The result is below the compaction point only if
+    /// `index` is.
     pub(crate) fn last_with_term_at_most(&self, index: Index, term: Term) -> Index {
         if index <= self.compacted.0 {
             return index;
@@ -171,13 +174,14 @@ impl Log {
         index.min(Index(self.compacted.0.0 + not_above))
     }
 
-    /// Appends the next entry. Returns whether it made another membership effective.
+    /// Appends the next entry, and returns whether it changed the membership.
     pub(crate) fn append(&mut self, entry: Entry) -> bool {
         assert_eq!(entry.index, self.last().next(), "appended out of order");
         assert!(entry.term >= self.last_term(), "appended {entry:?} after term {}", self.last_term());
         let changes_membership = entry.kind == EntryKind::Membership;
         if changes_membership {
-            // An unknown version: this node must not go on as if the entry did not exist (hazard 49).
+            // Decoding fails if a newer version wrote the entry. Skipping it would leave this node with the wrong
+            // membership, so stop (hazard 49).
             let membership = Membership::decode(&entry.data).unwrap_or_else(|error| {
                 panic!("membership entry {} at term {}: {error}", entry.index, entry.term)
             });
@@ -188,8 +192,8 @@ impl Log {
         changes_membership
     }
 
-    /// Drops all entries from `from` on, which must not be committed (hazard 5). Returns whether that rolled back a
-    /// membership.
+    /// Removes the entries at and after `from`, which must be uncommitted (hazard 5). Returns whether this rolled back
+    /// a membership.
     pub(crate) fn truncate(&mut self, from: Index) -> bool {
         assert!(from > self.commit, "truncation from {from} at or below commit {}", self.commit);
         assert!(from <= self.last(), "truncation from {from} beyond the end {}", self.last());
@@ -200,7 +204,7 @@ impl Log {
             }
         }
         let memberships = self.memberships.len();
-        // The first membership is effective at the compaction point, before anything that can be truncated.
+        // This loop never removes the first membership, which is at or before the compaction point.
         while self.membership_index() >= from {
             self.memberships.pop_back();
         }
@@ -209,7 +213,7 @@ impl Log {
         self.memberships.len() != memberships
     }
 
-    /// Advances the commit index, but never backwards and never beyond the end.
+    /// Advances the commit index to `index`, capped at the end of the log. Returns whether it moved forward.
     pub(crate) fn commit_to(&mut self, index: Index) -> bool {
         let index = index.min(self.last());
         let advances = index > self.commit;
@@ -219,13 +223,13 @@ impl Log {
         advances
     }
 
-    /// A persist has made everything up to `index` durable, with the present content.
+    /// Records that the current entries up to `index` are durable.
     pub(crate) fn stable_to(&mut self, index: Index) {
         assert!(index < self.unsent, "stable at {index}, sent up to {}", self.unsent.prev());
         self.stable = self.stable.max(index);
     }
 
-    /// The entries that are in no persist yet. The caller puts them into one.
+    /// Returns the entries not yet passed to the driver to persist, and marks them as passed.
     pub(crate) fn take_unsent(&mut self) -> Vec<Entry> {
         let entries = match self.position(self.unsent) {
             Some(from) => self.entries.range(from..).cloned().collect(),
@@ -235,13 +239,13 @@ impl Log {
         entries
     }
 
-    /// The last entry handed out to be applied.
+    /// Returns the last index passed to the driver to apply.
     pub(crate) fn handed_out(&self) -> Index {
         self.handed_out
     }
 
-    /// Committed, stable entries to apply, within the limit for outstanding bytes. A single entry is handed out whatever
-    /// its size.
+    /// Returns the next entries to apply, which are both committed and stable. The total size of unapplied entries held
+    /// by the driver stays within `max_bytes`, except that a larger entry is returned on its own.
     pub(crate) fn take_apply(&mut self, max_bytes: usize) -> Vec<Entry> {
         let until = self.commit.min(self.stable);
         let mut entries = Vec::new();
@@ -258,7 +262,8 @@ impl Log {
         entries
     }
 
-    /// The driver has applied everything up to `index`. Reports from before a snapshot was installed have no effect.
+    /// Records that the driver has applied all entries up to `index`. Reports for entries that an installed snapshot
+    /// has replaced are ignored.
     pub(crate) fn applied_to(&mut self, index: Index) {
         assert!(index <= self.handed_out, "applied {index}, handed out up to {}", self.handed_out);
         while self.applied < index {
@@ -267,7 +272,7 @@ impl Log {
         }
     }
 
-    /// Drops the entries up to `to`.
+    /// Drops the entries up to and including `to`, which must be applied.
     pub(crate) fn compact(&mut self, to: Index) {
         assert!(to <= self.applied, "compaction to {to} beyond applied {}", self.applied);
         while self.compacted.0 < to {
@@ -280,8 +285,8 @@ impl Log {
         }
     }
 
-    /// Restarts the log after a snapshot whose own entry it does not hold: anything else in it may conflict with the
-    /// snapshot (hazard 22).
+    /// Discards the whole log and restarts it after a snapshot. The log must not contain the snapshot's last entry, so
+    /// any entry in it could conflict with the snapshot (hazard 22).
     pub(crate) fn install_snapshot(&mut self, meta: &SnapshotMeta) {
         assert!(meta.index > self.commit, "snapshot at {} behind commit {}", meta.index, self.commit);
         assert!(!self.matches(meta.index, meta.term), "the log holds the snapshot's entry {}", meta.index);
@@ -293,12 +298,13 @@ impl Log {
         self.applied = meta.index;
         self.handed_out = meta.index;
         self.handed_out_bytes = 0;
-        // The snapshot's state is already durable.
+        // The driver made the snapshot durable before installing it.
         self.stable = meta.index;
         self.unsent = meta.index.next();
     }
 
-    /// Clones of the entries from `from` on, up to a size limit, but at least one if there is one.
+    /// Returns the entries starting at `from` that fit in `max_bytes`, and their total size. The first entry is always
+    /// included, whatever its size.
     pub(crate) fn entries_from(&self, from: Index, max_bytes: usize) -> (Vec<Entry>, usize) {
         let Some(start) = self.position(from) else { return (Vec::new(), 0) };
         let (mut bytes, mut count) = (0, 0);
@@ -317,13 +323,13 @@ impl Log {
         self.entries.get(self.position(index)?)
     }
 
-    /// The position of `index` in `entries`; `None` if it is compacted or beyond the end.
+    /// Returns the position of `index` in `entries`, or `None` if the index is compacted or past the end.
     fn position(&self, index: Index) -> Option<usize> {
         let offset = index.0.checked_sub(self.first().0)? as usize;
         (offset < self.entries.len()).then_some(offset)
     }
 
-    /// Asserts the module's invariants.
+    /// Asserts the ordering of the log's indexes, as listed in the module documentation.
     pub(crate) fn check(&self) {
         let (compacted, last) = (self.compacted.0, self.last());
         let applies = compacted <= self.applied

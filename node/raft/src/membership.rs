@@ -1,57 +1,60 @@
-//! Who votes, who learns, and how that changes.
+//! Cluster membership (the *configuration* in the thesis): voters, learners and membership changes.
 //!
-//! Pure: a change is a function from one [`Membership`] to the next. A membership entry contains the whole result and not
-//! the difference, so applying it cannot fail: no replica stumbles over the removal of a member that it does not have
-//! (hazard 18). The leader checks proposals before it appends anything.
+//! A change is a pure function from one [`Membership`] to the next. The leader validates a change before appending it,
+//! and the log entry contains the complete new membership instead of a diff. Applying the entry therefore cannot fail,
+//! for example by removing a member that a replica does not know (hazard 18).
 //!
-//! There are two kinds of change (Raft thesis 4.1, 4.3):
-//! - *simple*: at most one voter is added or removed. Any majority of the old voters overlaps any majority of the new
-//!   ones.
-//! - *joint*: any number of voters changes. After the entry that *enters* the joint phase, both the old and the new
-//!   voters decide. Once it has committed, a second entry *leaves* the phase, and the new voters decide alone. Until
-//!   then, a voter that becomes a learner keeps its vote in the outgoing set (`learners_next`).
+//! There are two kinds of change (thesis 4.1, 4.3):
+//! - A *simple* change adds or removes at most one voter, so any majority of the old voters overlaps any majority of
+//!   the new voters.
+//! - A *joint* change (joint consensus) can change any number of voters, and takes two entries. After the entry that
+//!   *enters* joint consensus, decisions need a majority of both the old and the new voters. Once that entry commits, a
+//!   second entry *leaves* joint consensus. A voter that is being demoted keeps voting in the outgoing set until then,
+//!   and is listed in `learners_next`.
 //!
-//! This module does not know when a change is allowed, which is up to the leader (one at a time, and none before an entry
-//! of its own term has committed), nor what `context` means.
+//! The leader, not this module, decides when a change is allowed: one at a time, and only after it has committed an
+//! entry of its own term.
 //!
-//! Invariants, checked by [`Membership::check`]: learners are disjoint from both sets of voters; `learners_next` is a
-//! subset of `outgoing` and disjoint from `voters`; unless joint, `learners_next` is empty and `auto_leave` false.
+//! [`Membership::check`] verifies the invariants: learners are disjoint from both voter sets; `learners_next` is a
+//! subset of `outgoing` and disjoint from `voters`; and outside joint consensus, `learners_next` is empty and
+//! `auto_leave` is false.
 
 use crate::types::NodeId;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::collections::BTreeSet;
 use thiserror::Error;
 
-/// A membership: one set of voters, or two while joint (thesis 4.3).
+/// The voters and learners of a cluster. During joint consensus, there are two sets of voters (thesis 4.3).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Membership {
-    /// The (incoming) voters.
+    /// The voters. During joint consensus, this is the new (incoming) set.
     pub voters: BTreeSet<NodeId>,
-    /// The outgoing voters; empty unless joint.
+    /// The old voters during joint consensus, and otherwise empty.
     pub outgoing: BTreeSet<NodeId>,
     /// Members that receive the log but do not vote. Disjoint from the voters.
     pub learners: BTreeSet<NodeId>,
-    /// Outgoing voters that become learners when the joint phase ends.
+    /// Outgoing voters that become learners when the cluster leaves joint consensus.
     pub learners_next: BTreeSet<NodeId>,
-    /// The leader ends the joint phase by itself once the entry that began it has committed.
+    /// Whether the leader leaves joint consensus automatically once the entry that entered it has committed.
     pub auto_leave: bool,
-    /// Opaque to the core: what the driver records about the members (names, addresses).
+    /// Data that the driver stores with the membership, such as member names and addresses. The core does not interpret
+    /// it.
     pub context: Bytes,
 }
 
-/// One step of a change.
+/// A change to one node's membership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// Makes a new node or a learner a voter.
+    /// Adds a node as a voter, or promotes a learner.
     AddVoter(NodeId),
-    /// Makes a new node or a voter a learner.
+    /// Adds a node as a learner, or demotes a voter.
     AddLearner(NodeId),
     /// Removes a member.
     Remove(NodeId),
 }
 
 impl Change {
-    /// The node that changes.
+    /// Returns the node that this change affects.
     pub fn node(self) -> NodeId {
         match self {
             Change::AddVoter(id) | Change::AddLearner(id) | Change::Remove(id) => id,
@@ -59,87 +62,87 @@ impl Change {
     }
 }
 
-/// Why a change does not lead to a valid membership.
+/// The reason why a membership change is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum ChangeError {
-    /// A joint phase must be left before the next change.
+    /// The cluster must leave joint consensus before the next change.
     #[error("the membership is joint")]
     AlreadyJoint,
-    /// There is no joint phase to leave.
+    /// The cluster cannot leave joint consensus because it is not in joint consensus.
     #[error("the membership is not joint")]
     NotJoint,
-    /// There are no outgoing voters for a joint phase.
+    /// Joint consensus needs outgoing voters, but the current membership has no voters.
     #[error("a membership without voters cannot become joint")]
     NoVoters,
-    /// No voter would be left.
+    /// The change would leave the cluster without voters.
     #[error("the change removes all voters")]
     RemovesAllVoters,
-    /// More than one voter changes, which needs a joint phase.
+    /// The change affects more than one voter, which requires joint consensus.
     #[error("more than one voter changes without a joint phase")]
     NeedsJoint,
-    /// It removes a node that is not a member.
+    /// The change removes a node that is not a member.
     #[error("node {0} is not a member")]
     UnknownMember(NodeId),
-    /// The change names node 0, which is not a valid identity.
+    /// The change refers to node ID 0, which is invalid.
     #[error("0 is not a valid node identity")]
     ZeroNode,
 }
 
-/// Why bytes are not a membership.
+/// The reason why a membership entry cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum DecodeError {
-    /// Written by a newer version: the node must stop, not skip the entry (hazard 49).
+    /// A newer version of Balsa wrote the entry. The node must stop instead of skipping it (hazard 49).
     #[error("the membership has unknown version {0}")]
     UnknownVersion(u8),
     /// The data is too short or too long.
     #[error("the membership has the wrong length")]
     WrongLength,
-    /// The sets contradict one another.
-    #[error("the membership contradicts itself")]
+    /// The decoded membership violates its invariants, for example by listing a node as both voter and learner.
+    #[error("the membership's voters and learners are inconsistent")]
     Inconsistent,
 }
 
-/// The first byte of the encoding.
+/// The format version, stored in the first byte of an encoded membership.
 const VERSION: u8 = 1;
 
 impl Membership {
-    /// A membership with these voters and nobody else.
+    /// Creates a membership with the given voters and no learners.
     pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Membership {
         Membership { voters: voters.into_iter().collect(), ..Membership::default() }
     }
 
-    /// Whether there are two sets of voters.
+    /// Returns whether the cluster is in joint consensus, with both old and new voters.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Whether the node votes, in either set.
+    /// Returns whether the node is in the incoming or the outgoing set of voters.
     pub fn is_voter(&self, id: NodeId) -> bool {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
-    /// Whether the node receives the log but does not vote.
+    /// Returns whether the node is a learner, which receives the log but does not vote.
     pub fn is_learner(&self, id: NodeId) -> bool {
         self.learners.contains(&id)
     }
 
-    /// Whether the node is a voter or a learner.
+    /// Returns whether the node is a voter or a learner.
     pub fn is_member(&self, id: NodeId) -> bool {
         self.is_voter(id) || self.is_learner(id)
     }
 
-    /// All voters of both sets, each once, in order.
+    /// Returns the union of the incoming and outgoing voters, sorted by ID.
     pub fn all_voters(&self) -> impl Iterator<Item = NodeId> {
         self.voters.union(&self.outgoing).copied()
     }
 
-    /// All voters and learners, each once, in order.
+    /// Returns all voters and learners.
     pub fn members(&self) -> BTreeSet<NodeId> {
         self.all_voters().chain(self.learners.iter().copied()).collect()
     }
 
-    /// Applies changes that in total add or remove at most one voter. Idempotent. Removing an unknown node changes
-    /// nothing, nor does any change of node 0.
+    /// Applies changes that together add or remove at most one voter. The operation is idempotent. It ignores the
+    /// removal of an unknown node, and any change to node 0.
     pub fn simple(&self, changes: &[Change]) -> Result<Membership, ChangeError> {
         if self.is_joint() {
             return Err(ChangeError::AlreadyJoint);
@@ -151,7 +154,8 @@ impl Membership {
         Ok(next)
     }
 
-    /// Begins a joint phase: the current voters keep deciding, together with those that result from the changes.
+    /// Enters joint consensus: the current voters become the outgoing set, and applying `changes` gives the incoming
+    /// set.
     pub fn enter_joint(&self, auto_leave: bool, changes: &[Change]) -> Result<Membership, ChangeError> {
         if self.is_joint() {
             return Err(ChangeError::AlreadyJoint);
@@ -163,7 +167,7 @@ impl Membership {
         joint.with_all(changes)
     }
 
-    /// Ends a joint phase: the incoming voters decide alone, and demoted voters become learners.
+    /// Leaves joint consensus: drops the outgoing voters, and turns demoted voters into learners.
     pub fn leave_joint(&self) -> Result<Membership, ChangeError> {
         if !self.is_joint() {
             return Err(ChangeError::NotJoint);
@@ -178,8 +182,9 @@ impl Membership {
         })
     }
 
-    /// What a leader appends for these changes: a simple change if possible, otherwise the entry that enters a joint
-    /// phase which ends by itself. Unlike [`Membership::simple`], it refuses to remove nodes that are not members.
+    /// Returns the membership that a leader should append for `changes`. This is a simple change if possible, and
+    /// otherwise enters joint consensus with `auto_leave` set. Unlike [`Membership::simple`], this method rejects the
+    /// removal of an unknown node.
     pub fn change(&self, changes: &[Change], context: Bytes) -> Result<Membership, ChangeError> {
         for change in changes {
             match *change {
@@ -217,14 +222,14 @@ impl Membership {
         self.learners_next.remove(&id);
         match change {
             Change::AddVoter(_) => self.voters.insert(id),
-            // It votes in the outgoing set until the joint phase ends.
+            // A demoted voter keeps voting in the outgoing set until the cluster leaves joint consensus.
             Change::AddLearner(_) if self.outgoing.contains(&id) => self.learners_next.insert(id),
             Change::AddLearner(_) => self.learners.insert(id),
             Change::Remove(_) => false,
         };
     }
 
-    /// Whether the module's invariants hold.
+    /// Returns whether the membership satisfies the invariants listed in the module documentation.
     pub fn check(&self) -> bool {
         let joint = self.is_joint();
         self.learners.is_disjoint(&self.voters)
@@ -234,7 +239,7 @@ impl Membership {
             && (joint || (self.learners_next.is_empty() && !self.auto_leave))
     }
 
-    /// The payload of a membership entry.
+    /// Encodes the membership as the payload of a log entry.
     pub fn encode(&self) -> Bytes {
         let sets = [&self.voters, &self.outgoing, &self.learners, &self.learners_next];
         let ids: usize = sets.iter().map(|set| set.len()).sum();
@@ -251,7 +256,7 @@ impl Membership {
         out.freeze()
     }
 
-    /// Decodes a membership entry's payload. The context shares its memory.
+    /// Decodes the payload of a membership entry. The `context` field borrows from `data` without copying.
     pub fn decode(data: &Bytes) -> Result<Membership, DecodeError> {
         let mut rest = data.clone();
         match rest.try_get_u8() {

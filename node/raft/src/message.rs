@@ -1,4 +1,7 @@
-//! What peers say to one another. Each variant has one meaning, and so has each field.
+//! The messages that Raft nodes exchange.
+//!
+//! The thesis's RequestVote RPC is [`Body::Vote`], and its AppendEntries RPC is split into [`Body::Append`] and
+//! [`Body::Heartbeat`]. Responses are separate messages, so that no field has more than one meaning.
 
 use crate::types::{Entry, Index, NodeId, Term};
 
@@ -9,89 +12,95 @@ pub struct Message {
     pub from: NodeId,
     /// The receiver.
     pub to: NodeId,
-    /// The sender's term. For [`Body::PreVote`] and a granted reply to it: the term that the candidate would campaign in.
+    /// The sender's current term. A [`Body::PreVote`], and a reply that grants it, instead carry the term in which the
+    /// candidate would campaign.
     pub term: Term,
-    /// What it says.
+    /// The message type and its fields.
     pub body: Body,
 }
 
-/// What a message says.
+/// The type and contents of a Raft message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Body {
-    /// "Would you vote for me?" Changes nothing at the receiver (thesis 9.6).
+    /// A pre-vote request, which checks whether the receiver would vote for the sender. It does not change the
+    /// receiver's term or vote (thesis 9.6).
     PreVote {
-        /// The last entry of the candidate's log.
+        /// The index of the candidate's last log entry.
         last_index: Index,
-        /// Its term.
+        /// The term of the candidate's last log entry.
         last_term: Term,
     },
-    /// The answer to a pre-vote: granted at the term asked for, refused at the receiver's own term.
+    /// The response to a pre-vote request. A grant carries the requested term, and a rejection carries the responder's
+    /// term.
     PreVoteReply {
-        /// Whether the receiver would vote.
+        /// Whether the responder would vote for the candidate.
         granted: bool,
     },
-    /// "Vote for me."
+    /// A vote request (RequestVote in the thesis).
     Vote {
-        /// The last entry of the candidate's log.
+        /// The index of the candidate's last log entry.
         last_index: Index,
-        /// Its term.
+        /// The term of the candidate's last log entry.
         last_term: Term,
-        /// The leader itself asked for this election ([`Body::TimeoutNow`]), so a living leader is no reason to refuse.
+        /// Whether this election is part of a leadership transfer ([`Body::TimeoutNow`]). If so, the receiver may vote
+        /// even though it has a live leader.
         transfer: bool,
     },
-    /// The answer to a vote request. Leaves only after term and vote are durable.
+    /// The response to a vote request. It is sent only after the responder's term and vote are durable.
     VoteReply {
-        /// Whether the receiver votes for the candidate.
+        /// Whether the responder voted for the candidate.
         granted: bool,
     },
-    /// Replicates the entries after (`prev_index`, `prev_term`). A probe may be empty.
+    /// Replicates the log entries that follow (`prev_index`, `prev_term`); AppendEntries in the thesis. An append
+    /// without entries only checks whether the logs match.
     Append {
-        /// The entry before the first one here.
+        /// The index of the entry that precedes `entries`.
         prev_index: Index,
-        /// Its term.
+        /// The term of the entry at `prev_index`.
         prev_term: Term,
-        /// Contiguous from `prev_index + 1`.
+        /// Consecutive entries, starting at `prev_index + 1`.
         entries: Vec<Entry>,
         /// The leader's commit index.
         commit: Index,
     },
-    /// The follower's log equals the leader's up to `match_index`, and is durable up to there.
+    /// Acknowledges an append: the follower's log matches the leader's and is durable up to `match_index`.
     AppendAccepted {
-        /// The last index this append verified.
+        /// The last index that the append showed to match the leader's log.
         match_index: Index,
     },
-    /// The follower's log does not contain (`prev_index`, `prev_term`) of the append.
+    /// Rejects an append because the follower's log has no entry with its `prev_index` and `prev_term`.
     AppendRejected {
-        /// The `prev_index` that was rejected. It shows which append this answers.
+        /// The `prev_index` of the rejected append, which lets the leader recognize stale rejections.
         prev_index: Index,
-        /// The highest index at which the logs may match: the follower's last entry at or before `prev_index` whose term
-        /// is at most `prev_term`. The leader then skips its own entries with terms above `hint_term` in the same way, so
-        /// logs that differ over a long range need one round trip per term.
+        /// The highest index at which the two logs can match: the follower's last entry at or before `prev_index` whose
+        /// term is at most `prev_term`. The leader likewise skips its own entries with terms above `hint_term`, so
+        /// finding the match takes one round trip per divergent term instead of one per entry.
         hint_index: Index,
-        /// The follower's term at `hint_index`.
+        /// The term of the follower's entry at `hint_index`.
         hint_term: Term,
     },
-    /// The leader is alive; confirms reads (thesis 6.4).
+    /// A leader's heartbeat. It resets the follower's election timer, and its reply confirms ReadIndex reads (thesis
+    /// 6.4).
     Heartbeat {
-        /// The leader's commit index, but never beyond what the receiver is known to hold.
+        /// The leader's commit index, capped at the receiver's match index.
         commit: Index,
-        /// The newest read context of the leader's term; 0 for none.
+        /// The number of the leader's latest ReadIndex round in this term, or 0 if there has been none.
         context: u64,
     },
-    /// The follower accepts the receiver as the leader of `term`. Also sent, without a context, to a leader of a lower
-    /// term, which learns from it that there is a newer term.
+    /// The response to a heartbeat, which acknowledges the receiver as the leader of the message's term. It is also
+    /// sent, with context 0, to tell a stale leader about a newer term.
     HeartbeatReply {
-        /// The context of the heartbeat that this answers; 0 for none.
+        /// The ReadIndex round number copied from the heartbeat, or 0 if there is none.
         context: u64,
     },
-    /// "Campaign now": leadership transfer (thesis 3.10).
+    /// Tells the target of a leadership transfer to start an election immediately (thesis 3.10).
     TimeoutNow {
-        /// The leader's last index. A target that lacks this entry ignores the message.
+        /// The index that the target's log must reach. A target with a shorter log ignores the message.
         last_index: Index,
     },
-    /// The follower has installed a snapshot: its log matches the leader's up to here, durably.
+    /// Acknowledges a snapshot: the follower's state is durable and matches the leader's up to `match_index`.
     SnapshotInstalled {
-        /// The snapshot's index (or its commit index, if that was already beyond).
+        /// The snapshot's index, or the follower's commit index if that is higher.
         match_index: Index,
     },
 }

@@ -1,19 +1,19 @@
-//! One node: its inputs, the one place where terms are compared, and what it requires of its driver.
+//! The [`Raft`] state machine: startup, input dispatch, term checks and output collection.
 //!
-//! Every public method is one input. It changes the node, queues messages and returns at once. [`Raft::take_ready`] then
-//! hands out everything that follows from the inputs since the last call. Appends and heartbeats are built only there, so
-//! any number of proposals and reads costs one append and one heartbeat per peer.
+//! Each input method updates the node, queues messages and returns without blocking. [`Raft::take_ready`] then returns
+//! the output of all inputs since the previous call. Appends and heartbeats are built only at that point, so a batch of
+//! proposals and reads shares one append and one heartbeat per peer.
 //!
-//! [`crate::role`] defines what each role does; this module only knows which role to call.
+//! The behaviour of followers, candidates and leaders is in [`crate::role`].
 
+use crate::adaptive_timeout::AdaptiveTimeout;
 use crate::config::Config;
 use crate::error::RestoreError;
 use crate::log::Log;
 use crate::membership::Membership;
 use crate::message::{Body, Message};
-use crate::pace::Pace;
-use crate::persist::{After, Completed, Pipeline, fold};
-use crate::ready::{Persist, PersistToken, ReadConfirmed, ReadId, Ready, Resignation, SnapshotMeta};
+use crate::persist::{After, Completed, Pipeline, try_merge};
+use crate::ready::{Persist, PersistToken, ReadConfirmed, ReadId, Ready, SnapshotMeta, StepDownReason};
 use crate::role::RoleState;
 use crate::status::{PeerStatus, Role, Status};
 use crate::types::{Entry, EntryKind, HardState, Index, NodeId, Term};
@@ -22,22 +22,23 @@ use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What the driver read from disk.
+/// The persisted state from which a node starts, as read from disk by the driver.
 #[derive(Clone, Debug)]
 pub struct Restored {
-    /// Term and vote; the default for a blank disk.
+    /// The persisted term and vote, or the default for a new node.
     pub hard_state: HardState,
-    /// Where the log begins: index 0, term 0 and an empty membership if it was never compacted.
+    /// The position after which the log starts. A log that was never compacted has index 0, term 0 and an empty
+    /// membership.
     pub snapshot: SnapshotMeta,
-    /// The log, contiguous from `snapshot.index + 1`.
+    /// The log entries, consecutive from `snapshot.index + 1`.
     pub entries: Vec<Entry>,
-    /// The last index that the state has applied, at or above `snapshot.index`. Later entries are handed out again once
-    /// committed.
+    /// The last index that the state machine has applied, at least `snapshot.index`. Later entries are applied again
+    /// once they are known to be committed.
     pub applied: Index,
 }
 
 impl Restored {
-    /// The contents of a blank disk.
+    /// Returns the state of a new node with an empty log.
     pub fn blank() -> Restored {
         Restored {
             hard_state: HardState::default(),
@@ -47,10 +48,12 @@ impl Restored {
         }
     }
 
-    /// Completes an installation of a snapshot that a crash interrupted. `state` is the position of the durable state.
-    /// The state of a snapshot becomes durable before the log restarts after it. If the log does not hold the state's
-    /// last entry, that second step is done here, and the driver must write it to its log before it starts. Otherwise
-    /// only `applied` is set.
+    /// Sets the applied index from `state`, the position of the durable state machine, and completes a snapshot
+    /// installation that a crash interrupted.
+    ///
+    /// Installing a snapshot takes two steps: the state machine becomes durable, and then the log is reset. If the log
+    /// lacks the last entry that `state` includes, this method resets the log in memory, and the driver must persist
+    /// that reset before it starts.
     #[must_use]
     pub fn with_state(mut self, state: SnapshotMeta) -> Restored {
         self.applied = state.index;
@@ -59,10 +62,12 @@ impl Restored {
             None => (state.index == self.snapshot.index).then_some(self.snapshot.term),
             Some(offset) => self.entries.get(offset as usize).map(|entry| entry.term),
         };
-        // A state from before the log's beginning cannot be completed: `Raft::new` refuses it.
+        // A state machine that is older than the start of the log cannot be recovered, so leave it for `Raft::new` to
+        // reject.
         if term != Some(state.term) && state.index >= self.snapshot.index {
             if state.term > self.hard_state.term {
-                // Enters the term without a vote: a vote would have been durable.
+                // Adopt the snapshot's term without a vote. Any vote cast in that term would be in the persisted hard
+                // state.
                 self.hard_state = HardState { term: state.term, vote: None };
             }
             self.entries.clear();
@@ -72,46 +77,47 @@ impl Restored {
     }
 }
 
-/// The consensus core of one node. See the crate documentation for the algorithm and the contract.
+/// The Raft state machine of one node. The crate documentation describes the algorithm and the driver's contract.
 #[derive(Clone, Debug)]
 pub struct Raft {
     pub(crate) config: Config,
     pub(crate) log: Log,
     pub(crate) hard_state: HardState,
-    /// `hard_state` is in no persist yet.
+    /// Whether `hard_state` has changed since it was last passed to the driver to persist.
     pub(crate) hard_state_unsent: bool,
-    /// The log begins after this snapshot, which is in no persist yet.
+    /// An installed snapshot whose log reset has not yet been passed to the driver to persist.
     pub(crate) snapshot_unsent: Option<SnapshotMeta>,
-    pub(crate) pipeline: Pipeline, // second evening: held messages
+    pub(crate) pipeline: Pipeline,
     pub(crate) outbox: Vec<(After, Message)>,
     pub(crate) role: RoleState,
     pub(crate) leader: Option<NodeId>,
-    /// Ticks since this core was created.
+    /// The number of ticks since this state machine was created.
     pub(crate) now: u64,
-    /// How long to wait for others.
-    pub(crate) pace: Pace, // second evening: pace
-    /// The last leader's message: its term, and when it came, in ticks of `now`.
-    pub(crate) heard: Option<(Term, u64)>, // second evening: pace
-    /// Ticks since the election timer was reset; not used while leading.
+    /// The minimum election timeout, adapted to observed network and disk delays.
+    pub(crate) adaptive_timeout: AdaptiveTimeout,
+    /// The term and arrival tick of the last message from a leader.
+    pub(crate) heard: Option<(Term, u64)>,
+    /// The number of ticks since the election timer was reset. Unused on a leader.
     pub(crate) elapsed: u32,
     /// The number of ticks after which the election timer expires.
     pub(crate) timeout: u32,
     random: SplitMix64,
-    /// The term and context of the last heartbeat that was answered.
-    pub(crate) answered: (Term, u64),
-    /// Peers to which this node's connection is broken.
-    pub(crate) disconnected: BTreeSet<NodeId>, // second evening: hastened elections
+    /// The term and ReadIndex context of the last heartbeat that this node replied to.
+    pub(crate) last_heartbeat_reply: (Term, u64),
+    /// Peers whose connection the driver has reported as lost. A disconnected leader no longer counts as alive.
+    pub(crate) disconnected: BTreeSet<NodeId>,
     pub(crate) reads_confirmed: Vec<ReadConfirmed>,
     pub(crate) reads_dropped: Vec<ReadId>,
     pub(crate) snapshots_wanted: Vec<NodeId>,
     pub(crate) membership_changed: bool,
-    pub(crate) resigned: Option<Resignation>,
-    /// Role, term and leader as of the last Ready.
+    pub(crate) stepped_down: Option<StepDownReason>,
+    /// The role, term and leader at the previous `Ready`, used to detect changes.
     reported: (Role, Term, Option<NodeId>),
 }
 
 impl Raft {
-    /// Starts a node from its disk, as a follower. Refuses contents that no run of this core can have left behind.
+    /// Creates a follower from persisted state. Returns an error if the configuration is invalid or the state is
+    /// inconsistent.
     pub fn new(config: Config, restored: Restored) -> Result<Raft, RestoreError> {
         config.validate()?;
         let Restored { hard_state, snapshot, entries, applied } = restored;
@@ -143,7 +149,7 @@ impl Raft {
         let log = Log::new(snapshot, entries, applied)
             .map_err(|(index, source)| RestoreError::Membership { index, source })?;
         let seed = config.seed;
-        let pace = Pace::new(config.election_ticks, config.election_stretch_max);
+        let adaptive_timeout = AdaptiveTimeout::new(config.election_ticks, config.election_stretch_max);
         let mut raft = Raft {
             config,
             log,
@@ -155,18 +161,18 @@ impl Raft {
             role: RoleState::Follower,
             leader: None,
             now: 0,
-            pace,
+            adaptive_timeout,
             heard: None,
             elapsed: 0,
             timeout: 0,
             random: SplitMix64::seed_from_u64(seed),
-            answered: (Term(0), 0),
+            last_heartbeat_reply: (Term(0), 0),
             disconnected: BTreeSet::new(),
             reads_confirmed: Vec::new(),
             reads_dropped: Vec::new(),
             snapshots_wanted: Vec::new(),
             membership_changed: false,
-            resigned: None,
+            stepped_down: None,
             reported: (Role::Follower, hard_state.term, None),
         };
         raft.reset_election_timer();
@@ -174,14 +180,14 @@ impl Raft {
         Ok(raft)
     }
 
-    /// The first entry of a new cluster. Each founder writes it before it starts, with a hard state of term 1 and no
-    /// vote. Since all founders begin with the same log, they need no leader to agree on it.
+    /// Returns the first log entry of a new cluster. Every initial member persists it before starting, with a hard
+    /// state of term 1 and no vote. They all start with the same log, so they agree on the membership without a leader.
     pub fn bootstrap_entry(membership: &Membership) -> Entry {
         let data = membership.encode();
         Entry { index: Index(1), term: Term(1), kind: EntryKind::Membership, data }
     }
 
-    /// One tick of the driver's clock passed.
+    /// Advances the logical clock by one tick, which drives election timeouts and heartbeats.
     pub fn tick(&mut self) {
         self.now += 1;
         match self.role {
@@ -193,7 +199,7 @@ impl Raft {
         self.check();
     }
 
-    /// A peer's message arrived. Messages may be reordered, delayed and repeated.
+    /// Processes a message from a peer. The network may drop, delay, reorder and duplicate messages.
     pub fn step(&mut self, message: Message) {
         let me = self.config.id;
         if message.to == me && message.from != me && self.admit_term(&message) {
@@ -202,22 +208,25 @@ impl Raft {
         self.check();
     }
 
-    /// The one place where terms are compared (thesis 3.3). If this returns `true`, the message is of this node's term,
-    /// or is a pre-vote message, which has a meaning across terms. If `false`, it has been dealt with.
+    /// Compares a message's term with this node's, adopting a higher term and rejecting a stale one (thesis 3.3).
+    ///
+    /// Returns `true` if the caller should process the message: it is in the current term, or is a pre-vote message for
+    /// a future term. Returns `false` if the message needs no further handling.
     fn admit_term(&mut self, message: &Message) -> bool {
         let Message { from, term, ref body, .. } = *message;
         if term > self.hard_state.term {
             match body {
-                // A question about a term that nobody has entered yet, or a yes to our own question.
+                // Pre-vote requests and grants carry a future term that no node has entered, so do not adopt that term.
                 Body::PreVote { .. } | Body::PreVoteReply { granted: true } => {}
-                // While a leader is alive, do not vote, and do not even adopt the term (thesis 4.2.3).
+                // Ignore a vote request, including its higher term, while the current leader is alive. This keeps
+                // removed or partitioned nodes from disrupting the cluster (thesis 4.2.3).
                 Body::Vote { transfer: false, .. } if self.is_leader_alive() => return false,
                 Body::Append { .. } | Body::Heartbeat { .. } => self.become_follower(term, Some(from)),
                 _ => self.become_follower(term, None),
             }
         } else if term < self.hard_state.term {
             match body {
-                // Answer, or a candidate or leader of an old term would go on for ever (hazard 11).
+                // Reply with the current term, or a stale candidate or leader might never learn of it (hazard 11).
                 Body::PreVote { .. } => {
                     self.send(After::Nothing, from, Body::PreVoteReply { granted: false })
                 }
@@ -225,8 +234,11 @@ impl Raft {
                 Body::Append { .. } | Body::Heartbeat { .. } => {
                     self.send(After::HardState, from, Body::HeartbeatReply { context: 0 });
                 }
-                // Answers to questions of an earlier term, or a transfer request from its leader.
-                Body::VoteReply { .. } | Body::HeartbeatReply { .. } => self.pace.late_answer(self.now),
+                // A response from an earlier term suggests that the election timeout is too short. Other stale messages
+                // are dropped.
+                Body::VoteReply { .. } | Body::HeartbeatReply { .. } => {
+                    self.adaptive_timeout.record_late_response(self.now)
+                }
                 _ => {}
             }
             return false;
@@ -234,7 +246,7 @@ impl Raft {
         true
     }
 
-    /// Handles a message of this node's term, or a pre-vote message.
+    /// Dispatches a message of the current term, or a pre-vote message, to its handler.
     fn step_in_term(&mut self, message: Message) {
         let Message { from, term, body, .. } = message;
         match body {
@@ -265,16 +277,16 @@ impl Raft {
         }
     }
 
-    /// The write identified by `token`, and all writes before it, are durable.
+    /// Reports that the log write identified by `token`, and all earlier writes, are durable.
     pub fn handle_persisted(&mut self, token: PersistToken) {
         let Completed { stable, since, free } = self.pipeline.complete(token, self.now);
         if let Some(since) = since {
-            self.pace.persisted(self.now, self.now - since);
+            self.adaptive_timeout.record_write(self.now, self.now - since);
         }
         if let Some(index) = stable {
             self.log.stable_to(index);
         }
-        // Second evening (held messages): the next line.
+        // Release the messages that were waiting for the completed writes.
         self.outbox.extend(free.into_iter().map(|message| (After::Nothing, message)));
         match self.role {
             RoleState::Leader(_) => self.maybe_commit(),
@@ -284,21 +296,21 @@ impl Raft {
         self.check();
     }
 
-    /// The state has applied everything up to `index`. This makes room for further entries to be handed out. Reports from
-    /// before a snapshot was installed are ignored.
+    /// Reports that the state machine has applied all entries up to `index`, which lets the core pass it more entries.
+    /// Reports for entries that an installed snapshot has replaced are ignored.
     pub fn handle_applied(&mut self, index: Index) {
         self.log.applied_to(index);
         self.check();
     }
 
-    /// Drops the entries up to `to` from memory. They must be applied. The core does not check whether they are still on
-    /// disk, or still needed there. A follower that lacks them will need a snapshot.
+    /// Compacts the in-memory log by dropping all entries up to `to`, which must be applied. The durable log is the
+    /// driver's responsibility. A follower that lacks the dropped entries will need a snapshot.
     pub fn compact(&mut self, to: Index) {
         self.log.compact(to);
         self.check();
     }
 
-    /// Everything that the inputs since the last call require of the driver.
+    /// Returns the work that the driver must do for all inputs since the previous call.
     pub fn take_ready(&mut self) -> Ready {
         self.prepare_leader_messages();
         let mut ready = Ready {
@@ -307,7 +319,7 @@ impl Raft {
             reads_dropped: std::mem::take(&mut self.reads_dropped),
             snapshots_wanted: std::mem::take(&mut self.snapshots_wanted),
             membership_changed: std::mem::take(&mut self.membership_changed),
-            resigned: self.resigned.take(),
+            stepped_down: self.stepped_down.take(),
             ..Ready::default()
         };
         let now = (self.role(), self.hard_state.term, self.leader);
@@ -319,15 +331,15 @@ impl Raft {
         let mut then_send = Vec::new();
         let writes = hard_state.is_some() || snapshot.is_some() || !entries.is_empty();
         for (after, message) in self.outbox.drain(..) {
-            let rides = match after {
+            let needs_this_write = match after {
                 After::Nothing => false,
                 After::HardState => hard_state.is_some(),
                 After::Log => writes,
             };
-            if rides {
+            if needs_this_write {
                 then_send.push(message);
             } else if let Some(token) = self.pipeline.waits_for(after) {
-                self.pipeline.hold(token, message); // second evening: held messages
+                self.pipeline.hold(token, message);
             } else {
                 ready.send.push(message);
             }
@@ -341,7 +353,7 @@ impl Raft {
         ready
     }
 
-    /// What this node shows of itself.
+    /// Returns a copy of this node's Raft state, for monitoring.
     pub fn status(&self) -> Status {
         let membership = Arc::clone(self.log.membership());
         let leader = self.leading();
@@ -368,102 +380,104 @@ impl Raft {
             peers: peers.collect(),
             is_joint: membership.is_joint(),
             membership,
-            election_timeout_ticks: self.pace.timeout(),
+            election_timeout_ticks: self.adaptive_timeout.ticks(),
             transferring_to: leader.and_then(|leader| leader.transfer).map(|transfer| transfer.to),
         }
     }
 
-    /// This node.
+    /// Returns this node's ID.
     pub fn id(&self) -> NodeId {
         self.config.id
     }
 
-    /// On the leader: what is known of one peer.
+    /// Returns the replication progress of a peer, or `None` if this node is not the leader or the peer is not a
+    /// member.
     pub fn peer_status(&self, id: NodeId) -> Option<PeerStatus> {
         let peer = self.leading()?.peers.get(&id).filter(|peer| peer.departing.is_none())?;
         let (matched, next, state, active) = (peer.matched, peer.next, peer.state(), peer.active);
         Some(PeerStatus { id, matched, next, state, active })
     }
 
-    /// On the leader: whether a peer has answered recently (within an election timeout at least). Its answers may arrive
-    /// even if it cannot be reached.
-    pub fn answers(&self, id: NodeId) -> bool {
-        self.leading().and_then(|leader| leader.peers.get(&id)).is_some_and(|peer| self.has_answered(peer))
+    /// Returns whether this node is the leader and has heard from the peer within about one election timeout. The
+    /// peer's messages can still arrive when the connection to it is broken.
+    pub fn is_peer_responsive(&self, id: NodeId) -> bool {
+        self.leading().and_then(|leader| leader.peers.get(&id)).is_some_and(|peer| self.is_responsive(peer))
     }
 
-    /// On the leader: whether leadership is being handed over.
+    /// Returns whether this node is the leader and has a leadership transfer in progress.
     pub fn is_transferring(&self) -> bool {
         self.leading().is_some_and(|leader| leader.transfer.is_some())
     }
 
-    /// Whether a membership change is under way: uncommitted, or joint.
+    /// Returns whether a membership change is uncommitted or still in joint consensus.
     pub fn is_changing_membership(&self) -> bool {
         self.log.membership().is_joint() || self.membership_index() > self.commit_index()
     }
 
-    /// The last entry that [`crate::Ready::apply`] has handed out.
+    /// Returns the index of the last entry passed to the driver in [`crate::Ready::apply`].
     pub fn handed_out_index(&self) -> Index {
         self.log.handed_out()
     }
 
-    /// The effective membership: that of the newest membership entry in the log, committed or not.
+    /// Returns the effective membership, which is the latest one in the log, whether or not it is committed.
     pub fn membership(&self) -> &Arc<Membership> {
         self.log.membership()
     }
 
-    /// The index of the entry that made the membership effective. It is committed once [`Raft::commit_index`] has reached
-    /// it.
+    /// Returns the log index of the effective membership. The membership is committed once [`Raft::commit_index`]
+    /// reaches this index.
     pub fn membership_index(&self) -> Index {
         self.log.membership_index()
     }
 
-    /// The highest term this node has heard of.
+    /// Returns this node's current term.
     pub fn term(&self) -> Term {
         self.hard_state.term
     }
 
-    /// Who leads, as far as this node knows.
+    /// Returns the current leader, if known.
     pub fn leader(&self) -> Option<NodeId> {
         self.leader
     }
 
-    /// Whether this node is the leader, as far as it knows: others may already have moved on to a new term.
+    /// Returns whether this node considers itself the leader. Other nodes may already have moved on to a newer term.
     pub fn is_leader(&self) -> bool {
         matches!(self.role, RoleState::Leader(_))
     }
 
-    /// The last index known to be committed.
+    /// Returns the highest index known to be committed.
     pub fn commit_index(&self) -> Index {
         self.log.commit()
     }
 
-    /// The last index that the driver has reported as applied.
+    /// Returns the highest index that the driver has reported as applied.
     pub fn applied_index(&self) -> Index {
         self.log.applied()
     }
 
-    /// The last index of the log, durable or not.
+    /// Returns the index of the last log entry, which may not be durable yet.
     pub fn last_index(&self) -> Index {
         self.log.last()
     }
 
-    /// The first index that is still in the log; `last_index + 1` if there is none.
+    /// Returns the index of the first log entry, or `last_index + 1` if the log is empty.
     pub fn first_index(&self) -> Index {
         self.log.first()
     }
 
-    /// The term of the entry at `index`; `None` if that is beyond the end or compacted (except for the last compacted
-    /// entry).
+    /// Returns the term of the entry at `index`, or `None` if the index is past the end of the log or before the last
+    /// compacted entry.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.log.term_at(index)
     }
 
-    /// The position of a snapshot of the state at `index`: its term, and the membership effective there.
+    /// Returns the metadata for a snapshot taken at `index`, or `None` if the log does not know that entry's term.
     pub fn snapshot_meta_at(&self, index: Index) -> Option<SnapshotMeta> {
         self.log.snapshot_meta_at(index)
     }
 
-    /// The total size of the entries in memory, in bytes by [`Entry::size_bytes`]. [`Raft::compact`] bounds it.
+    /// Returns the total size of the in-memory log, measured by [`Entry::size_bytes`]. Call [`Raft::compact`] to reduce
+    /// it.
     pub fn log_bytes(&self) -> usize {
         self.log.bytes()
     }
@@ -474,11 +488,11 @@ impl Raft {
         self.send_message(after, message);
     }
 
-    /// Queues a message. If the last one queued can be merged with it, there is only one.
+    /// Queues a message, merging it into the previously queued message if possible.
     pub(crate) fn send_message(&mut self, after: After, message: Message) {
         if let Some((last_after, last)) = self.outbox.last_mut()
             && *last_after == after
-            && fold(last, &message)
+            && try_merge(last, &message)
         {
             return;
         }
@@ -488,23 +502,24 @@ impl Raft {
     /// Restarts the election timer with a new random timeout.
     pub(crate) fn reset_election_timer(&mut self) {
         self.elapsed = 0;
-        let least = self.pace.timeout();
+        let base_ticks = self.adaptive_timeout.ticks();
         // Scales 64 random bits to `0..least`. The golden scripts depend on this exact mapping.
-        let jitter = (u128::from(self.random.next_u64()) * u128::from(least)) >> 64;
-        self.timeout = least + jitter as u32;
+        let jitter = (u128::from(self.random.next_u64()) * u128::from(base_ticks)) >> 64;
+        self.timeout = base_ticks + jitter as u32;
     }
 
-    /// Whether a write to the log has been in flight for an election timeout (hazard 13). Such a node does not campaign.
+    /// Returns whether a log write has been in flight for an election timeout. A node with a stalled disk does not
+    /// campaign (hazard 13).
     pub(crate) fn is_disk_stalled(&self) -> bool {
-        self.is_disk_stalled_for(self.pace.timeout())
+        self.is_disk_stalled_for(self.adaptive_timeout.ticks())
     }
 
-    /// Whether a write to the log has been in flight for at least `ticks` ticks.
+    /// Returns whether a log write has been in flight for at least `ticks` ticks.
     pub(crate) fn is_disk_stalled_for(&self, ticks: u32) -> bool {
         self.pipeline.oldest_since().is_some_and(|since| self.now - since >= u64::from(ticks))
     }
 
-    /// Asserts what must hold between inputs, in release builds too.
+    /// Asserts the invariants that must hold between inputs. The checks run in release builds too.
     fn check(&self) {
         self.log.check();
         assert!(
@@ -524,7 +539,7 @@ impl Raft {
 mod tests {
     use super::*;
 
-    /// Each broken relation is enough to stop the node at its next input.
+    /// Breaking any one invariant makes the node panic on its next input.
     #[test]
     fn what_cannot_be_stops_the_node() {
         let membership = Membership::of_voters([NodeId(1)]);

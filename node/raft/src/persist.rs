@@ -1,61 +1,60 @@
-//! Writes to the log that are in flight, and the messages that wait for them. For the second evening: on the first,
-//! [`After`] is enough.
+//! Pipelined log writes: tracks the disk writes in flight and the messages that wait for them. Only [`After`] is needed
+//! to follow the basic algorithm.
 //!
-//! The driver persists in the order of tokens and reports completions at any time; a completion confirms all writes
-//! before it. This module guards against two dangers:
-//! - *A late completion confirms entries that have since been overwritten* (ABA, hazard 3). So when the log is truncated,
-//!   every write in flight is cut back to the part it still shares with the log, and its completion confirms only that.
-//!   The entries that replaced the others are confirmed by their own write.
-//! - *A message leaves before what it promises is durable* (hazard 2). A message that depends on a write that was already
-//!   handed out is held here until that write completes.
-//!
-//! This module knows neither what is written nor what the messages say, except that it merges repeated acknowledgements.
+//! The driver performs writes in token order and reports completions asynchronously. A completion also confirms all
+//! earlier writes. This module prevents two bugs:
+//! - *A late completion confirms entries that have since been overwritten* (the ABA problem, hazard 3). When the log is
+//!   truncated, each write in flight is trimmed to the range that it still shares with the log, and its completion
+//!   confirms only that range. The replacement entries are confirmed by their own write.
+//! - *A message is sent before the state that it reports is durable* (hazard 2). A message that depends on a write in
+//!   flight is held until that write completes. Repeated acknowledgements are merged while they wait.
 
 use crate::message::{Body, Message};
 use crate::ready::PersistToken;
 use crate::types::Index;
 use std::collections::VecDeque;
 
-/// What a message depends on.
+/// The state that must be durable before a message can be sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum After {
-    /// Nothing that the disk could lose.
+    /// The message does not depend on any disk write.
     Nothing,
-    /// The current term and vote.
+    /// The current term and vote must be durable.
     HardState,
-    /// The current log (and term and vote).
+    /// The current log, term and vote must be durable.
     Log,
 }
 
-/// One write in flight.
+/// A log write that the driver has not yet reported as durable.
 #[derive(Clone, Debug)]
 struct Pending {
     token: PersistToken,
-    /// The first and last of its entries that are still in the log.
+    /// The first and last index of this write's entries that have not since been truncated.
     entries: Option<(Index, Index)>,
-    /// Whether it holds a hard state.
+    /// Whether the write includes the term and vote.
     hard_state: bool,
-    /// The tick at which the disk could start on it: it was handed out, and the writes before it were done.
+    /// The tick at which the disk could start this write: when it was issued, or when the previous write completed if
+    /// that was later.
     since: u64,
 }
 
-/// The result of a completion.
+/// The effects of a completed log write.
 #[derive(Clone, Debug)]
 pub(crate) struct Completed {
-    /// The last index that it confirms.
+    /// The last log index that the completion makes durable, if any.
     pub(crate) stable: Option<Index>,
-    /// The tick at which the disk could start on the oldest of the completed writes; `None` if none was in flight.
+    /// The tick at which the disk could start the oldest completed write, or `None` if no write was in flight.
     pub(crate) since: Option<u64>,
-    /// The messages that waited for it.
+    /// The messages that were waiting for the completed writes and can now be sent.
     pub(crate) free: Vec<Message>,
 }
 
-/// All writes in flight, oldest first.
+/// The queue of log writes in flight, oldest first.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pipeline {
     issued: PersistToken,
     pending: VecDeque<Pending>,
-    /// Messages that wait for a completion.
+    /// Held messages, each with the token of the write that it waits for.
     held: Vec<(PersistToken, Message)>,
 }
 
@@ -72,7 +71,8 @@ impl Pipeline {
         self.issued
     }
 
-    /// The log was truncated from here on: no write in flight confirms that part any more.
+    /// Trims the writes in flight after a log truncation, so that their completions confirm no index at or after
+    /// `from`.
     pub(crate) fn truncate(&mut self, from: Index) {
         for pending in &mut self.pending {
             pending.entries = pending
@@ -82,7 +82,7 @@ impl Pipeline {
         }
     }
 
-    /// Everything up to `token` is durable.
+    /// Marks all writes up to `token` as durable, and releases the messages that were waiting for them.
     pub(crate) fn complete(&mut self, token: PersistToken, now: u64) -> Completed {
         assert!(token <= self.issued, "completion of {token:?}, of which only {:?} was issued", self.issued);
         let since = self.oldest_since();
@@ -93,14 +93,14 @@ impl Pipeline {
             stable = stable.max(pending.entries.map(|(_, last)| last));
         }
         if any && let Some(next) = self.pending.front_mut() {
-            next.since = now; // it waited for its turn, not for the disk
+            next.since = now; // time spent queued behind earlier writes does not count as a disk stall
         }
         let free = self.held.extract_if(.., |(waits_for, _)| *waits_for <= token);
         let free = free.map(|(_, message)| message).collect();
         Completed { stable, since: since.filter(|_| any), free }
     }
 
-    /// The write in flight that a message with this dependency must wait for, if any.
+    /// Returns the write in flight that a message with this dependency must wait for, if any.
     pub(crate) fn waits_for(&self, after: After) -> Option<PersistToken> {
         let newest = match after {
             After::Nothing => None,
@@ -110,26 +110,26 @@ impl Pipeline {
         newest.map(|pending| pending.token)
     }
 
-    /// Keeps a message until `token` completes.
+    /// Holds a message until the write identified by `token` completes.
     pub(crate) fn hold(&mut self, token: PersistToken, message: Message) {
-        // At most one message is kept per kind, peer and write, so the writes in flight bound the number held. Messages
-        // that wait for different writes may alternate, so all are checked.
+        // Merging keeps at most one message per type, peer and write, so the number of writes in flight bounds the
+        // number of held messages. Messages for different writes can interleave, so search the whole list.
         let mut same = self.held.iter_mut().filter(|(other, _)| *other == token);
-        if same.any(|(_, held)| fold(held, &message)) {
+        if same.any(|(_, held)| try_merge(held, &message)) {
             return;
         }
         self.held.push((token, message));
     }
 
-    /// The tick since which the disk has been busy with the oldest write in flight.
+    /// Returns the tick at which the disk could start the oldest write in flight.
     pub(crate) fn oldest_since(&self) -> Option<u64> {
         self.pending.front().map(|pending| pending.since)
     }
 }
 
-/// Merges `newer` into `older` if one message can say both: repetitions, and acknowledgements to the same leader, of
-/// which the furthest counts.
-pub(crate) fn fold(older: &mut Message, newer: &Message) -> bool {
+/// Merges `newer` into `older` if possible, and returns whether it did. Duplicate messages merge, as do
+/// acknowledgements to the same leader in the same term, which keep the highest value.
+pub(crate) fn try_merge(older: &mut Message, newer: &Message) -> bool {
     if (older.to, older.term) != (newer.to, newer.term) {
         return false;
     }
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
     use crate::types::{NodeId, Term};
 
-    /// A disk stalls, and the leader's heartbeats and appends alternate, so the answers wait for different writes.
+    /// While the disk is stalled, heartbeats and appends alternate, so their responses wait for different writes.
     #[test]
     fn what_is_held_is_bounded_whatever_the_order() {
         let mut pipeline = Pipeline::default();
@@ -168,8 +168,8 @@ mod tests {
         assert_eq!(free, [message(Body::HeartbeatReply { context: 100 })]);
     }
 
-    /// A vote must not leave after only an earlier write of term and vote, nor an acknowledgement after only an earlier
-    /// write of entries.
+    /// A vote must wait for the latest write of the hard state, and an acknowledgement for the latest write of entries.
+    /// Completing an earlier write must not release them.
     #[test]
     fn a_message_waits_for_the_newest_write_that_it_depends_on() {
         let mut pipeline = Pipeline::default();
@@ -220,8 +220,8 @@ mod tests {
         assert_eq!(pipeline.complete(writes[1], 0).free, [accepted(2)]);
     }
 
-    /// A stall counts however many writes came after it (hazard 13). But a disk that makes progress is not stalled,
-    /// however many writes wait.
+    /// Stall time is measured from the disk's last progress. Issuing more writes does not reset it (hazard 13), and a
+    /// long queue is not a stall as long as writes complete.
     #[test]
     fn a_stall_is_counted_from_when_the_disk_last_got_on() {
         let mut pipeline = Pipeline::default();

@@ -1,111 +1,115 @@
-//! What a leader knows of one peer, and how it sends to it.
+//! Per-follower replication progress and flow control on the leader.
 //!
 //! ```text
 //!            accepted                      rejected, unreachable
 //!   Probe ─────────────▶ Replicate ───────────────────────────────▶ Probe
 //!     │ next was compacted      │ next was compacted
-//!     └────────▶ Snapshot ◀─────┘      Snapshot ── failed, or long not installed ──▶ Probe
+//!     └────────▶ Snapshot ◀─────┘      Snapshot ── failed or timed out ──▶ Probe
 //!                    └── installed ──▶ Replicate
 //! ```
-//! *Probe* finds where the logs match, with one append at a time. The next one follows the answer or, if none comes but
-//! the peer shows life, a heartbeat interval later. *Replicate* pipelines appends within a limit of messages and bytes.
-//! *Snapshot* sends nothing, because the driver does.
+//! In *Probe*, the leader sends one append at a time to find where the logs match. It sends the next one when the
+//! response arrives, or after a heartbeat interval if the follower responds only to heartbeats. In *Replicate*, the
+//! leader pipelines appends up to a limit on messages and bytes. In *Snapshot*, it sends no appends while the driver
+//! transfers a snapshot.
 //!
-//! Invariant: `matched < next`. This module does not know the log: others decide what can be sent and whether a quorum
-//! has it.
+//! Invariant: `matched < next`.
 
 use crate::status::PeerState;
 use crate::types::Index;
 use std::collections::VecDeque;
 
-/// The limits of a pipeline.
+/// Flow control limits on the unacknowledged appends to one follower.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window {
     pub(crate) max_messages: usize,
     pub(crate) max_bytes: usize,
 }
 
-/// One peer, as its leader sees it.
+/// The leader's replication state for one follower.
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
-    /// The peer's log equals the leader's up to here, durably. Never decreases within a term.
+    /// The last index known to match the leader's log and be durable on the follower (matchIndex in the thesis). It
+    /// never decreases within a term.
     pub(crate) matched: Index,
-    /// The next index to send.
+    /// The index of the next entry to send to the follower (nextIndex in the thesis).
     pub(crate) next: Index,
-    /// Heard from since the last quorum check.
+    /// Whether the follower has responded since the last quorum check.
     pub(crate) active: bool,
-    /// When it was last heard from in this term, in ticks.
+    /// The tick of the follower's last message in this term.
     heard_at: Option<u64>,
-    /// The last commit index that it was told.
-    pub(crate) commit_told: Index,
-    /// The newest read context that it acknowledged.
+    /// The highest commit index sent to the follower.
+    pub(crate) commit_sent: Index,
+    /// The latest ReadIndex round that the follower has acknowledged.
     pub(crate) context: u64,
-    /// Reads wait there until it has applied what is committed: it must be told at once.
-    pub(crate) reads: bool, // second evening: reads of followers
-    /// Removed by the membership entry at this index. It is still served until it knows, but counts towards nothing.
-    pub(crate) departing: Option<Index>, // second evening: departing peers
+    /// Whether the follower has reads waiting for the commit index, which the leader must then send immediately.
+    pub(crate) has_waiting_reads: bool,
+    /// The index of the membership entry that removed this peer, if any. The leader keeps replicating to a removed peer
+    /// until the peer learns of its removal, but does not count it toward the new membership's quorum.
+    pub(crate) departing: Option<Index>,
     state: State,
-    /// The tick of the last progress, or of the last attempt to make some.
+    /// The tick at which replication last made progress or was last retried.
     moved_at: u64,
-    /// An empty append is due, to find out whether those in flight were lost.
-    nudge: bool,
-    /// Appends in flight: the last index and the bytes of each.
+    /// Whether to send an empty append to detect whether the appends in flight were lost.
+    empty_append_due: bool,
+    /// The last index and size in bytes of each unacknowledged append.
     inflight: VecDeque<(Index, usize)>,
     inflight_bytes: usize,
-    /// An unanswered append that took all there was: its last index and the tick at which it left.
-    gathers_behind: Option<(Index, u64)>, // second evening: gathering
+    /// The last index and send tick of an unacknowledged append that reached the end of the log. New entries are
+    /// batched behind that append.
+    gathering_after: Option<(Index, u64)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
-    /// `waiting`: a probe for `next - 1` is in flight.
+    /// Searching for the last matching entry. `waiting` is true while a probe at `next - 1` is in flight.
     Probe {
         waiting: bool,
     },
     Replicate,
-    /// `sent`: the driver has sent a snapshot at this index, and the peer is installing it.
+    /// Waiting for a snapshot. `sent` is the snapshot's index once the driver has sent it and the follower is
+    /// installing it.
     Snapshot {
         sent: Option<Index>,
     },
 }
 
-/// A peer that was sent a snapshot is left alone for this many times the usual patience. Installing a large one takes
-/// time, and a probe that it must reject would only cause another snapshot.
-const INSTALL_PATIENCE: u64 = 100;
+/// The number of retry intervals to wait before probing a follower that was sent a snapshot. Installing a large
+/// snapshot takes time, and an early probe would be rejected and trigger another snapshot.
+const SNAPSHOT_RETRY_FACTOR: u64 = 100;
 
-/// What to send to a peer now.
+/// The kind of append that is due for a follower.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Sending {
-    /// An append of the entries from `next` on.
+    /// An append with the entries starting at `next`.
     Entries,
-    /// An empty append at `next - 1`.
+    /// An append without entries, which checks that the logs match at `next - 1`.
     Empty,
-    /// No append.
+    /// No append is due.
     Nothing,
 }
 
 impl Progress {
-    /// A peer about which nothing is known yet.
+    /// Creates the progress for a follower whose log is unknown, starting in the probe state.
     pub(crate) fn new(next: Index, active: bool, now: u64) -> Progress {
         Progress {
             matched: Index::ZERO,
             next,
             active,
             heard_at: None,
-            commit_told: Index::ZERO,
+            commit_sent: Index::ZERO,
             context: 0,
-            reads: false,
+            has_waiting_reads: false,
             departing: None,
             state: State::Probe { waiting: false },
             moved_at: now,
-            nudge: false,
+            empty_append_due: false,
             inflight: VecDeque::new(),
             inflight_bytes: 0,
-            gathers_behind: None,
+            gathering_after: None,
         }
     }
 
-    /// The state, as shown.
+    /// Returns the replication state as reported in the node's status.
     pub(crate) fn state(&self) -> PeerState {
         match self.state {
             State::Probe { .. } => PeerState::Probe,
@@ -114,18 +118,18 @@ impl Progress {
         }
     }
 
-    /// What may be sent at tick `now`, if the log ends at `last`.
+    /// Returns the kind of append that is due at tick `now`, given that the leader's log ends at `last`.
     pub(crate) fn sending(&self, last: Index, window: Window, now: u64) -> Sending {
-        let gathers = self.gathers_behind.is_some_and(|(_, left_at)| left_at == now);
+        let gathers = self.gathering_after.is_some_and(|(_, left_at)| left_at == now);
         match self.state {
             State::Probe { waiting: false } => Sending::Entries,
             State::Replicate if self.next <= last && !gathers && !self.is_full(window) => Sending::Entries,
-            State::Replicate if self.nudge => Sending::Empty,
+            State::Replicate if self.empty_append_due => Sending::Empty,
             State::Probe { waiting: true } | State::Replicate | State::Snapshot { .. } => Sending::Nothing,
         }
     }
 
-    /// Nothing is in flight, so the next append may be far off.
+    /// Returns whether the follower has no appends in flight, in which case no append may carry the commit index soon.
     pub(crate) fn is_idle(&self) -> bool {
         self.state == State::Replicate && self.inflight.is_empty()
     }
@@ -134,10 +138,10 @@ impl Progress {
         self.inflight.len() >= window.max_messages || self.inflight_bytes >= window.max_bytes
     }
 
-    /// An append was sent, with entries up to `last` (`next - 1` if it is empty).
+    /// Records an append whose entries end at `last`. For an empty append, `last` is `next - 1`.
     pub(crate) fn sent(&mut self, last: Index, bytes: usize, commit: Index, now: u64) {
-        self.commit_told = self.commit_told.max(commit.min(last));
-        self.nudge = false;
+        self.commit_sent = self.commit_sent.max(commit.min(last));
+        self.empty_append_due = false;
         match &mut self.state {
             State::Probe { waiting } => {
                 *waiting = true;
@@ -156,13 +160,13 @@ impl Progress {
         }
     }
 
-    // Second evening (gathering): this function.
-    /// New entries wait for the answer to the append that just left, or for the next tick.
+    /// Batches new entries until the append that was just sent is acknowledged, or until the next tick.
     pub(crate) fn gather(&mut self, now: u64) {
-        self.gathers_behind = self.inflight.back().map(|(last, _)| (*last, now));
+        self.gathering_after = self.inflight.back().map(|(last, _)| (*last, now));
     }
 
-    /// The peer's log is durable and correct up to `index`. `compacted` is where the leader's own log begins.
+    /// Records that the follower's log matches and is durable up to `index`. `compacted` is the leader's compaction
+    /// point.
     pub(crate) fn accepted(&mut self, index: Index, compacted: Index, now: u64) {
         if index > self.matched {
             self.matched = index;
@@ -177,13 +181,14 @@ impl Progress {
                 while let Some((_, bytes)) = self.inflight.pop_front_if(|(last, _)| *last <= index) {
                     self.inflight_bytes -= bytes;
                 }
-                self.gathers_behind.take_if(|(last, _)| *last <= index);
+                self.gathering_after.take_if(|(last, _)| *last <= index);
             }
         }
     }
 
-    /// Whether a rejection of `prev_index` answers an append in flight. Any other is late and says nothing (hazard 7).
-    /// What has matched once is durable on the peer, so a rejection of that is late too.
+    /// Returns whether a rejection at `prev_index` belongs to an append in flight. Other rejections are stale and must
+    /// be ignored (hazard 7). That includes rejections at or below `matched`, since those entries are durable on the
+    /// follower.
     pub(crate) fn is_current_rejection(&self, prev_index: Index) -> bool {
         prev_index > self.matched
             && match self.state {
@@ -193,7 +198,7 @@ impl Progress {
             }
     }
 
-    /// Probes again from `next` on, but never at or below what has matched.
+    /// Switches to the probe state at `next`, or just after the match index if that is higher.
     pub(crate) fn become_probe(&mut self, next: Index) {
         self.next = next.max(self.matched.next());
         self.state = State::Probe { waiting: false };
@@ -206,13 +211,13 @@ impl Progress {
         self.clear_inflight();
     }
 
-    /// The peer needs entries that the leader's log no longer has.
+    /// Switches to the snapshot state, because the follower needs entries that the leader has compacted.
     pub(crate) fn become_snapshot(&mut self) {
         self.state = State::Snapshot { sent: None };
         self.clear_inflight();
     }
 
-    /// The driver has sent a snapshot at `index`. The peer's own confirmation may be on its way.
+    /// Records that the driver has sent a snapshot at `index`. The follower acknowledges it separately.
     pub(crate) fn snapshot_sent(&mut self, index: Index, now: u64) {
         if let State::Snapshot { sent } = &mut self.state {
             *sent = Some(index);
@@ -220,7 +225,8 @@ impl Progress {
         }
     }
 
-    /// The driver could not send the snapshot. Another will be requested, but not at once.
+    /// Records that the driver failed to send the snapshot. The leader waits for a retry interval before it requests
+    /// another.
     pub(crate) fn snapshot_failed(&mut self, now: u64) {
         if matches!(self.state, State::Snapshot { .. }) {
             self.become_probe(self.matched.next());
@@ -229,7 +235,7 @@ impl Progress {
         }
     }
 
-    /// Appends may have been lost, so find out where the peer is.
+    /// Falls back from pipelining to probing, because the appends in flight may have been lost.
     pub(crate) fn unreachable(&mut self) {
         if self.state == State::Replicate {
             self.become_probe(self.matched.next());
@@ -237,33 +243,34 @@ impl Progress {
         }
     }
 
-    /// The peer sent something. Returns the ticks since it last did.
+    /// Records a message from the follower, and returns the number of ticks since its previous message.
     pub(crate) fn heard(&mut self, now: u64) -> u64 {
         self.active = true;
         now - self.heard_at.replace(now).unwrap_or(now)
     }
 
-    /// Whether the peer was heard from within the last `ticks` ticks. Unlike `active`, this does not start over with each
-    /// quorum check.
+    /// Returns whether the follower has sent a message within the last `ticks` ticks. Unlike `active`, this is not
+    /// reset by quorum checks.
     pub(crate) fn heard_within(&self, ticks: u32, now: u64) -> bool {
         self.heard_at.is_some_and(|at| now - at < u64::from(ticks))
     }
 
-    /// The peer shows life. If an append has been unanswered for `patience` ticks, the peer is asked again.
-    pub(crate) fn alive(&mut self, now: u64, patience: u32) {
-        if now - self.moved_at < u64::from(patience) {
+    /// Schedules a retry if replication has made no progress for `retry_ticks`. Called when the follower responds to a
+    /// heartbeat.
+    pub(crate) fn retry_if_overdue(&mut self, now: u64, retry_ticks: u32) {
+        if now - self.moved_at < u64::from(retry_ticks) {
             return;
         }
         match &mut self.state {
             State::Probe { waiting } => *waiting = false,
             State::Snapshot { sent: Some(index) }
-                if now - self.moved_at >= u64::from(patience) * INSTALL_PATIENCE =>
+                if now - self.moved_at >= u64::from(retry_ticks) * SNAPSHOT_RETRY_FACTOR =>
             {
                 let next = index.next();
                 self.become_probe(next);
             }
             State::Replicate if !self.inflight.is_empty() => {
-                self.nudge = true;
+                self.empty_append_due = true;
                 self.moved_at = now;
             }
             State::Replicate | State::Snapshot { .. } => {}
@@ -273,8 +280,8 @@ impl Progress {
     fn clear_inflight(&mut self) {
         self.inflight.clear();
         self.inflight_bytes = 0;
-        self.gathers_behind = None;
-        self.nudge = false;
+        self.gathering_after = None;
+        self.empty_append_due = false;
     }
 }
 
@@ -283,9 +290,9 @@ mod tests {
     use super::*;
 
     const WINDOW: Window = Window { max_messages: 8, max_bytes: 1_000 };
-    const PATIENCE: u32 = 4;
+    const RETRY_TICKS: u32 = 4;
 
-    /// A peer that holds all up to 5 and was sent 6 to 8 at tick 100.
+    /// Returns a follower that has matched index 5 and was sent entries 6 to 8 at tick 100.
     fn with_three_in_flight() -> Progress {
         let mut peer = Progress::new(Index(6), true, 90);
         peer.accepted(Index(5), Index::ZERO, 90);
@@ -306,21 +313,21 @@ mod tests {
         assert_eq!(heard, [true, true, false, false]);
     }
 
-    /// An answer without progress does not postpone the next question.
+    /// An acknowledgement that does not advance the match index does not postpone the retry.
     #[test]
     fn a_peer_that_makes_no_progress_is_asked_again() {
         let mut peer = with_three_in_flight();
         peer.accepted(Index(5), Index::ZERO, 103);
-        peer.alive(103, PATIENCE);
+        peer.retry_if_overdue(103, RETRY_TICKS);
         assert_eq!(sending(&peer), Sending::Nothing);
-        peer.alive(104, PATIENCE);
+        peer.retry_if_overdue(104, RETRY_TICKS);
         assert_eq!(sending(&peer), Sending::Empty);
-        // A peer that makes progress is left alone for the full time again.
+        // An acknowledgement that advances the match index restarts the retry interval.
         let mut peer = with_three_in_flight();
         peer.accepted(Index(6), Index::ZERO, 103);
-        peer.alive(106, PATIENCE);
+        peer.retry_if_overdue(106, RETRY_TICKS);
         assert_eq!(sending(&peer), Sending::Nothing);
-        peer.alive(107, PATIENCE);
+        peer.retry_if_overdue(107, RETRY_TICKS);
         assert_eq!(sending(&peer), Sending::Empty);
     }
 
@@ -329,9 +336,9 @@ mod tests {
         let mut peer = with_three_in_flight();
         peer.unreachable();
         assert_eq!((peer.state(), peer.next, sending(&peer)), (PeerState::Probe, Index(6), Sending::Nothing));
-        peer.alive(104, PATIENCE);
+        peer.retry_if_overdue(104, RETRY_TICKS);
         assert_eq!(sending(&peer), Sending::Entries);
-        // Snapshots are up to the driver.
+        // An unreachable follower stays in the snapshot state, because the driver reports snapshot failures itself.
         peer.become_snapshot();
         peer.unreachable();
         assert_eq!(peer.state(), PeerState::Snapshot);
@@ -353,11 +360,11 @@ mod tests {
         peer.accepted(Index(8), Index::ZERO, 101);
         peer.sent(Index(8), 0, Index(8), 101);
         assert!(peer.is_idle(), "an empty append takes no room");
-        peer.alive(200, PATIENCE);
+        peer.retry_if_overdue(200, RETRY_TICKS);
         assert_eq!(sending(&peer), Sending::Nothing);
     }
 
-    /// A peer that acknowledges less than where the leader's log begins still waits for its snapshot.
+    /// A follower stays in the snapshot state until its match index reaches the leader's compaction point.
     #[test]
     fn only_what_reaches_the_log_ends_the_wait_for_a_snapshot() {
         let mut peer = with_three_in_flight();

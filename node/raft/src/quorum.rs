@@ -1,32 +1,33 @@
-//! Majorities, and joint majorities: who has won a vote, and what a quorum has acknowledged.
+//! Quorum arithmetic for majorities and joint consensus.
 //!
-//! Pure functions of a set of voters and a value for each voter. They do not know what is counted: the leader asks about
-//! match indexes, read contexts and which peers were heard from; a candidate asks about votes. While a membership is
-//! joint, both majorities must agree on every question (Raft thesis 4.3).
+//! These are pure functions of a voter set and one value per voter. Candidates use them to tally votes, and leaders use
+//! them for match indexes, ReadIndex rounds and CheckQuorum. During joint consensus, every decision needs a majority of
+//! both voter sets (thesis 4.3).
 //!
-//! An empty set of voters agrees to anything. So a membership that is not joint is simply one with an empty outgoing set.
+//! An empty voter set agrees to everything, so a normal membership is just a joint one whose outgoing set is empty.
 
 use crate::membership::Membership;
 use crate::types::NodeId;
 use std::collections::BTreeSet;
 
-/// How a vote stands.
+/// The current result of an election.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VoteResult {
-    /// Not enough answers yet.
+    /// The votes received so far do not decide the election.
     Pending,
-    /// A quorum said yes.
+    /// A quorum has granted its votes.
     Won,
-    /// A quorum can no longer say yes.
+    /// So many voters have rejected the candidate that it can no longer reach a quorum.
     Lost,
 }
 
-/// The smallest majority of `voters` voters.
+/// Returns the number of voters that form a majority of `voters`.
 pub fn majority_size(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// The state of a vote among `voters`. `vote` gives each one's answer, or `None` while it is outstanding.
+/// Tallies an election among `voters`. `vote` returns whether a voter granted its vote, or `None` if it has not
+/// responded.
 pub fn majority_vote(voters: &BTreeSet<NodeId>, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
     if voters.is_empty() {
         return VoteResult::Won;
@@ -49,7 +50,7 @@ pub fn majority_vote(voters: &BTreeSet<NodeId>, vote: impl Fn(NodeId) -> Option<
     }
 }
 
-/// The state of a vote under `membership`: won once both majorities are, lost once either is.
+/// Tallies an election under joint consensus. It is won once both voter sets are won, and lost once either is lost.
 pub fn joint_vote(membership: &Membership, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
     use VoteResult::{Lost, Pending, Won};
     match (majority_vote(&membership.voters, &vote), majority_vote(&membership.outgoing, &vote)) {
@@ -59,12 +60,13 @@ pub fn joint_vote(membership: &Membership, vote: impl Fn(NodeId) -> Option<bool>
     }
 }
 
-/// The greatest value that a majority of `voters` has reached; `None` if there are no voters.
+/// Returns the highest value, such as a match index, that a majority of `voters` has reached, or `None` if there are no
+/// voters.
 pub fn majority_reached<T: Ord + Copy>(
     voters: &BTreeSet<NodeId>,
     reached: impl Fn(NodeId) -> T,
 ) -> Option<T> {
-    // Called for every acknowledgement, so it allocates nothing for up to this many voters.
+    // This function runs for every acknowledgement, so it uses a stack buffer for clusters of up to this many voters.
     const SMALL: usize = 9;
     let count = voters.len();
     let mut small = [None; SMALL];
@@ -79,11 +81,12 @@ pub fn majority_reached<T: Ord + Copy>(
         *slot = Some(reached(voter));
     }
     values.sort_unstable();
-    // A majority has reached the (n - majority)-th smallest value (counting from 0).
+    // In ascending order, the value at position `count - majority` is the highest one that a majority has reached.
     values.get(count.checked_sub(majority_size(count))?).copied().flatten()
 }
 
-/// The greatest value that a quorum of `membership` has reached: while joint, the lower of the two majorities' values.
+/// Returns the highest value that a quorum of `membership` has reached. During joint consensus, this is the lower of
+/// the two voter sets' results.
 pub fn joint_reached<T: Ord + Copy>(membership: &Membership, reached: impl Fn(NodeId) -> T) -> Option<T> {
     match (majority_reached(&membership.voters, &reached), majority_reached(&membership.outgoing, &reached)) {
         (Some(incoming), Some(outgoing)) => Some(incoming.min(outgoing)),
@@ -91,7 +94,7 @@ pub fn joint_reached<T: Ord + Copy>(membership: &Membership, reached: impl Fn(No
     }
 }
 
-/// Whether the nodes for which `present` is true form a quorum of `membership`.
+/// Returns whether the nodes for which `present` is true form a quorum of `membership`.
 pub fn has_quorum(membership: &Membership, present: impl Fn(NodeId) -> bool) -> bool {
     joint_vote(membership, |id| Some(present(id))) == VoteResult::Won
 }

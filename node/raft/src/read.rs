@@ -1,46 +1,46 @@
-//! Reads that wait for a quorum to confirm this leader (Raft thesis 6.4).
+//! Linearizable reads using ReadIndex (thesis 6.4).
 //!
-//! A read that arrives before an entry of the leader's term has committed waits for that first: until then, the leader
-//! does not know what is committed (hazard 29). All reads that arrived since the last Ready share one context: a number
-//! chosen by this leader, which increases within its term. It is sent with heartbeats and comes back with their replies.
-//! A reply to context `c` confirms every round up to `c`, but none that began later (hazard 30).
+//! The leader records its commit index when a read arrives, and confirms its leadership with a round of heartbeats. A
+//! new leader does not know the commit index until an entry of its own term commits, so earlier reads wait for that
+//! first (hazard 29).
 //!
-//! A follower's question can be an acknowledgement itself, so that its reads never come here ([`crate::Raft::read_of_peer`]).
+//! All reads that arrive between two `Ready`s share one round. Each round has a number, its *context*, which increases
+//! within a term. Heartbeats carry the latest context and replies echo it. A reply with context `c` counts for every
+//! round up to `c`, but never for a later one (hazard 30).
 //!
-//! This module knows neither who voted nor what a quorum is: it is told the greatest context that a quorum has
-//! acknowledged.
+//! Reads forwarded by a follower can sometimes skip this queue; see [`crate::Raft::read_for_follower`].
 
 use crate::ready::{ReadConfirmed, ReadId};
 use crate::types::Index;
 use std::collections::VecDeque;
 
-/// The reads of one leader in one term.
+/// The reads that are waiting for a quorum to confirm this node's leadership in the current term.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadQueue {
-    /// Arrived before an entry of the leader's term had committed.
+    /// Reads that arrived before the leader committed an entry of its own term.
     early: Vec<ReadId>,
-    /// Reads that arrived since the last round began.
+    /// Reads that arrived since the last heartbeat round started.
     arrived: Vec<ReadConfirmed>,
-    /// Rounds in flight with their contexts, oldest first.
+    /// Unconfirmed heartbeat rounds, oldest first, each with its context number and its reads.
     rounds: VecDeque<(u64, Vec<ReadConfirmed>)>,
-    /// The context of the newest round; 0 before the first.
+    /// The number of the latest heartbeat round, or 0 before the first.
     context: u64,
-    /// The number of reads in all three.
+    /// The total number of reads in `early`, `arrived` and `rounds`.
     waiting: usize,
 }
 
 impl ReadQueue {
-    /// The number of waiting reads.
     pub(crate) fn waiting(&self) -> usize {
         self.waiting
     }
 
-    /// The context of the newest round; 0 before the first.
+    /// Returns the number of the latest heartbeat round, or 0 before the first.
     pub(crate) fn context(&self) -> u64 {
         self.context
     }
 
-    /// A read arrived. `commit` is the commit index, or `None` if no entry of the leader's term has committed yet.
+    /// Queues a read. `commit` is the commit index, or `None` if the leader has not yet committed an entry of its own
+    /// term.
     pub(crate) fn push(&mut self, id: ReadId, commit: Option<Index>) {
         self.waiting += 1;
         match commit {
@@ -49,12 +49,13 @@ impl ReadQueue {
         }
     }
 
-    /// An entry of the leader's term has committed.
+    /// Assigns a read index to the reads that were waiting for the leader's first commit in its term.
     pub(crate) fn release_early(&mut self, commit: Index) {
         self.arrived.extend(self.early.drain(..).map(|id| ReadConfirmed { id, index: commit }));
     }
 
-    /// Begins a round for the reads that have arrived, if any. Its context must then be sent out.
+    /// Starts a heartbeat round for the newly arrived reads, and returns whether there were any. If so, the caller must
+    /// send heartbeats with the new context.
     pub(crate) fn begin_round(&mut self) -> bool {
         if self.arrived.is_empty() {
             return false;
@@ -64,7 +65,7 @@ impl ReadQueue {
         true
     }
 
-    /// A quorum has acknowledged `context`: adds the reads that this confirms to `confirmed`.
+    /// Moves the reads of all rounds up to `context`, which a quorum has acknowledged, into `confirmed`.
     pub(crate) fn confirm(&mut self, context: u64, confirmed: &mut Vec<ReadConfirmed>) {
         while let Some((_, reads)) = self.rounds.pop_front_if(|(round, _)| *round <= context) {
             self.waiting -= reads.len();
@@ -72,12 +73,12 @@ impl ReadQueue {
         }
     }
 
-    /// Whether any round awaits acknowledgements.
+    /// Returns whether any heartbeat round is waiting for acknowledgements.
     pub(crate) fn has_rounds(&self) -> bool {
         !self.rounds.is_empty()
     }
 
-    /// Gives up on all reads.
+    /// Abandons all waiting reads, and adds their IDs to `dropped`.
     pub(crate) fn drop_all(self, dropped: &mut Vec<ReadId>) {
         dropped.extend(self.rounds.into_iter().flat_map(|(_, reads)| reads).map(|read| read.id));
         dropped.extend(self.arrived.into_iter().map(|read| read.id));

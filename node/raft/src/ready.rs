@@ -1,5 +1,7 @@
-//! What the driver must do, ordered by type: what may be sent at once, what must be persisted, what may be sent only
-//! after that, and what may be applied.
+//! The output of the Raft core: messages to send, state to persist and entries to apply.
+//!
+//! Messages that must wait for a disk write are nested inside that write ([`Persist::then_send`]), so the types enforce
+//! the order.
 
 use crate::membership::Membership;
 use crate::message::Message;
@@ -7,32 +9,34 @@ use crate::types::{Entry, HardState, Index, NodeId, Term};
 use std::fmt;
 use std::sync::Arc;
 
-/// The outcome of the inputs since the last Ready. Empty fields require nothing.
+/// The work that the driver must do as a result of all inputs since the previous `Ready`. An empty field needs no
+/// action.
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct Ready {
-    /// Send now: these messages promise nothing that the disk could still lose.
+    /// Messages to send immediately. They do not depend on any write that is not yet durable.
     pub send: Vec<Message>,
-    /// Write to the log, in the order of tokens; then report with [`crate::Raft::handle_persisted`].
+    /// State to write to the log. The driver performs writes in token order, and reports each completion with
+    /// [`crate::Raft::handle_persisted`].
     pub persist: Option<Persist>,
-    /// Committed entries to apply, in order. They continue where the previous Ready ended.
+    /// Committed entries to apply to the state machine, in order. They follow the entries of the previous `Ready`.
     pub apply: Vec<Entry>,
-    /// Reads that a quorum has confirmed. Serve them from a state that has applied at least `index`.
+    /// Linearizable reads that a quorum has confirmed. Serve each one after the state machine has applied its `index`.
     pub reads_confirmed: Vec<ReadConfirmed>,
-    /// Reads that will not be confirmed here, because leadership was lost. Ask again elsewhere.
+    /// Reads that cannot be confirmed because this node lost leadership. Retry them on the new leader.
     pub reads_dropped: Vec<ReadId>,
     /// Followers that need a snapshot. Stream one to each, then report with [`crate::Raft::handle_snapshot_sent`].
     pub snapshots_wanted: Vec<NodeId>,
-    /// Role, leader or term changed.
+    /// Whether this node's role, leader or term has changed since the previous `Ready`.
     pub role_changed: bool,
-    /// Set if this node gave up leadership by itself.
-    pub resigned: Option<Resignation>,
-    /// The effective membership changed (appended, rolled back, or restored by a snapshot).
+    /// The reason why this leader stepped down, if it did so because of a silent quorum or a stalled disk.
+    pub stepped_down: Option<StepDownReason>,
+    /// Whether the membership has changed, because an entry was appended or truncated or a snapshot was installed.
     pub membership_changed: bool,
 }
 
 impl Ready {
-    /// Nothing to do.
+    /// Returns whether there is no work for the driver.
     pub fn is_empty(&self) -> bool {
         self.send.is_empty()
             && self.persist.is_none()
@@ -41,70 +45,70 @@ impl Ready {
             && self.reads_dropped.is_empty()
             && self.snapshots_wanted.is_empty()
             && !self.role_changed
-            && self.resigned.is_none()
+            && self.stepped_down.is_none()
             && !self.membership_changed
     }
 }
 
-/// Why a leader stepped down although nobody had replaced it.
+/// The reason why a leader stepped down without having seen a higher term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Resignation {
-    /// No quorum answered for an election timeout.
+pub enum StepDownReason {
+    /// The leader did not hear from a quorum within an election timeout (CheckQuorum).
     QuorumSilent,
-    /// One write to its disk took an election timeout (hazard 13).
+    /// A write to the leader's log did not complete within an election timeout (hazard 13).
     DiskStalled,
 }
 
-impl fmt::Display for Resignation {
+impl fmt::Display for StepDownReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Resignation::QuorumSilent => "no quorum answered for an election timeout",
-            Resignation::DiskStalled => "one write to the log took the disk an election timeout",
+            StepDownReason::QuorumSilent => "no quorum responded within an election timeout",
+            StepDownReason::DiskStalled => "a log write did not complete within an election timeout",
         })
     }
 }
 
-/// One write to the log. The messages inside depend on it: send them only once it is durable.
+/// A write to the durable log, together with the messages that can be sent only after it is durable.
 #[derive(Clone, Debug)]
 pub struct Persist {
-    /// Identifies this write in [`crate::Raft::handle_persisted`]; increases by one.
+    /// The token to pass to [`crate::Raft::handle_persisted`] when this write is durable. Tokens are consecutive.
     pub token: PersistToken,
-    /// Term and vote, if they changed.
+    /// The new term and vote, if either has changed.
     pub hard_state: Option<HardState>,
-    /// Entries to append. If the log already has an entry at or beyond the first index, it is truncated there.
+    /// Entries to append. Existing entries at or after the first new index must be truncated first.
     pub entries: Vec<Entry>,
-    /// The log restarts after this snapshot, whose state the driver has already made durable. All existing entries go,
-    /// also those beyond the snapshot: whatever is to be kept is in `entries`.
+    /// If set, the driver discards its whole log, including entries after the snapshot, and restarts the log at this
+    /// snapshot. The snapshot itself is already durable. Any entries to keep are in `entries`.
     pub snapshot: Option<SnapshotMeta>,
-    /// Send once this is durable.
+    /// Messages to send after this write is durable.
     pub then_send: Vec<Message>,
 }
 
-/// Identifies a write to the log. Its completion confirms all writes before it.
+/// The sequence number of a log write. Reporting a token as persisted also confirms all earlier writes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash, Default)]
 pub struct PersistToken(pub u64);
 
-/// The position of a snapshot in the log.
+/// Snapshot metadata: the log position that a snapshot covers, and the membership at that position.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotMeta {
-    /// The last entry that the snapshot includes.
+    /// The index of the last entry that the snapshot includes.
     pub index: Index,
-    /// That entry's term.
+    /// The term of the last entry that the snapshot includes.
     pub term: Term,
     /// The membership effective at `index`.
     pub membership: Arc<Membership>,
 }
 
-/// Identifies a read; chosen by the driver. One can stand for a whole batch.
+/// The ID of a linearizable read, chosen by the driver. One ID can stand for a batch of client reads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct ReadId(pub u64);
 
-/// A quorum of current voters acknowledged this leader after the read arrived (thesis 6.4).
+/// A read for which a quorum of voters confirmed this node's leadership after the read arrived (ReadIndex, thesis 6.4).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadConfirmed {
-    /// Which read.
+    /// The ID that the driver gave the read.
     pub id: ReadId,
-    /// The commit index when the read arrived.
+    /// The read index: the state machine must apply this index before it serves the read.
     pub index: Index,
 }
 
@@ -139,7 +143,7 @@ mod tests {
             Ready { reads_dropped: vec![ReadId(1)], ..Ready::default() },
             Ready { snapshots_wanted: vec![NodeId(2)], ..Ready::default() },
             Ready { role_changed: true, ..Ready::default() },
-            Ready { resigned: Some(Resignation::DiskStalled), ..Ready::default() },
+            Ready { stepped_down: Some(StepDownReason::DiskStalled), ..Ready::default() },
             Ready { membership_changed: true, ..Ready::default() },
         ];
         assert!(Ready::default().is_empty());

@@ -1,79 +1,79 @@
-//! What a node shows of itself. This is a copy: keeping it blocks nothing.
+//! A point-in-time copy of a node's Raft state, for monitoring. Holding the copy does not block the node.
 
 use crate::membership::Membership;
 use crate::types::{Index, NodeId, Term};
 use std::sync::Arc;
 
-/// A node's role in its term.
+/// A node's Raft role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum Role {
-    /// Follows a leader or waits for one. Voters and learners alike.
+    /// A voter or learner that follows a leader, or is waiting for one.
     Follower,
-    /// Asks whether it would get votes.
+    /// A node that is running a pre-vote to check whether it could win an election.
     PreCandidate,
-    /// Asks for votes.
+    /// A node that is requesting votes in an election.
     Candidate,
-    /// Leads.
+    /// The node that accepts proposals and replicates the log in this term.
     Leader,
 }
 
-/// What a node knows of itself and, as leader, of its peers.
+/// A node's Raft state and, on a leader, the replication progress of its peers.
 #[derive(Clone, Debug)]
 pub struct Status {
-    /// This node.
+    /// This node's ID.
     pub id: NodeId,
-    /// Its role.
+    /// This node's role.
     pub role: Role,
-    /// Its term.
+    /// This node's current term.
     pub term: Term,
-    /// Who leads, as far as it knows.
+    /// The current leader, if known.
     pub leader: Option<NodeId>,
-    /// The node it voted for in this term.
+    /// The candidate that this node voted for in the current term, if any.
     pub vote: Option<NodeId>,
-    /// The last index it knows to be committed.
+    /// The highest index known to be committed.
     pub commit: Index,
-    /// The last index that its driver has reported as applied.
+    /// The highest index that the driver has reported as applied.
     pub applied: Index,
-    /// The last index of its log.
+    /// The index of the last log entry.
     pub last: Index,
-    /// The last index of its log that is durable.
+    /// The index of the last log entry that is durable on this node.
     pub stable: Index,
-    /// The first index that is still in its log; `last + 1` if there is none.
+    /// The index of the first log entry, or `last + 1` if the log is empty.
     pub first: Index,
-    /// What a leader knows of each peer, ordered by identity; empty on other nodes.
+    /// The replication progress of each peer, sorted by ID. Empty unless this node is the leader.
     pub peers: Vec<PeerStatus>,
-    /// The effective membership.
+    /// The latest membership in the log, whether or not it is committed.
     pub membership: Arc<Membership>,
-    /// Whether the membership is joint.
+    /// Whether the cluster is in joint consensus.
     pub is_joint: bool,
-    /// The target of a leadership transfer that is under way.
+    /// The target of the leadership transfer in progress, if any.
     pub transferring_to: Option<NodeId>,
-    /// The current shortest election timeout in ticks, adapted to links and disks.
+    /// The current minimum election timeout, in ticks, after adapting to network and disk delays.
     pub election_timeout_ticks: u32,
 }
 
-/// What a leader knows of one peer.
+/// The replication progress of one peer, as tracked by the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PeerStatus {
-    /// The peer.
+    /// The peer's ID.
     pub id: NodeId,
-    /// The peer's log equals the leader's up to here, durably.
+    /// The last index known to match the leader's log and be durable on the peer.
     pub matched: Index,
-    /// The next index to send.
+    /// The index of the next entry to send to the peer.
     pub next: Index,
-    /// The leader's way of sending to it.
+    /// The peer's replication state: probe, replicate or snapshot.
     pub state: PeerState,
-    /// Whether it was heard from since the last quorum check.
+    /// Whether the peer has responded since the leader's last quorum check.
     pub active: bool,
 }
 
-/// How a leader sends to a peer.
+/// The mode in which the leader replicates to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum PeerState {
-    /// One append at a time, to find where the logs match.
+    /// The leader sends one append at a time to find where the logs match.
     Probe,
-    /// Appends one after another, without waiting for answers.
+    /// The leader pipelines appends without waiting for responses.
     Replicate,
-    /// Only heartbeats: it needs a snapshot, which the driver sends.
+    /// The leader sends only heartbeats while the driver transfers a snapshot to the peer.
     Snapshot,
 }

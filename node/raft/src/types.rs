@@ -1,13 +1,13 @@
-//! The vocabulary of the algorithm: nodes, terms, indexes, entries, and what a node must remember across a crash.
+//! Basic Raft types: node IDs, terms, log indexes, entries and the persistent hard state.
 
 use bytes::Bytes;
 use std::fmt;
 
-/// A node's identity, created once on its disk and never reused. Never 0.
+/// A node's unique ID. It is generated once per data directory, is never reused, and is never 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
-/// A period with at most one leader. 0 before the first election.
+/// A Raft term: a numbered period with at most one leader. A node that has never been in a cluster is in term 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Term(pub u64);
 
@@ -16,22 +16,22 @@ pub struct Term(pub u64);
 pub struct Index(pub u64);
 
 impl Term {
-    /// The term after this one.
+    /// Returns the next term.
     pub fn next(self) -> Term {
         Term(self.0 + 1)
     }
 }
 
 impl Index {
-    /// Before the first entry.
+    /// The position before the first log entry.
     pub const ZERO: Index = Index(0);
 
-    /// The index after this one.
+    /// Returns the next index.
     pub fn next(self) -> Index {
         Index(self.0 + 1)
     }
 
-    /// The index before this one; the one before 0 is 0.
+    /// Returns the previous index, saturating at 0.
     pub fn prev(self) -> Index {
         Index(self.0.saturating_sub(1))
     }
@@ -55,46 +55,47 @@ print_as_number!(NodeId, "{:x}");
 print_as_number!(Term, "{}");
 print_as_number!(Index, "{}");
 
-/// What an entry is to the core. Only the store knows what the bytes of a command mean.
+/// The type of a log entry. The core does not interpret the payload of a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum EntryKind {
-    /// Appended by every new leader: the first entry to commit in its term, and with it all earlier ones (thesis 3.6.2,
-    /// 6.4).
+    /// An empty entry that every new leader appends. Committing it also commits all entries of earlier terms (thesis
+    /// 3.6.2, 6.4).
     Noop,
     /// Opaque bytes for the state machine.
     Command,
-    /// A membership; `data` is [`crate::membership::Membership`] as encoded by the core. Effective on append.
+    /// A membership change, which takes effect when it is appended. The payload is an encoded
+    /// [`crate::membership::Membership`].
     Membership,
 }
 
-/// One entry of the log.
+/// An entry in the Raft log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// Its position.
+    /// The entry's position in the log.
     pub index: Index,
-    /// The term of the leader that appended it.
+    /// The term of the leader that appended the entry.
     pub term: Term,
-    /// What it is.
+    /// The entry's type.
     pub kind: EntryKind,
-    /// Its payload, shared and never copied on the way to log, peers and store.
+    /// The payload. The log, the peer connections and the store share it without copying.
     pub data: Bytes,
 }
 
 impl Entry {
-    /// What an entry costs in queues, messages and the log on top of its payload, in bytes.
+    /// The fixed number of bytes that size limits charge for each entry, in addition to its payload.
     pub const OVERHEAD_BYTES: usize = 32;
 
-    /// Its size in bytes, as counted against every limit.
+    /// Returns the size that counts toward size limits: the payload plus a fixed overhead, in bytes.
     pub fn size_bytes(&self) -> usize {
         Self::OVERHEAD_BYTES + self.data.len()
     }
 }
 
-/// What must be durable before a message that depends on it may leave (thesis 3.8).
+/// The current term and vote. They must be durable before the node sends a message that depends on them (thesis 3.8).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HardState {
-    /// The highest term seen.
+    /// The highest term that this node has seen.
     pub term: Term,
-    /// The node that this one voted for in `term`.
+    /// The candidate that this node voted for in `term`, if any.
     pub vote: Option<NodeId>,
 }

@@ -1,13 +1,14 @@
-//! balsa-model: runs the real core (balsa-raft, not a copy of it) through every order of events within bounds.
+//! A bounded model checker for the Raft core. It runs the real `balsa-raft` code, not a separate specification, through
+//! every interleaving of events within given bounds.
 //!
-//! There are several nodes; a network in the form of a set of messages that only grows; timers that may run out at any time;
-//! disks that complete one write at a time; and crashes that lose what was not durable. All reachable worlds are visited
-//! breadth-first, and every property is checked at every step. So a violation is found on a shortest path.
+//! The model has several nodes, a network that can drop, duplicate and reorder messages, timers that can expire at any
+//! time, disks that complete one write at a time, and crashes that lose unsynced writes. The search is breadth-first
+//! and checks every safety property at every step, so it reports a shortest trace to a violation.
 //!
-//! Not covered: anything beyond the bounds, durations, and snapshots.
+//! The model does not cover snapshots, real-time durations, or anything beyond the bounds.
 
-// In reading order.
-pub mod site;
+// Modules in reading order.
+pub mod node;
 
 pub mod properties;
 

@@ -1,55 +1,54 @@
-//! The properties that must always hold (figure 3.2 of the Raft thesis). Each step is checked against everything that was
-//! ever true.
+//! The safety properties that the model checker verifies at every step, including those in figure 3.2 of the Raft
+//! thesis.
 //!
 //! - *Election safety*: a term has at most one leader.
 //! - *One vote*: a node votes at most once per term, both on its disk and in its messages.
-//! - *Log matching*: if two logs have an entry with the same index and term, they are equal up to there.
-//! - *Leader completeness*: the leader of a term has everything that was committed in earlier terms.
-//! - *State machine safety*: no two nodes commit different entries at an index.
+//! - *Log matching*: if two logs have an entry with the same index and term, they are identical up to that entry.
+//! - *Leader completeness*: a leader has every entry that was committed in an earlier term.
+//! - *State machine safety*: no two nodes commit different entries at the same index.
 //! - *Commit never regresses* while a node is running.
-//! - *Every decision has its quorum, of both sets while joint*: a new leader's votes, and what a leader commits, are on the
-//!   disks of a majority of each set of voters in its membership. So no two disjoint quorums can decide.
-//! - *What is promised is on the disk*: granted votes, and acknowledged entries (thesis 3.8).
-//! - *A leader commits by entries of its own term* (thesis 3.6.2): the last entry that it commits is one.
+//! - *Quorum*: the votes that elect a leader, and the entries that it commits, are durable on a majority of each voter
+//!   set. During joint consensus, this rules out two disjoint quorums.
+//! - *Durable before sent*: granted votes and acknowledged entries are on the sender's disk (thesis 3.8).
+//! - *A leader commits by entries of its own term*: the last entry that it commits is of its current term (thesis
+//!   3.6.2).
 //!
-//! Properties of a single node are asserted where they occur ([`crate::site`]): its membership is the newest one in its log;
-//! there is one change of it at a time; what it considers durable is on its disk; and a read sees what was committed when it
-//! was requested.
-//!
-//! This module only knows facts about nodes, not the cores.
+//! [`crate::node`] asserts the properties of a single node: its membership is the latest in its log, it makes one
+//! membership change at a time, its stable entries are on its disk, and its reads see everything committed before they
+//! started.
 
-use crate::site::Facts;
+use crate::node::NodeView;
 use balsa_raft::{Body, HardState, Index, Membership, Message, NodeId, Role, Term};
 use std::collections::BTreeMap;
 
-/// Everything that was ever true and that a property needs.
+/// Ghost state: the history of leaders, votes and commits that the safety properties need. The nodes cannot see it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub struct Truth {
+pub struct GhostState {
     /// The leader of each term.
     pub leaders: BTreeMap<Term, NodeId>,
     /// Each node's vote in each term.
     pub votes: BTreeMap<(NodeId, Term), NodeId>,
-    /// The committed entries from index 1, each with the lowest term in which a node knew of it.
+    /// The committed entries from index 1, each with the lowest term in which any node knew it to be committed.
     pub committed: Vec<((Term, u64), Term)>,
 }
 
-/// A step of a node.
+/// One state transition of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Step<'a> {
-    /// The node.
+    /// The node's ID.
     pub id: NodeId,
-    /// Its facts before the step.
-    pub before: &'a Facts,
-    /// Its facts after the step.
-    pub after: &'a Facts,
+    /// The node's state before the step.
+    pub before: &'a NodeView,
+    /// The node's state after the step.
+    pub after: &'a NodeView,
     /// Whether the step was a crash.
     pub crashed: bool,
 }
 
-impl Truth {
-    /// Records a step, and returns the property that it violates, if any. `all` are the facts of all nodes after the step,
-    /// ordered by id from 1; `sent` are the messages of this step.
-    pub fn observe(&mut self, step: Step<'_>, all: &[&Facts], sent: &[&Message]) -> Result<(), String> {
+impl GhostState {
+    /// Records a step, and returns an error if it violates a safety property. `all` holds the state of every node after
+    /// the step, sorted by ID. `sent` holds the messages that the step sent.
+    pub fn observe(&mut self, step: Step<'_>, all: &[&NodeView], sent: &[&Message]) -> Result<(), String> {
         let Step { id, before, after, crashed } = step;
         if let Some(vote) = after.hard_state.vote {
             self.vote(id, after.hard_state.term, vote)?;
@@ -81,8 +80,9 @@ impl Truth {
                         after.term
                     ));
                 }
-                let holds = |facts: &Facts| facts.durable.get(index - 1) == after.log.get(index - 1);
-                // The entry that commits a joint membership also ends it, and was decided by the joint quorums.
+                let holds = |view: &NodeView| view.durable.get(index - 1) == after.log.get(index - 1);
+                // Committing a joint membership makes the leader append the next one in the same step, so check the
+                // quorum against the membership from before the step.
                 let led = before.role == Role::Leader && before.term == after.term;
                 let membership = if led { &before.membership } else { &after.membership };
                 check_quorums(membership, all, holds).map_err(|set| {
@@ -102,7 +102,7 @@ impl Truth {
         Ok(())
     }
 
-    fn elected(&mut self, id: NodeId, after: &Facts, all: &[&Facts]) -> Result<(), String> {
+    fn elected(&mut self, id: NodeId, after: &NodeView, all: &[&NodeView]) -> Result<(), String> {
         let term = after.term;
         let first = *self.leaders.entry(term).or_insert(id);
         if first != id {
@@ -124,7 +124,7 @@ impl Truth {
         Ok(())
     }
 
-    fn commit(&mut self, id: NodeId, after: &Facts) -> Result<(), String> {
+    fn commit(&mut self, id: NodeId, after: &NodeView) -> Result<(), String> {
         for at in 0..after.commit.0 as usize {
             let index = Index(at as u64 + 1);
             let Some(entry) = after.log.get(at).copied() else {
@@ -132,10 +132,10 @@ impl Truth {
             };
             match self.committed.get_mut(at) {
                 None => self.committed.push((entry, after.term)),
-                Some((truth, _)) if *truth != entry => {
+                Some((ghost, _)) if *ghost != entry => {
                     return Err(format!(
                         "state machine safety: {id} commits another entry {index}: of term {}, not {}",
-                        entry.0, truth.0
+                        entry.0, ghost.0
                     ));
                 }
                 Some((_, known_in)) => *known_in = (*known_in).min(after.term),
@@ -145,14 +145,15 @@ impl Truth {
     }
 }
 
-/// Whether the sender's disk holds what the message promises.
-fn is_durable(message: &Message, sender: &Facts) -> bool {
+/// Returns whether the vote or the entries that a message reports are on the sender's disk.
+fn is_durable(message: &Message, sender: &NodeView) -> bool {
     let HardState { term, vote } = sender.hard_state;
     match message.body {
         Body::VoteReply { granted: true } => {
             term > message.term || (term, vote) == (message.term, Some(message.to))
         }
-        // An acknowledgement that waited for the disk while the term changed was true in its own term.
+        // An acknowledgement from an earlier term was valid in that term, even if the entries have since been
+        // truncated.
         Body::AppendAccepted { match_index } => {
             term > message.term || match_index.0 <= sender.durable.len() as u64
         }
@@ -160,13 +161,13 @@ fn is_durable(message: &Message, sender: &Facts) -> bool {
     }
 }
 
-/// Whether a majority of each set of voters satisfies `holds`; otherwise, returns a set without one.
+/// Checks that a majority of each voter set satisfies `holds`. The error contains a set that has no such majority.
 fn check_quorums(
     membership: &Membership,
-    all: &[&Facts],
-    holds: impl Fn(&Facts) -> bool,
+    all: &[&NodeView],
+    holds: impl Fn(&NodeView) -> bool,
 ) -> Result<(), Vec<NodeId>> {
-    check_voters(membership, |voter| all.get(voter.0 as usize - 1).is_some_and(|facts| holds(facts)))
+    check_voters(membership, |voter| all.get(voter.0 as usize - 1).is_some_and(|view| holds(view)))
 }
 
 fn check_voters(membership: &Membership, holds: impl Fn(NodeId) -> bool) -> Result<(), Vec<NodeId>> {
@@ -179,8 +180,8 @@ fn check_voters(membership: &Membership, holds: impl Fn(NodeId) -> bool) -> Resu
     Ok(())
 }
 
-/// Checks log matching for two nodes.
-pub fn check_log_matching(one: &Facts, other: &Facts) -> Result<(), String> {
+/// Checks the log matching property for two nodes.
+pub fn check_log_matching(one: &NodeView, other: &NodeView) -> Result<(), String> {
     let common = one.log.len().min(other.log.len());
     let matching = (0..common).rev().find(|&at| one.log[at].0 == other.log[at].0);
     match matching {
@@ -195,9 +196,9 @@ pub fn check_log_matching(one: &Facts, other: &Facts) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn facts(role: Role, term: u64, commit: u64, terms: &[u64]) -> Facts {
+    fn view(role: Role, term: u64, commit: u64, terms: &[u64]) -> NodeView {
         let log: Vec<(Term, u64)> = terms.iter().map(|term| (Term(*term), 7)).collect();
-        Facts {
+        NodeView {
             role,
             term: Term(term),
             commit: Index(commit),
@@ -210,48 +211,48 @@ mod tests {
         }
     }
 
-    /// The first node takes a step, next to two followers with these logs.
-    fn step(truth: &mut Truth, before: &Facts, after: &Facts, others: [&Facts; 2]) -> String {
+    /// Checks a step of node 1 in a three-node cluster, and returns the violation, or an empty string if there is none.
+    fn step(ghost: &mut GhostState, before: &NodeView, after: &NodeView, others: [&NodeView; 2]) -> String {
         let step = Step { id: NodeId(1), before, after, crashed: false };
-        truth.observe(step, &[after, others[0], others[1]], &[]).err().unwrap_or_default()
+        ghost.observe(step, &[after, others[0], others[1]], &[]).err().unwrap_or_default()
     }
 
     #[test]
     fn each_property_can_fail() {
-        let follower = facts(Role::Follower, 2, 1, &[1, 2]);
-        let leader = |commit, terms: &[u64]| facts(Role::Leader, 2, commit, terms);
-        let mut truth = Truth::default();
-        let voted = |truth: &mut Truth, voters: &[u64]| {
+        let follower = view(Role::Follower, 2, 1, &[1, 2]);
+        let leader = |commit, terms: &[u64]| view(Role::Leader, 2, commit, terms);
+        let mut ghost = GhostState::default();
+        let voted = |ghost: &mut GhostState, voters: &[u64]| {
             voters.iter().for_each(|voter| {
-                truth.votes.insert((NodeId(*voter), Term(2)), NodeId(1));
+                ghost.votes.insert((NodeId(*voter), Term(2)), NodeId(1));
             });
         };
         let others = [&follower, &follower];
-        assert!(step(&mut truth, &follower, &leader(1, &[1, 2]), others).contains("has its quorum"));
-        voted(&mut truth, &[1, 3]);
-        truth.leaders.clear();
-        assert_eq!(step(&mut truth, &follower, &leader(1, &[1, 2]), others), "");
+        assert!(step(&mut ghost, &follower, &leader(1, &[1, 2]), others).contains("has its quorum"));
+        voted(&mut ghost, &[1, 3]);
+        ghost.leaders.clear();
+        assert_eq!(step(&mut ghost, &follower, &leader(1, &[1, 2]), others), "");
         let (before, after) = (leader(1, &[1, 2]), leader(2, &[1, 2]));
-        let empty = facts(Role::Follower, 2, 0, &[1]);
-        assert!(step(&mut truth.clone(), &before, &after, [&empty, &empty]).contains("without a majority"));
-        assert_eq!(step(&mut truth, &before, &after, [&follower, &empty]), "");
-        assert!(step(&mut truth.clone(), &after, &before, others).contains("never regresses"));
-        let other = facts(Role::Follower, 3, 2, &[1, 3]);
-        assert!(step(&mut truth.clone(), &empty, &other, others).contains("state machine safety"));
-        let old = facts(Role::Leader, 4, 2, &[1, 3]);
+        let empty = view(Role::Follower, 2, 0, &[1]);
+        assert!(step(&mut ghost.clone(), &before, &after, [&empty, &empty]).contains("without a majority"));
+        assert_eq!(step(&mut ghost, &before, &after, [&follower, &empty]), "");
+        assert!(step(&mut ghost.clone(), &after, &before, others).contains("never regresses"));
+        let other = view(Role::Follower, 3, 2, &[1, 3]);
+        assert!(step(&mut ghost.clone(), &empty, &other, others).contains("state machine safety"));
+        let old = view(Role::Leader, 4, 2, &[1, 3]);
         assert!(
-            step(&mut Truth::default(), &facts(Role::Leader, 4, 1, &[1, 3]), &old, others)
+            step(&mut GhostState::default(), &view(Role::Leader, 4, 1, &[1, 3]), &old, others)
                 .contains("own term")
         );
-        let newer = facts(Role::Leader, 5, 2, &[1, 3]);
-        assert!(step(&mut truth.clone(), &other, &newer, others).contains("leader completeness"));
-        let mut twice = truth.clone();
+        let newer = view(Role::Leader, 5, 2, &[1, 3]);
+        assert!(step(&mut ghost.clone(), &other, &newer, others).contains("leader completeness"));
+        let mut twice = ghost.clone();
         twice.leaders.insert(Term(2), NodeId(3));
         assert!(step(&mut twice, &follower, &before, others).contains("election safety"));
         let promise = |body| {
             let message = Message { from: NodeId(1), to: NodeId(2), term: Term(2), body };
             let step = Step { id: NodeId(1), before: &follower, after: &follower, crashed: false };
-            let broken = Truth::default().observe(step, &[&follower; 3], &[&message]);
+            let broken = GhostState::default().observe(step, &[&follower; 3], &[&message]);
             broken.is_err_and(|why| why.contains("on the disk"))
         };
         assert!(promise(Body::VoteReply { granted: true }) && !promise(Body::VoteReply { granted: false }));
@@ -259,16 +260,16 @@ mod tests {
         assert!(!promise(Body::AppendAccepted { match_index: Index(2) }));
         let mut votes = follower.clone();
         votes.hard_state.vote = Some(NodeId(2));
-        assert!(step(&mut truth, &follower, &votes, others).contains("one vote"));
+        assert!(step(&mut ghost, &follower, &votes, others).contains("one vote"));
         assert!(
             check_log_matching(
-                &facts(Role::Follower, 2, 0, &[1, 2, 2]),
-                &facts(Role::Follower, 2, 0, &[1, 1, 2])
+                &view(Role::Follower, 2, 0, &[1, 2, 2]),
+                &view(Role::Follower, 2, 0, &[1, 1, 2])
             )
             .is_err()
         );
         assert!(
-            check_log_matching(&facts(Role::Follower, 2, 0, &[1, 1]), &facts(Role::Follower, 2, 0, &[1, 2]))
+            check_log_matching(&view(Role::Follower, 2, 0, &[1, 1]), &view(Role::Follower, 2, 0, &[1, 2]))
                 .is_ok()
         );
     }

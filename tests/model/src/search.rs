@@ -1,60 +1,60 @@
-//! Searches all worlds breadth-first, so that the first violation found is one of the shortest.
+//! Breadth-first search of the state space, which finds a shortest trace to a violation.
 //!
-//! For each world that was seen, only a 64-bit fingerprint and the way to it are kept. Complete worlds are only kept while
-//! they wait. Among 10^8 worlds, two share a fingerprint with a probability of 3 in 10,000; then one of them is not
-//! followed.
+//! To save memory, a visited state keeps only a 64-bit fingerprint and a link to its parent. Full states exist only in
+//! the queue. Among 10^8 states, the probability of a fingerprint collision is about 3 in 10,000, and a collision
+//! leaves one state unexplored.
 
-use crate::world::{Action, Broken, Model, World};
+use crate::world::{Action, Model, Violation, World};
 use std::collections::{HashSet, VecDeque};
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 use std::time::{Duration, Instant};
 use xxhash_rust::xxh3::Xxh3Default;
 
-/// When to stop before all worlds were seen.
+/// Limits that end a search before it has visited every state.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The number of worlds. Each needs about 30 bytes, and 80 more while it waits.
+    /// The maximum number of states. Each uses about 30 bytes, and 80 more while it is queued.
     pub states: usize,
-    /// Time.
+    /// The maximum duration of the search.
     pub time: Duration,
 }
 
-/// How a search ended.
+/// The reason why a search ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum End {
-    /// All worlds within the bounds were seen.
+    /// Every state within the bounds was visited.
     Fixpoint,
-    /// A limit was reached.
+    /// The search reached its state or time limit.
     Limit,
     /// A property was violated.
-    Broken {
-        /// The property, and how it was violated.
+    Violation {
+        /// The name of the violated property, and details of the violation.
         why: String,
-        /// The steps that lead there, as text.
-        way: Vec<String>,
+        /// The steps from the initial state to the violation, as text.
+        trace: Vec<String>,
     },
 }
 
 /// The results of a search.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// How it ended.
+    /// The reason why the search ended.
     pub end: End,
-    /// The number of distinct worlds.
+    /// The number of distinct states visited.
     pub states: usize,
-    /// The length of the longest path, in steps.
+    /// The greatest depth reached, in steps from the initial state.
     pub depth: usize,
-    /// The number of steps taken.
+    /// The number of state transitions evaluated.
     pub steps: u64,
-    /// The duration.
+    /// The duration of the search.
     pub took: Duration,
 }
 
 /// A hasher for values that are already hashes.
 #[derive(Default)]
-struct Same(u64);
+struct IdentityHasher(u64);
 
-impl Hasher for Same {
+impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -74,24 +74,24 @@ fn fingerprint(world: &World) -> u64 {
     hasher.finish()
 }
 
-/// Searches until all worlds were seen, a limit is reached, or a property is violated. Calls `tell` with the progress now
-/// and then.
-pub fn search(model: &mut Model, limits: Limits, mut tell: impl FnMut(&str)) -> Report {
+/// Explores states until all are visited, a limit is reached, or a property is violated. Calls `progress` with a status
+/// line about every ten seconds.
+pub fn search(model: &mut Model, limits: Limits, mut progress: impl FnMut(&str)) -> Report {
     let began = Instant::now();
     let start = model.initial();
-    let mut seen: HashSet<u64, BuildHasherDefault<Same>> = HashSet::default();
+    let mut seen: HashSet<u64, BuildHasherDefault<IdentityHasher>> = HashSet::default();
     seen.insert(fingerprint(&start));
-    // For each world, the one from which it was reached, and by which of its actions.
-    let mut ways: Vec<(u32, u16)> = vec![(0, 0)];
+    // For each visited state, the index of its parent and of the action that led to it.
+    let mut parents: Vec<(u32, u16)> = vec![(0, 0)];
     let mut waiting: VecDeque<(u32, World)> = VecDeque::from([(0, start)]);
     let (mut depth, mut depth_ends_at, mut steps) = (0, 1, 0_u64);
     let mut actions = Vec::new();
-    let mut told = began;
+    let mut last_progress = began;
     let report = |end, states, depth, steps| Report { end, states, depth, steps, took: began.elapsed() };
     while let Some((at, world)) = waiting.pop_front() {
         if at as usize >= depth_ends_at {
             depth += 1;
-            depth_ends_at = ways.len();
+            depth_ends_at = parents.len();
         }
         actions.clear();
         model.actions(&world, &mut actions);
@@ -101,19 +101,19 @@ pub fn search(model: &mut Model, limits: Limits, mut tell: impl FnMut(&str)) -> 
                 Ok(None) => {}
                 Ok(Some(next)) => {
                     if seen.insert(fingerprint(&next)) {
-                        ways.push((at, which as u16));
-                        waiting.push_back((ways.len() as u32 - 1, next));
+                        parents.push((at, which as u16));
+                        waiting.push_back((parents.len() as u32 - 1, next));
                     }
                 }
-                Err(Broken(why)) => {
-                    let way = replay(model, &ways, at, action);
-                    return report(End::Broken { why, way }, seen.len(), depth + 1, steps);
+                Err(Violation(why)) => {
+                    let trace = replay(model, &parents, at, action);
+                    return report(End::Violation { why, trace }, seen.len(), depth + 1, steps);
                 }
             }
         }
-        if at.is_multiple_of(1024) && told.elapsed() > Duration::from_secs(10) {
-            told = Instant::now();
-            tell(&format!("{} states, depth {depth}, {} waiting", seen.len(), waiting.len()));
+        if at.is_multiple_of(1024) && last_progress.elapsed() > Duration::from_secs(10) {
+            last_progress = Instant::now();
+            progress(&format!("{} states, depth {depth}, {} waiting", seen.len(), waiting.len()));
         }
         if seen.len() >= limits.states || (at.is_multiple_of(1024) && began.elapsed() >= limits.time) {
             return report(End::Limit, seen.len(), depth, steps);
@@ -122,27 +122,27 @@ pub fn search(model: &mut Model, limits: Limits, mut tell: impl FnMut(&str)) -> 
     report(End::Fixpoint, seen.len(), depth, steps)
 }
 
-/// The path to a world, and one more step.
-fn replay(model: &mut Model, ways: &[(u32, u16)], at: u32, last: Action) -> Vec<String> {
+/// Reconstructs the trace from the initial state to state `at`, followed by the action `last`.
+fn replay(model: &mut Model, parents: &[(u32, u16)], at: u32, last: Action) -> Vec<String> {
     let mut turns = Vec::new();
     let mut place = at;
     while place != 0 {
-        let (before, which) = ways[place as usize];
+        let (before, which) = parents[place as usize];
         turns.push(which);
         place = before;
     }
     let mut world = model.initial();
-    let mut way = Vec::new();
+    let mut trace = Vec::new();
     for which in turns.into_iter().rev() {
         let mut actions = Vec::new();
         model.actions(&world, &mut actions);
         let action = actions[which as usize];
-        way.push(model.describe(action));
+        trace.push(model.describe(action));
         if let Ok(Some(next)) = model.next(&world, action) {
             world = next;
         }
     }
-    way.push(model.describe(last));
-    way.push(format!("before this step:\n{}", model.show(&world)));
-    way
+    trace.push(model.describe(last));
+    trace.push(format!("before this step:\n{}", model.show(&world)));
+    trace
 }

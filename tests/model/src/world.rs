@@ -1,15 +1,16 @@
-//! All nodes, all messages, and everything that was ever true: a state of the search, represented by a few numbers.
+//! The global state of the model (a *world*) and its transitions. A world consists of the nodes, the network and the
+//! ghost state.
 //!
-//! The network is a set that only grows: a message that was sent may arrive at any time, in any order, repeatedly, or never.
-//! Equal messages are stored once. Only messages that can no longer have an effect are removed: answers in a term that their
-//! receiver has durably left, and pre-vote requests that can only be refused.
+//! The network is the set of all messages sent so far, each of which can be delivered at any time, in any order,
+//! repeatedly or never. Messages are pruned only when they can have no further effect: responses from a term that the
+//! receiver has durably left, and pre-vote requests that can only be rejected.
 //!
-//! A complete core needs kilobytes, but there are few different ones, and worlds are combinations of them. So each site,
-//! message, set of messages and truth is stored once in [`Tables`] and has a number, and the effect of an input on a site is
-//! only computed once. A world needs 52 bytes, and a step a few look-ups.
+//! A node's state takes kilobytes, but there are few distinct node states. [`Tables`] therefore interns node states,
+//! messages, message sets and ghost states, and memoizes the effect of each input on a node state. A world takes 52
+//! bytes, and a step takes a few table lookups.
 
-use crate::properties::{Step, Truth, check_log_matching};
-use crate::site::{Facts, Input, Question, Site};
+use crate::node::{FollowerRead, Input, ModelNode, NodeView};
+use crate::properties::{GhostState, Step, check_log_matching};
 use balsa_raft::{Body, Change, Membership, Message, NodeId, Role};
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasherDefault, Hash};
@@ -18,58 +19,61 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 type Hashed<K, V> = HashMap<K, V, BuildHasherDefault<Xxh3Default>>;
 
-/// The largest number of nodes in a world.
+/// The maximum number of nodes in the model.
 pub const MAX_NODES: usize = 4;
 
-/// Something that has happened before the search begins. The nodes in a scene, numbered from 1, only reach each other.
+/// A scripted step that sets up the initial state before the search starts. It lists node IDs, and only those nodes
+/// exchange messages during the step.
 #[derive(Clone, Copy, Debug)]
-pub enum Scene {
-    /// The first node's timer runs out, and the others elect it. Its first entry has not been written anywhere yet.
+pub enum SetupStep {
+    /// The first listed node times out and the others elect it. The step ends before the leader's first entry is
+    /// written to any disk.
     Elect(&'static [u64]),
-    /// The nodes continue until nothing is left to do.
+    /// The listed nodes exchange messages and complete disk writes until no work is left.
     Settle(&'static [u64]),
 }
 
-/// What may happen, and how often.
+/// The bounds of a search: the size of the cluster, and how often each kind of event can occur.
 #[derive(Clone, Debug)]
 pub struct Bounds {
-    /// The name of the bounds.
+    /// The name that selects these bounds with `--only`.
     pub name: &'static str,
-    /// A description.
-    pub about: &'static str,
+    /// A one-line description, printed when the search starts.
+    pub description: &'static str,
     /// The number of initial voters.
     pub voters: u64,
-    /// The number of blank nodes that are not members at first.
+    /// The number of additional nodes that start with an empty disk and are not members.
     pub blank: u64,
-    /// No node starts an election beyond this term. The cluster is founded in term 1.
+    /// The highest term in which a node can start an election. The cluster is bootstrapped in term 1.
     pub max_term: u64,
-    /// How many election timers run out, over all nodes.
+    /// The maximum number of election timeouts across all nodes.
     pub timeouts: u8,
-    /// How many heartbeats leaders send.
+    /// The maximum number of heartbeat rounds.
     pub heartbeats: u8,
-    /// How many proposals there are.
+    /// The maximum number of proposals.
     pub proposals: u8,
-    /// How many crashes there are.
+    /// The maximum number of node crashes.
     pub crashes: u8,
-    /// How many membership changes there are; [`Bounds::change`] defines them.
+    /// The maximum number of times that a leader proposes [`Bounds::change`].
     pub changes: u8,
-    /// How many leadership transfers there are.
+    /// The maximum number of leadership transfers.
     pub transfers: u8,
-    /// How many times a leader checks its quorum, or a node loses patience with its leader.
-    pub patience: u8,
-    /// How many times a follower loses the connection to its leader.
+    /// The maximum number of times that a leader checks its quorum, or a follower stops considering its leader alive.
+    pub liveness_checks: u8,
+    /// The maximum number of times that a follower loses its connection to the leader.
     pub disconnects: u8,
-    /// The membership change.
+    /// The membership change that a leader can propose.
     pub change: Vec<Change>,
-    /// How many reads there are.
+    /// The maximum number of linearizable reads.
     pub reads: u8,
-    /// Whether writes complete at once.
+    /// Whether disk writes complete immediately, which shrinks the state space.
     pub fast_disks: bool,
-    /// What has happened before, without counting towards the limits above: a start that a search would only reach late.
-    pub opening: Vec<Scene>,
+    /// Steps that run before the search and do not count toward its limits. They set up states that would otherwise be
+    /// too deep to reach.
+    pub setup: Vec<SetupStep>,
 }
 
-/// How often each event may still happen.
+/// The number of times that each kind of event can still occur.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Budget {
     timeouts: u8,
@@ -78,63 +82,64 @@ struct Budget {
     crashes: u8,
     changes: u8,
     transfers: u8,
-    patience: u8,
+    liveness_checks: u8,
     disconnects: u8,
     reads: u8,
 }
 
-/// A state of the search.
+/// One global state of the model, stored as IDs into [`Tables`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct World {
-    sites: [u32; MAX_NODES],
-    /// The messages that may arrive at each node.
+    states: [u32; MAX_NODES],
+    /// For each node, the ID of the set of messages that can be delivered to it.
     inboxes: [u32; MAX_NODES],
-    truth: u32,
+    ghost: u32,
     budget: Budget,
-    /// A follower's question on its way.
-    question: Option<Question>,
+    /// A follower's ReadIndex request that has not reached the leader yet.
+    follower_read: Option<FollowerRead>,
 }
 
-/// An event at a node (numbered from 0).
+/// A state transition: one input applied to one node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Action {
-    /// The node.
+    /// The node's index, starting at 0.
     pub node: u8,
-    /// The event.
+    /// The input to apply to the node.
     pub input: Input,
 }
 
-/// A violated property, and how it was violated.
+/// A description of a safety property violation.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Broken(pub String);
+pub struct Violation(pub String);
 
-/// The effect of an input on a site.
+/// The memoized effect of an input on a node: the IDs of the new node state and of the messages sent.
 #[derive(Clone, Debug)]
 struct Outcome {
-    site: u32,
+    node: u32,
     sent: Box<[u32]>,
 }
 
-/// Everything that worlds refer to by number.
+/// Interning tables and caches for the values that a [`World`] refers to by ID.
 #[derive(Debug, Default)]
 pub struct Tables {
-    sites: Vec<Site>,
-    facts: Vec<Facts>,
-    site_numbers: Hashed<u128, u32>,
+    states: Vec<ModelNode>,
+    views: Vec<NodeView>,
+    state_numbers: Hashed<u128, u32>,
     messages: Vec<Message>,
     message_numbers: Hashed<String, u32>,
     sets: Vec<Box<[u32]>>,
     set_numbers: Hashed<Box<[u32]>, u32>,
-    truths: Vec<Truth>,
-    truth_numbers: Hashed<Truth, u32>,
+    ghosts: Vec<GhostState>,
+    ghost_numbers: Hashed<GhostState, u32>,
     outcomes: Hashed<(u32, Input), Result<Outcome, String>>,
-    /// The set after messages were added to another, by the receiver's durable term.
+    /// Memoized results of adding messages to an inbox, keyed by the inbox, the new messages and the receiver's durable
+    /// term.
     deliveries: Hashed<(u32, Box<[u32]>, u64), u32>,
     matching: HashSet<(u32, u32), BuildHasherDefault<Xxh3Default>>,
     buffer: String,
 }
 
-/// The model: bounds and tables.
+/// The transition system that the search explores, defined by a set of bounds.
 #[derive(Debug)]
 pub struct Model {
     bounds: Bounds,
@@ -143,26 +148,26 @@ pub struct Model {
 }
 
 impl Model {
-    /// A model without any states yet.
+    /// Creates a model with the given bounds.
     pub fn new(bounds: Bounds) -> Model {
         let nodes = bounds.voters + bounds.blank;
-        assert!(nodes as usize <= MAX_NODES, "{nodes} nodes; worlds have room for {MAX_NODES}");
+        assert!(nodes as usize <= MAX_NODES, "{nodes} nodes; a world holds at most {MAX_NODES}");
         Model { bounds, tables: Tables::default(), start: None }
     }
 
-    /// The bounds.
+    /// Returns the model's bounds.
     pub fn bounds(&self) -> &Bounds {
         &self.bounds
     }
 
-    /// The initial world: a founded cluster in which nothing has happened except the opening.
+    /// Returns the initial state: a newly bootstrapped cluster after the setup steps have run.
     pub fn initial(&mut self) -> World {
         let membership = Membership::of_voters((1..=self.bounds.voters).map(NodeId));
         let nobody = self.tables.set(Vec::new());
         let mut world = World {
-            sites: [u32::MAX; MAX_NODES],
+            states: [u32::MAX; MAX_NODES],
             inboxes: [nobody; MAX_NODES],
-            truth: self.tables.truth(&Truth::default()),
+            ghost: self.tables.ghost(&GhostState::default()),
             budget: Budget {
                 timeouts: self.bounds.timeouts,
                 heartbeats: self.bounds.heartbeats,
@@ -170,46 +175,50 @@ impl Model {
                 crashes: self.bounds.crashes,
                 changes: self.bounds.changes,
                 transfers: self.bounds.transfers,
-                patience: self.bounds.patience,
+                liveness_checks: self.bounds.liveness_checks,
                 disconnects: self.bounds.disconnects,
                 reads: self.bounds.reads,
             },
-            question: None,
+            follower_read: None,
         };
         for at in 0..self.nodes() {
             let id = NodeId(at as u64 + 1);
-            let founder = id.0 <= self.bounds.voters;
-            let site = if founder { Site::founder(id, &membership) } else { Site::blank(id) };
-            world.sites[at] = self.tables.site(site);
+            let initial_member = id.0 <= self.bounds.voters;
+            let node = if initial_member {
+                ModelNode::initial_member(id, &membership)
+            } else {
+                ModelNode::blank(id)
+            };
+            world.states[at] = self.tables.node(node);
         }
-        if self.bounds.opening.is_empty() {
+        if self.bounds.setup.is_empty() {
             self.start = Some(world);
         }
-        for scene in self.bounds.opening.clone() {
-            self.play(&mut world, scene);
+        for setup_step in self.bounds.setup.clone() {
+            self.play(&mut world, setup_step);
         }
         world
     }
 
-    fn play(&mut self, world: &mut World, scene: Scene) {
-        let (Scene::Elect(nodes) | Scene::Settle(nodes)) = scene;
+    fn play(&mut self, world: &mut World, setup_step: SetupStep) {
+        let (SetupStep::Elect(nodes) | SetupStep::Settle(nodes)) = setup_step;
         let index = |id: u64| id as usize - 1;
         let act = |model: &mut Model, world: &mut World, id: u64, input| {
             let action = Action { node: index(id) as u8, input };
             let done = model.apply(world, action);
-            done.unwrap_or_else(|Broken(why)| panic!("{}, {scene:?}: {why}", model.bounds.name));
+            done.unwrap_or_else(|Violation(why)| panic!("{}, {setup_step:?}: {why}", model.bounds.name));
         };
         let mut heard = HashSet::new();
-        if let Scene::Elect(_) = scene {
+        if let SetupStep::Elect(_) = setup_step {
             act(self, world, nodes[0], Input::Timeout);
         }
         loop {
-            let first = &self.tables.facts[world.sites[index(nodes[0])] as usize];
-            if matches!(scene, Scene::Elect(_)) && first.role == Role::Leader {
+            let first = &self.tables.views[world.states[index(nodes[0])] as usize];
+            if matches!(setup_step, SetupStep::Elect(_)) && first.role == Role::Leader {
                 return;
             }
             let next = nodes.iter().find_map(|&id| {
-                if self.tables.facts[world.sites[index(id)] as usize].is_writing {
+                if self.tables.views[world.states[index(id)] as usize].is_writing {
                     return Some((id, Input::Persist));
                 }
                 let inbox = &self.tables.sets[world.inboxes[index(id)] as usize];
@@ -228,20 +237,24 @@ impl Model {
                 None => break,
             }
         }
-        assert!(matches!(scene, Scene::Settle(_)), "{}: {scene:?} elects nobody", self.bounds.name);
+        assert!(
+            matches!(setup_step, SetupStep::Settle(_)),
+            "{}: {setup_step:?} elects nobody",
+            self.bounds.name
+        );
     }
 
     fn nodes(&self) -> usize {
         (self.bounds.voters + self.bounds.blank) as usize
     }
 
-    /// All events that may happen next.
+    /// Appends every action that is enabled in `world` to `actions`.
     pub fn actions(&self, world: &World, actions: &mut Vec<Action>) {
         let budget = world.budget;
-        // The founders are interchangeable, so let the first timer that runs out be that of the first node.
+        // Symmetry reduction: the initial members are interchangeable, so only node 1 may time out first.
         let untouched = self.start == Some(*world);
         for at in 0..self.nodes() {
-            let facts = &self.tables.facts[world.sites[at] as usize];
+            let view = &self.tables.views[world.states[at] as usize];
             let mut may = |allowed: bool, input: Input| {
                 if allowed {
                     actions.push(Action { node: at as u8, input });
@@ -254,26 +267,26 @@ impl Model {
             for &message in &self.tables.sets[world.inboxes[at] as usize] {
                 may(true, Input::Deliver(message));
             }
-            let leads = facts.role == Role::Leader;
-            may(facts.is_writing, Input::Persist);
-            may(!leads && budget.timeouts > 0 && facts.term.0 < self.bounds.max_term, Input::Timeout);
+            let leads = view.role == Role::Leader;
+            may(view.is_writing, Input::Persist);
+            may(!leads && budget.timeouts > 0 && view.term.0 < self.bounds.max_term, Input::Timeout);
             may(leads && budget.heartbeats > 0, Input::Heartbeat);
-            may(leads && budget.patience > 0, Input::Timeout);
-            let follows = !leads && facts.leader.is_some() && facts.role == Role::Follower;
-            may(follows && budget.patience > 0, Input::Patience);
-            if let Some(leader) = facts.leader {
+            may(leads && budget.liveness_checks > 0, Input::Timeout);
+            let follows = !leads && view.leader.is_some() && view.role == Role::Follower;
+            may(follows && budget.liveness_checks > 0, Input::LeaderSilent);
+            if let Some(leader) = view.leader {
                 may(follows && budget.disconnects > 0, Input::ConnectionLost(leader.0));
             }
             may(leads && budget.proposals > 0, Input::Propose);
-            let committed = self.tables.truths[world.truth as usize].committed.len() as u64;
+            let committed = self.tables.ghosts[world.ghost as usize].committed.len() as u64;
             may(leads && budget.reads > 0, Input::Read(committed));
-            may(follows && budget.reads > 0 && world.question.is_none(), Input::Ask);
-            if let Some(question) = world.question {
-                may(usize::from(question.to) == at + 1, Input::Answer(question));
+            may(follows && budget.reads > 0 && world.follower_read.is_none(), Input::StartFollowerRead);
+            if let Some(follower_read) = world.follower_read {
+                may(usize::from(follower_read.to) == at + 1, Input::DeliverFollowerRead(follower_read));
             }
             may(leads && budget.changes > 0, Input::Change);
-            if leads && budget.transfers > 0 && facts.term.0 < self.bounds.max_term {
-                for &to in facts.membership.voters.iter().filter(|to| to.0 != at as u64 + 1) {
+            if leads && budget.transfers > 0 && view.term.0 < self.bounds.max_term {
+                for &to in view.membership.voters.iter().filter(|to| to.0 != at as u64 + 1) {
                     may(true, Input::Transfer(to.0));
                 }
             }
@@ -281,26 +294,26 @@ impl Model {
         }
     }
 
-    /// The world after an action; `None`: nothing changes.
-    pub fn next(&mut self, world: &World, action: Action) -> Result<Option<World>, Broken> {
+    /// Returns the state after an action, or `None` if the action changes nothing.
+    pub fn next(&mut self, world: &World, action: Action) -> Result<Option<World>, Violation> {
         let mut next = *world;
-        let leads = |facts: &Facts| facts.role == Role::Leader;
+        let leads = |view: &NodeView| view.role == Role::Leader;
         match action.input {
             Input::Heartbeat => next.budget.heartbeats -= 1,
             Input::Propose => next.budget.proposals -= 1,
             Input::Change => next.budget.changes -= 1,
             Input::Transfer(_) => next.budget.transfers -= 1,
             Input::Crash => next.budget.crashes -= 1,
-            Input::Patience => next.budget.patience -= 1,
+            Input::LeaderSilent => next.budget.liveness_checks -= 1,
             Input::ConnectionLost(_) => next.budget.disconnects -= 1,
             Input::Read(_) => next.budget.reads -= 1,
-            Input::Ask => {
+            Input::StartFollowerRead => {
                 next.budget.reads -= 1;
-                next.question = self.question(world, action.node);
+                next.follower_read = self.follower_read(world, action.node);
             }
-            Input::Answer(_) => next.question = None,
-            Input::Timeout if leads(&self.tables.facts[world.sites[action.node as usize] as usize]) => {
-                next.budget.patience -= 1;
+            Input::DeliverFollowerRead(_) => next.follower_read = None,
+            Input::Timeout if leads(&self.tables.views[world.states[action.node as usize] as usize]) => {
+                next.budget.liveness_checks -= 1;
             }
             Input::Timeout => next.budget.timeouts -= 1,
             Input::Deliver(_) | Input::Persist => {}
@@ -308,44 +321,43 @@ impl Model {
         self.apply(&mut next, action)?;
         if self.bounds.fast_disks {
             let persist = Action { input: Input::Persist, ..action };
-            while self.tables.facts[next.sites[action.node as usize] as usize].is_writing {
+            while self.tables.views[next.states[action.node as usize] as usize].is_writing {
                 self.apply(&mut next, persist)?;
             }
         }
-        let state = |world: &World| (world.sites, world.inboxes, world.truth, world.question);
+        let state = |world: &World| (world.states, world.inboxes, world.ghost, world.follower_read);
         Ok((state(&next) != state(world)).then_some(next))
     }
 
-    /// What a follower would ask now.
-    fn question(&self, world: &World, node: u8) -> Option<Question> {
-        let facts = &self.tables.facts[world.sites[usize::from(node)] as usize];
-        let committed = self.tables.truths[world.truth as usize].committed.len();
+    /// Returns the ReadIndex request that a follower would send now, or `None` if it knows no leader.
+    fn follower_read(&self, world: &World, node: u8) -> Option<FollowerRead> {
+        let view = &self.tables.views[world.states[usize::from(node)] as usize];
+        let committed = self.tables.ghosts[world.ghost as usize].committed.len();
         let small = |number: u64| u8::try_from(number).expect("a small world");
-        Some(Question {
+        Some(FollowerRead {
             from: node + 1,
-            to: small(facts.leader?.0),
-            term: small(facts.term.0),
+            to: small(view.leader?.0),
+            term: small(view.term.0),
             committed: small(committed as u64),
         })
     }
 
-    fn apply(&mut self, world: &mut World, action: Action) -> Result<(), Broken> {
+    fn apply(&mut self, world: &mut World, action: Action) -> Result<(), Violation> {
         let at = action.node as usize;
-        let before = world.sites[at];
+        let before = world.states[at];
         let outcome = self.tables.outcome(before, action.input, &self.bounds.change);
-        let Outcome { site, sent } = outcome.map_err(Broken)?;
-        world.sites[at] = site;
-        if site == before && sent.is_empty() {
+        let Outcome { node, sent } = outcome.map_err(Violation)?;
+        world.states[at] = node;
+        if node == before && sent.is_empty() {
             return Ok(());
         }
         let tables = &mut self.tables;
         let nodes = (self.bounds.voters + self.bounds.blank) as usize;
         let changed = tables.observe(world, at, before, &sent, action.input == Input::Crash, nodes)?;
-        if let Some(truth) = changed {
-            world.truth = tables.truth(&truth);
+        if let Some(ghost) = changed {
+            world.ghost = tables.ghost(&ghost);
         }
-        // Add the sent messages to the inboxes, and remove those that can no longer have an effect from the node's own
-        // inbox.
+        // Add the sent messages to their receivers' inboxes, and prune obsolete messages from the acting node's inbox.
         for to in 0..nodes {
             let added: Vec<u32> = sent
                 .iter()
@@ -353,32 +365,32 @@ impl Model {
                 .filter(|message| tables.messages[*message as usize].to.0 == to as u64 + 1)
                 .collect();
             if !added.is_empty() || to == at {
-                world.inboxes[to] = tables.deliver(world.inboxes[to], added, world.sites[to]);
+                world.inboxes[to] = tables.deliver(world.inboxes[to], added, world.states[to]);
             }
         }
         Ok(())
     }
 
-    /// The world as text.
+    /// Formats the state of each node for a violation report.
     pub fn show(&self, world: &World) -> String {
         let mut text = String::new();
         for at in 0..self.nodes() {
-            let facts = &self.tables.facts[world.sites[at] as usize];
-            let terms: Vec<String> = facts.log.iter().map(|(term, _)| term.to_string()).collect();
+            let view = &self.tables.views[world.states[at] as usize];
+            let terms: Vec<String> = view.log.iter().map(|(term, _)| term.to_string()).collect();
             text += &format!(
                 "  {}: {:?} in term {}, log of terms [{}], {} durable, commit {}\n",
                 at + 1,
-                facts.role,
-                facts.term,
+                view.role,
+                view.term,
                 terms.join(" "),
-                facts.durable.len(),
-                facts.commit
+                view.durable.len(),
+                view.commit
             );
         }
         text
     }
 
-    /// An action as text.
+    /// Formats an action for a violation report.
     pub fn describe(&self, action: Action) -> String {
         match action.input {
             Input::Deliver(message) => {
@@ -389,14 +401,14 @@ impl Model {
         }
     }
 
-    /// The number of different sites, messages, sets of messages and truths.
+    /// Returns the numbers of distinct node states, messages, message sets and ghost states.
     pub fn sizes(&self) -> [usize; 4] {
         let tables = &self.tables;
-        [tables.sites.len(), tables.messages.len(), tables.sets.len(), tables.truths.len()]
+        [tables.states.len(), tables.messages.len(), tables.sets.len(), tables.ghosts.len()]
     }
 }
 
-/// Stores equal values once, and returns the number.
+/// Interns a value: stores it if its key is new, and returns its ID.
 fn number_of<T, K: Hash + Eq>(
     numbers: &mut Hashed<K, u32>,
     table: &mut Vec<T>,
@@ -410,12 +422,12 @@ fn number_of<T, K: Hash + Eq>(
 }
 
 impl Tables {
-    fn site(&mut self, site: Site) -> u32 {
-        let fingerprint = site.fingerprint(&mut self.buffer);
-        let facts = &mut self.facts;
-        number_of(&mut self.site_numbers, &mut self.sites, fingerprint, || {
-            facts.push(site.facts());
-            site
+    fn node(&mut self, node: ModelNode) -> u32 {
+        let fingerprint = node.fingerprint(&mut self.buffer);
+        let views = &mut self.views;
+        number_of(&mut self.state_numbers, &mut self.states, fingerprint, || {
+            views.push(node.view());
+            node
         })
     }
 
@@ -423,29 +435,29 @@ impl Tables {
         number_of(&mut self.message_numbers, &mut self.messages, format!("{message:?}"), || message)
     }
 
-    /// The number of this set of messages, which must be sorted.
+    /// Interns a sorted set of message IDs, and returns the set's ID.
     fn set(&mut self, messages: Vec<u32>) -> u32 {
         let key: Box<[u32]> = messages.into();
         number_of(&mut self.set_numbers, &mut self.sets, key.clone(), || key)
     }
 
-    fn truth(&mut self, truth: &Truth) -> u32 {
-        number_of(&mut self.truth_numbers, &mut self.truths, truth.clone(), || truth.clone())
+    fn ghost(&mut self, ghost: &GhostState) -> u32 {
+        number_of(&mut self.ghost_numbers, &mut self.ghosts, ghost.clone(), || ghost.clone())
     }
 
-    fn outcome(&mut self, site: u32, input: Input, change: &[Change]) -> Result<Outcome, String> {
-        if let Some(outcome) = self.outcomes.get(&(site, input)) {
+    fn outcome(&mut self, node: u32, input: Input, change: &[Change]) -> Result<Outcome, String> {
+        if let Some(outcome) = self.outcomes.get(&(node, input)) {
             return outcome.clone();
         }
-        let mut next = self.sites[site as usize].clone();
+        let mut next = self.states[node as usize].clone();
         let message = match input {
             Input::Deliver(message) => Some(&self.messages[message as usize]),
             _ => None,
         };
-        // The core and the disk contain assertions.
+        // Catch assertion failures in the core or the simulated disk, and report them as violations.
         let result = catch_unwind(AssertUnwindSafe(|| {
             let sent = next.input(input, message, change);
-            let _ = next.facts();
+            let _ = next.view();
             (next, sent)
         }));
         let outcome = match result {
@@ -453,7 +465,7 @@ impl Tables {
                 let mut sent: Vec<u32> = sent.into_iter().map(|message| self.message(message)).collect();
                 sent.sort_unstable();
                 sent.dedup();
-                Ok(Outcome { site: self.site(next), sent: sent.into() })
+                Ok(Outcome { node: self.node(next), sent: sent.into() })
             }
             Err(panic) => {
                 let text = panic.downcast_ref::<String>().cloned();
@@ -461,11 +473,11 @@ impl Tables {
                 Err(format!("assertion of the core: {}", text.unwrap_or_default()))
             }
         };
-        self.outcomes.insert((site, input), outcome.clone());
+        self.outcomes.insert((node, input), outcome.clone());
         outcome
     }
 
-    /// Checks all properties for a step, and returns the new truth if it has changed.
+    /// Checks all safety properties for a step, and returns the new ghost state if it changed.
     fn observe(
         &mut self,
         world: &World,
@@ -474,31 +486,32 @@ impl Tables {
         sent: &[u32],
         crashed: bool,
         nodes: usize,
-    ) -> Result<Option<Truth>, Broken> {
-        let after = world.sites[at];
-        let all: Vec<&Facts> = world.sites[..nodes].iter().map(|site| &self.facts[*site as usize]).collect();
+    ) -> Result<Option<GhostState>, Violation> {
+        let after = world.states[at];
+        let all: Vec<&NodeView> =
+            world.states[..nodes].iter().map(|node| &self.views[*node as usize]).collect();
         let sent: Vec<&Message> = sent.iter().map(|message| &self.messages[*message as usize]).collect();
-        let truth = &self.truths[world.truth as usize];
-        let mut new = truth.clone();
+        let ghost = &self.ghosts[world.ghost as usize];
+        let mut new = ghost.clone();
         let id = NodeId(at as u64 + 1);
-        let step = Step { id, before: &self.facts[before as usize], after: all[at], crashed };
-        new.observe(step, &all, &sent).map_err(Broken)?;
+        let step = Step { id, before: &self.views[before as usize], after: all[at], crashed };
+        new.observe(step, &all, &sent).map_err(Violation)?;
         if after != before {
             for other in 0..nodes {
-                let site = world.sites[other];
-                let pair = (site.min(after), site.max(after));
+                let node = world.states[other];
+                let pair = (node.min(after), node.max(after));
                 if other != at && !self.matching.contains(&pair) {
-                    check_log_matching(all[other], all[at]).map_err(Broken)?;
+                    check_log_matching(all[other], all[at]).map_err(Violation)?;
                     self.matching.insert(pair);
                 }
             }
         }
-        Ok((new != *truth).then_some(new))
+        Ok((new != *ghost).then_some(new))
     }
 
-    /// Adds messages to a receiver's set, without those that can no longer have an effect.
+    /// Adds messages to a node's inbox, prunes those that can have no further effect, and returns the new inbox's ID.
     fn deliver(&mut self, set: u32, added: Vec<u32>, receiver: u32) -> u32 {
-        let left = self.facts[receiver as usize].hard_state.term;
+        let left = self.views[receiver as usize].hard_state.term;
         let key = (set, added.into_boxed_slice(), left.0);
         if let Some(&set) = self.deliveries.get(&key) {
             return set;
@@ -510,11 +523,12 @@ impl Tables {
         messages.retain(|message| {
             let message = &self.messages[*message as usize];
             match message.body {
-                // A pre-vote for a term that the receiver has already reached is refused.
+                // A pre-vote request for a term that the receiver has already reached is obsolete.
                 Body::PreVote { .. } => message.term > left,
-                // These are answered even if they are old.
+                // Keep stale requests, because the receiver still responds to them.
                 Body::Vote { .. } | Body::Append { .. } | Body::Heartbeat { .. } => true,
-                // A granted pre-vote carries the term after the candidate's.
+                // A granted pre-vote carries the candidate's next term, so it is obsolete once the candidate reaches
+                // that term.
                 Body::PreVoteReply { granted: true } => message.term > left,
                 _ => message.term >= left,
             }

@@ -2,7 +2,7 @@
 
 use balsa_model::bounds;
 use balsa_model::search::{End, Limits, search};
-use balsa_model::world::{Bounds, Model, Scene};
+use balsa_model::world::{Bounds, Model, SetupStep};
 use balsa_raft::{Change, NodeId};
 use std::collections::HashSet;
 use std::time::Duration;
@@ -49,14 +49,14 @@ fn the_search_is_deterministic() {
 fn check(bounds: Bounds) {
     let report = search(&mut Model::new(bounds), Limits { states: 100_000, ..LIMITS }, |_| {});
     println!("{} states, depth {}: {:?}", report.states, report.depth, report.end);
-    assert!(!matches!(report.end, End::Broken { .. }), "{:#?}", report.end);
+    assert!(!matches!(report.end, End::Violation { .. }), "{:#?}", report.end);
     assert!(report.states > 100, "the scenario allows too few events: {report:?}");
 }
 
 /// Returns bounds that start with node 1 as the established leader of three nodes on fast disks, and allow no new events.
 fn with_leader() -> Bounds {
-    let opening = vec![Scene::Elect(&[1, 2]), Scene::Settle(&[1, 2, 3])];
-    Bounds { timeouts: 0, heartbeats: 0, fast_disks: true, opening, ..bounds::base() }
+    let setup = vec![SetupStep::Elect(&[1, 2]), SetupStep::Settle(&[1, 2, 3])];
+    Bounds { timeouts: 0, heartbeats: 0, fast_disks: true, setup, ..bounds::base() }
 }
 
 /// Returns a joint change that removes the leader and demotes another voter.

@@ -1,7 +1,7 @@
-//! Writes that bypass the page cache (`O_DIRECT`, open(2)).
+//! Direct I/O: writes that bypass the page cache (`O_DIRECT` in open(2)).
 //!
-//! A small write through the cache uses a page of it, and the sync has to go through the kernel's write-back. On an NVMe
-//! or virtio disk, this takes about a third of the total time.
+//! A buffered write dirties a cache page, which the following sync must flush through the kernel's write-back path. On
+//! an NVMe or virtio disk, that accounts for about a third of the latency of a small synced write.
 
 use super::BLOCK_BYTES;
 use rustix::io::Errno;
@@ -11,50 +11,50 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// Memory addresses are multiples of this many bytes, which is enough for any disk.
+/// The buffer alignment for direct I/O, in bytes. It is large enough for any disk.
 const MEMORY_ALIGN_BYTES: usize = 4096;
-/// The largest single write, in bytes.
+/// The maximum size of one direct write, in bytes. Larger writes are split.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// A second handle to an open file.
+/// A second handle to an open file, whose writes bypass the page cache.
 pub(super) struct Direct {
     file: File,
-    /// Memory that the disk can read from: room for one piece plus its alignment.
+    /// A bounce buffer for direct I/O, with enough extra space to align one write within it.
     memory: Mutex<Vec<u8>>,
-    /// The file system requires more than whole blocks, so direct writes are not tried again.
-    refused: AtomicBool,
+    /// Whether the file system has rejected a block-aligned direct write. If so, all later writes are buffered.
+    unsupported: AtomicBool,
 }
 
 impl Direct {
-    /// Opens the same file again; `None` if the platform or the file system does not support this.
+    /// Reopens `file` for direct I/O. Returns `None` if the platform or the file system does not support it.
     pub(super) fn reopen(file: &File) -> Option<Direct> {
         let file = balsa_background::reopen_direct(file)?;
-        Some(Direct { file, memory: Mutex::default(), refused: AtomicBool::new(false) })
+        Some(Direct { file, memory: Mutex::default(), unsupported: AtomicBool::new(false) })
     }
 
-    /// Writes all of `bytes` at `offset`. `false` means that this is not possible, and everything must be written the
-    /// usual way.
+    /// Writes all of `bytes` at `offset` with direct I/O. Returns `false` if that is not possible, in which case the
+    /// caller must repeat the whole write through the page cache.
     pub(super) fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<bool> {
         self.write_pieces(bytes, offset, |piece, at| self.file.write_all_at(piece, at))
     }
 
-    /// Copies `bytes` to aligned memory piece by piece, and calls `write` for each piece.
+    /// Splits `bytes` into pieces, copies each one to aligned memory, and passes it to `write`.
     fn write_pieces(
         &self,
         bytes: &[u8],
         offset: u64,
         mut write: impl FnMut(&[u8], u64) -> io::Result<()>,
     ) -> io::Result<bool> {
-        // Of a part of a block, the disk would have to write the rest, too.
+        // Direct I/O is used only for whole blocks, because a partial block would need a read-modify-write.
         let whole_blocks =
             bytes.len().is_multiple_of(BLOCK_BYTES) && offset.is_multiple_of(BLOCK_BYTES as u64);
-        if !whole_blocks || self.refused.load(Ordering::Relaxed) {
+        if !whole_blocks || self.unsupported.load(Ordering::Relaxed) {
             return Ok(false);
         }
         let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
-        let room = bytes.len().min(PIECE_BYTES) + MEMORY_ALIGN_BYTES;
-        if memory.len() < room {
-            memory.resize(room, 0);
+        let needed_bytes = bytes.len().min(PIECE_BYTES) + MEMORY_ALIGN_BYTES;
+        if memory.len() < needed_bytes {
+            memory.resize(needed_bytes, 0);
         }
         let start = memory.as_ptr().align_offset(MEMORY_ALIGN_BYTES);
         for (piece, at) in bytes.chunks(PIECE_BYTES).zip((offset..).step_by(PIECE_BYTES)) {
@@ -62,9 +62,10 @@ impl Direct {
             aligned.copy_from_slice(piece);
             match write(aligned, at) {
                 Ok(()) => {}
-                // Any piece may be the first that the file system does not take.
+                // `EINVAL` means that the file system needs a larger alignment. Any piece can be the first to be
+                // rejected.
                 Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => {
-                    self.refused.store(true, Ordering::Relaxed);
+                    self.unsupported.store(true, Ordering::Relaxed);
                     return Ok(false);
                 }
                 Err(error) => return Err(error),
@@ -87,7 +88,7 @@ mod tests {
             let direct = Direct {
                 file: file.try_clone().unwrap(),
                 memory: Mutex::default(),
-                refused: AtomicBool::new(false),
+                unsupported: AtomicBool::new(false),
             };
             let mut tries = 0;
             let mut write = |piece: &[u8], at: u64| {
@@ -105,8 +106,8 @@ mod tests {
     #[test]
     fn all_pieces_go_where_they_belong_from_aligned_memory() {
         let file = tempfile::tempfile().unwrap();
-        let direct = Direct { file, memory: Mutex::default(), refused: AtomicBool::new(false) };
-        // Unaligned lengths and offsets must be written the usual way.
+        let direct = Direct { file, memory: Mutex::default(), unsupported: AtomicBool::new(false) };
+        // Writes with an unaligned length or offset must fall back to the page cache.
         for (bytes, offset) in [(BLOCK_BYTES - 512, 0), (BLOCK_BYTES, 512)] {
             let write = |_: &[u8], _| panic!("{bytes} bytes at {offset} are no blocks");
             assert!(!direct.write_pieces(&vec![7; bytes], offset, write).unwrap());
@@ -127,7 +128,7 @@ mod tests {
     #[test]
     fn other_failures_are_told() {
         let file = tempfile::tempfile().unwrap();
-        let direct = Direct { file, memory: Mutex::default(), refused: AtomicBool::new(false) };
+        let direct = Direct { file, memory: Mutex::default(), unsupported: AtomicBool::new(false) };
         let failed = direct.write_pieces(&[7; BLOCK_BYTES], 0, |_, _| Err(Errno::IO.into())).unwrap_err();
         assert_eq!(Errno::from_io_error(&failed), Some(Errno::IO));
     }

@@ -1,4 +1,4 @@
-//! The disk of this machine, through std and rustix. Unix only.
+//! The [`Disk`] implementation for a real Unix file system.
 
 use super::direct::Direct;
 use super::{Disk, DiskFile};
@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// The file system of the operating system.
+/// A [`Disk`] backed by the operating system's file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
@@ -35,7 +35,7 @@ impl Disk for RealDisk {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(dir)? {
-            // A name that is not UTF-8 is not one of ours.
+            // Skip file names that are not UTF-8, because Balsa never creates them.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
             }
@@ -61,7 +61,7 @@ impl Disk for RealDisk {
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        make_folders(dir, |parent| self.sync_dir(parent))
+        create_dirs(dir, |parent| self.sync_dir(parent))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
@@ -74,8 +74,8 @@ impl Disk for RealDisk {
     }
 }
 
-/// Creates a folder and its missing parents. A new folder is durable once its parent has been synced.
-fn make_folders(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+/// Creates a directory and any missing parents. Calls `sync` on the parent of each new directory to make it durable.
+fn create_dirs(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     let mut missing: Vec<PathBuf> = Vec::new();
     for ancestor in dir.ancestors().filter(|a| !a.as_os_str().is_empty()) {
         if ancestor.try_exists()? {
@@ -122,8 +122,8 @@ impl DiskFile for RealFile {
     }
 
     fn allocate_zeroed(&self, len_bytes: u64) -> io::Result<()> {
-        // First allocate everything at once, so that the blocks are contiguous and a full disk is noticed immediately.
-        // Then write real zeros: blocks that are only reserved still change metadata when first written, which costs a
+        // Preallocate the whole file first, so that its blocks are contiguous and a full disk is detected immediately.
+        // Then write zeros: the first write to a block that is only preallocated updates metadata, which costs a
         // journal commit.
         balsa_background::preallocate(&self.file, len_bytes)?;
         let zeros = vec![0; len_bytes.min(1 << 20) as usize];
@@ -150,8 +150,8 @@ mod tests {
             synced.borrow_mut().push(dir.to_path_buf());
             Ok(())
         };
-        make_folders(&temp.path().join("a/b"), sync).unwrap();
-        make_folders(&temp.path().join("a/b"), sync).unwrap();
+        create_dirs(&temp.path().join("a/b"), sync).unwrap();
+        create_dirs(&temp.path().join("a/b"), sync).unwrap();
         assert_eq!(synced.into_inner(), [temp.path().to_path_buf(), temp.path().join("a")]);
     }
 }

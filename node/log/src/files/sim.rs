@@ -1,17 +1,18 @@
-//! A disk in memory: deterministic, fast, and as unreliable as POSIX and hardware allow.
+//! A deterministic in-memory disk that injects the failures which POSIX and real hardware permit.
 //!
-//! What it models: writes become durable with `sync_data`, names with `sync_dir`. [`SimDisk::power_loss`] keeps or loses,
-//! independently of each other, every physical block (4,096 bytes) written since, every created, renamed or removed name,
-//! and every changed length. If a sync fails, the data it covered is lost, whatever later syncs report (fsyncgate).
-//! [`SimDisk::crash`] ends only the process: what was written stays in the page cache.
+//! File contents become durable with `sync_data`, and directory entries with `sync_dir`. The simulated failures are:
+//! - **Process crash** ([`SimDisk::crash`]): unsynced writes survive in the page cache.
+//! - **Power loss** ([`SimDisk::power_loss`]): each unsynced 4,096-byte block, directory change and file length is
+//!   independently kept or lost.
+//! - **Torn write**: after a power loss, each 512-byte sector of an unsynced block can be old, new or garbage, even a
+//!   sector that was durable and not written to. The one exception, which recovery relies on, is a whole block that was
+//!   rewritten with identical contents.
+//! - **Failed sync**: the data that the sync covered is lost at the next power loss, even if later syncs succeed
+//!   ("fsyncgate").
 //!
-//! A block may also be torn: each of its sectors (512 bytes) is then old, new or garbage, even those that were durable and
-//! not written. Disks are supposed to write a whole block atomically. That counts here in one case only, which recovery needs:
-//! a block that is written again as a whole, and with the content that it has, stays as it is.
-//!
-//! What it does not model: a torn block that cannot be read at all. No log opens with such a block, because a read error may
-//! pass, and what is there may have been acknowledged. Nor does it model misdirected writes, and the loss of synced data
-//! (use [`SimDisk::edit`] for that). There is no clock, and callers supply all randomness.
+//! Unreadable blocks are not simulated. The log never opens with one, because the read error may be transient and the
+//! block may hold acknowledged data. Misdirected writes and the loss of synced data are not simulated either; use
+//! [`SimDisk::edit`] for those. The disk has no clock, and callers supply all randomness.
 
 mod faults;
 mod image;
@@ -31,7 +32,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// A simulated disk. Clones are handles to the same disk; [`SimDisk::fork`] makes a copy.
 #[derive(Clone, Default)]
 pub struct SimDisk {
-    // A std Mutex: it is held only during a call, and nothing awaits inside.
+    // A std mutex is sufficient, because it is held only during a call and never across an await.
     state: Arc<Mutex<State>>,
 }
 
@@ -40,9 +41,9 @@ struct State {
     names: Names,
     files: BTreeMap<u64, SimInode>,
     next_inode: u64,
-    /// Increases with every crash. Handles from before the crash are dead.
-    life: u64,
-    /// In bytes.
+    /// The number of crashes so far. A file handle from an earlier generation is invalid.
+    generation: u64,
+    /// The limit on the total size of all files, in bytes.
     capacity: Option<u64>,
     faults: Faults,
 }
@@ -57,22 +58,22 @@ struct SimFile {
     disk: SimDisk,
     path: PathBuf,
     inode: u64,
-    life: u64,
+    generation: u64,
 }
 
 impl SimDisk {
-    /// An empty disk without a size limit.
+    /// Creates an empty disk without a size limit.
     pub fn new() -> SimDisk {
         SimDisk::default()
     }
 
-    /// This disk, in the form that its users take.
+    /// Returns a handle to this disk as a [`SharedDisk`].
     pub fn shared(&self) -> SharedDisk {
         Arc::new(self.clone())
     }
 
-    /// A copy with the same content and the same unsynced state, but without faults and with its counters at 0. Pages are
-    /// shared until written.
+    /// Returns an independent copy of the disk, including its unsynced state. The copy has no injected faults, and its
+    /// counters start at 0. Blocks are shared copy-on-write.
     pub fn fork(&self) -> SimDisk {
         let state = self.lock();
         let mut files = state.files.clone();
@@ -81,32 +82,35 @@ impl SimDisk {
             names: state.names.clone(),
             files,
             next_inode: state.next_inode,
-            life: state.life + 1,
+            generation: state.generation + 1,
             capacity: state.capacity,
             faults: Faults::default(),
         };
         SimDisk { state: Arc::new(Mutex::new(copy)) }
     }
 
-    /// Limits the total size of all files in bytes; `None`: no limit. Existing files stay.
+    /// Limits the total size of all files, in bytes, or removes the limit. Existing files are kept even if they exceed
+    /// it.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.lock().capacity = bytes;
     }
 
-    /// The process dies, but the machine keeps running. No written data is lost, but open files are dead.
+    /// Simulates a process crash. All written data survives in the page cache, but open file handles become invalid.
     pub fn crash(&self) {
         let mut state = self.lock();
-        state.life += 1;
+        state.generation += 1;
         state.faults.halted = false;
         state.sweep();
     }
 
-    /// Power is lost. For each block and each name that was not synced, `random` decides whether it is kept. A block is torn
-    /// only if the highest bits are 01, so a constant 0 loses everything, and a constant 1 keeps what was written once. Open
-    /// files are dead.
+    /// Simulates a power loss. Open file handles become invalid, and `random` decides which unsynced blocks and
+    /// directory changes survive.
+    ///
+    /// A block is torn only if the two highest bits of its random number are 01. A constant 0 loses all unsynced
+    /// changes, and a constant 1 keeps every block that was written once.
     pub fn power_loss(&self, random: &mut impl FnMut() -> u64) {
         let mut state = self.lock();
-        state.life += 1;
+        state.generation += 1;
         state.faults.halted = false;
         state.names.power_loss(random);
         for file in state.files.values_mut() {
@@ -115,39 +119,40 @@ impl SimDisk {
         state.sweep();
     }
 
-    /// Makes every call fail, starting with the `nth` from now (1: the next), until [`SimDisk::crash`] or
-    /// [`SimDisk::power_loss`]. This simulates a process that stops at that point.
+    /// Simulates a process that stops at the `nth` disk operation from now, where 1 is the next. That operation and all
+    /// later ones fail, until [`SimDisk::crash`] or [`SimDisk::power_loss`] is called.
     pub fn halt_at(&self, nth: u64) {
         let mut state = self.lock();
         let at = state.faults.counters.total + nth;
         state.faults.halt_at = Some(at);
     }
 
-    /// Makes only the `nth` call from now (1: the next) fail, with an I/O error.
+    /// Makes only the `nth` disk operation from now fail with an I/O error, where 1 is the next.
     pub fn fail_at(&self, nth: u64) {
         let mut state = self.lock();
         let at = state.faults.counters.total + nth;
         state.faults.fail_at = Some(at);
     }
 
-    /// Calls `hook` before every call to decide what goes wrong with it. The hook must not use this disk.
+    /// Installs a hook that runs before every disk operation and chooses a fault to inject. The hook must not use this
+    /// disk.
     pub fn set_hook(&self, hook: impl FnMut(&Op<'_>) -> Fault + Send + 'static) {
         self.lock().faults.hook = Some(Box::new(hook));
     }
 
-    /// Removes all faults, but not the size limit.
+    /// Removes all injected faults, but keeps the size limit.
     pub fn clear_faults(&self) {
         let mut state = self.lock();
         let counters = state.faults.counters;
         state.faults = Faults { counters, ..Faults::default() };
     }
 
-    /// The number of calls so far.
+    /// Returns the counts of disk operations so far.
     pub fn counters(&self) -> Counters {
         self.lock().faults.counters
     }
 
-    /// What a reader would see in a file now; `None` if it does not exist.
+    /// Returns a file's current contents, including unsynced writes, or `None` if the file does not exist.
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
         let state = self.lock();
         let image = &state.files.get(&state.names.file(path)?)?.image;
@@ -156,8 +161,7 @@ impl SimDisk {
         Some(bytes)
     }
 
-    /// Replaces a file's content immediately and durably, as corruption or a person might. Creates the file if it does
-    /// not exist.
+    /// Durably replaces or creates a file, to simulate corruption or a manual edit.
     pub fn edit(&self, path: &Path, bytes: &[u8]) {
         let mut state = self.lock();
         let inode = match state.names.file(path) {
@@ -173,7 +177,8 @@ impl SimDisk {
         }
     }
 
-    /// Flips one bit (0 to 7) of a byte, durably. Does nothing beyond the end of the file.
+    /// Durably flips bit `bit` (0 to 7) of the byte at `offset`. Does nothing if the offset is past the end of the
+    /// file.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) {
         let mut state = self.lock();
         if let Some(inode) = state.names.file(path)
@@ -183,12 +188,12 @@ impl SimDisk {
         }
     }
 
-    /// All files, sorted.
+    /// Returns the sorted paths of all files.
     pub fn paths(&self) -> Vec<PathBuf> {
         self.lock().names.paths()
     }
 
-    /// The total size of all files in bytes.
+    /// Returns the total size of all files, in bytes.
     pub fn used_bytes(&self) -> u64 {
         self.lock().used_bytes()
     }
@@ -201,7 +206,12 @@ impl SimDisk {
         if let Some(file) = state.files.get_mut(&inode) {
             file.handles += 1;
         }
-        Box::new(SimFile { disk: self.clone(), path: path.to_path_buf(), inode, life: state.life })
+        Box::new(SimFile {
+            disk: self.clone(),
+            path: path.to_path_buf(),
+            inode,
+            generation: state.generation,
+        })
     }
 }
 
@@ -216,14 +226,14 @@ impl State {
         self.files.values().map(|file| file.image.charged_bytes()).sum()
     }
 
-    /// Removes files that can no longer be reached.
+    /// Frees the inodes that have no open handle and no name, including names that a power loss could restore.
     fn sweep(&mut self) {
         let reachable = self.names.reachable();
         self.files.retain(|inode, file| file.handles > 0 || reachable.contains(inode));
     }
 
-    /// Whether a file may grow to `bytes`.
-    fn make_room(&self, inode: u64, bytes: u64) -> io::Result<()> {
+    /// Returns a `StorageFull` error if growing the file to `bytes` would exceed the disk's capacity.
+    fn check_capacity(&self, inode: u64, bytes: u64) -> io::Result<()> {
         let Some(capacity) = self.capacity else { return Ok(()) };
         let charged = self.files.get(&inode).map_or(0, |file| file.image.charged_bytes());
         if bytes > charged && self.used_bytes() + (bytes - charged) > capacity {
@@ -302,10 +312,10 @@ impl Disk for SimDisk {
 }
 
 impl SimFile {
-    /// The disk, unless this handle is from before a crash.
+    /// Locks the disk's state, or fails if this file was opened before the last crash.
     fn lock(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.disk.lock();
-        if self.life == state.life {
+        if self.generation == state.generation {
             return Ok(state);
         }
         Err(io::Error::other(format!("{}: opened before the crash", self.path.display())))
@@ -348,7 +358,7 @@ impl DiskFile for SimFile {
             Err(_) => &buf[..state.faults.torn_bytes.take().unwrap_or(0).min(buf.len())],
         };
         if !wanted.is_empty() {
-            state.make_room(self.inode, offset + wanted.len() as u64)?;
+            state.check_capacity(self.inode, offset + wanted.len() as u64)?;
             self.image(&mut state)?.write(wanted, offset);
         }
         allowed
@@ -381,7 +391,7 @@ impl DiskFile for SimFile {
     fn allocate_zeroed(&self, len_bytes: u64) -> io::Result<()> {
         let mut state = self.lock()?;
         state.faults.before(OpKind::Allocate, &self.path, len_bytes as usize)?;
-        state.make_room(self.inode, len_bytes)?;
+        state.check_capacity(self.inode, len_bytes)?;
         self.image(&mut state)?.allocate_zeroed(len_bytes);
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! Failing calls: the log stops, or reports that it did nothing, and a restart finds everything that was acknowledged
-//! (hazards 38, 43).
+//! Tests of I/O errors and full disks. The log must either reject all further writes or report that nothing changed,
+//! and a restart must recover every acknowledged write (hazards 38, 43).
 
 use crate::support::{
     IDENTITY, Model, SEGMENT_BYTES, Step, config, folder, open, path, prepare, run, script, tell,
@@ -10,7 +10,7 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::io::ErrorKind;
 
-/// Restarts after a fault and checks the contents.
+/// Reopens the log after a fault, and checks its contents against the model.
 fn restart(disk: &SimDisk, mut model: Model, created: bool, seed: Option<u64>, context: &str) {
     disk.clear_faults();
     match seed {
@@ -28,8 +28,8 @@ fn restart(disk: &SimDisk, mut model: Model, created: bool, seed: Option<u64>, c
     model.recovered(&recovered, context);
     model.step(&mut log, Step::Append(2, 50)).unwrap();
     model.step(&mut log, Step::Mark).unwrap();
-    // The data of a failed sync could still be read, and has been acknowledged since, so it must not have been only in
-    // the page cache (found by the simulator, seed 19 of its time).
+    // Recovery can read the data of a failed sync from the page cache and report it as durable. Check that it survives
+    // a power loss.
     drop(log);
     disk.power_loss(&mut || 0);
     let (_, recovered) = open(disk).unwrap_or_else(|error| panic!("{context}: once more: {error}"));
@@ -53,7 +53,7 @@ fn each_call_fails_once() {
             assert!(matches!(error, LogError::Io { .. }), "{context}: {error}");
             let created = log.is_some();
             if let Some(mut log) = log {
-                // Either it accepts nothing more, or it continues as if nothing had happened.
+                // After the fault, the log must either reject every write or work normally.
                 let next = model.step(&mut log, Step::Append(1, 20));
                 let synced = model.step(&mut log, Step::Sync);
                 match next {
@@ -107,7 +107,7 @@ fn a_failed_fsync_is_never_tried_again() {
         _ => Fault::None,
     });
     assert!(log.failure().is_none());
-    assert!(matches!(log.sync(), Err(LogError::Io { doing: "sync", .. })));
+    assert!(matches!(log.sync(), Err(LogError::Io { operation: "sync", .. })));
     assert!(log.failure().is_some_and(|why| why.contains("sync")));
     disk.clear_faults();
     let syncs = disk.counters().syncs;
@@ -119,7 +119,7 @@ fn a_failed_fsync_is_never_tried_again() {
     assert_eq!(disk.counters().syncs, syncs);
 }
 
-/// Appends entries until the disk is full, and checks that the refusal changes nothing.
+/// Appends entries until the disk is full, and checks that the rejected write leaves the log unchanged.
 fn fill(disk: &SimDisk, model: &mut Model, log: &mut Log) {
     loop {
         let before = model.clone();
@@ -135,7 +135,7 @@ fn fill(disk: &SimDisk, model: &mut Model, log: &mut Log) {
     }
     assert_eq!(log.last_index(), model.now().last());
     assert!(log.failure().is_none());
-    // A segment that could not be created takes no space.
+    // A failed segment allocation must not leave a partial file behind.
     assert!(disk.paths().iter().all(|path| path.extension().is_some_and(|e| e != "new")));
 }
 
@@ -148,14 +148,14 @@ fn a_full_disk_refuses_entries_and_nothing_else() {
     disk.set_capacity(Some(5 * SEGMENT_BYTES));
     fill(&disk, &mut model, &mut log);
     for round in 0..6 {
-        // Votes and markers still work, using the reserve if necessary.
+        // Votes and markers still succeed on a full disk, using the reserve segment if necessary.
         for _ in 0..3 {
             model.step(&mut log, Step::Vote).unwrap();
             model.step(&mut log, Step::Mark).unwrap();
         }
         assert!(matches!(model.clone().step(&mut log, Step::Append(40, 4_000)), Err(LogError::Full { .. })));
         if round % 2 == 1 {
-            // The node can start on the full disk.
+            // The log can be reopened while the disk is full.
             drop(log);
             let mut random = SplitMix64::seed_from_u64(round);
             disk.power_loss(&mut || random.next_u64());
@@ -163,7 +163,7 @@ fn a_full_disk_refuses_entries_and_nothing_else() {
             model.recovered(&recovered, "on a full disk");
             log = reopened;
         }
-        // It frees space by itself and continues.
+        // Releasing entries frees space, after which appends succeed again.
         model.step(&mut log, Step::Release(3)).unwrap();
         model.step(&mut log, Step::Append(4, 4_000)).unwrap();
         model.step(&mut log, Step::Sync).unwrap();
@@ -174,7 +174,7 @@ fn a_full_disk_refuses_entries_and_nothing_else() {
     model.recovered(&recovered, "after the disk was full");
 }
 
-/// On a full disk, the reserve could not be created again.
+/// The reserve segment must survive a power loss, because a full disk would have no space to recreate it.
 #[test]
 fn the_reserve_is_durable_once_the_log_is_open() {
     let disk = SimDisk::new();
@@ -190,7 +190,7 @@ fn the_reserve_is_durable_once_the_log_is_open() {
     assert_eq!(disk.contents(&spare).map(|bytes| bytes.len()), Some(SEGMENT_BYTES as usize));
 }
 
-/// A start keeps the reserve, which it could not create again, and the configured number of spares.
+/// Opening the log on a full disk keeps the reserve segment and the configured number of spares.
 #[test]
 fn a_start_on_a_full_disk_keeps_the_reserve() {
     let disk = SimDisk::new();
@@ -212,7 +212,7 @@ fn a_start_on_a_full_disk_keeps_the_reserve() {
     }
 }
 
-/// Votes may use up the reserve. Entries are accepted again only once there is a new one.
+/// After votes have used up the reserve segment, the log accepts entries only once it has created a new reserve.
 #[test]
 fn the_reserve_is_made_again_before_entries_are_taken() {
     let disk = SimDisk::new();
@@ -227,7 +227,7 @@ fn the_reserve_is_made_again_before_entries_are_taken() {
     assert!(has_spare());
 }
 
-/// After opening, the contents are known to be durable, even if there is no room for another reserve.
+/// Opening the log writes a marker if one fits, even if there is no space to recreate the reserve segment.
 #[test]
 fn a_start_marks_the_log_as_long_as_a_marker_fits() {
     let disk = SimDisk::new();
@@ -246,7 +246,7 @@ fn a_start_marks_the_log_as_long_as_a_marker_fits() {
     assert_eq!(disk.counters(), before, "it is marked");
 }
 
-/// Starting needs no space, even if there is no room left for a marker.
+/// Opening the log needs no free space, not even for a marker.
 #[test]
 fn a_log_that_is_full_to_the_last_byte_opens() {
     let disk = SimDisk::new();
@@ -260,7 +260,7 @@ fn a_log_that_is_full_to_the_last_byte_opens() {
             break error;
         }
     };
-    assert!(matches!(failed, LogError::Io { doing: "allocate", .. }), "{failed}");
+    assert!(matches!(failed, LogError::Io { operation: "allocate", .. }), "{failed}");
     drop(log);
     disk.crash();
     let (log, recovered) = open(&disk).unwrap();
@@ -268,7 +268,7 @@ fn a_log_that_is_full_to_the_last_byte_opens() {
     assert_eq!(log.ready_bytes(), 0);
 }
 
-/// If a crash prevented a release from removing segments, the next start removes them.
+/// If a crash interrupts a release before it removes obsolete segments, reopening the log removes them.
 #[test]
 fn a_start_retires_what_is_not_needed() {
     let disk = SimDisk::new();
@@ -278,7 +278,7 @@ fn a_start_retires_what_is_not_needed() {
         OpKind::Rename => Fault::Fail(ErrorKind::Other),
         _ => Fault::None,
     });
-    assert!(matches!(model.step(&mut log, Step::Release(1)), Err(LogError::Io { doing: "rename", .. })));
+    assert!(matches!(model.step(&mut log, Step::Release(1)), Err(LogError::Io { operation: "rename", .. })));
     assert!(log.size_bytes() > SEGMENT_BYTES, "{} bytes", log.size_bytes());
     drop(log);
     disk.clear_faults();
@@ -302,7 +302,7 @@ fn a_full_disk_while_founding_leaves_nothing() {
     }
 }
 
-/// Some file systems notice only when a name is created that they are full.
+/// Some file systems report that they are full when a file is created, instead of when it is written.
 #[test]
 fn a_full_folder_refuses_entries() {
     let disk = SimDisk::new();
@@ -337,7 +337,7 @@ fn what_is_too_large_is_refused_and_changes_nothing() {
     restart(&disk, model, true, Some(1), "too large");
 }
 
-/// A log can be opened with other settings, unless a segment could not hold its membership and the largest entry.
+/// Reopening the log with new settings fails if a segment could not hold the membership plus the largest entry.
 #[test]
 fn a_segment_too_small_for_the_membership_is_refused() {
     let disk = SimDisk::new();

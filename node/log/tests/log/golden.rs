@@ -1,5 +1,5 @@
-//! The format, byte for byte: as this build writes it, and as the first release (commit aa0670a) did. Each must be able to open
-//! what the other wrote. Otherwise, increase the version instead.
+//! Golden tests of the on-disk format, as written by this build and by the first release (commit aa0670a). Each must be
+//! able to open the other's log. An incompatible change needs a new format version.
 
 use crate::support::{IDENTITY, View, folder, path};
 use balsa_log::files::BLOCK_BYTES;
@@ -16,7 +16,7 @@ fn config(segment_bytes: u64) -> LogConfig {
     LogConfig { segment_bytes, max_record_bytes: 1024, recycle_segments: 1, salt: 42 }
 }
 
-/// Offset, then the bytes in hex, 32 per line. Lines of zeros are omitted, and `*` stands for lines like the one before.
+/// Formats bytes as a hex dump with 32 bytes per line. Lines of zeros are omitted, and `*` stands for repeated lines.
 fn dump(bytes: &[u8]) -> String {
     let mut out = String::new();
     let mut before: &[u8] = &[];
@@ -38,7 +38,7 @@ fn dump(bytes: &[u8]) -> String {
     out
 }
 
-/// The bytes of a dump without `*`.
+/// Parses a hex dump that contains no `*` lines.
 fn undump(dump: &str, len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     for line in dump.lines() {
@@ -52,7 +52,7 @@ fn undump(dump: &str, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// A log with each kind of record, in its first segment.
+/// Returns a disk with a one-segment log that contains every type of record.
 fn small_log() -> SimDisk {
     let disk = SimDisk::new();
     let start = LogStart { index: Index(0), term: Term(0), membership: Bytes::from_static(b"none") };
@@ -96,7 +96,7 @@ fn a_small_log() {
     assert_eq!(disk.contents(&path("0000000000000000.spare")), Some(vec![0; 9 * BLOCK_BYTES]));
 }
 
-/// Where the batches of a segment begin, and their payloads, as the first release finds them.
+/// Returns the offset and payload of each batch in a segment, parsed as the first release does.
 fn batches(segment: &[u8]) -> Vec<(usize, &[u8])> {
     let number = |at: usize| u32::from_le_bytes(segment[at..at + 4].try_into().unwrap());
     let (mut found, mut at) = (Vec::new(), BLOCK_BYTES);
@@ -110,7 +110,8 @@ fn batches(segment: &[u8]) -> Vec<(usize, &[u8])> {
     found
 }
 
-/// The first release reads the same records in what this build writes, and after them only markers, which it ignores.
+/// This build writes the same records as the first release, followed only by marker padding, which that release
+/// ignores.
 #[test]
 fn the_first_release_reads_what_this_build_writes() {
     const MARKER: u8 = 6;
@@ -124,7 +125,7 @@ fn the_first_release_reads_what_this_build_writes() {
     }
 }
 
-/// A log that the first release left after so many batches, perhaps in the middle of writing another one.
+/// Returns a log in the first release's format with `written` complete batches, optionally followed by a torn one.
 fn released_log(written: usize, torn: bool) -> SimDisk {
     let mut segment = undump(RELEASED, 16_384);
     let begins: Vec<usize> = batches(&segment).iter().map(|(at, _)| *at).collect();
@@ -145,8 +146,8 @@ fn open(disk: &SimDisk) -> Result<(Log, Recovered), String> {
     Log::open(folder(disk), config(16_384), IDENTITY).map_err(|error| error.to_string())
 }
 
-/// Wherever the first release stopped, this build finds the same as in a log of its own, and goes on. Power may fail at each
-/// call: since it writes to no block in which the first release left something, nothing of that is lost.
+/// This build recovers and continues a log from the first release, wherever that log ends. A power loss at any disk
+/// operation loses none of the old data, because this build never writes to a block that holds it.
 #[test]
 fn a_log_of_the_first_release_is_continued() {
     let own = small_log();
@@ -237,7 +238,7 @@ const GOLDEN: &str = "\
 *
 ";
 
-/// The same log as the first release wrote it, in a segment of 16,384 bytes.
+/// A hex dump of the test log as the first release wrote it, in a segment of 16,384 bytes.
 const RELEASED: &str = "\
 00000 42414c53414c4f47 0100000000000000 c100000000000000 a100000000000000
 00020 0100000000000000 0040000000000000 eab5e30d2f3712dd 119d091f00000000

@@ -1,4 +1,4 @@
-//! Compares the log with a naive model: any sequence of the core's requests, with restarts of every kind in between.
+//! Model-based tests: compares the log with a naive in-memory model over random writes, restarts and power losses.
 
 use crate::support::{
     IDENTITY, Model, SEGMENT_BYTES, Step, View, config, folder, open, prepare, run, script,
@@ -13,7 +13,7 @@ use rand_xoshiro::rand_core::{Rng, SeedableRng};
 #[derive(Clone, Copy, Debug)]
 enum Action {
     Do(Step),
-    /// The process ends and starts again.
+    /// The process crashes and reopens the log.
     Restart,
     PowerLoss(u64),
 }
@@ -52,7 +52,7 @@ proptest! {
                     prop_assert_eq!(log.start(), &model.now().start);
                     prop_assert_eq!(log.first_index(), model.now().start.index.next());
                     prop_assert_eq!(log.hard_state(), model.now().hard_state);
-                    // A segment under construction does not belong to the log yet.
+                    // The log's reported size does not include a segment that is still being created.
                     let apart = disk.used_bytes() - log.disk_bytes();
                     prop_assert!(apart == 0 || asked && apart == config().segment_bytes, "{} bytes", apart);
                     continue;
@@ -78,13 +78,13 @@ proptest! {
     }
 }
 
-/// A disk with one damaged file, and a description of the damage.
+/// Returns a copy of the disk with one corrupted file, and a description of the corruption.
 fn damaged(disk: &SimDisk, file: usize, place: u64, kind: u8) -> (SimDisk, String) {
     let disk = disk.fork();
     let files: Vec<_> = disk.paths().into_iter().filter(|path| path.extension().unwrap() == "log").collect();
     let file = &files[file % files.len()];
     let mut bytes = disk.contents(file).unwrap();
-    // Mostly where there are batches.
+    // Place the corruption in the used part of the file, where the batches are.
     let used = bytes.len() - bytes.iter().rev().take_while(|&&byte| byte == 0).count();
     let at = place as usize % used;
     let sector = at / 512 * 512;
@@ -99,8 +99,8 @@ fn damaged(disk: &SimDisk, file: usize, place: u64, kind: u8) -> (SimDisk, Strin
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
-    /// Damage in one place, at any time: everything that a later batch vouches for is there, or the log refuses to open.
-    /// The data of the last sync may look like a torn tail until the next batch or a marker vouches for it.
+    /// After a single corruption, the log either recovers everything before the last synced end or refuses to open.
+    /// Corruption of the last sync's data can look like a torn tail until another batch is written.
     #[test]
     fn damage_loses_nothing_that_is_vouched_for(
         actions in prop::collection::vec(action(), 1..60),
@@ -127,7 +127,7 @@ proptest! {
             match open(&disk) {
                 Ok((_, recovered)) => {
                     let mut model = model.clone();
-                    // Zeros up to the end remove the evidence too.
+                    // Zeroing the rest of the file also erases the later batch headers that would reveal the loss.
                     model.acknowledged = if kind == 2 { 0 } else { model.vouched };
                     model.recovered(&recovered, &context);
                 }
@@ -241,7 +241,7 @@ fn a_log_may_begin_with_nothing() {
     model.step(&mut log, Step::Append(2, 100)).unwrap();
 }
 
-/// Even if no two of them fit into one batch.
+/// A new log can start with entries so large that each needs its own batch.
 #[test]
 fn founding_holds_entries_of_any_size() {
     for bytes in [0, 100, 300, 480, 600] {
@@ -294,8 +294,8 @@ fn entries(first: u64, count: u64, bytes: usize) -> Vec<Entry> {
     (first..first + count).map(entry).collect()
 }
 
-/// Writing never needs a segment that did not exist before, whatever is just full, and even if each segment has to begin
-/// with a membership from the same write.
+/// Reserving space before an append always prepares enough segments, at any fill level, even if each new segment's base
+/// record contains a membership from the same write.
 #[test]
 fn room_is_made_for_records_of_every_size() {
     let config = LogConfig { segment_bytes: 32 << 10, ..config() };

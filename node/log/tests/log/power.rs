@@ -1,5 +1,5 @@
-//! Power is lost, or the process dies, at every single call to the disk: acknowledged data survives, and the log is
-//! always in one of the states that it went through (hazards 2, 23, 24, 41, 42).
+//! Crash consistency tests: injects a power loss or a process crash at every disk operation. Acknowledged data must
+//! survive, and the recovered log must equal one of its earlier states (hazards 2, 23, 24, 41, 42).
 
 use crate::support::{
     IDENTITY, Model, Step, View, config, folder, open, path, run, script, tell, thoroughness,
@@ -9,7 +9,8 @@ use balsa_log::{Log, LogConfig, SimDisk};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
-/// Runs the script until the `nth` call and all later ones fail, when the process dies. `None`: there were fewer calls.
+/// Runs the workload until the process stops at the `nth` disk operation. Returns `None` if the workload has fewer
+/// operations.
 fn run_until(nth: u64) -> Option<(SimDisk, Model, bool)> {
     let disk = SimDisk::new();
     disk.halt_at(nth);
@@ -17,7 +18,7 @@ fn run_until(nth: u64) -> Option<(SimDisk, Model, bool)> {
     result.is_err().then_some((disk, model, log.is_some()))
 }
 
-/// Opens the log, or creates it if creation never returned, and continues a little.
+/// Reopens the log, or creates it if creation was interrupted, and performs a few more writes.
 fn recover(disk: &SimDisk, mut model: Model, created: bool, context: &str) {
     if !created && !Log::exists(&folder(disk)).unwrap() {
         model.create(disk).unwrap_or_else(|error| panic!("{context}: create again: {error}"));
@@ -25,7 +26,7 @@ fn recover(disk: &SimDisk, mut model: Model, created: bool, context: &str) {
     }
     let (mut log, recovered) = open(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
     model.recovered(&recovered, context);
-    // What an opening returned is durable from then on, even if power fails immediately afterwards.
+    // Everything that `Log::open` returned must survive an immediate power loss.
     let dark = disk.fork();
     dark.power_loss(&mut || 0);
     let (_, again) = open(&dark).unwrap_or_else(|error| panic!("{context}, in the dark: {error}"));
@@ -98,8 +99,8 @@ fn power_loss_at_every_call_of_a_recovery() {
     assert!(recoveries > 1000, "{recoveries} recoveries");
 }
 
-/// The setting for the length of segments is raised, lowered or kept, and there are spare files of each length. Only those of
-/// the length that is now set may be recycled: a segment that is longer or shorter than its header says counts as damaged.
+/// The segment length is raised, lowered or unchanged, and spares of both lengths exist. Only spares of the configured
+/// length may be recycled, because recovery treats a segment whose length differs from its header as corrupt.
 #[test]
 fn the_process_dies_at_every_call_after_segments_became_longer_or_shorter() {
     use Step::*;
@@ -115,7 +116,7 @@ fn the_process_dies_at_every_call_after_segments_became_longer_or_shorter() {
         Append(9, 4_000),
         Mark,
     ];
-    // Returns whether nothing failed.
+    // The closure returns whether all its disk operations succeeded.
     let go_on = |disk: &SimDisk, length: usize, model: &mut Model, context: &str| {
         let config = LogConfig { segment_bytes: length as u64, recycle_segments: 2, ..config() };
         let opened = Log::open(folder(disk), config, IDENTITY);

@@ -1,14 +1,14 @@
-//! The log on the machine's own disk.
+//! Tests of the log and the disk abstraction on the real file system.
 
 use crate::support::{IDENTITY, Model, Step, View};
-use balsa_log::{Disk, Folder, Log, LogConfig, LogStart, RealDisk};
+use balsa_log::{Disk, DiskDir, Log, LogConfig, LogStart, RealDisk};
 use std::path::Path;
 use std::sync::Arc;
 
 #[test]
 fn a_log_lives_through_restarts() {
     let temp = tempfile::tempdir().unwrap();
-    let folder = Folder { disk: Arc::new(RealDisk), path: temp.path().join("a/b/log") };
+    let folder = DiskDir { disk: Arc::new(RealDisk), path: temp.path().join("a/b/log") };
     let config = LogConfig { segment_bytes: 16384, max_record_bytes: 2048, recycle_segments: 1, salt: 3 };
     assert!(!Log::exists(&folder).unwrap());
     let mut model = Model::new();
@@ -39,7 +39,7 @@ fn files_behave_as_the_trait_says() {
     disk.create_dir_all(&at("x/y")).unwrap();
     disk.create_dir_all(&at("x/y")).unwrap();
     let mut file = disk.create(&at("x/y/b")).unwrap();
-    file.prefer_direct(); // which refuses what is written here: it is no sector
+    file.prefer_direct(); // the following writes are unaligned, so they must fall back to buffered I/O
     assert!(disk.create(&at("x/y/b")).is_err());
     file.write_all_at(b"hello", 10).unwrap();
     file.sync_data().unwrap();
@@ -62,7 +62,7 @@ fn files_behave_as_the_trait_says() {
     assert!(disk.exists(&at("x/y/a")).unwrap() && !disk.exists(&at("x/y/c")).unwrap());
     assert!(disk.open(&at("x/y/c")).is_err() && disk.open(Path::new("/nowhere/at/all")).is_err());
     assert!(disk.free_bytes(temp.path()).unwrap() > 0);
-    // A folder without a disk behind it cannot be synced, which shows that a sync is attempted.
+    // Syncing `/proc` always fails, which shows that `sync_dir` really calls fsync.
     #[cfg(target_os = "linux")]
     assert!(disk.sync_dir(Path::new("/proc")).is_err());
 }

@@ -1,4 +1,4 @@
-//! The simulated disk behaves as documented.
+//! Tests of the simulated disk's crash model and fault injection.
 
 use balsa_log::files::sim::{Fault, OpKind};
 use balsa_log::{Disk, SimDisk};
@@ -51,7 +51,7 @@ fn power_loss_is_deterministic_and_forks_are_apart() {
     let lost = once.chunks(512).filter(|sector| **sector == [0; 512]).count();
     assert!(kept > 20 && lost > 20 && kept + lost < 128, "{kept} sectors kept, {lost} lost, the others torn");
     assert_eq!(base.contents(&at("a")).unwrap(), [7; 64 << 10], "the fork's fate is not the base's");
-    // A fork is another disk: handles of the base do not write to it.
+    // A fork is independent: writes through the original disk's handles do not affect it.
     let fork = base.fork();
     file.write_all_at(&[8; 512], 0).unwrap();
     assert_eq!(fork.contents(&at("a")).unwrap()[0], 7);

@@ -1,5 +1,5 @@
-//! Damage to a log at rest: each byte flipped, each sector zeroed, files cut, swapped, copied and removed. The log opens
-//! with everything that was acknowledged, or refuses and says why (hazards 28, 39, 40, 48).
+//! Corruption tests: flips bytes, zeroes sectors, and truncates, swaps, copies and deletes the files of a closed log.
+//! The log must either recover every acknowledged write or refuse to open with an explanation (hazards 28, 39, 40, 48).
 
 use crate::support::{
     IDENTITY, Model, SEGMENT_BYTES, Step, View, config, folder, open, path, run, script, tell, thoroughness,
@@ -11,7 +11,7 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::path::{Path, PathBuf};
 
-/// A log after the script, stopped cleanly: a marker is the last thing in it.
+/// Returns a log that ran a workload and was shut down cleanly, so that it ends with a marker.
 fn stopped() -> (SimDisk, Model) {
     use Step::*;
     let more = [
@@ -34,7 +34,7 @@ fn stopped() -> (SimDisk, Model) {
     (disk, model)
 }
 
-/// Where the content of a file ends, in bytes.
+/// Returns the byte offset at which a file's contents end.
 fn content_end(disk: &SimDisk, file: &Path) -> u64 {
     let bytes = disk.contents(file).unwrap();
     (bytes.len() - bytes.iter().rev().take_while(|&&byte| byte == 0).count()) as u64
@@ -44,7 +44,8 @@ fn live(disk: &SimDisk) -> Vec<PathBuf> {
     disk.paths().into_iter().filter(|path| path.extension().is_some_and(|e| e == "log")).collect()
 }
 
-/// Whether the log opens with everything (`true`) or refuses with a helpful reason (`false`). Anything else fails.
+/// Returns `true` if the log opens without data loss, and `false` if it refuses with a useful error. Panics on any
+/// other outcome.
 fn whole_or_refused(disk: &SimDisk, model: &Model, context: &str) -> bool {
     let changes = |disk: &SimDisk| (disk.counters().writes, disk.paths());
     let before = changes(disk);
@@ -74,7 +75,7 @@ fn every_byte_flipped() {
         let end = content_end(&base, file) + 512;
         let bytes = base.contents(file).unwrap();
         let beyond = (end..bytes.len() as u64).step_by(61);
-        // Among equal bytes, every eighth is flipped if one bit of each is.
+        // Within a run of equal bytes, such as padding, the quick mode corrupts only every eighth byte.
         let stands_out = |at: &u64| {
             let around = bytes.get(at.saturating_sub(1) as usize..*at as usize + 2).unwrap_or_default();
             (at * bits).is_multiple_of(8) || around.iter().any(|byte| *byte != around[0])
@@ -90,7 +91,7 @@ fn every_byte_flipped() {
         }
     }
     tell("bits flipped", cases);
-    // Every byte counts, in all headers and in all batches except the last marker.
+    // Corrupting any header, or any batch except the final marker, must be detected.
     assert!(refused > 5000, "{refused} flips were refused");
 }
 
@@ -187,7 +188,7 @@ fn the_last_segment_with_batches_taken_away_before_a_prepared_one() {
     assert!(!whole_or_refused(&disk, &model, "a gap before a prepared segment"));
 }
 
-/// An opening vouches for everything that it returns.
+/// Opening the log marks all recovered data as durable, so later corruption of that data is detected.
 #[test]
 fn damage_after_an_unclean_start() {
     let disk = SimDisk::new();
@@ -202,7 +203,7 @@ fn damage_after_an_unclean_start() {
     assert!(!whole_or_refused(&disk, &model, "damage below the marker of a start"));
 }
 
-/// If the first batch itself is damaged, the log cannot open, even if the rest could be a torn tail.
+/// A log whose first batch is corrupt refuses to open, because it has no base record to replay from.
 #[test]
 fn damage_to_the_only_batch() {
     let disk = SimDisk::new();
@@ -216,7 +217,7 @@ fn damage_to_the_only_batch() {
     assert!(!whole_or_refused(&disk, &model, "the only batch"));
 }
 
-/// The header of a torn batch still says how far the log was durable.
+/// The intact header of a torn batch still reveals corruption of the durable data before it.
 #[test]
 fn damage_below_a_torn_batch() {
     let disk = SimDisk::new();
@@ -236,9 +237,11 @@ fn damage_below_a_torn_batch() {
     assert!(!whole_or_refused(&disk, &model, "damage below a torn batch"));
 }
 
-/// Four batches, alternately of one and two blocks, were in flight when the power failed. Each block was lost, kept, or torn
-/// behind its first sector. An opening marks the end that it found, and another batch follows. Where that ends, one of the
-/// old batches begins, and it has the next number. It must not come back (hazard 24).
+/// A batch that was discarded with a torn tail must not reappear (hazard 24).
+///
+/// Four batches, alternately one and two blocks long, are in flight when the power fails. Each block is lost, kept, or
+/// torn after its first sector. Recovery then writes a marker and one more batch, which can end exactly where an old
+/// batch with the next sequence number starts.
 #[test]
 fn a_batch_behind_a_torn_one_does_not_come_back() {
     let base = SimDisk::new();
@@ -247,7 +250,7 @@ fn a_batch_behind_a_torn_one_does_not_come_back() {
     for bytes in [3_900, 4_700, 3_900, 4_700] {
         model.step(&mut log, Step::Append(1, bytes)).unwrap();
     }
-    base.halt_at(2); // the last batch is written, and nothing synced
+    base.halt_at(2); // the last batch is written but not synced
     log.sync().unwrap_err();
     drop(log);
     let mut cut = 0;
@@ -272,8 +275,8 @@ fn a_batch_behind_a_torn_one_does_not_come_back() {
     assert!(cut > 10, "{cut} torn tails");
 }
 
-/// A batch that is valid and in its place, but not the next one, belongs to a past that was cut off. It must not be read,
-/// even though its entry would fit (hazard 24).
+/// A valid batch with the wrong sequence number belongs to a discarded tail. Recovery must not replay it, even if its
+/// entry would fit (hazard 24).
 #[test]
 fn a_batch_of_another_number_does_not_follow() {
     let base = SimDisk::new();
@@ -289,7 +292,7 @@ fn a_batch_of_another_number_does_not_follow() {
         }
         (disk, model)
     };
-    // The third batch of one log is where the other has its second one. Both reach the same entry.
+    // The third batch of one log is at the same offset, and has the same entry index, as the second batch of the other.
     let (past, _) = go_on(&[(1, 100), (1, 100), (1, 100)]);
     let (now, model) = go_on(&[(2, 2_100), (1, 50)]);
     let file = live(&now)[0].clone();
@@ -334,7 +337,7 @@ fn another_owner_or_version() {
         assert!(matches!(result, Err(OpenError::Identity { .. })));
     }
     assert!(matches!(open(&SimDisk::new()), Err(OpenError::Missing(_))));
-    // A segment of another version, with a valid header.
+    // Give a segment a valid header with a different format version.
     let file = live(&base).pop().unwrap();
     let mut bytes = base.contents(&file).unwrap();
     bytes[8] += 1;
@@ -360,7 +363,8 @@ fn files_of_others_are_left_alone() {
     assert!(!names.iter().any(|name| name.contains("aa.new") || name.contains("ab.spare")), "{names:?}");
 }
 
-/// Damage may lose entries and votes above the last synced end, but nothing before, and the loss is reported.
+/// Without a final marker, corruption can lose data after the last synced end, but nothing earlier, and the loss is
+/// reported.
 #[test]
 fn a_tail_without_a_marker() {
     let disk = SimDisk::new();
@@ -379,7 +383,8 @@ fn a_tail_without_a_marker() {
     assert_eq!(View::of(&recovered), before.states[before.acknowledged]);
 }
 
-/// Only damage in the last batch can pass for a torn tail, and only until the next batch or a marker vouches for it.
+/// Only corruption of the last batch can be mistaken for a torn tail, and only until another batch or a marker is
+/// written.
 #[test]
 fn the_window_that_nothing_vouches_for() {
     let disk = SimDisk::new();
@@ -401,10 +406,10 @@ fn the_window_that_nothing_vouches_for() {
         match open(&damaged) {
             Err(OpenError::Damaged { .. }) => refused += 1,
             Err(error) => panic!("byte {offset}: {error}"),
-            Ok((_, recovered)) if View::of(&recovered) == *model.now() => {} // padding
+            Ok((_, recovered)) if View::of(&recovered) == *model.now() => {} // the corruption hit padding
             Ok((_, recovered)) => {
                 assert!(offset >= begin, "byte {offset} lies below the last batch, at {begin}");
-                // If the header itself is damaged, nothing can be reported; if the payload is lost, that is.
+                // Recovery reports a torn tail only if the batch header is intact and the payload is corrupt.
                 told += u64::from(recovered.torn_tail_bytes > 0);
                 window += 1;
             }
@@ -416,7 +421,7 @@ fn the_window_that_nothing_vouches_for() {
     assert!(window - told <= 64, "{} losses of {window} were not told", window - told);
 }
 
-/// The old contents of a recycled file never come back, whatever part of the new contents is lost.
+/// Recovery never replays the stale contents of a recycled file, whichever part of the new contents is lost.
 #[test]
 fn recycled_segments_do_not_bring_back_the_past() {
     let disk = SimDisk::new();

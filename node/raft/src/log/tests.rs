@@ -1,4 +1,4 @@
-//! Compares the log with a naive model: plain vectors, searched from end to end.
+//! Model-based tests that compare the in-memory log with a naive implementation on plain vectors.
 
 use super::Log;
 use crate::membership::Membership;
@@ -10,7 +10,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use std::sync::Arc;
 
-/// An operation on a log. Numbers are taken modulo what makes sense at that point.
+/// A random operation on the log. Its argument is reduced modulo the range that is valid when it runs.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Append { higher_term: bool, membership: bool },
@@ -39,8 +39,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Everything that was ever appended and not truncated, by index; nothing is ever really dropped. A write in flight is a
-/// list of its entries. The disk contains what completed writes left there.
+/// The reference model. It keeps every entry that was not truncated and never compacts. It also tracks the entries of
+/// each write in flight, and the disk contents that completed writes have produced.
 #[derive(Default)]
 struct Model {
     entries: Vec<Entry>,
@@ -54,7 +54,7 @@ struct Model {
 }
 
 impl Model {
-    /// How far the disk and the log agree.
+    /// Returns the length of the prefix on which the disk and the log agree.
     fn stable(&self) -> usize {
         self.disk.iter().zip(&self.entries).take_while(|(a, b)| a == b).count()
     }
@@ -106,7 +106,7 @@ impl Pair {
                 assert_eq!(self.log.truncate(Index(from as u64)), rolls_back);
                 self.pipeline.truncate(Index(from as u64));
                 model.entries.truncate(from - 1);
-                // As in Raft, the entries that replace them have a higher term.
+                // As in Raft, the entries that replace truncated ones have a higher term.
                 model.term += 1;
             }
             Step::Commit(n) => {
@@ -170,7 +170,7 @@ impl Pair {
         }
     }
 
-    /// The snapshot's history differs from the commit index on.
+    /// Installs a snapshot whose history diverges from the log after the commit index.
     fn install(&mut self, ahead: u64) {
         let model = &mut self.model;
         let index = model.commit + 1 + ahead as usize % 5;
@@ -186,11 +186,11 @@ impl Pair {
         self.log.install_snapshot(&meta);
         self.pipeline.truncate(Index::ZERO);
         (model.compacted, model.commit, model.applied, model.handed_out) = (index, index, index, index);
-        // The state is durable; the new beginning of the log is a write.
+        // The snapshot is already durable, but the log reset is still a pending write.
         model.disk = model.entries[..index].to_vec();
         assert_eq!(self.log.take_unsent(), []);
         let token = self.pipeline.begin(None, false, 0);
-        // This write restarts the log, whatever earlier writes put there.
+        // The reset replaces the whole log, so the earlier writes in flight no longer have any effect.
         model.writes.iter_mut().for_each(|(_, snapshot, entries)| {
             *snapshot = None;
             entries.clear();
@@ -254,7 +254,7 @@ proptest! {
     }
 }
 
-/// Each broken relation is enough to stop the node.
+/// Breaking any one of the log's invariants causes a panic.
 #[test]
 fn the_check_sees_every_relation_that_is_broken() {
     let snapshot = SnapshotMeta { index: Index(1), term: Term(1), membership: Arc::default() };
@@ -289,7 +289,7 @@ fn a_snapshot_never_takes_the_place_of_what_is_committed() {
     log.install_snapshot(&SnapshotMeta { index: Index(2), term: Term(1), membership: Arc::default() });
 }
 
-/// Entries handed out before a snapshot are never reported as applied, and must not take room from later ones.
+/// Entries that a snapshot replaces are never reported as applied, so they must stop counting toward the apply limit.
 #[test]
 fn a_snapshot_gives_the_room_back_that_was_handed_out() {
     let mut log = Pair::new().log;

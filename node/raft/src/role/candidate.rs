@@ -1,7 +1,8 @@
-//! Elections from the asking side: pre-vote, then vote (Raft thesis 3.4, 9.6).
+//! Leader election on the candidate: a pre-vote, followed by the real vote (thesis 3.4, 9.6).
 //!
-//! A pre-vote asks whether a quorum would vote, and changes nobody's term. So a node that was cut off does not depose a
-//! working leader when it returns. A candidate's own vote counts once it is durable, like any other.
+//! The pre-vote checks that a quorum would vote for the node, without incrementing any term. A node that rejoins after
+//! a partition therefore cannot depose a healthy leader. A candidate's vote for itself, like any other vote, counts
+//! only once it is durable.
 
 use crate::message::{Body, Message};
 use crate::node::Raft;
@@ -11,55 +12,58 @@ use crate::role::RoleState;
 use crate::types::{HardState, NodeId, Term};
 use std::collections::BTreeMap;
 
-/// The answers so far.
+/// The votes received so far in a pre-vote or an election.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Candidacy {
     votes: BTreeMap<NodeId, bool>,
-    /// Started by a broken connection and not by the timer, so others have probably started at the same moment.
-    pub(crate) hasty: bool, // second evening: hastened elections
+    /// Whether a connection event, instead of the election timer, started this pre-vote. Other nodes have then probably
+    /// started theirs at the same moment.
+    pub(crate) early: bool,
 }
 
 impl Raft {
-    /// One tick of the election timer, on all nodes but leaders.
+    /// Advances the election timer of a non-leader by one tick, and starts a pre-vote when it expires.
     pub(crate) fn tick_election(&mut self) {
         self.elapsed = self.elapsed.saturating_add(1);
-        // A single voter need not wait for anybody.
+        // The only voter of a cluster campaigns without waiting for the election timeout.
         let alone = self.log.membership().all_voters().eq([self.config.id]);
         if self.elapsed < self.timeout && !(alone && matches!(self.role, RoleState::Follower)) {
             return;
         }
         if matches!(self.role, RoleState::Candidate(_)) {
-            self.pace.gave_up();
+            self.adaptive_timeout.record_give_up();
         }
         if self.may_campaign() {
             self.become_pre_candidate(false);
         } else {
-            // A learner, or a node whose disk hangs, cannot campaign, but it no longer claims to know a leader.
+            // A learner or a node with a stalled disk cannot campaign, but it still forgets the silent leader.
             self.leader = None;
         }
     }
 
-    /// Whether this node may ask for votes: its disk must be fit for a leader, and it must be a voter in the newest
-    /// membership or in one that may still be rolled back to. A node whose removal is in its log but uncommitted may be
-    /// the only one that can be elected. So it campaigns, but does not count itself (thesis 4.2.2).
+    /// Returns whether this node may start an election. Its disk must not be stalled, and it must be a voter in the
+    /// latest membership or in one that a truncation could restore.
+    ///
+    /// A node whose removal is uncommitted may be the only one that can win an election. It therefore campaigns, but
+    /// its own vote does not count (thesis 4.2.2).
     pub(crate) fn may_campaign(&self) -> bool {
         self.log.is_possible_voter(self.config.id) && !self.is_disk_stalled()
     }
 
-    /// Asks all voters whether they would vote for this node in the next term.
-    pub(crate) fn become_pre_candidate(&mut self, hasty: bool) {
+    /// Starts a pre-vote for the next term by sending requests to all other voters.
+    pub(crate) fn become_pre_candidate(&mut self, early: bool) {
         self.leader = None;
         self.reset_election_timer();
         let votes = BTreeMap::from([(self.config.id, true)]);
-        self.role = RoleState::PreCandidate(Candidacy { votes, hasty });
+        self.role = RoleState::PreCandidate(Candidacy { votes, early });
         for voter in self.other_voters() {
-            self.ask_pre_vote(voter);
+            self.send_pre_vote(voter);
         }
         self.count_votes();
     }
 
-    /// Asks one node whether it would vote for this one.
-    pub(crate) fn ask_pre_vote(&mut self, to: NodeId) {
+    /// Sends a pre-vote request for the next term to one node.
+    pub(crate) fn send_pre_vote(&mut self, to: NodeId) {
         let (last_index, last_term) = (self.log.last(), self.log.last_term());
         let (from, term) = (self.config.id, self.hard_state.term.next());
         self.send_message(
@@ -68,8 +72,8 @@ impl Raft {
         );
     }
 
-    /// Enters the next term, votes for itself, and asks the other voters for their votes. `transfer`: the previous leader
-    /// asked for this election.
+    /// Starts an election: increments the term, votes for this node, and requests votes from the other voters.
+    /// `transfer` is true if the election is part of a leadership transfer.
     pub(crate) fn become_candidate(&mut self, transfer: bool) {
         self.leader = None;
         self.reset_election_timer();
@@ -88,10 +92,10 @@ impl Raft {
     }
 
     pub(crate) fn handle_pre_vote_reply(&mut self, from: NodeId, term: Term, granted: bool) {
-        let asked = self.hard_state.term.next();
-        // A yes carries the term that was asked about, a no the term of the node that answers. Anything else answers an
-        // older question.
-        let current = if granted { term == asked } else { term == self.hard_state.term };
+        let requested_term = self.hard_state.term.next();
+        // A grant carries the requested term, and a rejection carries the responder's term. A reply with any other term
+        // belongs to an earlier pre-vote.
+        let current = if granted { term == requested_term } else { term == self.hard_state.term };
         if let RoleState::PreCandidate(candidacy) = &mut self.role
             && current
         {
@@ -105,11 +109,12 @@ impl Raft {
             candidacy.votes.insert(from, granted);
             self.count_votes();
         } else {
-            self.pace.late_answer(self.now);
+            self.adaptive_timeout.record_late_response(self.now);
         }
     }
 
-    /// A write completed. If it made our vote for ourselves durable, that vote counts from now on (hazard 4).
+    /// Counts the candidate's vote for itself, once that vote is durable (hazard 4). Called after each completed log
+    /// write.
     pub(crate) fn maybe_count_own_vote(&mut self) {
         let durable = !self.hard_state_unsent && self.pipeline.waits_for(After::HardState).is_none();
         if let RoleState::Candidate(candidacy) = &mut self.role

@@ -1,4 +1,4 @@
-//! Followers: appends, votes, snapshots, and the loss of a leader.
+//! Follower behaviour: voting, log replication, snapshot installation and early elections.
 
 use crate::message::{Body, Message};
 use crate::node::Raft;
@@ -8,25 +8,27 @@ use crate::ready::SnapshotMeta;
 use crate::role::RoleState;
 use crate::types::{Entry, HardState, Index, NodeId, Term};
 
-/// Whether a snapshot offered by a leader is worth transferring.
+/// A follower's decision on a snapshot that a leader has offered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SnapshotDecision {
-    /// Stream it, make its state durable, then call [`Raft::install_snapshot`].
+    /// The driver should receive the snapshot, make it durable, and then call [`Raft::install_snapshot`].
     Wanted,
-    /// It brings nothing new, or its sender no longer leads. If the sender needs an answer, the core sends it.
+    /// The driver should decline the snapshot, because this node already has its entries or the sender is no longer the
+    /// leader. The core sends any Raft response that the sender needs.
     Stale,
 }
 
 impl Raft {
-    /// Becomes a follower, in this term or a higher one. Within the same term, the vote is kept.
+    /// Becomes a follower in `term`, which must be at least the current term. The vote is cleared only if the term
+    /// increases.
     pub(crate) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         assert!(term >= self.hard_state.term, "term {} to {term}", self.hard_state.term);
         if term > self.hard_state.term {
             self.hard_state = HardState { term, vote: None };
             self.hard_state_unsent = true;
         }
-        // Only a leader's message or a granted vote postpones an election (hazard 9). A node that was the leader has no
-        // running timer, so it starts one.
+        // Only a message from the leader or a granted vote resets the election timer; a higher term alone does not
+        // (hazard 9). A former leader has no running timer, so it starts one.
         let led = matches!(self.role, RoleState::Leader(_));
         if led || leader.is_some() {
             self.reset_election_timer();
@@ -38,59 +40,60 @@ impl Raft {
         self.leader = leader;
     }
 
-    /// An append, heartbeat or snapshot of our term arrived: its sender is the leader.
+    /// Accepts `from` as the leader, after it sent an append, heartbeat or snapshot in the current term.
     pub(crate) fn follow(&mut self, from: NodeId) {
         let term = self.hard_state.term;
         assert!(!self.is_leader(), "{from} leads term {term}, as does this node, {}", self.config.id);
         if let Some(other) = self.leader {
             assert_eq!(other, from, "two leaders of term {term}");
         }
-        // Second evening (pace, hastened elections): all but the last line.
+        // Extension: report the gap since the leader's previous message to the adaptive election timeout.
         let silent = self.heard.filter(|(of, _)| *of == term).map_or(0, |(_, at)| self.now - at);
-        self.pace.was_silent(self.now, silent);
+        self.adaptive_timeout.record_silence(self.now, silent);
         self.heard = Some((term, self.now));
-        // Whatever happened to our connection, the leader is being heard.
+        // A message from the leader shows that it is alive, even if the connection to it was reported as lost.
         self.disconnected.remove(&from);
         self.become_follower(term, Some(from));
     }
 
-    /// Whether there is a leader that this node must support: itself, or one that it heard from within the shortest
-    /// election timeout and to which its connection holds.
+    /// Returns whether this node has a live leader, in which case it refuses to vote. The leader is live if it is this
+    /// node, or if it is still connected and sent a message within the minimum election timeout.
     pub(crate) fn is_leader_alive(&self) -> bool {
         self.is_leader()
             || self.leader.is_some_and(|leader| {
-                self.elapsed < self.pace.timeout() && !self.disconnected.contains(&leader)
+                self.elapsed < self.adaptive_timeout.ticks() && !self.disconnected.contains(&leader)
             })
     }
 
-    /// A candidate asks whether we would vote for it. This changes nothing here, except that our own candidacy may give
-    /// way. Learners answer too: one that has not heard of its promotion must vote (hazard 17).
+    /// Handles a pre-vote request without changing the term or the vote. Learners respond too, because a learner may
+    /// not yet know that it was promoted to voter (hazard 17).
     pub(crate) fn handle_pre_vote(&mut self, from: NodeId, term: Term, last_index: Index, last_term: Term) {
         let open = term > self.hard_state.term || self.may_vote_for(from);
         let mut granted = open && !self.is_leader_alive() && self.log.is_up_to_date(last_index, last_term);
-        // Second evening (hastened elections): this `if`.
-        // When a leader's connections break, all its followers ask at the same moment. Among equals, the one with the
-        // lowest identity goes first, so that they do not split the vote. The timers of those that gave way keep running.
+        // Extension (early elections): when the leader's connections break, all followers start a pre-vote at once. To
+        // avoid a split vote, the node with the lowest ID goes first among those with equal logs. The others step back,
+        // but keep their election timers running.
         if let RoleState::PreCandidate(candidacy) = &self.role
             && granted
-            && candidacy.hasty
+            && candidacy.early
         {
             let equal = (last_index, last_term) == (self.log.last(), self.log.last_term());
             if equal && self.config.id < from {
                 granted = false;
-                // It may also have refused us before it lost the leader.
-                self.ask_pre_vote(from);
+                // Repeat our pre-vote request, which the peer may have rejected before it noticed that the leader was
+                // gone.
+                self.send_pre_vote(from);
             } else {
                 self.become_follower(self.hard_state.term, None);
             }
         }
-        // A yes carries the term that was asked about, a no our own.
+        // A granted pre-vote carries the requested term, and a rejection carries this node's term.
         let term = if granted { term } else { self.hard_state.term };
         let reply = Message { from: self.config.id, to: from, term, body: Body::PreVoteReply { granted } };
         self.send_message(After::Nothing, reply);
     }
 
-    /// A candidate asks for our vote in the current term.
+    /// Handles a vote request in the current term. The response is sent once the vote is durable.
     pub(crate) fn handle_vote(&mut self, from: NodeId, last_index: Index, last_term: Term) {
         let granted = self.may_vote_for(from) && self.log.is_up_to_date(last_index, last_term);
         if granted {
@@ -104,7 +107,8 @@ impl Raft {
         self.send(After::HardState, from, Body::VoteReply { granted });
     }
 
-    /// One vote per term, and none if the term already has a leader.
+    /// Returns whether this node may vote for `candidate`: it votes at most once per term, and not if the term has a
+    /// leader.
     fn may_vote_for(&self, candidate: NodeId) -> bool {
         match self.hard_state.vote {
             Some(vote) => vote == candidate && self.leader.is_none(),
@@ -112,7 +116,8 @@ impl Raft {
         }
     }
 
-    /// The leader replicates entries after (`prev_index`, `prev_term`).
+    /// Handles an append from the leader: checks that the log matches at `prev_index`, appends the entries, and
+    /// responds.
     pub(crate) fn handle_append(
         &mut self,
         from: NodeId,
@@ -123,7 +128,7 @@ impl Raft {
         if !is_well_formed(prev_index, prev_term, &entries, self.hard_state.term) {
             return;
         }
-        // Every leader's log contains what is committed here, so begin after it.
+        // Committed entries match every leader's log, so skip the part of the append that is already committed here.
         let committed = self.log.commit();
         if prev_index < committed {
             let known = (committed.0 - prev_index.0).min(entries.len() as u64) as usize;
@@ -137,23 +142,25 @@ impl Raft {
         }
         let verified = Index(prev_index.0 + entries.len() as u64);
         self.append_unless_known(entries);
-        // What lies beyond `verified` was not compared with the leader's log (hazard 6).
+        // Entries after `verified` have not been compared with the leader's log, so they must not commit (hazard 6).
         self.log.commit_to(commit.min(verified));
         self.send(After::Log, from, Body::AppendAccepted { match_index: verified });
     }
 
-    /// The leader is alive, and says how far it has committed. A heartbeat that only advances the commit index is not
-    /// answered: the append that made the commit possible was answered, and the next heartbeat without news will be.
+    /// Handles a heartbeat: advances the commit index and usually replies. To save messages, a heartbeat that advances
+    /// the commit index and has no new ReadIndex context gets no reply. The leader has just received an append
+    /// acknowledgement, and the next regular heartbeat gets a reply.
     pub(crate) fn handle_heartbeat(&mut self, from: NodeId, commit: Index, context: u64) {
-        let news = self.log.commit_to(commit);
-        let question = (self.hard_state.term, context);
-        if !news || self.answered != question {
-            self.answered = question;
+        let commit_advanced = self.log.commit_to(commit);
+        let reply_key = (self.hard_state.term, context);
+        if !commit_advanced || self.last_heartbeat_reply != reply_key {
+            self.last_heartbeat_reply = reply_key;
             self.send(After::HardState, from, Body::HeartbeatReply { context });
         }
     }
 
-    /// Appends the entries that the log lacks, and truncates only where an entry really differs (hazard 5).
+    /// Appends the entries that the log lacks. The log is truncated only at an entry whose term conflicts, so that a
+    /// delayed append cannot remove acknowledged entries (hazard 5).
     fn append_unless_known(&mut self, entries: Vec<Entry>) {
         for entry in entries {
             match self.log.term_at(entry.index) {
@@ -170,8 +177,8 @@ impl Raft {
         self.pipeline.truncate(from);
     }
 
-    /// Tells the leader where to look for a match instead: its entries up to `prev_index` have terms of at most
-    /// `prev_term`, so ours with higher terms cannot match.
+    /// Builds the rejection of an append, with a hint at where the logs may match. The leader's entries up to
+    /// `prev_index` have terms of at most `prev_term`, so the hint skips local entries with higher terms.
     fn rejection(&self, prev_index: Index, prev_term: Term) -> Body {
         let hint = self.log.last_with_term_at_most(prev_index.min(self.log.last()), prev_term);
         let hint_index = hint.max(self.log.commit());
@@ -179,10 +186,10 @@ impl Raft {
         Body::AppendRejected { prev_index, hint_index, hint_term }
     }
 
-    // Second evening, from here on: hastened elections, handing over, snapshots.
+    // Extensions: early elections, leadership transfer and snapshots.
 
-    /// Our connection to `peer` broke. If it is the leader, an election need not wait for the timer. Report this only after
-    /// all messages that had arrived by then.
+    /// Reports that the connection to `peer` was lost. If `peer` is the leader, this node starts a pre-vote without
+    /// waiting for the election timeout. The driver must first deliver all messages received on that connection.
     pub fn handle_connection_lost(&mut self, peer: NodeId) {
         if self.is_leader() {
             return self.handle_unreachable(peer);
@@ -195,16 +202,17 @@ impl Raft {
         }
     }
 
-    /// Our connection to `peer` is back.
+    /// Reports that the connection to `peer` has been re-established.
     pub fn handle_connection_restored(&mut self, peer: NodeId) {
         self.disconnected.remove(&peer);
     }
 
-    /// Call this whenever a connection has been established. If nobody has led or campaigned since this node started, and
-    /// the nodes for which `is_reachable` is true form a quorum with it, an election need not wait for the timer: if
-    /// there is a leader, those nodes know it and refuse (thesis 9.6). Call it for every connection, because earlier
-    /// answers may not have arrived.
-    pub fn maybe_hasten_first_election(&mut self, is_reachable: impl Fn(NodeId) -> bool) {
+    /// Starts a pre-vote without waiting for the election timeout, if this node knows no leader and can reach a quorum.
+    /// This speeds up cluster startup. It cannot disrupt an existing leader, whose followers reject the pre-vote
+    /// (thesis 9.6).
+    ///
+    /// Call this for every newly established connection, because responses to earlier pre-votes may have been lost.
+    pub fn maybe_start_first_election(&mut self, is_reachable: impl Fn(NodeId) -> bool) {
         let idle = matches!(self.role, RoleState::Follower | RoleState::PreCandidate(_));
         if idle
             && self.leader.is_none()
@@ -215,23 +223,24 @@ impl Raft {
         }
     }
 
-    /// The leader hands over: campaign at once, without a pre-vote. A target that lacks part of the leader's log would
-    /// lose, so it ignores this. A message that came too late, after another leader was elected, belongs to an old term
-    /// (hazard 12).
+    /// Handles a leadership transfer by starting an election immediately, without a pre-vote. A target whose log is too
+    /// short would lose, so it ignores the request. A delayed request is harmless: after another election, its term is
+    /// stale (hazard 12).
     pub(crate) fn handle_timeout_now(&mut self, from: NodeId, last_index: Index) {
         if self.leader == Some(from) && self.log.last() >= last_index && self.may_campaign() {
             self.become_candidate(true);
         }
     }
 
-    /// A peer that leads `term` offers a snapshot.
+    /// Decides whether to accept a snapshot offered by `from`, the leader of `term`.
     pub fn offer_snapshot(&mut self, from: NodeId, term: Term, meta: &SnapshotMeta) -> SnapshotDecision {
         if term < self.hard_state.term {
             self.send(After::HardState, from, Body::HeartbeatReply { context: 0 });
             return SnapshotDecision::Stale;
         }
         if meta.term > term {
-            // It was taken after the sender had ceased to lead that term. The present leader will offer its own.
+            // The sender took this snapshot after losing leadership of `term`. The current leader will offer its own
+            // snapshot.
             return SnapshotDecision::Stale;
         }
         if term > self.hard_state.term {
@@ -249,11 +258,12 @@ impl Raft {
         SnapshotDecision::Wanted
     }
 
-    /// The state of a snapshot is durable: restart the log after it. `false` means that it is no longer wanted, because
-    /// this node has committed as much by now, or leads. The driver then drops that state and keeps its own.
+    /// Restarts the log after a snapshot that the driver has made durable. Returns `false` if the snapshot is no longer
+    /// needed, because this node has caught up or become the leader. The driver must then discard it and keep its
+    /// current state machine.
     ///
-    /// If the log has received the snapshot's entry in the meantime, it is kept as it is. Restarting it would mean
-    /// writing the later entries again, and a node that died in the middle would lose entries that it had acknowledged.
+    /// If the snapshot's last entry has reached the log in the meantime, the log is kept. Restarting it would require
+    /// rewriting the later entries, and a crash in between would lose entries that this node had acknowledged.
     pub fn install_snapshot(&mut self, meta: SnapshotMeta) -> bool {
         if self.is_leader() || meta.term > self.hard_state.term {
             return false;
@@ -276,7 +286,7 @@ impl Raft {
     }
 }
 
-/// Whether the entries are contiguous and their terms are plausible.
+/// Returns whether an append's indexes are consecutive, and its terms neither decrease nor exceed the leader's term.
 fn is_well_formed(prev_index: Index, prev_term: Term, entries: &[Entry], leader_term: Term) -> bool {
     let (mut index, mut term) = (prev_index, prev_term);
     for entry in entries {

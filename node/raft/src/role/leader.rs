@@ -1,10 +1,12 @@
-//! Leaders: their clock, the answers of peers, and what commits.
+//! Leader behaviour: timers, responses from followers, and the commit rule.
 //!
-//! The leader counts itself only up to what its own disk has confirmed (hazard 4). It counts only entries of its own
-//! term, which commits all earlier entries too (thesis 3.6.2, hazard 1). It steps down when it has not heard from a
-//! quorum for an election timeout, when its disk has stalled that long (hazard 13), and when an entry that removes it has
-//! committed (thesis 4.2.2). In the latter two cases it names a successor. A leader that the others cannot replace waits
-//! longer before it steps down ([`Raft::step_down_timeout`]).
+//! The leader counts itself toward a quorum only for entries that are durable on its own disk (hazard 4). It commits
+//! only entries of its own term by counting replicas; earlier entries commit with them (thesis 3.6.2, hazard 1).
+//!
+//! The leader steps down if it has not heard from a quorum for an election timeout (CheckQuorum), if its disk has
+//! stalled for that long (hazard 13), or if its own removal has committed (thesis 4.2.2). In the last two cases it
+//! transfers leadership to a successor. It waits longer if the other voters cannot form a quorum
+//! ([`Raft::step_down_timeout`]).
 
 use crate::message::Body;
 use crate::node::Raft;
@@ -12,48 +14,49 @@ use crate::persist::After;
 use crate::progress::Progress;
 use crate::quorum::{has_quorum, joint_reached};
 use crate::read::ReadQueue;
-use crate::ready::Resignation;
+use crate::ready::StepDownReason;
 use crate::role::RoleState;
 use crate::types::{Entry, EntryKind, Index, NodeId, Term};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// What a leader keeps for its term.
+/// The volatile state of a leader, which lasts for one term.
 #[derive(Clone, Debug)]
 pub(crate) struct Leader {
-    /// All nodes it replicates to: the other members, and those that are being removed.
+    /// The replication progress of the other members, and of removed peers that have not yet learned of their removal.
     pub(crate) peers: BTreeMap<NodeId, Progress>,
     pub(crate) reads: ReadQueue,
-    pub(crate) transfer: Option<Transfer>, // second evening: handing over
-    /// The first entry of its term, a no-op.
+    pub(crate) transfer: Option<Transfer>,
+    /// The index of the no-op entry that the leader appended at the start of its term.
     pub(crate) term_start: Index,
-    /// The total size of the uncommitted entries of its term.
+    /// The total size of the uncommitted entries of the current term, in bytes.
     pub(crate) uncommitted_bytes: usize,
-    /// The next Ready must contain heartbeats to all peers.
+    /// Whether the next `Ready` must contain a heartbeat for every peer.
     pub(crate) heartbeat_due: bool,
-    /// Its removal has committed. It steps down once the next Ready has told the others.
-    pub(crate) retires: bool,
+    /// Whether the leader's own removal has committed. It steps down once the next `Ready` has sent the commit index.
+    pub(crate) step_down_due: bool,
     ticks_since_heartbeat: u32,
     ticks_since_quorum_check: u32,
 }
 
-/// A leadership transfer under way (thesis 3.10).
+/// A leadership transfer in progress (thesis 3.10).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transfer {
     pub(crate) to: NodeId,
-    /// The target was asked to campaign. Repeated with each heartbeat.
-    pub(crate) asked: bool,
+    /// Whether `TimeoutNow` has been sent to the target. Cleared every heartbeat interval, so that a lost message is
+    /// resent.
+    pub(crate) timeout_now_sent: bool,
     ticks: u32,
 }
 
 impl Transfer {
     pub(crate) fn new(to: NodeId) -> Transfer {
-        Transfer { to, asked: false, ticks: 0 }
+        Transfer { to, timeout_now_sent: false, ticks: 0 }
     }
 }
 
 impl Raft {
-    /// A quorum voted for this node.
+    /// Becomes the leader after winning an election, and appends the no-op entry that starts the term.
     pub(crate) fn become_leader(&mut self) {
         let next = self.log.last().next();
         self.leader = Some(self.config.id);
@@ -64,7 +67,7 @@ impl Raft {
             term_start: next,
             uncommitted_bytes: 0,
             heartbeat_due: false,
-            retires: false,
+            step_down_due: false,
             ticks_since_heartbeat: 0,
             ticks_since_quorum_check: 0,
         }));
@@ -72,7 +75,7 @@ impl Raft {
         self.append_as_leader(EntryKind::Noop, Bytes::new());
     }
 
-    /// Appends an entry of this term.
+    /// Appends an entry in the current term, and returns its term and index.
     pub(crate) fn append_as_leader(&mut self, kind: EntryKind, data: Bytes) -> (Term, Index) {
         let RoleState::Leader(leader) = &mut self.role else {
             unreachable!("{} appends as leader, being {:?}", self.config.id, self.role)
@@ -87,8 +90,8 @@ impl Raft {
         (term, index)
     }
 
-    /// Brings the peers in line with the effective membership. New ones begin at `next`. Those that are no longer members
-    /// are served until they know it (see [`Progress::departing`]).
+    /// Updates the tracked peers after a membership change. Replication to a new peer starts at `next`. A removed peer
+    /// stays tracked until it learns of its removal (see [`Progress::departing`]).
     fn update_peers(&mut self, next: Index, active: bool) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let (me, at) = (self.config.id, self.log.membership_index());
@@ -97,7 +100,8 @@ impl Raft {
             let peer = leader.peers.entry(id).or_insert_with(|| Progress::new(next, active, self.now));
             peer.departing = None;
         }
-        // Second evening (departing peers, handing over): the rest of this function.
+        // Extension: mark removed peers as departing, and abort a leadership transfer whose target is no longer a
+        // voter.
         for (id, peer) in &mut leader.peers {
             if !members.contains(id) && peer.departing.is_none() {
                 peer.departing = Some(at);
@@ -108,13 +112,14 @@ impl Raft {
         }
     }
 
-    /// One tick of a leader's clock.
+    /// Advances the leader's timers by one tick: disk stall detection, heartbeats, the transfer timeout and
+    /// CheckQuorum.
     pub(crate) fn tick_leader(&mut self) {
         let step_down_timeout = self.step_down_timeout();
         if self.is_disk_stalled_for(step_down_timeout) {
-            self.resigned = Some(Resignation::DiskStalled);
-            // Spare the others the wait for a timeout.
-            return self.retire();
+            self.stepped_down = Some(StepDownReason::DiskStalled);
+            // Transfer leadership, so that the followers need not wait for an election timeout.
+            return self.step_down_to_successor();
         }
         let RoleState::Leader(leader) = &mut self.role else { return };
         leader.ticks_since_heartbeat += 1;
@@ -122,23 +127,23 @@ impl Raft {
             leader.ticks_since_heartbeat = 0;
             leader.heartbeat_due = true;
             if let Some(transfer) = &mut leader.transfer {
-                transfer.asked = false;
+                transfer.timeout_now_sent = false;
             }
         }
         if let Some(transfer) = &mut leader.transfer {
             transfer.ticks += 1;
-            if transfer.ticks >= self.pace.timeout() {
+            if transfer.ticks >= self.adaptive_timeout.ticks() {
                 leader.transfer = None;
             }
         }
         leader.ticks_since_quorum_check += 1;
         let mut heard = true;
-        if leader.ticks_since_quorum_check >= self.pace.timeout() {
+        if leader.ticks_since_quorum_check >= self.adaptive_timeout.ticks() {
             leader.ticks_since_quorum_check = 0;
             let (me, peers) = (self.config.id, &leader.peers);
-            let answers = |peer: &Progress| peer.active || peer.heard_within(step_down_timeout, self.now);
-            heard = has_quorum(self.log.membership(), |id| id == me || peers.get(&id).is_some_and(answers));
-            // Second evening (departing peers): a removed peer that is silent need not be told.
+            let responded = |peer: &Progress| peer.active || peer.heard_within(step_down_timeout, self.now);
+            heard = has_quorum(self.log.membership(), |id| id == me || peers.get(&id).is_some_and(responded));
+            // Stop tracking a peer whose removal has committed and that no longer responds.
             let commit = self.log.commit();
             leader
                 .peers
@@ -146,8 +151,8 @@ impl Raft {
             leader.peers.values_mut().for_each(|peer| peer.active = false);
         }
         if !heard {
-            self.resigned = Some(Resignation::QuorumSilent);
-            self.pace.gave_up();
+            self.stepped_down = Some(StepDownReason::QuorumSilent);
+            self.adaptive_timeout.record_give_up();
             self.become_follower(self.hard_state.term, None);
         }
     }
@@ -159,45 +164,48 @@ impl Raft {
     /// and readiness checks learn that the cluster cannot commit.
     fn step_down_timeout(&self) -> u32 {
         let is_replaceable = has_quorum(self.log.membership(), |id| id != self.config.id);
-        if is_replaceable { self.pace.timeout() } else { self.pace.timeout_max() }
+        if is_replaceable { self.adaptive_timeout.ticks() } else { self.adaptive_timeout.max_ticks() }
     }
 
-    /// A peer's log is durable and equal to ours up to `index`.
+    /// Handles a follower's acknowledgement that its log matches and is durable up to `index`, and tries to commit.
     pub(crate) fn handle_accepted(&mut self, from: NodeId, index: Index) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         assert!(index <= self.log.last(), "{from} holds {index}, beyond this leader's {}", self.log.last());
-        self.pace.was_silent(self.now, peer.heard(self.now));
+        self.adaptive_timeout.record_silence(self.now, peer.heard(self.now));
         peer.accepted(index, self.log.compacted(), self.now);
         self.maybe_commit();
     }
 
-    /// A peer lacks the entry that an append builds upon.
+    /// Handles a rejected append by moving the follower's next index back to where the logs may match.
     pub(crate) fn handle_rejected(&mut self, from: NodeId, prev_index: Index, hint: (Index, Term)) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
-        self.pace.was_silent(self.now, peer.heard(self.now));
+        self.adaptive_timeout.record_silence(self.now, peer.heard(self.now));
         if peer.is_current_rejection(prev_index) {
-            // The peer's entries up to the hint have terms of at most the hint's, so ours with higher terms cannot match.
+            // The follower's entries up to `hint_index` have terms of at most `hint_term`, so skip local entries with
+            // higher terms.
             let (hint_index, hint_term) = hint;
             let candidate = self.log.last_with_term_at_most(hint_index.min(prev_index.prev()), hint_term);
             peer.become_probe(candidate.next());
         }
     }
 
-    /// A peer accepts this node as the leader of the term.
+    /// Handles a heartbeat response, which shows that the follower is alive and may confirm ReadIndex reads.
     pub(crate) fn handle_heartbeat_reply(&mut self, from: NodeId, context: u64) {
-        let RoleState::Leader(leader) = &mut self.role else { return self.pace.late_answer(self.now) };
+        let RoleState::Leader(leader) = &mut self.role else {
+            return self.adaptive_timeout.record_late_response(self.now);
+        };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
-        self.pace.was_silent(self.now, peer.heard(self.now));
-        peer.alive(self.now, self.config.heartbeat_ticks);
+        self.adaptive_timeout.record_silence(self.now, peer.heard(self.now));
+        peer.retry_if_overdue(self.now, self.config.heartbeat_ticks);
         if context > peer.context && context <= leader.reads.context() {
             peer.context = context;
             self.confirm_reads();
         }
     }
 
-    /// Confirms the reads whose context a quorum of current voters has acknowledged.
+    /// Confirms the reads of every ReadIndex round that a quorum of the current voters has acknowledged.
     pub(crate) fn confirm_reads(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         if !leader.reads.has_rounds() {
@@ -210,7 +218,8 @@ impl Raft {
         leader.reads.confirm(acknowledged.unwrap_or(0), &mut self.reads_confirmed);
     }
 
-    /// Commits what a quorum holds durably, if it is of this term.
+    /// Advances the commit index to the highest entry that is durable on a quorum, provided that entry is of the
+    /// current term.
     pub(crate) fn maybe_commit(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let (me, peers, stable) = (self.config.id, &leader.peers, self.log.stable());
@@ -232,7 +241,8 @@ impl Raft {
         self.handle_membership_committed();
     }
 
-    /// Leaves a joint phase whose entry has committed. Retires if this leader's own removal has committed.
+    /// Acts on a committed membership change: leaves joint consensus, or prepares to step down if the leader is no
+    /// longer a voter.
     fn handle_membership_committed(&mut self) {
         if self.log.membership_index() > self.log.commit() {
             return;
@@ -248,11 +258,12 @@ impl Raft {
         }
         let removed = !membership.is_voter(self.config.id);
         if let RoleState::Leader(leader) = &mut self.role {
-            leader.retires |= removed;
+            leader.step_down_due |= removed;
         }
     }
 
-    /// `peer` cannot be reached at present: find out where its log is once it shows life.
+    /// Reports that `peer` is unreachable. The leader stops pipelining appends to it, and probes its log once it
+    /// responds again.
     pub fn handle_unreachable(&mut self, peer: NodeId) {
         if let RoleState::Leader(leader) = &mut self.role
             && let Some(peer) = leader.peers.get_mut(&peer)
@@ -261,25 +272,26 @@ impl Raft {
         }
     }
 
-    // Second evening, from here on: handing over.
+    // Extension: leadership transfer.
 
-    /// Steps down and hands leadership to the best placed voter, because this node may not or cannot lead any more. If
-    /// that voter is gone, the others will notice by themselves.
-    pub(crate) fn retire(&mut self) {
+    /// Steps down and tells the most up-to-date voter to start an election. If that voter is down, the others elect a
+    /// leader after their election timeouts.
+    pub(crate) fn step_down_to_successor(&mut self) {
         if let Some(to) = self.best_successor().or_else(|| self.furthest_voter(|_| true)) {
             self.send(After::HardState, to, Body::TimeoutNow { last_index: self.log.commit() });
         }
         self.become_follower(self.hard_state.term, None);
     }
 
-    /// Whether a peer answered within an election timeout, or since the last quorum check.
-    pub(crate) fn has_answered(&self, peer: &Progress) -> bool {
-        peer.active || peer.heard_within(self.pace.timeout(), self.now)
+    /// Returns whether a peer has responded within the last election timeout or since the last quorum check.
+    pub(crate) fn is_responsive(&self, peer: &Progress) -> bool {
+        peer.active || peer.heard_within(self.adaptive_timeout.ticks(), self.now)
     }
 
-    /// Among the voters that answered recently, the one with the most of the log; among equals, the lowest identity.
+    /// Returns the best target for a leadership transfer: the responsive voter with the highest match index. The lowest
+    /// ID breaks ties.
     pub(crate) fn best_successor(&self) -> Option<NodeId> {
-        self.furthest_voter(|peer| self.has_answered(peer))
+        self.furthest_voter(|peer| self.is_responsive(peer))
     }
 
     fn furthest_voter(&self, which: impl Fn(&Progress) -> bool) -> Option<NodeId> {

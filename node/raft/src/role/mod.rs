@@ -1,12 +1,12 @@
-//! What a node does in each of its roles. Terms have already been compared before any of this runs.
+//! The behaviour of each Raft role. The handlers here run after a message's term has been checked.
 //!
 //! ```text
-//!              timer ran out,            a quorum          a quorum
-//!              connection broke          would vote        voted
+//!              election timeout,         pre-vote          election
+//!              connection lost           won               won
 //!   Follower ──────────────▶ PreCandidate ────▶ Candidate ────▶ Leader
 //!      ▲  ▲                       │                 │             │
-//!      │  └── refused, a leader ──┴─────────────────┘             │
-//!      └── a higher term, no quorum heard, disk stalled, removed ─┘
+//!      │  └── lost, leader found ─┴─────────────────┘             │
+//!      └── higher term, quorum silent, disk stalled, removed ─────┘
 //! ```
 
 mod candidate;
@@ -23,7 +23,7 @@ pub use follower::SnapshotDecision;
 pub(crate) use leader::Leader;
 pub use replicate::SnapshotOutcome;
 
-/// The role, with the data that only this role needs.
+/// A node's Raft role, with the state that is specific to that role.
 #[derive(Clone, Debug)]
 pub(crate) enum RoleState {
     Follower,

@@ -11,11 +11,12 @@ use crate::types::{EntryKind, Index, NodeId, Term};
 use bytes::Bytes;
 
 impl Raft {
-    /// Appends a command. Returns the term and index at which it will be, if it commits.
+    /// Proposes a command by appending it to the leader's log, and returns the new entry's term and index. The entry
+    /// can still be overwritten if leadership changes before it commits.
     pub fn propose(&mut self, data: Bytes) -> Result<(Term, Index), ProposeError> {
         let max_bytes = self.config.max_uncommitted_bytes;
         let leader = self.leading().ok_or(ProposeError::NotLeader { leader: self.leader })?;
-        if leader.transfer.is_some() || leader.retires {
+        if leader.transfer.is_some() || leader.step_down_due {
             return Err(ProposeError::Transferring);
         }
         let bytes = leader.uncommitted_bytes;
@@ -25,16 +26,16 @@ impl Raft {
         Ok(self.append_as_leader(EntryKind::Command, data))
     }
 
-    /// Appends a membership: the current one with `changes` applied and `context` in place of the old context. Without
-    /// changes, it replaces only the context. It is effective at once. If more than one voter changes, it enters a joint
-    /// phase that ends by itself.
+    /// Proposes a membership change, which takes effect as soon as it is appended. `context` replaces the membership's
+    /// context, even if `changes` is empty. If more than one voter changes, the cluster enters joint consensus and
+    /// leaves it automatically.
     pub fn propose_membership(
         &mut self,
         changes: &[Change],
         context: Bytes,
     ) -> Result<(Term, Index), MembershipError> {
         let leader = self.leading().ok_or(MembershipError::NotLeader { leader: self.leader })?;
-        if leader.transfer.is_some() || leader.retires {
+        if leader.transfer.is_some() || leader.step_down_due {
             return Err(MembershipError::Transferring);
         }
         let membership = self.log.membership();
@@ -46,7 +47,8 @@ impl Raft {
         Ok(self.append_as_leader(EntryKind::Membership, next.encode()))
     }
 
-    /// Asks a quorum to confirm this leader, for reads. A later Ready confirms or drops the read.
+    /// Starts a linearizable read using ReadIndex (thesis 6.4). A later `Ready` reports the read as confirmed or
+    /// dropped.
     pub fn read(&mut self, id: ReadId) -> Result<(), ReadError> {
         let leader = self.leading().ok_or(ReadError::NotLeader { leader: self.leader })?;
         if leader.reads.waiting() >= self.config.max_pending_reads {
@@ -59,17 +61,20 @@ impl Raft {
         Ok(())
     }
 
-    /// Whether this leader knows what is committed, and may change the membership (hazards 14 and 29).
+    /// Returns whether the leader has committed an entry of its own term. Until then, it must not serve reads or change
+    /// the membership (hazards 14 and 29).
     fn has_committed_in_term(&self, leader: &Leader) -> bool {
         self.log.commit() >= leader.term_start
     }
 
-    // Second evening, from here on: reads of followers, handing over.
+    // Extensions: follower reads and leadership transfer.
 
-    /// Like [`Raft::read`], for reads that have reached a follower, which asked about them while it was in `term`. To ask is
-    /// to acknowledge this leader, and after the reads arrived, which is all that thesis 6.4 wants of an acknowledgement. If
-    /// the two of them are a quorum, as among three voters, the next Ready confirms the read, and nobody else is asked.
-    pub fn read_of_peer(&mut self, id: ReadId, peer: NodeId, term: Term) -> Result<(), ReadError> {
+    /// Starts a linearizable read on behalf of the follower `peer`, which sent its ReadIndex request in `term`.
+    ///
+    /// The follower sent that request after its client's read arrived, so the request itself acknowledges this leader
+    /// as thesis 6.4 requires. If the leader and the follower form a quorum, as with three voters, the next `Ready`
+    /// confirms the read without a heartbeat round. Otherwise this behaves like [`Raft::read`].
+    pub fn read_for_follower(&mut self, id: ReadId, peer: NodeId, term: Term) -> Result<(), ReadError> {
         let is_either = |voter| voter == self.config.id || voter == peer;
         if term == self.term()
             && self.leading().is_some_and(|leader| self.has_committed_in_term(leader))
@@ -79,15 +84,15 @@ impl Raft {
             if let RoleState::Leader(leader) = &mut self.role
                 && let Some(peer) = leader.peers.get_mut(&peer)
             {
-                peer.reads = true;
+                peer.has_waiting_reads = true;
             }
             return Ok(());
         }
         self.read(id)
     }
 
-    /// Hands leadership to `to`, or to the active voter with the most of the log. Returns the target. Proposals are
-    /// refused until the target takes over or the transfer is aborted, which happens after an election timeout.
+    /// Starts a leadership transfer to `to`, or to the most up-to-date responsive voter, and returns the target.
+    /// Proposals are rejected until the target takes over, or until the transfer is aborted after one election timeout.
     pub fn transfer_leadership(&mut self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         let leader = self.leading().ok_or(TransferError::NotLeader { leader: self.leader })?;
         if let Some(Transfer { to: target, .. }) = leader.transfer {

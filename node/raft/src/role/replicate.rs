@@ -1,10 +1,11 @@
-//! What a leader sends, built once per Ready: appends, heartbeats, and requests to take over.
+//! Log replication: builds the leader's appends, heartbeats and `TimeoutNow` messages, once per `Ready`.
 //!
-//! One append per peer carries everything proposed since the last Ready. With [`crate::Config::gather_appends`], entries
-//! that arrive while such an append is unanswered are gathered for the next one, for a tick at most. This makes fewer and
-//! larger disk writes. (Minshall's variant of Nagle's algorithm does the same with segments.) A commit index travels with
-//! the next append. A peer that has nothing in flight may not get an append soon, so it is told at once by a heartbeat. A
-//! read round is a heartbeat as well, so it also carries the commit index.
+//! One append per peer carries everything proposed since the previous `Ready`, up to the size limit. With
+//! [`crate::Config::gather_appends`], entries that arrive while that append is unacknowledged are batched for at most
+//! one tick, as in Minshall's variant of Nagle's algorithm. The result is fewer and larger disk writes.
+//!
+//! A new commit index is piggybacked on the next append. A peer with no appends in flight may not get one soon, so it
+//! receives the commit index in an immediate heartbeat. The heartbeats of a ReadIndex round carry the commit index too.
 
 use crate::log::Log;
 use crate::message::Body;
@@ -18,17 +19,18 @@ use crate::types::{Index, NodeId};
 /// The result of sending a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SnapshotOutcome {
-    /// The peer has all of it.
+    /// The peer has received the whole snapshot.
     Done {
         /// The snapshot's index.
         index: Index,
     },
-    /// It did not arrive, or there was none to send.
+    /// The transfer failed, or no snapshot was available.
     Failed,
 }
 
 impl Raft {
-    /// Queues everything that the leader must send to its peers.
+    /// Queues all appends, heartbeats and leadership transfer messages that are due. Does nothing unless this node is
+    /// the leader.
     pub(crate) fn prepare_leader_messages(&mut self) {
         let config = &self.config;
         let window =
@@ -42,7 +44,7 @@ impl Raft {
         let mut messages: Vec<(NodeId, Body)> = Vec::new();
         for (&id, peer) in &mut leader.peers {
             if needs_snapshot(peer, &self.log, window, self.now) {
-                // A peer that does not answer could not receive it either.
+                // Request a snapshot only for a responsive peer, because a transfer to a silent one would fail.
                 if peer.active {
                     peer.become_snapshot();
                     self.snapshots_wanted.push(id);
@@ -51,47 +53,46 @@ impl Raft {
                 while let Some(body) = next_append(peer, &self.log, window, max_append_bytes, self.now) {
                     messages.push((id, body));
                     if gathers && peer.next > self.log.last() {
-                        peer.gather(self.now); // second evening: gathering
+                        peer.gather(self.now); // extension: append batching
                     }
                 }
             }
             let verified = commit.min(peer.matched);
-            let asks_reads = new_round && self.log.membership().is_voter(id);
-            let cannot_wait = std::mem::take(&mut peer.reads) || peer.is_idle();
-            if heartbeat_due || asks_reads || (cannot_wait && peer.commit_told < verified) {
-                peer.commit_told = peer.commit_told.max(verified);
+            let needs_read_heartbeat = new_round && self.log.membership().is_voter(id);
+            let cannot_wait = std::mem::take(&mut peer.has_waiting_reads) || peer.is_idle();
+            if heartbeat_due || needs_read_heartbeat || (cannot_wait && peer.commit_sent < verified) {
+                peer.commit_sent = peer.commit_sent.max(verified);
                 messages.push((id, Body::Heartbeat { commit: verified, context }));
             }
         }
-        // Second evening (departing peers): keep a removed peer until it has the entry that removes it and knows that it
-        // is committed.
+        // Extension: stop tracking a removed peer once it has the entry that removes it and has been sent that entry's
+        // commit.
         leader
             .peers
-            .retain(|_, peer| peer.departing.is_none_or(|at| at > peer.matched || at > peer.commit_told));
+            .retain(|_, peer| peer.departing.is_none_or(|at| at > peer.matched || at > peer.commit_sent));
 
-        // Second evening (handing over): this `if`.
+        // Extension (leadership transfer): send `TimeoutNow` once the target's log has caught up.
         if let Some(transfer) = &mut leader.transfer
-            && !transfer.asked
+            && !transfer.timeout_now_sent
             && leader.peers.get(&transfer.to).is_some_and(|peer| peer.matched == self.log.last())
         {
-            transfer.asked = true;
+            transfer.timeout_now_sent = true;
             messages.push((transfer.to, Body::TimeoutNow { last_index: self.log.last() }));
         }
-        let retires = leader.retires;
+        let step_down_due = leader.step_down_due;
         for (to, body) in messages {
             self.send(After::HardState, to, body);
         }
         if new_round {
-            // A single voter is its own quorum.
+            // A single voter is its own quorum, so its reads are confirmed without any heartbeat response.
             self.confirm_reads();
         }
-        if retires {
-            self.retire();
+        if step_down_due {
+            self.step_down_to_successor();
         }
     }
 
-    // Second evening (snapshots): this function and the next.
-    /// A requested snapshot has been sent, or could not be.
+    /// Reports the result of sending a snapshot that [`crate::Ready::snapshots_wanted`] requested.
     pub fn handle_snapshot_sent(&mut self, peer: NodeId, outcome: SnapshotOutcome) {
         if let RoleState::Leader(leader) = &mut self.role
             && let Some(peer) = leader.peers.get_mut(&peer)
@@ -104,14 +105,14 @@ impl Raft {
     }
 }
 
-/// Whether the peer's next entries have been compacted away.
+/// Returns whether an append is due for the peer but its next entry has been compacted.
 fn needs_snapshot(peer: &Progress, log: &Log, window: Window, now: u64) -> bool {
     peer.state() != PeerState::Snapshot
         && peer.next <= log.compacted()
         && peer.sending(log.last(), window, now) != Sending::Nothing
 }
 
-/// The next append for a peer, if one is due.
+/// Builds the next append for a peer, if one is due, and records it as sent.
 fn next_append(peer: &mut Progress, log: &Log, window: Window, max_bytes: usize, now: u64) -> Option<Body> {
     let sending = peer.sending(log.last(), window, now);
     if sending == Sending::Nothing {

@@ -1,4 +1,4 @@
-//! A follower's answers to its leader, and to other nodes that want to lead.
+//! Tests of a follower's responses to its leader and to candidates.
 
 use balsa_raft::message::{Body, Message};
 use balsa_raft::{
@@ -22,7 +22,7 @@ fn three() -> Membership {
     Membership::of_voters([ME, LEADER, THIRD])
 }
 
-/// Delivers a message. Returns the answers, once the disk has confirmed what they need.
+/// Delivers a message, completes any disk write, and returns the node's responses.
 fn answers(raft: &mut Raft, from: NodeId, term: u64, body: Body) -> Vec<Body> {
     raft.step(Message { from, to: ME, term: Term(term), body });
     let mut ready = raft.take_ready();
@@ -33,7 +33,8 @@ fn answers(raft: &mut Raft, from: NodeId, term: u64, body: Body) -> Vec<Body> {
     ready.send.into_iter().map(|message| message.body).collect()
 }
 
-/// A read waits for each answer, so news of a commit must not replace one.
+/// A heartbeat with a new ReadIndex context gets a reply even if it also advances the commit index, because a read is
+/// waiting for that reply.
 #[test]
 fn a_question_is_answered_whatever_comes_with_it() {
     let mut raft = started(&three());
@@ -49,11 +50,11 @@ fn a_question_is_answered_whatever_comes_with_it() {
     assert_eq!(ask(LEADER, 2, 2, 1), answer(1));
     assert_eq!(ask(LEADER, 2, 3, 1), [], "news alone");
     assert_eq!(ask(LEADER, 2, 4, 2), answer(2));
-    // Contexts start over with each leader.
+    // ReadIndex contexts restart with each new leader.
     assert_eq!(ask(THIRD, 3, 5, 2), answer(2));
 }
 
-/// The furthest acknowledgement includes the others.
+/// Acknowledgements in one `Ready` merge into the one with the highest match index.
 #[test]
 fn appends_of_one_turn_have_one_answer() {
     let mut raft = started(&three());
@@ -84,7 +85,7 @@ fn whoever_follows_a_leader_votes_for_nobody_in_its_term() {
     }
 }
 
-/// Otherwise the sender would go on for ever in an old term (hazard 11).
+/// A message with a stale term gets a response, so that its sender learns the current term (hazard 11).
 #[test]
 fn whoever_is_behind_is_told_so() {
     let mut raft = started(&three());
@@ -111,8 +112,8 @@ fn a_learner_takes_over_from_nobody() {
     assert_eq!((raft.role(), raft.term()), (Role::Follower, Term(2)));
 }
 
-/// After a leader has paused, the node waits longer the next time. After one has died, it does not, or each failure would
-/// be noticed later than the previous one.
+/// A leader's pause lengthens the election timeout, but a leader's failure does not. Otherwise each failover would take
+/// longer than the previous one.
 #[test]
 fn only_the_silence_of_a_leader_that_lives_stretches_the_timeout() {
     for (next, term, stretched) in [(LEADER, 2, true), (THIRD, 3, false)] {
@@ -127,10 +128,11 @@ fn only_the_silence_of_a_leader_that_lives_stretches_the_timeout() {
     }
 }
 
-/// A node that cannot campaign itself lets others do so as long as its connection to the leader is broken, and no longer.
+/// A node that cannot campaign grants pre-votes while its connection to the leader is broken, and stops once it is
+/// restored.
 #[test]
 fn a_leader_counts_as_alive_while_the_connection_to_it_stands() {
-    // The second leader belongs to a membership that this node has not heard of.
+    // Node 9 is a leader from a membership that this node has not received yet.
     for leader in [LEADER, NodeId(9)] {
         let voters = [LEADER, THIRD].into();
         let mut raft = started(&Membership { voters, learners: [ME].into(), ..Membership::default() });

@@ -1,4 +1,4 @@
-//! Laws that hold for any input, about quorums and membership changes.
+//! Property tests of quorums and membership changes.
 
 use balsa_raft::membership::DecodeError;
 use balsa_raft::quorum::{VoteResult, has_quorum, joint_reached, joint_vote};
@@ -28,7 +28,7 @@ fn change() -> impl Strategy<Value = Change> {
     })
 }
 
-/// More than half, counted by hand.
+/// A naive reference implementation of a majority check.
 fn majority_of(voters: &BTreeSet<NodeId>, yes: &BTreeSet<NodeId>) -> bool {
     voters.is_empty() || voters.intersection(yes).count() * 2 > voters.len()
 }
@@ -37,7 +37,7 @@ fn quorum_of(membership: &Membership, yes: &BTreeSet<NodeId>) -> bool {
     majority_of(&membership.voters, yes) && majority_of(&membership.outgoing, yes)
 }
 
-/// All subsets of nodes 1 to 8 that are a quorum.
+/// Returns every subset of nodes 1 to 8 that is a quorum of `membership`.
 fn quorums(membership: &Membership) -> Vec<BTreeSet<NodeId>> {
     let subsets = (0..256u64)
         .map(|mask| (0..8).filter(|bit| mask >> bit & 1 == 1).map(|bit| NodeId(bit + 1)).collect());
@@ -45,8 +45,8 @@ fn quorums(membership: &Membership) -> Vec<BTreeSet<NodeId>> {
 }
 
 proptest! {
-    /// A vote is won if those who said yes are a quorum. It is lost if they would not be one even with all outstanding
-    /// votes.
+    /// An election is won if the granted votes form a quorum, and lost if they cannot form one even with all
+    /// outstanding votes.
     #[test]
     fn votes_are_as_by_brute_force(membership in joint(), answers in vec(any::<Option<bool>>(), 8)) {
         let answer = |id: NodeId| answers[id.0 as usize - 1];
@@ -61,7 +61,7 @@ proptest! {
         prop_assert_eq!(has_quorum(&membership, |id| yes.contains(&id)), quorum_of(&membership, &yes));
     }
 
-    /// What a quorum has reached is the greatest value for which the nodes that reached it are a quorum.
+    /// `joint_reached` returns the highest value such that the nodes at or above it form a quorum.
     #[test]
     fn what_a_quorum_reached_is_as_by_brute_force(membership in joint(), values in vec(0..6u64, 8)) {
         let value = |id: NodeId| values[id.0 as usize - 1];
@@ -71,9 +71,8 @@ proptest! {
         prop_assert_eq!(joint_reached(&membership, value), if unlimited { None } else { expected });
     }
 
-    /// Any quorum of a membership shares a node with any quorum of the next one. So there are no two leaders, and a later
-    /// leader lacks nothing that was committed. This holds for each step: a simple change, entering a joint phase, and
-    /// leaving it.
+    /// Every quorum of a membership overlaps every quorum of the next one, for simple changes and for entering and
+    /// leaving joint consensus. This is what keeps elections and commits safe across a change.
     #[test]
     fn successive_memberships_overlap(voters in nodes(5), changes in vec(change(), 1..6)) {
         prop_assume!(!voters.is_empty());
@@ -96,7 +95,7 @@ proptest! {
         }
     }
 
-    /// In the end, everyone has the role of the last change that names it, however many steps it takes.
+    /// After a sequence of changes, each node has the role given by the last change that names it.
     #[test]
     fn a_change_ends_as_it_says(voters in nodes(5), changes in vec(change(), 0..6)) {
         prop_assume!(!voters.is_empty());
@@ -118,7 +117,7 @@ proptest! {
         }
     }
 
-    /// Decoding reverses encoding. Anything shorter is refused, and no input panics.
+    /// A membership survives an encoding round trip, and a truncated encoding is rejected.
     #[test]
     fn memberships_survive_encoding(voters in nodes(5), changes in vec(change(), 0..5), context in vec(any::<u8>(), 0..9)) {
         let before = Membership::of_voters(voters);
@@ -140,13 +139,13 @@ proptest! {
     }
 }
 
-/// Even if there are more voters than can be counted without an allocation.
+/// Quorum arithmetic also works with more voters than fit in its stack buffer.
 #[test]
 fn any_number_of_voters_has_a_majority() {
     for count in 1..=20u64 {
         let membership = Membership::of_voters((1..=count).map(NodeId));
         let minority = count / 2;
-        // One has reached 1, one 2, and so on.
+        // Give the voters the values 1 to `count`, in ascending and then descending order.
         for reached in [|id: NodeId, _| id.0, |id: NodeId, count| count + 1 - id.0] {
             let held = joint_reached(&membership, |id| reached(id, count));
             assert_eq!(held, Some(count - minority), "of {count}");

@@ -1,5 +1,4 @@
-//! What is refused, and what is limited: settings, disk contents that no run can have left behind, and queues with a
-//! defined behaviour when full.
+//! Tests of validation and limits: invalid settings, inconsistent persisted state, and the behaviour of full queues.
 
 use crate::harness::{Cluster, Event, Question};
 use balsa_raft::{
@@ -22,7 +21,7 @@ fn command(index: u64, term: u64) -> Entry {
     Entry { index: Index(index), term: Term(term), kind: EntryKind::Command, data: Bytes::from_static(b"x") }
 }
 
-/// A cluster of three with node 1 as its leader, and everything committed.
+/// Returns a three-node cluster led by node 1, with all entries committed.
 fn led_by_one(config: Config) -> Cluster {
     led_by_one_of(config, &three())
 }
@@ -89,7 +88,7 @@ fn a_disk_that_no_run_can_have_left_is_refused() {
     assert!(matches!(new(unreadable), Err(RestoreError::Membership { index: Index(1), .. })));
 }
 
-/// A crash between making a snapshot's state durable and restarting the log after it (hazard 23).
+/// Recovers from a crash between making a snapshot durable and resetting the log (hazard 23).
 #[test]
 fn a_state_ahead_of_its_log_begins_it_anew() {
     let meta =
@@ -99,21 +98,21 @@ fn a_state_ahead_of_its_log_begins_it_anew() {
         entries: vec![command(1, 1), command(2, 2), command(3, 2)],
         ..Restored::blank()
     };
-    // The log contains the state's last entry, so all of it stays.
+    // If the log contains the state machine's last entry, the whole log is kept.
     let known = log().with_state(meta(2, 2));
     assert_eq!((known.entries.len(), known.applied, known.snapshot.index), (3, Index(2), Index::ZERO));
-    // States beyond the log, or in conflict with it: the log restarts after the state. A vote of the same term is kept.
+    // If the state machine is ahead of the log or conflicts with it, the log is reset. A vote in the same term is kept.
     for (index, term) in [(7, 2), (2, 1)] {
         let anew = log().with_state(meta(index, term));
         assert_eq!((anew.entries.len(), anew.applied, anew.snapshot.index), (0, Index(index), Index(index)));
         assert_eq!(anew.hard_state, log().hard_state);
         assert!(Raft::new(config(), anew).is_ok());
     }
-    // In a term that the log did not know, there was no vote.
+    // A snapshot from a newer term advances the term and clears the vote.
     let later = log().with_state(meta(7, 5));
     assert_eq!(later.hard_state, HardState { term: Term(5), vote: None });
     assert!(Raft::new(config(), later).is_ok());
-    // A state older than the log's beginning cannot be continued, and is refused.
+    // A state machine that is older than the start of the log is rejected.
     let behind = Restored { snapshot: meta(4, 2), entries: vec![command(5, 2)], ..log() };
     let behind = Raft::new(config(), behind.with_state(meta(3, 2))).map(|_| ());
     assert!(matches!(behind, Err(RestoreError::AppliedOutsideLog { .. })));
@@ -135,7 +134,7 @@ fn only_a_leader_appends_confirms_and_hands_over() {
 #[test]
 fn uncommitted_bytes_are_bounded() {
     let mut cluster = led_by_one(Config { max_uncommitted_bytes: 1_000, ..config() });
-    // A single one is accepted whatever its size.
+    // A proposal of any size is accepted when nothing is uncommitted.
     let log_bytes = |cluster: &Cluster| cluster.raft(NodeId(1)).map_or(0, Raft::log_bytes);
     let before = log_bytes(&cluster);
     assert!(matches!(cluster.propose(NodeId(1), &"x".repeat(5_000)), Some(Ok(_))));
@@ -170,7 +169,8 @@ fn waiting_reads_are_bounded_and_dropped_with_leadership() {
     assert_eq!(dropped, 3);
 }
 
-/// Including reads that wait for the leader's first entry, and those that arrived since the last Ready.
+/// Losing leadership also drops reads that wait for the leader's first commit, and reads that arrived since the last
+/// `Ready`.
 #[test]
 fn reads_are_dropped_wherever_they_wait() {
     let me = NodeId(1);
@@ -201,8 +201,8 @@ fn an_answer_to_a_question_that_was_never_asked_confirms_nothing() {
     assert!(cluster.events.iter().any(|event| matches!(event, Event::ReadConfirmed(..))));
 }
 
-/// The question itself is an acknowledgement, but only of a leader that knows what is committed, and only if no other is
-/// needed.
+/// A follower's ReadIndex request confirms the read by itself only if the leader has committed in its term and the two
+/// nodes form a quorum.
 #[test]
 fn a_followers_question_confirms_its_leader_where_two_are_a_quorum() {
     let (me, asker) = (NodeId(1), NodeId(2));
@@ -233,7 +233,7 @@ fn a_followers_question_confirms_its_leader_where_two_are_a_quorum() {
     assert!(five.events.iter().any(|event| matches!(event, Event::ReadConfirmed(..))));
 }
 
-/// The asker's reads wait until it has applied what is committed, and its next append may be far off.
+/// A follower with waiting reads is sent the commit index immediately, because its next append may be far off.
 #[test]
 fn who_asks_for_reads_hears_of_the_newest_commit() {
     let (me, asker) = (NodeId(1), NodeId(2));
@@ -256,7 +256,7 @@ fn who_asks_for_reads_hears_of_the_newest_commit() {
     assert!(tells(&cluster), "{:?}", cluster.network);
 }
 
-/// A leader can serve any number of reads, as long as few wait at the same time.
+/// The read limit applies to waiting reads only, so confirmed reads free their capacity.
 #[test]
 fn the_places_of_confirmed_reads_come_back() {
     let mut cluster = led_by_one(Config { max_pending_reads: 2, ..config() });
@@ -273,7 +273,7 @@ fn appends_in_flight_are_bounded() {
     let tight =
         Config { max_append_bytes: 100, max_inflight_appends: 4, max_inflight_bytes: 1 << 20, ..config() };
     let few_bytes = Config { max_inflight_appends: 1_000, max_inflight_bytes: 400, ..tight.clone() };
-    // Entries of 72 bytes, one per message.
+    // Each entry takes 72 bytes and is sent in its own message.
     for (config, most) in [(tight, 4), (few_bytes, 6)] {
         let mut cluster = led_by_one(config);
         for number in 0..100 {
@@ -307,7 +307,7 @@ fn entries_gather_behind_an_unanswered_append_for_a_tick_at_most() {
         propose(&mut cluster);
     }
     assert_eq!(appends(&cluster), [[first]], "the others wait for its answer");
-    // Its answer releases them, in as many appends as they need.
+    // The acknowledgement releases the batched entries, split into as many appends as they need.
     let find = |cluster: &Cluster, from, to| {
         let mut network = cluster.network.iter();
         network
@@ -319,7 +319,7 @@ fn entries_gather_behind_an_unanswered_append_for_a_tick_at_most() {
     cluster.deliver(find(&cluster, 2, 1));
     assert_eq!(appends(&cluster), [vec![first + 1, first + 2], vec![first + 3]]);
     cluster.settle();
-    // Answers no longer arrive, so the waiting entries leave with the next tick.
+    // Without an acknowledgement, the batched entries are sent on the next tick.
     propose(&mut cluster);
     propose(&mut cluster);
     assert_eq!(appends(&cluster), [[first + 4]]);
@@ -341,7 +341,7 @@ fn entries_being_applied_are_bounded() {
     assert_eq!(handed_out.0 - before.0, 2, "entries of 82 bytes, in a budget of 200");
     cluster.input(NodeId(1), |raft| raft.handle_applied(handed_out));
     assert_eq!(cluster.node(NodeId(1)).state.applied.0 - handed_out.0, 2);
-    // Old reports, as after a snapshot, change nothing.
+    // A stale applied index, as reported after a snapshot installation, is ignored.
     cluster.input(NodeId(1), |raft| raft.handle_applied(Index(1)));
     assert_eq!(cluster.raft(NodeId(1)).map(Raft::applied_index), Some(handed_out));
 }
@@ -361,7 +361,7 @@ fn a_transfer_needs_a_target() {
     );
     let mut cluster = led_by_one(config());
     assert!(!cluster.raft(NodeId(1)).is_some_and(Raft::is_transferring));
-    // Repeating the request changes nothing, nor does asking for another target.
+    // Repeating the request, or requesting another target, does not change the transfer in progress.
     for (to, answer) in [
         (None, Ok(NodeId(2))),
         (None, Ok(NodeId(2))),
@@ -374,7 +374,8 @@ fn a_transfer_needs_a_target() {
     assert!(cluster.raft(NodeId(1)).is_some_and(Raft::is_transferring));
 }
 
-/// A joint phase ends while leadership is being handed over.
+/// If the cluster leaves joint consensus during a leadership transfer, the transfer is aborted only if its target is no
+/// longer a voter.
 #[test]
 fn a_transfer_goes_on_unless_its_target_leaves() {
     let me = NodeId(1);
@@ -398,7 +399,7 @@ fn a_transfer_goes_on_unless_its_target_leaves() {
     }
 }
 
-/// It steps down with the next Ready, so the outcome of anything it accepted now would be uncertain.
+/// A removed leader rejects proposals, because it steps down with the next `Ready` and their outcome would be unknown.
 #[test]
 fn a_leader_whose_removal_has_committed_takes_nothing_more() {
     let mut cluster = led_by_one(config());
@@ -435,7 +436,7 @@ fn a_leader_tells_of_one_peer_what_it_tells_of_all() {
     assert!(cluster.raft(NodeId(2)).is_some_and(|raft| raft.peer_status(NodeId(3)).is_none()));
 }
 
-/// This also holds right after a quorum check, when the active peers have not answered in the new period yet.
+/// The leader finds a transfer target even just after a quorum check, before any follower has responded again.
 #[test]
 fn a_leader_whose_followers_answer_always_has_a_target() {
     let mut cluster = led_by_one(config());
@@ -457,7 +458,7 @@ fn a_change_is_under_way_until_it_has_committed_and_is_not_joint() {
     assert!(cluster.raft(NodeId(1)).is_some_and(|raft| raft.membership().learners.contains(&NodeId(4))));
     cluster.settle();
     assert!(!under_way(&cluster));
-    // A node that has applied the entry that enters a joint phase, but has not heard of the one that leaves it.
+    // Start a node that has applied the entry entering joint consensus, but has not received the one leaving it.
     let joint = Membership { outgoing: [NodeId(1)].into(), ..three() };
     let restored = Restored {
         hard_state: HardState { term: Term(1), vote: None },
@@ -468,7 +469,7 @@ fn a_change_is_under_way_until_it_has_committed_and_is_not_joint() {
     assert!(Raft::new(config(), restored).is_ok_and(|raft| raft.is_changing_membership()));
 }
 
-/// An entry of a newer version stops the node and is not skipped (hazard 49).
+/// A membership entry from a newer version stops the node instead of being skipped (hazard 49).
 #[test]
 #[should_panic(expected = "the membership has unknown version 9")]
 fn an_unknown_membership_stops_the_node() {
@@ -481,8 +482,8 @@ fn an_unknown_membership_stops_the_node() {
     cluster.input(NodeId(1), |raft| raft.step(message));
 }
 
-/// A snapshot does not take back what was committed while it was being transferred (hazard 21), and does not overwrite a
-/// leader.
+/// Installing a snapshot never rolls back entries that committed during its transfer (hazard 21), and a leader never
+/// installs one.
 #[test]
 fn an_installed_snapshot_takes_nothing_back() {
     let mut cluster = led_by_one(config());
@@ -497,7 +498,7 @@ fn an_installed_snapshot_takes_nothing_back() {
     assert_eq!(cluster.raft(NodeId(2)).map(Raft::commit_index), Some(Index(4)));
 }
 
-/// A leader on its own whose entry is not written yet, and the message that ends its leadership.
+/// Returns a single-node cluster whose leader has an unpersisted entry, and a message that will depose that leader.
 fn alone_with_an_entry() -> (Cluster, NodeId, Message) {
     let mut cluster = Cluster::founded(config(), &Membership::of_voters([NodeId(1)]));
     let me = NodeId(1);
@@ -509,7 +510,7 @@ fn alone_with_an_entry() -> (Cluster, NodeId, Message) {
     (cluster, me, deposed)
 }
 
-/// The completion of an earlier write does not make a vote durable (hazard 4).
+/// A candidate's own vote does not count when only an earlier write completes (hazard 4).
 #[test]
 fn an_own_vote_waits_for_its_own_write() {
     let (mut cluster, me, deposed) = alone_with_an_entry();
@@ -523,7 +524,7 @@ fn an_own_vote_waits_for_its_own_write() {
     assert!(cluster.raft(me).is_some_and(Raft::is_leader));
 }
 
-/// Nor does the completion of all earlier writes, if the vote has not even been handed out.
+/// A candidate's own vote does not count before it is passed to the driver, even if all earlier writes are durable.
 #[test]
 fn an_own_vote_waits_for_the_ready_that_hands_it_out() {
     let (mut cluster, me, deposed) = alone_with_an_entry();
@@ -537,7 +538,7 @@ fn an_own_vote_waits_for_the_ready_that_hands_it_out() {
     assert!(cluster.raft(me).is_some_and(Raft::is_leader));
 }
 
-/// Whatever follows the entries of an append was not compared with the leader's log (hazard 6).
+/// A follower does not commit entries past the end of an append, because they may differ from the leader's (hazard 6).
 #[test]
 fn a_follower_commits_no_more_than_was_verified() {
     let mut cluster = Cluster::founded(config(), &three());
@@ -554,7 +555,7 @@ fn a_follower_commits_no_more_than_was_verified() {
     assert_eq!(commit(&cluster), Some(Index(2)));
 }
 
-/// Messages that make no sense, are meant for others or come from unknown nodes change nothing.
+/// Malformed and misaddressed messages, and messages from unknown nodes, have no effect.
 #[test]
 fn nonsense_is_ignored() {
     let mut cluster = led_by_one(config());
@@ -596,7 +597,7 @@ fn nonsense_is_ignored() {
     assert_eq!(format!("{:?}", cluster.raft(follower).map(Raft::status)), before);
 }
 
-/// A single pause that is too long causes an election, and a silence counts from the last message on.
+/// The election timeout grows to twice the longest gap between two messages from the leader.
 #[test]
 fn a_follower_waits_twice_as_long_as_its_leader_was_ever_silent() {
     let mut cluster = led_by_one(Config { election_stretch_max: 8, ..config() });

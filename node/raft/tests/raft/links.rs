@@ -1,6 +1,6 @@
-//! Every way in which the links of a small cluster can be cut, one direction at a time (hazard 10). A leader that can
-//! work stays, one that cannot steps down, and nobody keeps raising the term. Once all links are back, the cluster works
-//! again.
+//! Tests of asymmetric network partitions, over combinations of one-way link failures in a small cluster (hazard 10). A
+//! leader that can reach a quorum must stay, one that cannot must step down, and the term must stop rising. The cluster
+//! must recover once the links are restored.
 
 use crate::harness::Cluster;
 use balsa_raft::{Config, Membership, NodeId, Term};
@@ -24,7 +24,7 @@ fn highest_term(cluster: &Cluster) -> Term {
         .unwrap_or_default()
 }
 
-/// Whether some node can reach, and be reached by, a majority.
+/// Returns whether some node has two-way connectivity with a majority.
 fn has_centre(nodes: u64, cut: impl Fn(u64, u64) -> bool) -> bool {
     (1..=nodes).any(|a| {
         let both_ways = (1..=nodes).filter(|&b| a == b || (!cut(a, b) && !cut(b, a))).count() as u64;
@@ -32,7 +32,7 @@ fn has_centre(nodes: u64, cut: impl Fn(u64, u64) -> bool) -> bool {
     })
 }
 
-/// Proposes to every leader there is, and returns whether one of them commits.
+/// Proposes an entry on every node that considers itself the leader, and returns whether any of them commits.
 fn makes_progress(cluster: &mut Cluster, nodes: u64) -> bool {
     let before = cluster.oracle.max_committed();
     for id in (1..=nodes).map(NodeId) {

@@ -1,8 +1,8 @@
 //! Integration tests of the consensus core. Most of them run whole clusters in one thread, with [`harness`].
 
+mod early_election;
 mod following;
 mod harness;
-mod hasten;
 mod interaction;
 mod laws;
 mod limits;

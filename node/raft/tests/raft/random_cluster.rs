@@ -1,7 +1,8 @@
-//! A cluster under random, seeded faults: messages are lost, repeated and reordered, disks complete late and lose in a
-//! crash what was not durable, and members come and go. Nothing may ever contradict the oracles. Once all faults end, the
-//! cluster must elect a leader, commit, and agree. `BALSA_RAFT_SEED` replays one seed, `BALSA_RAFT_SEEDS` sets how many
-//! are run.
+//! Randomized, seeded tests of a cluster under message loss, duplication and reordering, slow disks, crashes and
+//! membership changes. The oracle checks safety throughout. After the faults stop, the cluster must elect a leader,
+//! commit and converge.
+//!
+//! Set `BALSA_RAFT_SEED` to replay one seed, or `BALSA_RAFT_SEEDS` to choose how many seeds run.
 
 use crate::harness::oracle::Oracle;
 use crate::harness::{Cluster, Disk, Question};
@@ -27,15 +28,15 @@ struct Life {
     cluster: Cluster,
     ids: Vec<NodeId>,
     reads: u64,
-    /// What followers ask their leaders, on its way.
+    /// The followers' ReadIndex requests that are in flight.
     questions: Vec<Question>,
     proposals: u64,
-    /// Percent of messages lost and repeated, and of steps that are disk, crash and membership events.
+    /// Fault rates in percent: message loss and duplication, and the shares of disk, crash and membership events.
     loss: usize,
     repeat: usize,
     crashes: usize,
     changes: usize,
-    /// Percentages of extra ticks, and of completions that a disk delays.
+    /// Timing rates in percent: extra clock ticks, and delayed disk completions.
     haste: usize,
     laziness: usize,
 }
@@ -86,7 +87,7 @@ impl Life {
         self.ids[self.random.below(self.ids.len())]
     }
 
-    /// Usually a leader, but not always.
+    /// Picks a node for a client request: usually the leader, and sometimes a random node.
     fn likely_leader(&mut self) -> NodeId {
         match self.cluster.leader() {
             Some(leader) if self.random.percent(90) => leader,
@@ -175,7 +176,7 @@ impl Life {
         if self.cluster.network.is_empty() {
             return;
         }
-        // Usually in order, sometimes not.
+        // Deliver the oldest message 70% of the time, and otherwise a random one.
         let len = self.cluster.network.len();
         let at = if self.random.percent(70) { 0 } else { self.random.below(len) };
         if self.random.percent(self.loss) {
@@ -187,7 +188,7 @@ impl Life {
             self.cluster.network.push_back(copy);
         }
         self.cluster.deliver(at);
-        // The network has a limited capacity.
+        // Drop random messages to bound the number in flight.
         while self.cluster.network.len() > 400 {
             let at = self.random.below(400);
             self.cluster.network.remove(at);
@@ -256,7 +257,7 @@ impl Life {
         }
     }
 
-    /// All faults end. There must then be a leader, and every member must apply what it proposes.
+    /// Stops all faults, and checks that a leader is elected and every member applies its proposal.
     fn heal(&mut self) {
         self.cluster.cut.clear();
         for &id in &self.ids.clone() {

@@ -1,8 +1,8 @@
-//! Golden scripts: a whole cluster, driven step by step by the text files in `scripts/`.
+//! Golden script tests: each text file in `scripts/` drives a cluster step by step and records the expected output.
 //!
-//! A script begins with a sentence that states its intent. Lines that begin with two spaces are the output of the line
-//! above them. Everything else is a command or a comment (`#`). `BALSA_BLESS=1 cargo test -p balsa-raft --test raft scripts::`
-//! rewrites the output: read the diff, then commit it. `help` below lists the commands.
+//! A script starts with a comment (`#`) that states what it tests. Lines indented by two spaces are the output of the
+//! preceding command. `HELP` lists the commands. To regenerate the output, run `BALSA_BLESS=1 cargo test -p balsa-raft
+//! --test raft scripts::` and review the diff.
 
 use crate::harness::{Cluster, Disk, Event, kind_letter};
 use balsa_raft::{
@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::fmt::Write as _;
 use std::path::Path;
 
-/// The commands, one per line. NODE is a number. A LINK is `1->2`, and may be followed by the name of a message.
+/// The script commands. NODE is a node ID. A LINK has the form `1->2`, and KIND is a message type.
 const HELP: &str = "
 append-bytes N                the limit of an append, in bytes (before the nodes)
 founders 1,2,3 [learners=4]   a founded cluster: each has the same first entry
@@ -110,7 +110,7 @@ impl Script {
             }
             "unreachable" => self.quiet(node(0), |raft| raft.handle_unreachable(NodeId(number(rest[1])))),
             "propose" => {
-                // All in one batch, as a driver would do.
+                // Propose all values before taking a `Ready`, so that they form one batch.
                 for text in &rest[1..] {
                     let data = Bytes::copy_from_slice(text.as_bytes());
                     let result = self.cluster.input_only(node(0), |raft| raft.propose(data));
@@ -336,7 +336,7 @@ impl Script {
         }
     }
 
-    /// The positions of the messages that match a link and a kind.
+    /// Returns the positions of the in-flight messages that match a link and a message type.
     fn find(&self, filter: &[&str]) -> Vec<usize> {
         let link = filter.iter().find_map(|word| word.split_once("->"));
         let kind = filter.iter().find(|word| word.starts_with(|first: char| first.is_ascii_uppercase()));
@@ -512,7 +512,7 @@ fn print_event(event: &Event) -> String {
     }
 }
 
-/// The script with new output.
+/// Runs a script, and returns its text with freshly generated output.
 fn replay(text: &str) -> String {
     let mut script = Script::new();
     let mut replayed = String::new();
@@ -528,7 +528,7 @@ fn replay(text: &str) -> String {
     replayed
 }
 
-/// The tour in README.md shows scripts, each in a block of its own.
+/// Checks the output of every script block in README.md.
 #[test]
 fn the_tour_plays_as_written() {
     const BEGIN: &str = "```text script\n";

@@ -1,5 +1,5 @@
-//! Slow links and slow disks: if the minimal election timeout is too short for them, a cluster can elect and keep a leader
-//! by stretching the timeout, and cannot if it may not stretch it.
+//! Tests of the adaptive election timeout. On links and disks that are too slow for the minimum timeout, a cluster
+//! keeps a stable leader only if the timeout is allowed to grow.
 
 use balsa_raft::{
     Body, Config, Entry, Membership, Message, NodeId, PersistToken, Raft, Restored, Role, Term,
@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 const NODES: u64 = 3;
 
-/// A world in which everything takes its time, in ticks.
+/// A cluster with fixed network and disk latencies, in ticks.
 struct World {
     nodes: BTreeMap<NodeId, Raft>,
     now: u64,
     link: u64,
     disk: u64,
-    /// The leader's messages arrive only at multiples of this, as on a link that hiccups.
+    /// The leader's messages are delivered only at multiples of this many ticks, which simulates a bursty link.
     hiccup: u64,
     network: VecDeque<(u64, Message)>,
     disks: VecDeque<(u64, NodeId, PersistToken, Vec<Message>)>,
@@ -73,7 +73,7 @@ impl World {
         self.nodes.values().any(Raft::is_leader)
     }
 
-    /// Whether, after `warm_up` ticks, somebody leads for the given time without an election.
+    /// Returns whether, after `warm_up` ticks, one node stays the leader for `keeps` ticks.
     fn settles(&mut self, warm_up: u64, keeps: u64) -> bool {
         (0..warm_up).for_each(|_| self.tick());
         let terms = self.terms();
@@ -92,7 +92,7 @@ impl World {
     }
 }
 
-/// Link, disk, hiccup.
+/// The test scenarios: name, link latency, disk latency and burst interval.
 const WORLDS: [(&str, u64, u64, u64); 4] = [
     ("slow links", 18, 0, 1),
     ("slow disks", 1, 25, 1),
@@ -119,8 +119,7 @@ fn a_timeout_that_may_not_stretch_does_not() {
     }
 }
 
-/// After an answer that arrived too late, the node waits longer the next time. This holds for every kind of question, and
-/// even if the node has moved on to the next term.
+/// A late response of any type lengthens the election timeout, even if the node has moved on to the next term.
 #[test]
 fn a_late_answer_stretches_the_timeout() {
     fn step(raft: &mut Raft, term: u64, body: Body) {

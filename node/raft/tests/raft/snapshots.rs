@@ -1,4 +1,4 @@
-//! Snapshots from the receiver's point of view: who may offer one, which are refused, and what its answer promises.
+//! Tests of snapshot installation on a follower: which offers it accepts, and what its response acknowledges.
 
 use crate::harness::Cluster;
 use balsa_raft::{
@@ -23,7 +23,7 @@ fn founded() -> Cluster {
     Cluster::founded(Config::with_defaults(ME, 1), &three())
 }
 
-/// An append of entries up to `last`, of the leader's term.
+/// Returns an append with the entries after `prev` up to `last`, all in `term`.
 fn append_behind(prev: (u64, u64), term: u64, last: u64, commit: u64) -> Message {
     let entry = |index| Entry {
         index: Index(index),
@@ -36,7 +36,7 @@ fn append_behind(prev: (u64, u64), term: u64, last: u64, commit: u64) -> Message
     Message { from: OTHER, to: ME, term: Term(term), body }
 }
 
-/// The same, after the first entry and of term 2.
+/// Returns an append with entries 2 to `last`, in term 2.
 fn append(last: u64, commit: u64) -> Message {
     append_behind((1, 1), 2, last, commit)
 }
@@ -45,7 +45,7 @@ fn offer(cluster: &mut Cluster, term: u64, meta: &SnapshotMeta) -> Option<Snapsh
     cluster.input(ME, |raft| raft.offer_snapshot(OTHER, Term(term), meta))
 }
 
-/// The messages in flight to the other node.
+/// Returns the in-flight messages from this node to the other one.
 fn sent(cluster: &Cluster) -> Vec<(Term, Body)> {
     let to_other = cluster.network.iter().filter(|message| (message.from, message.to) == (ME, OTHER));
     to_other.map(|message| (message.term, message.body.clone())).collect()
@@ -79,7 +79,7 @@ fn an_offer_of_an_earlier_term_is_refused_and_tells_the_term() {
     assert_eq!(cluster.raft(ME).and_then(Raft::leader), Some(OTHER));
 }
 
-/// It was taken after its sender had ceased to lead, and would give the log a higher term than the node's.
+/// A snapshot from a later term than the offer's is rejected, because the log's last term would exceed the node's term.
 #[test]
 fn a_snapshot_of_a_term_to_come_is_refused() {
     let mut cluster = founded();
@@ -89,14 +89,14 @@ fn a_snapshot_of_a_term_to_come_is_refused() {
     assert_eq!(cluster.raft(ME).map(Raft::last_index), Some(Index(2)));
 }
 
-/// The leader concludes that everything up to the answer's index is durable here and equal to its own log. So the answer
-/// must not go beyond what is committed, and must not leave before the disk has it (hazards 2, 21).
+/// The leader treats the acknowledged index as durable and matching. The response to a stale snapshot must therefore
+/// not exceed the commit index, and must wait for the disk (hazards 2, 21).
 #[test]
 fn a_stale_snapshot_is_answered_with_what_is_committed_and_durable() {
     let mut cluster = founded();
     cluster.input(ME, |raft| raft.step(append(1, 1)));
     cluster.persist(ME, usize::MAX);
-    // The log has entries up to 5, of which 3 are committed, and only entry 1 is on disk.
+    // The log ends at index 5 and is committed up to 3, but only entry 1 is durable.
     cluster.input(ME, |raft| raft.step(append(5, 3)));
     cluster.network.clear();
     assert_eq!(offer(&mut cluster, 2, &meta(2, 2)), Some(SnapshotDecision::Stale));
@@ -113,11 +113,11 @@ fn a_snapshot_of_what_the_log_holds_is_not_needed() {
     cluster.input(ME, |raft| raft.step(append(5, 1)));
     assert_eq!(offer(&mut cluster, 2, &meta(4, 2)), Some(SnapshotDecision::Stale));
     assert_eq!(cluster.raft(ME).map(Raft::commit_index), Some(Index(4)));
-    // If it is of another history, it is wanted.
+    // A snapshot whose last entry conflicts with the log is accepted.
     assert_eq!(offer(&mut cluster, 3, &meta(5, 3)), Some(SnapshotDecision::Wanted));
 }
 
-/// Writes in flight are no longer what the log contains after a snapshot (hazard 3).
+/// A write that was in flight when a snapshot was installed marks no entries as durable (hazard 3).
 #[test]
 fn a_late_completion_confirms_nothing_behind_a_snapshot() {
     let mut cluster = founded();
@@ -132,7 +132,8 @@ fn a_late_completion_confirms_nothing_behind_a_snapshot() {
     assert_eq!(stable(&cluster), Some(Index(9)));
 }
 
-/// If the log restarted anyway, it would write again what was acknowledged after the snapshot, and could lose it halfway.
+/// A log that receives the snapshot's last entry during the transfer is kept. Resetting it would rewrite acknowledged
+/// entries, and a crash in between could lose them.
 #[test]
 fn a_log_that_has_come_to_hold_a_snapshots_entry_goes_on_as_it_is() {
     let mut cluster = founded();
@@ -143,7 +144,7 @@ fn a_log_that_has_come_to_hold_a_snapshots_entry_goes_on_as_it_is() {
     assert_eq!(cluster.input(ME, |raft| raft.install_snapshot(meta(6, 2))), Some(false));
     let status = cluster.raft(ME).map(Raft::status).unwrap();
     assert_eq!((status.commit, status.stable, status.last), (Index(6), Index(9), Index(9)));
-    // Whatever part of the next write reaches the disk.
+    // Crash with only part of the next write on disk.
     cluster.crash(ME, 0, 1);
     cluster.restart(ME);
     assert_eq!(cluster.raft(ME).map(Raft::last_index), Some(Index(9)));

@@ -1,7 +1,7 @@
-//! When a leader steps down because its disk stalls or its quorum is silent. If the other voters can elect a successor, it
-//! waits for one election timeout; if they cannot, it waits for the longest one.
+//! Tests of a leader that steps down because its disk stalls or its quorum is silent. It waits for one election timeout
+//! if the other voters can elect a successor, and for the maximum timeout if they cannot.
 
-use balsa_raft::ready::Resignation;
+use balsa_raft::ready::StepDownReason;
 use balsa_raft::{Body, Config, Membership, Message, NodeId, Raft, Restored, Role, Term};
 use bytes::Bytes;
 
@@ -17,7 +17,7 @@ fn a_stalled_disk_is_tolerated_longer_if_no_successor_can_be_elected() {
         raft.propose(Bytes::from_static(b"never persisted")).unwrap();
         assert!(raft.take_ready().persist.is_some());
         let stepped_down = tick_until_step_down(&mut raft, answer_heartbeat);
-        assert_eq!(stepped_down, (Resignation::DiskStalled, expected), "{voters} voters");
+        assert_eq!(stepped_down, (StepDownReason::DiskStalled, expected), "{voters} voters");
     }
 }
 
@@ -27,7 +27,7 @@ fn a_silent_quorum_is_tolerated_longer_if_no_successor_can_be_elected() {
         let mut raft = leader_of(voters);
         answer_heartbeat(&mut raft);
         let (reason, ticks) = tick_until_step_down(&mut raft, |_| {});
-        assert_eq!(reason, Resignation::QuorumSilent);
+        assert_eq!(reason, StepDownReason::QuorumSilent);
         // The quorum is checked once per election timeout.
         assert!((least..=least + TIMEOUT_TICKS).contains(&ticks), "{voters} voters: after {ticks} ticks");
     }
@@ -58,11 +58,11 @@ fn leader_of(voters: u64) -> Raft {
 }
 
 /// Calls `before_tick` and ticks until the leader steps down. Returns the reason and the number of ticks.
-fn tick_until_step_down(raft: &mut Raft, before_tick: fn(&mut Raft)) -> (Resignation, u32) {
+fn tick_until_step_down(raft: &mut Raft, before_tick: fn(&mut Raft)) -> (StepDownReason, u32) {
     let stepped_down = (1..=10 * TIMEOUT_MAX_TICKS).find_map(|ticks| {
         before_tick(raft);
         raft.tick();
-        raft.take_ready().resigned.map(|reason| (reason, ticks))
+        raft.take_ready().stepped_down.map(|reason| (reason, ticks))
     });
     stepped_down.expect("the leader never stepped down")
 }

@@ -1,4 +1,4 @@
-//! The acceptance test `model-check`: searches small bounds completely, and large ones for as long as there is time.
+//! The `model-check` acceptance test: explores the small bounds exhaustively, and the large ones until a time limit.
 
 use balsa_model::bounds;
 use balsa_model::search::{End, Limits, Report, search};
@@ -7,27 +7,27 @@ use clap::Parser;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Runs the real consensus core through every order of events within bounds.
+/// Model-checks the Raft core by exploring every interleaving of events within bounds.
 #[derive(Parser)]
 struct Args {
-    /// End within two minutes: the small bounds, and a short look at each of the large ones
+    /// Finish within two minutes: skip the slowest small search and shorten the large ones
     #[arg(long)]
     quick: bool,
-    /// Minutes for all large bounds together
+    /// Total time limit for the large searches, in minutes
     #[arg(long, default_value_t = 30)]
     minutes: u64,
-    /// Only look for violations, in all bounds in turn and within --minutes, without a minimum number of states
+    /// Only look for violations: split --minutes among all searches and require no minimum number of states
     #[arg(long)]
     hunt: bool,
-    /// Only the bounds with this name
+    /// Run only the search with this name
     #[arg(long)]
     only: Option<String>,
-    /// Stop a search at this many states; each needs about 30 bytes, and 80 more while it waits
+    /// Maximum number of states per search; each uses about 30 bytes, and 80 more while it is queued
     #[arg(long, default_value_t = 60_000_000)]
     states_max: usize,
 }
 
-/// The least number of distinct states of the large bounds in a full run.
+/// The minimum number of distinct states that the large searches of a full run must visit together.
 const STATES_MIN: usize = 20_000_000;
 
 fn main() -> ExitCode {
@@ -44,7 +44,8 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &Args) -> Result<String, String> {
-    // Here, a panic of the core is a result. If it ends the process, this must be the last line.
+    // Panics in the core are caught and reported as violations, so suppress the default message. If panics abort the
+    // process, print the verdict here instead.
     std::panic::set_hook(Box::new(|panic| {
         if cfg!(panic = "abort") {
             println!("model-check: FAIL assertion of the core: {panic}");
@@ -60,13 +61,13 @@ fn run(args: &Args) -> Result<String, String> {
         return hunt(all.into_iter().filter(wanted).collect(), args);
     }
     let (mut whole, mut part) = (0, 0);
-    // The last one of the small bounds takes minutes.
+    // The last small search takes minutes, so a quick run skips it.
     let small = bounds::small();
     let count = if args.quick { small.len() - 1 } else { small.len() };
     for bounds in small.into_iter().take(count).filter(wanted) {
         let time = Duration::from_secs(if args.quick { 60 } else { 3_600 });
         let name = bounds.name;
-        let report = look(bounds, Limits { states: args.states_max, time })?;
+        let report = search_and_print(bounds, Limits { states: args.states_max, time })?;
         if report.end != End::Fixpoint {
             return Err(format!(
                 "{name}: not all states were reached; stopped after {} states",
@@ -79,7 +80,7 @@ fn run(args: &Args) -> Result<String, String> {
     let time = Duration::from_secs(if args.quick { 30 } else { 60 * args.minutes });
     for bounds in &large {
         let limits = Limits { states: args.states_max, time: time / large.len() as u32 };
-        part += look(bounds.clone(), limits)?.states;
+        part += search_and_print(bounds.clone(), limits)?.states;
     }
     if part < STATES_MIN && !args.quick && args.only.is_none() {
         return Err(format!("{part} distinct states of the large bounds, fewer than {STATES_MIN}"));
@@ -91,29 +92,29 @@ fn hunt(all: Vec<Bounds>, args: &Args) -> Result<String, String> {
     let time = Duration::from_secs(60 * args.minutes) / all.len() as u32;
     let mut states = 0;
     for bounds in all {
-        states += look(bounds, Limits { states: args.states_max, time })?.states;
+        states += search_and_print(bounds, Limits { states: args.states_max, time })?.states;
     }
     Ok(format!("nothing found in {states} states"))
 }
 
-fn look(bounds: Bounds, limits: Limits) -> Result<Report, String> {
-    println!("{}: {}", bounds.name, bounds.about);
+fn search_and_print(bounds: Bounds, limits: Limits) -> Result<Report, String> {
+    println!("{}: {}", bounds.name, bounds.description);
     let name = bounds.name;
     let mut model = Model::new(bounds);
     let report = search(&mut model, limits, |line| println!("  {line}"));
-    let [sites, messages, sets, truths] = model.sizes();
+    let [states, messages, sets, ghosts] = model.sizes();
     let end = match &report.end {
         End::Fixpoint => "all states",
         End::Limit => "limit reached",
-        End::Broken { .. } => "violation found",
+        End::Violation { .. } => "violation found",
     };
     println!(
-        "  {} distinct states, {end}; depth {}, {} steps in {:.1?}; {sites} different nodes, {messages} messages, {sets} \
-         sets of messages, {truths} truths",
+        "  {} distinct states, {end}; depth {}, {} steps in {:.1?}; {states} distinct node states, {messages} messages, {sets} \
+         sets of messages, {ghosts} ghost states",
         report.states, report.depth, report.steps, report.took
     );
-    if let End::Broken { why, way } = &report.end {
-        for line in way {
+    if let End::Violation { why, trace } = &report.end {
+        for line in trace {
             println!("  {line}");
         }
         return Err(format!("{name}: {why}"));

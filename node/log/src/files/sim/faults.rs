@@ -1,9 +1,9 @@
-//! Which calls fail, and how many there were.
+//! Fault injection and operation counters for the simulated disk.
 
 use std::io;
 use std::path::Path;
 
-/// A kind of call.
+/// The type of a disk operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum OpKind {
     /// [`Disk::create`](crate::Disk::create).
@@ -38,44 +38,44 @@ pub enum OpKind {
     Allocate,
 }
 
-/// A call that is about to be made.
+/// A disk operation that is about to run, as passed to the fault injection hook.
 #[derive(Clone, Copy, Debug)]
 pub struct Op<'a> {
-    /// What it does.
+    /// The type of the operation.
     pub kind: OpKind,
-    /// The file or folder; for a rename, the source.
+    /// The file or directory that the operation applies to. For a rename, this is the source.
     pub path: &'a Path,
-    /// The number of bytes that it reads, writes or allocates; 0 for other calls.
+    /// The number of bytes to read, write or allocate, or 0 for other operations.
     pub bytes: usize,
-    /// Its number on this disk, from 1.
+    /// The operation's sequence number on this disk, starting at 1.
     pub number: u64,
 }
 
-/// What goes wrong with a call.
+/// A fault to inject into a disk operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
-    /// Nothing.
+    /// The operation succeeds.
     None,
-    /// The call fails and has no effect. If it is a sync, the data it covered is lost.
+    /// The operation fails without effect. If it is a sync, the unsynced data is lost at the next power loss.
     Fail(io::ErrorKind),
-    /// A write fails after this many bytes. Other calls fail without effect.
+    /// A write fails after writing this many bytes. Any other operation fails without effect.
     Tear(usize),
 }
 
-/// The number of calls, including failed ones.
+/// Counts of the operations on a simulated disk, including failed ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counters {
-    /// All calls.
+    /// The number of operations of all types.
     pub total: u64,
-    /// Writes.
+    /// The number of writes.
     pub writes: u64,
-    /// Bytes of writes.
+    /// The total size of all writes, in bytes.
     pub written_bytes: u64,
-    /// Reads.
+    /// The number of reads.
     pub reads: u64,
-    /// Calls of fdatasync.
+    /// The number of file syncs (fdatasync).
     pub syncs: u64,
-    /// Calls of fsync for folders.
+    /// The number of directory syncs.
     pub dir_syncs: u64,
 }
 
@@ -87,14 +87,14 @@ pub(super) struct Faults {
     pub(super) halt_at: Option<u64>,
     pub(super) fail_at: Option<u64>,
     pub(super) hook: Option<Hook>,
-    /// The process has stopped: all calls fail.
+    /// Whether the simulated process has stopped, which makes every operation fail.
     pub(super) halted: bool,
-    /// How many bytes of the write that just failed must still be written.
+    /// The number of bytes that the failing write stores before it fails.
     pub(super) torn_bytes: Option<usize>,
 }
 
 impl Faults {
-    /// Counts a call, and fails it if requested.
+    /// Counts a disk operation, and returns an error if a fault is injected into it.
     pub(super) fn before(&mut self, kind: OpKind, path: &Path, bytes: usize) -> io::Result<()> {
         let counters = &mut self.counters;
         counters.total += 1;

@@ -1,42 +1,44 @@
-//! The bytes of one file: what a reader sees, and what each unsynced block could contain after a power loss.
+//! The contents of a simulated file: the current data, and the versions to which each unsynced block can revert on
+//! power loss.
 //!
-//! Forks share blocks, and all-zero blocks are not stored, so an allocated but unwritten segment costs nothing.
+//! Forked disks share blocks, and unwritten blocks are not stored, so an allocated but empty segment uses almost no
+//! memory.
 
 use crate::files::BLOCK_BYTES;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The parts of a torn block that are old, new or garbage.
+/// The sector size in bytes. Each sector of a torn block is independently old, new or garbage.
 const SECTOR_BYTES: usize = 512;
-/// How many earlier versions of an unsynced block are kept, beginning with the durable one.
+/// The maximum number of earlier versions kept for an unsynced block, starting with the durable one.
 const VERSIONS_MAX: usize = 4;
 
-/// `None`: all zeros.
+/// The contents of a block, or `None` for a block of zeros.
 type Block = Option<Arc<[u8; BLOCK_BYTES]>>;
 
 #[derive(Clone, Default)]
 pub(super) struct Image {
-    /// What a reader sees.
+    /// The file's current contents, including unsynced writes.
     blocks: Vec<Block>,
     len_bytes: u64,
     durable_len_bytes: u64,
     charged_bytes: u64,
     unsynced: BTreeMap<usize, Unsynced>,
-    /// Blocks whose sync failed. Later syncs do not make them durable; only writing them again does.
+    /// Blocks whose sync failed. They stay non-durable, even after later syncs, until they are written again.
     lost: BTreeMap<usize, Unsynced>,
 }
 
-/// The past of a block that was written since the last sync.
+/// The earlier versions of a block that has been written since the last sync.
 #[derive(Clone, Default)]
 struct Unsynced {
-    /// Its durable content, then the later versions, except the last, which is what a reader sees.
+    /// The block's durable contents, followed by later versions. The current version is not included.
     versions: Vec<Block>,
-    /// A write covered only a part of it.
+    /// Whether any write covered only part of the block.
     in_part: bool,
 }
 
 impl Unsynced {
-    /// What a power loss leaves of the block, which a reader sees as `now`.
+    /// Returns the block's contents after a power loss, given its current contents `now`.
     fn left(mut self, now: Block, random: &mut impl FnMut() -> u64) -> Block {
         let draw = random();
         let may_tear = self.in_part || self.versions.iter().any(|version| *version != now);
@@ -70,12 +72,12 @@ impl Image {
         self.len_bytes
     }
 
-    /// How much of the disk's capacity it uses.
+    /// Returns the number of bytes that this file counts toward the disk's capacity.
     pub(super) fn charged_bytes(&self) -> u64 {
         self.charged_bytes
     }
 
-    /// The range must be within the file's length.
+    /// Reads the current contents at `offset`. The range must lie within the file.
     pub(super) fn read(&self, buf: &mut [u8], offset: u64) {
         let mut done = 0;
         while done < buf.len() {
@@ -148,7 +150,8 @@ impl Image {
         }
         self.durable_len_bytes = self.len_bytes;
         self.charged_bytes = self.charged_bytes.min(self.len_bytes);
-        // What is torn may reach beyond the end, where a file system shows zeros when the file grows.
+        // Clear any torn bytes past the end of the file, because a real file system returns zeros there when the file
+        // grows.
         self.blocks.resize((self.len_bytes as usize).div_ceil(BLOCK_BYTES), None);
         self.zero(self.len_bytes, self.len_bytes.next_multiple_of(BLOCK_BYTES as u64));
     }
@@ -174,10 +177,10 @@ impl Image {
         }
     }
 
-    /// Saves the present content of the blocks in a range before it changes.
+    /// Saves the current version of each block in a byte range that is about to be overwritten.
     fn remember(&mut self, begin: u64, end: u64) {
         let (begin, end) = (begin as usize, end as usize);
-        // Whatever is beyond the end of the file is written with it.
+        // A write that reaches the end of the file counts as covering its whole last block.
         let covered = if end as u64 >= self.len_bytes { end.next_multiple_of(BLOCK_BYTES) } else { end };
         for at in begin / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES) {
             let now = self.block(at);
@@ -245,12 +248,13 @@ mod tests {
         bytes
     }
 
-    /// The content of each sector, by its first byte.
+    /// Returns the first byte of each sector.
     fn sectors(image: &Image) -> Vec<u8> {
         bytes(image).chunks(SECTOR_BYTES).map(|sector| sector[0]).collect()
     }
 
-    /// A number for which a power loss tears a block, and then leaves this version of a sector, or else this garbage.
+    /// Returns a random value that makes a power loss tear a block. It selects `version` for a sector, or fills the
+    /// sector with `garbage` if there is no such version.
     const fn torn(version: u64, garbage: u8) -> u64 {
         1 << 62 | (garbage as u64) << 32 | version
     }

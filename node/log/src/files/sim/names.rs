@@ -1,4 +1,5 @@
-//! Folders: the names that a process sees, the names that are durable, and the changes between the two.
+//! The simulated disk's directories: the visible file names, the durable ones, and the unsynced changes between the
+//! two.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -6,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 #[derive(Clone, Default)]
 pub(super) struct Names {
-    /// Durable as soon as they are created.
+    /// The existing directories, which are durable as soon as they are created.
     dirs: BTreeSet<PathBuf>,
-    /// The inode of each file, as a process sees them.
+    /// The inode of each path that is currently visible.
     now: BTreeMap<PathBuf, u64>,
     durable: BTreeMap<PathBuf, u64>,
-    /// The changes that lead from `durable` to `now`, in order.
+    /// The unsynced directory changes that turn `durable` into `now`, in order.
     pending: Vec<Change>,
 }
 
@@ -39,7 +40,8 @@ impl Change {
                 names.remove(&path);
             }
             Change::Rename { from, to, inode } => {
-                // Other changes to `from` may have been lost or kept: move only this file's name.
+                // After a power loss, `from` may refer to a different file. Remove that name only if it belongs to the
+                // renamed inode.
                 if names.get(&from) == Some(&inode) {
                     names.remove(&from);
                 }
@@ -73,7 +75,7 @@ impl Names {
         Ok(names)
     }
 
-    /// Whether a file can be created at `path`.
+    /// Checks that a file can be created at `path`: the path must be unused and its directory must exist.
     pub(super) fn check_free(&self, path: &Path) -> io::Result<()> {
         if self.exists(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
@@ -143,7 +145,7 @@ impl Names {
         self.now = self.durable.clone();
     }
 
-    /// Inodes that have a name, or may get one after a power loss.
+    /// Returns the inodes that have a name now, or could have one after a power loss.
     pub(super) fn reachable(&self) -> BTreeSet<u64> {
         let pending = self.pending.iter().filter_map(|change| match change {
             Change::Create { inode, .. } | Change::Rename { inode, .. } => Some(*inode),

@@ -1,8 +1,9 @@
-//! Shared by the tests of the log: a small log, a model that knows every state it went through, and a script.
+//! Helpers for the log's tests: a small configuration, a reference model that records every state of the log, and a
+//! standard workload.
 
 use balsa_log::files::BLOCK_BYTES;
 use balsa_log::{
-    Folder, Log, LogConfig, LogError, LogIdentity, LogStart, LogWrite, OpenError, Recovered, SimDisk,
+    DiskDir, Log, LogConfig, LogError, LogIdentity, LogStart, LogWrite, OpenError, Recovered, SimDisk,
 };
 use balsa_raft::{Entry, EntryKind, HardState, Index, NodeId, Term};
 use bytes::Bytes;
@@ -10,15 +11,15 @@ use std::path::{Path, PathBuf};
 
 pub(crate) const IDENTITY: LogIdentity = LogIdentity { cluster: 0xc1, node: 0xa1 };
 
-/// Segments with eight blocks for batches, so that everything happens soon.
+/// The test segment length. It leaves only eight blocks for batches, so that segments roll over often.
 pub(crate) const SEGMENT_BYTES: u64 = 9 * BLOCK_BYTES as u64;
 
 pub(crate) fn config() -> LogConfig {
     LogConfig { segment_bytes: SEGMENT_BYTES, max_record_bytes: 5_000, recycle_segments: 1, salt: 5 }
 }
 
-pub(crate) fn folder(disk: &SimDisk) -> Folder {
-    Folder { disk: disk.shared(), path: PathBuf::from("/node/log") }
+pub(crate) fn folder(disk: &SimDisk) -> DiskDir {
+    DiskDir { disk: disk.shared(), path: PathBuf::from("/node/log") }
 }
 
 pub(crate) fn path(name: &str) -> PathBuf {
@@ -29,12 +30,12 @@ pub(crate) fn open(disk: &SimDisk) -> Result<(Log, Recovered), OpenError> {
     Log::open(folder(disk), config(), IDENTITY)
 }
 
-/// Prints how many cases a test tried, in a line that can be summed up.
+/// Prints the number of cases that a test covered, in a fixed format that scripts can sum.
 pub(crate) fn tell(what: &str, cases: u64) {
     println!("cases: {cases} ({what})");
 }
 
-/// How thorough to be, from an environment variable. With the default, a test takes seconds.
+/// Reads a test's thoroughness from an environment variable. The default keeps the test to a few seconds.
 pub(crate) fn thoroughness(variable: &str, default: u64) -> u64 {
     std::env::var(variable)
         .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{variable} is {text}")))
@@ -59,14 +60,14 @@ impl View {
     }
 }
 
-/// The naive model: every state that the log was asked to go through, record by record, and which of them is
-/// acknowledged. After any crash, the log must hold that state or a later one.
+/// A reference model that records the log's state after each record, and which state was last acknowledged. After any
+/// crash, the log must recover that state or a later one.
 #[derive(Clone)]
 pub(crate) struct Model {
     pub(crate) states: Vec<View>,
     pub(crate) acknowledged: usize,
-    /// The state that a later batch vouches for. Damage never loses more than what came after it, unless the log refuses
-    /// to open.
+    /// The latest state that is covered by the synced end of a later batch. After corruption, the log must recover at
+    /// least this state or refuse to open.
     pub(crate) vouched: usize,
     term: u64,
     fresh: u8,
@@ -75,29 +76,30 @@ pub(crate) struct Model {
 /// An operation on a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// A vote in a new term.
+    /// Persists a vote in a new term.
     Vote,
-    /// Appends this many entries of this many bytes.
+    /// Appends entries, given as their number and the size of each in bytes.
     Append(usize, usize),
-    /// Overwrites this many of the last entries with one fewer, in a new term, together with a vote.
+    /// Votes in a new term, and replaces this many entries at the end of the log with one entry fewer.
     Overwrite(usize),
     Sync,
     Mark,
     /// Releases entries until this many are left.
     Release(usize),
-    /// A snapshot this many entries ahead, followed by some entries.
+    /// Resets the log to a snapshot this many entries past its end, and appends some entries.
     Reset(usize),
-    /// A snapshot this many entries back, followed by some other entries.
+    /// Resets the log to a snapshot this many entries before its end, and appends different entries.
     ResetBack(usize),
     Prepare,
-    /// Requests the next segment, and creates it or leaves that to the log.
+    /// Requests the next segment. The flag chooses whether to create it now or leave that to the log.
     Ask(bool),
 }
 
-/// Creates the next segment in parallel with writes, and tells the log. `false`: it existed, or was already requested.
+/// Creates the next segment as the background thread would. Returns `false` if it already existed or was already
+/// requested.
 pub(crate) fn prepare(log: &mut Log) -> Result<bool, LogError> {
     let Some(next) = log.next_segment()? else { return Ok(false) };
-    let _ = next.make(); // the log reports a failure
+    let _ = next.make(); // the log reports any failure on its next use
     log.next_segment().map(|_| true)
 }
 
@@ -107,7 +109,7 @@ impl Model {
         let hard_state = HardState { term: Term(1), vote: Some(NodeId(IDENTITY.node)) };
         let first = View { hard_state, start, entries: Vec::new() };
         let mut model = Model { states: vec![first], acknowledged: 0, vouched: 0, term: 1, fresh: 0 };
-        // A log is created with its first membership in it, or not at all.
+        // Start the log with a membership entry, which must be created atomically with it.
         let mut entries = model.entries(Index(1), 2, 30);
         entries[0].kind = EntryKind::Membership;
         model.states[0].entries = entries;
@@ -177,7 +179,7 @@ impl Model {
         HardState { term: Term(self.term), vote: self.term.is_multiple_of(2).then_some(NodeId(7)) }
     }
 
-    /// Executes one step, after noting the states that it may lead to.
+    /// Records in the model the states that a step can produce, and then runs the step on the log.
     pub(crate) fn step(&mut self, log: &mut Log, step: Step) -> Result<(), LogError> {
         match step {
             Step::Vote => {
@@ -230,7 +232,7 @@ impl Model {
             Step::Prepare => prepare(log).map(|_| ()),
             Step::Ask(make) => {
                 if let Some(next) = log.next_segment()?.filter(|_| make) {
-                    let _ = next.make(); // the log reports a failure
+                    let _ = next.make(); // the log reports any failure on its next use
                 }
                 Ok(())
             }
@@ -245,7 +247,8 @@ impl Model {
         result
     }
 
-    /// Checks that a recovered log holds the acknowledged state or a later one, and continues from there.
+    /// Checks that a recovered log is in the acknowledged state or a later one, and resets the model to the recovered
+    /// state.
     pub(crate) fn recovered(&mut self, recovered: &Recovered, context: &str) {
         let view = View::of(recovered);
         let at = self.states[self.acknowledged..].iter().rposition(|state| *state == view);
@@ -262,7 +265,7 @@ impl Model {
     }
 }
 
-/// Covers everything that a log does: several segments, recycled ones, each kind of record.
+/// Returns the standard workload, which covers every record type, segment rollover and recycling.
 pub(crate) fn script() -> Vec<Step> {
     use Step::*;
     vec![
@@ -307,7 +310,7 @@ pub(crate) fn script() -> Vec<Step> {
     ]
 }
 
-/// Runs a script on a new log until something fails. Returns the model, and the log unless its creation failed.
+/// Runs a workload on a new log until a step fails. Returns the model, the log if it could be created, and the result.
 pub(crate) fn run(disk: &SimDisk, steps: &[Step]) -> (Model, Option<Log>, Result<(), LogError>) {
     let mut model = Model::new();
     let mut log = match model.create(disk) {

@@ -1,32 +1,32 @@
-//! A whole cluster in one thread: cores, disks that forget what was not yet durable, and a network that keeps every
-//! message until a test decides what happens to it. The oracles check after every input. They know the whole truth, which
-//! no single node does.
+//! A single-threaded test cluster: Raft cores, disks that lose unsynced writes in a crash, and a network that holds
+//! each message until the test delivers or drops it. After every input, an oracle with a global view checks Raft's
+//! safety properties.
 
 pub(crate) mod oracle;
 
 use balsa_raft::{
     Body, Change, Config, Entry, EntryKind, HardState, Index, Membership, Message, NodeId, Persist, Raft,
-    ReadConfirmed, ReadId, Ready, Resignation, Restored, Role, SnapshotDecision, SnapshotMeta,
-    SnapshotOutcome, Term,
+    ReadConfirmed, ReadId, Ready, Restored, Role, SnapshotDecision, SnapshotMeta, SnapshotOutcome,
+    StepDownReason, Term,
 };
 use bytes::Bytes;
 use oracle::Oracle;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// What survives a crash.
+/// A node's durable state, which survives a crash.
 #[derive(Clone, Debug)]
 pub(crate) struct Disk {
     pub(crate) hard_state: HardState,
     pub(crate) snapshot: SnapshotMeta,
     pub(crate) entries: Vec<Entry>,
-    /// The state as last checkpointed.
+    /// The state machine at its last checkpoint.
     pub(crate) state: State,
-    /// The position of that state.
+    /// The log position of the last checkpoint.
     pub(crate) state_meta: SnapshotMeta,
 }
 
-/// The state machine: the last applied index and a digest of everything that led there.
+/// A test state machine: the last applied index and a hash of all applied entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct State {
     pub(crate) applied: Index,
@@ -54,8 +54,8 @@ impl Disk {
         Disk { hard_state, entries: vec![Raft::bootstrap_entry(membership)], ..Disk::blank() }
     }
 
-    /// Writes as the log does: a snapshot restarts it, and entries truncate what they overlap. Writes at most
-    /// `max_entries` entries.
+    /// Applies a write as the real log does: a snapshot resets the log, and new entries truncate overlapping ones.
+    /// Stops after `max_entries` entries, to simulate a torn write.
     fn write(&mut self, persist: &Persist, max_entries: usize) {
         if let Some(hard_state) = persist.hard_state {
             self.hard_state = hard_state;
@@ -75,27 +75,27 @@ impl Disk {
     }
 }
 
-/// One node: its core while it runs, and its disk.
+/// A test node: its disk and, while it is running, its Raft core.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) raft: Option<Raft>,
     pub(crate) disk: Disk,
-    /// Writes that were handed out and are not yet durable.
+    /// Writes that the core has issued but that are not durable yet.
     pub(crate) pending: VecDeque<Persist>,
-    /// The state in memory.
+    /// The in-memory state machine.
     pub(crate) state: State,
-    /// Completions are withheld.
+    /// Whether the disk is stalled, so that its writes do not complete.
     pub(crate) stalled: bool,
     seed: u64,
     last_seen: (Role, Term, Option<NodeId>, Index),
 }
 
-/// Events that a test may want to show.
+/// An observable event in the cluster, which tests can print or assert on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Event {
     Role(NodeId, Role, Term, Option<NodeId>),
-    Resigned(NodeId, Resignation),
+    Resigned(NodeId, StepDownReason),
     Committed(NodeId, Index),
     Membership(NodeId, Arc<Membership>),
     ReadConfirmed(NodeId, ReadConfirmed),
@@ -115,18 +115,18 @@ pub(crate) struct Question {
 #[derive(Clone, Debug)]
 pub(crate) struct Cluster {
     pub(crate) nodes: BTreeMap<NodeId, Node>,
-    /// Messages that were sent and neither delivered nor lost, in order of sending.
+    /// The messages in flight, in the order in which they were sent.
     pub(crate) network: VecDeque<Message>,
     pub(crate) events: Vec<Event>,
-    /// Leader, follower, and the leader's term when it requested the snapshot.
+    /// Pending snapshot requests, as the leader, the follower and the leader's term at the time of the request.
     pub(crate) snapshots_wanted: Vec<(NodeId, NodeId, Term)>,
     pub(crate) oracle: Oracle,
     pub(crate) config: Config,
-    /// Directed links that lose everything.
+    /// The directed links that drop all messages.
     pub(crate) cut: std::collections::BTreeSet<(NodeId, NodeId)>,
-    /// Report reads, completions and applied entries immediately.
+    /// Whether to report committed entries as applied immediately.
     pub(crate) eager_apply: bool,
-    /// Install snapshots as soon as they are accepted.
+    /// Whether to install a snapshot as soon as it is accepted.
     pub(crate) eager_install: bool,
     /// Snapshots that were accepted but not installed yet, by receiver.
     pub(crate) installing: BTreeMap<NodeId, (SnapshotMeta, State)>,
@@ -179,19 +179,19 @@ impl Cluster {
         self.node(id).raft.as_ref()
     }
 
-    /// Gives a running node one input, and carries out what it requires.
+    /// Applies an input to a running node, and processes the resulting `Ready`s.
     pub(crate) fn input<T>(&mut self, id: NodeId, input: impl FnOnce(&mut Raft) -> T) -> Option<T> {
         let result = input(self.node_mut(id).raft.as_mut()?);
         self.drain(id);
         Some(result)
     }
 
-    /// Gives a node one input, but does not carry out what it requires yet.
+    /// Applies an input to a running node without taking a `Ready`.
     pub(crate) fn input_only<T>(&mut self, id: NodeId, input: impl FnOnce(&mut Raft) -> T) -> Option<T> {
         self.node_mut(id).raft.as_mut().map(input)
     }
 
-    /// Takes Readies until there is nothing more to do.
+    /// Processes a node's `Ready`s until it has no more work.
     pub(crate) fn drain(&mut self, id: NodeId) {
         loop {
             let Some(raft) = self.node_mut(id).raft.as_mut() else { return };
@@ -216,7 +216,7 @@ impl Cluster {
         let was = std::mem::replace(&mut node.last_seen, seen);
         let changed = (seen.0, seen.1, seen.2) != (was.0, was.1, was.2);
         assert!(!changed || ready.role_changed, "a change of role that no Ready told of");
-        self.events.extend(ready.resigned.map(|why| Event::Resigned(id, why)));
+        self.events.extend(ready.stepped_down.map(|why| Event::Resigned(id, why)));
         if changed {
             self.events.push(Event::Role(id, seen.0, seen.1, seen.2));
         }
@@ -265,7 +265,8 @@ impl Cluster {
         }
     }
 
-    /// The node dies. `writes` of its pending writes had reached the disk, and `entries` entries of the next one.
+    /// Crashes a node. Its oldest `writes` pending writes reach the disk first, followed by `entries` entries of the
+    /// next write.
     pub(crate) fn crash(&mut self, id: NodeId, writes: usize, entries: usize) {
         let node = self.node_mut(id);
         if node.raft.take().is_none() {
@@ -312,7 +313,7 @@ impl Cluster {
         self.drain(id);
     }
 
-    /// Delivers the message at this position of the network, or loses it if the link is cut.
+    /// Delivers the in-flight message at position `at`, or drops it if its link is cut.
     pub(crate) fn deliver(&mut self, at: usize) -> Option<Message> {
         let message = self.network.remove(at)?;
         let (from, to) = (message.from, message.to);
@@ -322,7 +323,7 @@ impl Cluster {
         Some(message)
     }
 
-    /// Alternately delivers and persists until nothing is left to do. Stalled disks remain stalled.
+    /// Delivers messages and completes disk writes until the cluster is idle. Stalled disks remain stalled.
     pub(crate) fn settle(&mut self) {
         for _ in 0..10_000 {
             let mut quiet = self.deliver(0).is_none();
@@ -340,7 +341,7 @@ impl Cluster {
         panic!("the cluster does not settle; in flight: {:?}", self.network);
     }
 
-    /// Makes the state durable, so that the log can be compacted up to there.
+    /// Makes a node's state machine durable, which allows compaction up to its applied index.
     pub(crate) fn checkpoint(&mut self, id: NodeId) {
         let node = self.node_mut(id);
         if let Some(raft) = &node.raft
@@ -351,7 +352,7 @@ impl Cluster {
         }
     }
 
-    /// Compacts the log and the disk up to `to`, but not beyond the checkpoint.
+    /// Compacts a node's in-memory and durable logs up to `to`, but not past its checkpoint.
     pub(crate) fn compact(&mut self, id: NodeId, to: Index) {
         let node = self.node_mut(id);
         let Some(raft) = &node.raft else { return };
@@ -359,7 +360,7 @@ impl Cluster {
         if to < raft.first_index() {
             return;
         }
-        // A persist in flight may still begin below, so the log on disk follows only if there is none.
+        // A pending write may start below the compaction point, so compact the durable log only if no write is pending.
         if !node.pending.is_empty() {
             return;
         }
@@ -384,7 +385,7 @@ impl Cluster {
         self.input(from, |raft| raft.handle_snapshot_sent(to, outcome));
     }
 
-    /// The receiving side: offers the snapshot to the core and, if wanted, installs it.
+    /// Offers a snapshot to the receiving node, and installs it if the node accepts it.
     pub(crate) fn install(
         &mut self,
         from: NodeId,
@@ -406,14 +407,14 @@ impl Cluster {
         }
     }
 
-    /// The state of a requested snapshot is complete.
+    /// Completes the installation of a snapshot that the node accepted earlier.
     pub(crate) fn finish_install(&mut self, to: NodeId) -> &'static str {
         let Some((meta, state)) = self.installing.remove(&to) else { return "none" };
         let input = |raft: &mut Raft| raft.install_snapshot(meta.clone());
         if !self.input_only(to, input).unwrap_or(false) {
             return "too late";
         }
-        // The state is now durable. That the log restarts after it is a write like any other.
+        // The snapshot is now durable. The log reset follows as an ordinary write.
         let node = self.node_mut(to);
         node.state = state;
         node.disk.state = state;
@@ -436,7 +437,7 @@ impl Cluster {
         self.input(id, |raft| raft.read(read))
     }
 
-    /// A read reaches a follower. Returns its question to its leader, which may arrive at any time.
+    /// Starts a read on a follower, and returns its ReadIndex request for the test to deliver to the leader.
     pub(crate) fn ask(&mut self, id: NodeId, read: ReadId) -> Option<Question> {
         let raft = self.raft(id)?;
         let question = Question { from: id, to: raft.leader()?, term: raft.term(), read };
@@ -446,7 +447,7 @@ impl Cluster {
 
     pub(crate) fn answer(&mut self, question: Question) -> Option<Result<(), balsa_raft::ReadError>> {
         let Question { from, to, term, read } = question;
-        self.input(to, |raft| raft.read_of_peer(read, from, term))
+        self.input(to, |raft| raft.read_for_follower(read, from, term))
     }
 
     pub(crate) fn change(
@@ -459,14 +460,14 @@ impl Cluster {
         self.input(id, |raft| raft.propose_membership(changes, context))
     }
 
-    /// The leader of the highest term among the running nodes.
+    /// Returns the running leader with the highest term.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         let running = self.nodes.values().filter_map(|node| node.raft.as_ref());
         running.filter(|raft| raft.is_leader()).max_by_key(|raft| raft.term()).map(Raft::id)
     }
 }
 
-/// Whatever a message promises about its sender's disk must be on that disk when the message leaves (hazard 2).
+/// Asserts that the term, vote or entries that a message reports are on the sender's disk when it is sent (hazard 2).
 fn check_promise(disk: &Disk, message: &Message) {
     let HardState { term, vote } = disk.hard_state;
     let voted = |candidate: NodeId| term > message.term || (term, vote) == (message.term, Some(candidate));
@@ -483,7 +484,7 @@ fn check_promise(disk: &Disk, message: &Message) {
     assert!(kept, "{message:?} leaves, and on disk are {:?} and {:?}", disk.hard_state, disk.entries);
 }
 
-/// Parses and prints entries' kinds in one letter.
+/// Returns the one-letter abbreviation of an entry kind, as used in scripts.
 pub(crate) fn kind_letter(kind: EntryKind) -> char {
     match kind {
         EntryKind::Noop => 'n',

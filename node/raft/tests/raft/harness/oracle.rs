@@ -1,21 +1,21 @@
-//! What must hold for a cluster whatever happens to it: figure 3.2 of the Raft thesis, and the guarantees of reads.
+//! The test oracle: checks Raft's safety properties (figure 3.2 of the thesis) and the linearizability of reads.
 
 use super::State;
 use balsa_raft::{Entry, HardState, Index, NodeId, Raft, ReadConfirmed, ReadId, Role, Status, Term};
 use std::collections::BTreeMap;
 
-/// Everything that was ever true.
+/// The cluster-wide history of leaders, votes, commits and reads, against which new observations are checked.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Oracle {
-    /// Election safety: one leader per term.
+    /// The leader of each term, to check election safety.
     leaders: BTreeMap<Term, NodeId>,
-    /// One durable vote per node and term.
+    /// Each node's durable vote in each term, to check that it votes only once.
     votes: BTreeMap<(NodeId, Term), NodeId>,
-    /// The term of each index that any node considered committed.
+    /// The term of every entry that any node has committed, by index.
     committed: BTreeMap<Index, Term>,
-    /// State-machine safety: one state per index.
+    /// The state machine's state at each index, to check state machine safety.
     states: BTreeMap<Index, State>,
-    /// The highest index committed anywhere when each read arrived.
+    /// For each read, the highest index committed on any node when the read started.
     reads: BTreeMap<ReadId, Index>,
     /// The last observed commit index of each node.
     observed: BTreeMap<NodeId, Index>,
@@ -23,12 +23,12 @@ pub(crate) struct Oracle {
 }
 
 impl Oracle {
-    /// The highest index that any node ever considered committed.
+    /// Returns the highest index that any node has committed.
     pub(crate) fn max_committed(&self) -> Index {
         self.committed.keys().next_back().copied().unwrap_or_default()
     }
 
-    /// The number of terms that had a leader.
+    /// Returns the number of terms that had a leader.
     pub(crate) fn terms_led(&self) -> usize {
         self.leaders.len()
     }
@@ -52,7 +52,7 @@ impl Oracle {
         }
     }
 
-    /// Leader completeness: a new leader's log contains everything that was ever committed.
+    /// Checks leader completeness: a new leader's log must contain every committed entry.
     fn check_completeness(&self, raft: &Raft) {
         for (&index, &term) in self.committed.range(raft.first_index()..) {
             assert_eq!(raft.term_at(index), Some(term), "leader {} lacks committed {index}", raft.id());
@@ -81,7 +81,8 @@ impl Oracle {
         self.reads_confirmed += 1;
     }
 
-    /// Log matching: if two logs have an entry with equal index and term, they are equal up to there.
+    /// Checks log matching: two logs that have an entry with the same index and term must be identical up to that
+    /// entry.
     pub(crate) fn check_log_matching<'a>(rafts: impl Iterator<Item = &'a Raft> + Clone) {
         for a in rafts.clone() {
             for b in rafts.clone().filter(|b| b.id() > a.id()) {

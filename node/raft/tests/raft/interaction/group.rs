@@ -1,15 +1,17 @@
-//! A group of our nodes that follows the steps of etcd's.
+//! An adapter that runs the commands of etcd's interaction scripts on a cluster of Balsa nodes.
 //!
-//! etcd's nodes persist within a step unless their storage is asynchronous, so ours do the same here. Scripts that
-//! disable the quorum check expect votes while a leader is alive, so votes are then delivered as if the leader had
-//! requested them. Scripts that disable pre-votes expect none, so a campaign then begins with the pre-vote granted.
-//!
-//! An adapter imitates what only etcd has. If etcd appends an entry and our nodes need none (for a refused change, or to
-//! leave a joint phase of one voter), the adapter appends an empty command. If a follower must forget its leader, the
-//! adapter makes it wait until it need no longer support that leader. If a timer is set, it expires at its tick. A
-//! removed leader that steps down asks a successor to campaign, which etcd's does not, so that message is lost. If etcd's
-//! leader is told to leave a joint phase later (`transition=explicit`), ours leaves at once, but nobody hears of it until
-//! then.
+//! The adapter compensates for the differences between the two implementations:
+//! - etcd's nodes persist within a step unless their storage is asynchronous, so the adapter does the same.
+//! - A script that disables CheckQuorum expects votes despite a live leader, so vote requests are delivered as
+//!   leadership transfers.
+//! - A script that disables pre-vote expects none, so each campaign starts with the pre-vote already granted.
+//! - etcd appends an entry for a rejected membership change, and to leave joint consensus after a one-voter change.
+//!   Balsa does not, so the adapter appends an empty command.
+//! - To make a follower forget its leader, the adapter ticks until that leader no longer counts as alive.
+//! - An election timer that a script sets expires at the given tick.
+//! - A removed Balsa leader sends `TimeoutNow` to a successor and etcd's does not, so that message is dropped.
+//! - With `transition=explicit`, etcd leaves joint consensus on request. Balsa leaves automatically, so the adapter
+//!   holds those messages until the request.
 
 use super::script::{Command, Known, Members};
 use crate::harness::{Cluster, Disk, State};
@@ -21,10 +23,10 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// A snapshot on its way: from, to, the sender's term, and what it holds.
+/// A snapshot in flight: sender, receiver, the sender's term, metadata and contents.
 type Snapshot = (NodeId, NodeId, Term, SnapshotMeta, State);
 
-/// The group.
+/// A cluster of Balsa nodes that executes an etcd interaction script.
 #[derive(Default)]
 pub(crate) struct Group {
     cluster: Option<Cluster>,
@@ -32,27 +34,27 @@ pub(crate) struct Group {
     check_quorum: bool,
     asynchronous: bool,
     snapshots: Vec<Snapshot>,
-    /// A timer that was set: the node and the remaining ticks.
+    /// An election timer set by the script: the node and its remaining ticks.
     timer: Option<(NodeId, u32)>,
     transfers: bool,
-    /// A change was proposed, and the group has not settled since.
+    /// Whether a membership change has been proposed and the cluster has not settled since.
     changing: bool,
-    /// The leader must not yet tell anybody that it leaves a joint phase.
+    /// Whether to hold back the messages with which the leader leaves joint consensus.
     stays_joint: bool,
-    /// The messages held back for that reason.
+    /// The messages held back while `stays_joint` is set.
     kept: VecDeque<Message>,
-    /// etcd's terms and ours.
+    /// A mapping from etcd's terms to Balsa's.
     terms: BTreeMap<u64, u64>,
 }
 
 impl Group {
-    /// How many nodes it has.
+    /// Returns the number of nodes.
     pub(crate) fn size(&self) -> usize {
         self.cluster.as_ref().map_or(0, |cluster| cluster.nodes.len())
     }
 
-    /// Whether a membership change was proposed and the group has not settled since. Different nodes may then count,
-    /// because etcd's memberships become effective when applied and ours when appended (hazard 15).
+    /// Returns whether a membership change is in progress. Quorums can then differ, because a membership takes effect
+    /// in etcd when it is applied, and in Balsa when it is appended (hazard 15).
     pub(crate) fn is_changing(&self) -> bool {
         self.changing
     }
@@ -66,7 +68,7 @@ impl Group {
         if named.is_empty() { all() } else { named.iter().copied().map(NodeId).collect() }
     }
 
-    /// Takes one step.
+    /// Executes one script command.
     pub(crate) fn command(&mut self, command: &Command<'_>) {
         let nodes = command.nodes();
         let ids = self.ids(&nodes);
@@ -208,7 +210,7 @@ impl Group {
             })
             .collect();
         let refused = command.output.iter().any(|line| line.contains("ignoring conf change"));
-        // A joint phase for one voter, which our nodes do without, so they have no entry that leaves it either.
+        // Balsa changes a single voter without joint consensus, so it lacks the entry with which etcd leaves it.
         let leaves_at_once = command.option("transition") == Some("implicit") && changes.len() == 1;
         self.changing = true;
         let explicit = command.option("transition") == Some("explicit");
@@ -230,7 +232,7 @@ impl Group {
         self.stays_joint = explicit && is_joint;
     }
 
-    /// The node does everything it has to, durably unless storage is asynchronous.
+    /// Processes a node's pending work, and completes its disk writes unless storage is asynchronous.
     fn process(&mut self, id: NodeId) {
         let asynchronous = self.asynchronous;
         let cluster = self.cluster();
@@ -257,7 +259,7 @@ impl Group {
         panic!("the group does not come to rest");
     }
 
-    /// Delivers the messages to these nodes.
+    /// Delivers the in-flight messages addressed to the given nodes.
     fn deliver(&mut self, to: &[NodeId], kind: Option<&str>) {
         let rewrites = !self.check_quorum;
         let present = std::mem::take(&mut self.cluster().network);
@@ -315,7 +317,8 @@ impl Group {
     fn tick(&mut self, id: NodeId, ticks: u32) {
         for _ in 0..ticks {
             if self.cluster().raft(id).is_some_and(balsa_raft::Raft::is_leader) {
-                // Each heartbeat is sent, whatever happens to the leader at the next tick.
+                // Process each tick separately, so that its heartbeats are sent even if the leader steps down on the
+                // next tick.
                 self.cluster().input(id, |raft| raft.tick());
             } else {
                 self.cluster().input_only(id, |raft| raft.tick());
@@ -332,7 +335,7 @@ impl Group {
         }
     }
 
-    /// Lets time pass until the node need no longer support its leader, but does not campaign yet.
+    /// Ticks a follower until it no longer considers its leader alive, without letting it campaign.
     fn forget_leader(&mut self, id: NodeId) {
         let cluster = self.cluster();
         let Some(raft) = cluster.raft(id) else { return };
@@ -346,7 +349,7 @@ impl Group {
                 cluster.input_only(id, |raft| *raft = trial);
                 return;
             }
-            // Its timer would have expired, so a heartbeat resets it.
+            // The election timer would expire too early, so reset it with a heartbeat.
             let body = Body::Heartbeat { commit: Index::ZERO, context: 0 };
             cluster.input_only(id, |raft| raft.step(Message { from: leader, to: id, term, body }));
         }
@@ -363,7 +366,7 @@ impl Group {
         }
     }
 
-    /// Compares a node with what is known about etcd's.
+    /// Compares a node's state with the state of the corresponding etcd node.
     pub(crate) fn compare(&mut self, node: u64, known: &Known) -> Result<usize, String> {
         let Some(raft) = self.cluster.as_ref().and_then(|cluster| cluster.raft(NodeId(node))) else {
             return Ok(0);
@@ -389,8 +392,8 @@ impl Group {
         Ok(compared)
     }
 
-    /// Compares a node's membership with the one that etcd's has applied, unless that is joint, because ours leaves
-    /// sooner.
+    /// Compares a node's membership with the one that the etcd node has applied. Joint memberships are skipped, because
+    /// Balsa leaves joint consensus sooner.
     fn compare_members(&self, node: u64, known: &Members) -> Result<usize, String> {
         let raft = self.cluster.as_ref().and_then(|cluster| cluster.raft(NodeId(node)));
         let Some(raft) = raft.filter(|_| !self.changing && !self.stays_joint) else { return Ok(0) };
@@ -415,7 +418,7 @@ impl Group {
         Ok(())
     }
 
-    /// Compares what a leader knows about a peer.
+    /// Compares a leader's replication progress for a peer with etcd's.
     pub(crate) fn compare_progress(
         &self,
         leader: u64,
@@ -436,7 +439,7 @@ impl Group {
         Ok(2)
     }
 
-    /// Compares a log on disk with `1/12 EntryNormal "data"` and so on.
+    /// Compares a node's durable log with etcd's output, whose lines look like `1/12 EntryNormal "data"`.
     pub(crate) fn compare_log(&mut self, node: u64, lines: &[&str]) -> Result<usize, String> {
         let theirs: Vec<(u64, u64)> = lines
             .iter()
@@ -458,7 +461,7 @@ impl Group {
     }
 }
 
-/// Whether it contains the end of a joint phase: a membership that follows a joint one.
+/// Returns whether a message contains the entry that leaves joint consensus.
 fn leaves_joint(message: &Message) -> bool {
     let Body::Append { entries, .. } = &message.body else { return false };
     entries.iter().any(|entry| {
@@ -467,7 +470,7 @@ fn leaves_joint(message: &Message) -> bool {
     })
 }
 
-/// The shortest election timeout, as in etcd's scripts.
+/// The minimum election timeout that etcd's scripts use.
 const ELECTION_TICKS: u32 = 3;
 
 fn does(it: bool) -> &'static str {

@@ -1,13 +1,13 @@
-//! The interaction scripts of etcd's raft, read from the folder that `BALSA_TESTDATA` names. They drive a whole group
-//! step by step and contain the output of etcd's nodes. Our nodes take the same steps, and the meaning is compared, not
-//! the wording: who leads, how terms follow one another, what is committed, what the leader knows of its peers, and what
-//! the logs contain.
+//! Conformance tests that replay the interaction scripts of etcd-io/raft, read from the directory in `BALSA_TESTDATA`.
 //!
-//! Terms are compared by their order, because etcd's nodes begin in term 0 with a snapshot of term 1. Our core refuses
-//! that as contradictory, so its terms are ahead by one. If a script disables pre-votes or the quorum check, which Balsa
-//! always has, the adapter grants what these would deny ([`group`]).
+//! Each script drives a cluster step by step and records etcd's output. The tests run the same steps on Balsa's nodes
+//! and compare the resulting state, not the text: leaders, terms, commit indexes, replication progress and logs.
 //!
-//! Four scripts do not run, see [`DIFFERENT`].
+//! Terms are compared by order instead of by value. etcd's nodes start in term 0 with a snapshot of term 1, which Balsa
+//! rejects as inconsistent, so Balsa's terms are one higher. Balsa always uses pre-vote and CheckQuorum; [`group`]
+//! emulates scripts that disable them.
+//!
+//! [`DIFFERENT`] lists the four scripts that are skipped.
 
 mod group;
 mod script;
@@ -15,7 +15,7 @@ mod script;
 use group::Group;
 use std::path::PathBuf;
 
-/// Scripts whose meaning is not Balsa's, and why.
+/// The scripts that are skipped because Balsa intentionally behaves differently, each with the reason.
 const DIFFERENT: [(&str, &str); 4] = [
     (
         "async_storage_writes_append_aba_race.txt",

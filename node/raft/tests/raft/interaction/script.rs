@@ -1,10 +1,11 @@
-//! Reads a script: commands, their input, and the output of etcd's nodes. Compares that with the group.
+//! Parses an etcd interaction script, runs its commands, and compares etcd's recorded output with the state of Balsa's
+//! nodes.
 
 use super::group::Group;
 
 /// One command with its input and output.
 pub(crate) struct Command<'a> {
-    /// Its words.
+    /// The command line, split into words.
     pub(crate) words: Vec<&'a str>,
     /// Lines between the command and its output.
     pub(crate) input: Vec<&'a str>,
@@ -13,17 +14,17 @@ pub(crate) struct Command<'a> {
 }
 
 impl<'a> Command<'a> {
-    /// The numbers among the words, which name nodes; the whole group if there are none.
+    /// Returns the node IDs among the command's arguments. An empty list means all nodes.
     pub(crate) fn nodes(&self) -> Vec<u64> {
         self.words.iter().skip(1).filter_map(|word| word.parse().ok()).collect()
     }
 
-    /// The value of `name=value`.
+    /// Returns the value of the argument `name=value`.
     pub(crate) fn option(&self, name: &str) -> Option<&'a str> {
         self.words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
     }
 
-    /// The numbers in `name=(1,2)` or `name=1`.
+    /// Returns the numbers in the argument `name=(1,2)` or `name=1`.
     pub(crate) fn numbers(&self, name: &str) -> Vec<u64> {
         let text = self.option(name).unwrap_or_default();
         text.split(['(', ',', ')']).filter_map(|word| word.parse().ok()).collect()
@@ -54,27 +55,27 @@ fn parse(text: &str) -> Vec<Command<'_>> {
     commands
 }
 
-/// What is known about an etcd node from its output.
+/// The state of an etcd node, as parsed from the script's output.
 #[derive(Clone, Default)]
 pub(crate) struct Known {
-    /// Whether it leads, and its term.
+    /// Whether the node is the leader, and its term.
     pub(crate) role: Option<(bool, u64)>,
-    /// Its commit index.
+    /// The node's commit index.
     pub(crate) commit: Option<u64>,
-    /// The members according to this node; `None` while joint.
+    /// The node's membership, or `None` during joint consensus.
     pub(crate) members: Option<Members>,
 }
 
-/// Who is a member.
+/// The voters and learners of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Members {
-    /// In order.
+    /// The voters' IDs, sorted.
     pub(crate) voters: Vec<u64>,
-    /// In order.
+    /// The learners' IDs, sorted.
     pub(crate) learners: Vec<u64>,
 }
 
-/// Runs a script. Returns the number of facts compared, or the first difference.
+/// Runs a script. Returns the number of values compared, or the first difference.
 pub(crate) fn run(text: &str, group: &mut Group) -> Result<usize, String> {
     let mut known: Vec<Known> = Vec::new();
     let mut compared = 0;
@@ -108,7 +109,8 @@ pub(crate) fn run(text: &str, group: &mut Group) -> Result<usize, String> {
             }
             _ => {}
         }
-        // Everything has settled after an unrestricted `stabilize`, and at the end.
+        // Compare the nodes only when the cluster is idle: after `stabilize` without arguments, and at the end of the
+        // script.
         let quiet = name == "stabilize" && command.nodes().is_empty();
         if quiet || at + 1 == commands.len() {
             for (node, known) in known.iter().enumerate() {
@@ -119,7 +121,7 @@ pub(crate) fn run(text: &str, group: &mut Group) -> Result<usize, String> {
     Ok(compared)
 }
 
-/// `1: StateLeader (Voter) Term:1 Lead:1`
+/// Compares a node's role with a line such as `1: StateLeader (Voter) Term:1 Lead:1`.
 fn state(line: &str, group: &mut Group) -> Result<usize, String> {
     let (node, rest) = line.split_once(": ").ok_or("no node")?;
     let node = node.parse().map_err(|_| "no number")?;
@@ -129,7 +131,7 @@ fn state(line: &str, group: &mut Group) -> Result<usize, String> {
     Ok(compared)
 }
 
-/// `2: StateReplicate match=11 next=12`
+/// Compares replication progress with a line such as `2: StateReplicate match=11 next=12`.
 fn progress(line: &str, leader: u64, group: &Group) -> Result<usize, String> {
     let (peer, rest) = line.split_once(": State").ok_or("no peer")?;
     let peer: u64 = peer.parse().map_err(|_| "no number")?;
@@ -141,7 +143,8 @@ fn progress(line: &str, leader: u64, group: &Group) -> Result<usize, String> {
     group.compare_progress(leader, peer, state, matched)
 }
 
-/// What the output says about nodes: `INFO 1 became leader at term 1`, and `HardState Term:1 Vote:1 Commit:4`.
+/// Updates the known state of etcd's nodes from lines such as `INFO 1 became leader at term 1` and `HardState Term:1
+/// Vote:1 Commit:4`.
 fn learn(command: &Command<'_>, known: &mut [Known]) {
     let mut handling = match command.words[..] {
         ["process-ready", node] => node.parse::<usize>().ok(),
@@ -181,7 +184,8 @@ fn value(text: &str, name: &str) -> Option<u64> {
     rest.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// `voters=(1 2) learners=(3)`; `None` if it is joint: `voters=(2 3)&&(1 2)`.
+/// Parses a membership such as `voters=(1 2) learners=(3)`. Returns `None` for a joint one such as `voters=(2 3)&&(1
+/// 2)`.
 fn members_of(words: &[&str]) -> Option<Members> {
     let text = words.join(" ");
     let list = |name: &str| -> Vec<u64> {

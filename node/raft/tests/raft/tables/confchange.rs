@@ -1,10 +1,11 @@
-//! Membership changes, simple and joint, legal and illegal.
+//! Runs etcd's table tests of valid and invalid membership changes, both simple and joint.
 
 use super::{Case, read_tables};
 use balsa_raft::{Change, ChangeError, Membership, NodeId};
 use std::collections::BTreeSet;
 
-/// `v1` makes a node a voter, `l1` a learner, `r1` removes it, and `u1` changes nothing.
+/// Parses a test case's changes: `v1` adds node 1 as a voter, `l1` adds it as a learner, `r1` removes it, and `u1` does
+/// nothing.
 fn changes(case: &Case) -> Vec<Change> {
     let words = case.input.iter().flat_map(|line| line.split_whitespace());
     words
@@ -21,7 +22,7 @@ fn changes(case: &Case) -> Vec<Change> {
         .collect()
 }
 
-/// A membership as the tables print it.
+/// Formats a membership as etcd's tables do.
 fn print(membership: &Membership) -> String {
     let list = |set: &BTreeSet<NodeId>| set.iter().map(|id| id.0.to_string()).collect::<Vec<_>>().join(" ");
     let mut text = format!("voters=({})", list(&membership.voters));
@@ -40,7 +41,7 @@ fn print(membership: &Membership) -> String {
     text
 }
 
-/// An error as the tables print it.
+/// Formats an error as etcd's tables do.
 fn print_error(error: ChangeError, command: &str) -> &'static str {
     match error {
         ChangeError::AlreadyJoint if command == "simple" => {

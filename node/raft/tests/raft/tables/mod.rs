@@ -1,5 +1,5 @@
-//! The quorum and membership tables of etcd-io/raft, read from the folder that `BALSA_TESTDATA` names, because they are
-//! not part of this repository. Their meaning is compared: results, but not wording, nor their output about replication.
+//! Conformance tests against the quorum and membership tables of etcd-io/raft. The tables are not in this repository,
+//! and are read from the directory in `BALSA_TESTDATA`. Only results are compared, not wording or replication progress.
 
 mod confchange;
 mod quorum;
@@ -9,17 +9,17 @@ use std::path::PathBuf;
 
 /// One command of a table, with the expected result.
 struct Case {
-    /// File and line, for messages.
+    /// The test case's file and line, for failure messages.
     place: String,
     command: String,
-    /// The lines between the command and the dashes.
+    /// The input: the lines between the command and the `----` separator.
     input: Vec<String>,
-    /// The lines up to the next blank one.
+    /// The expected output: the lines from the separator to the next blank line.
     expected: Vec<String>,
 }
 
 impl Case {
-    /// The text of `key=(...)` or `key=word` in the command.
+    /// Returns the value of the command's `key=(...)` or `key=word` argument.
     fn argument(&self, key: &str) -> Option<&str> {
         let rest = self.command.split_once(&format!(" {key}="))?.1;
         match rest.strip_prefix('(') {
@@ -29,10 +29,11 @@ impl Case {
     }
 }
 
-/// The cases of all files in a folder of the test data, file by file. `None`, with a message, if there is no test data.
+/// Reads the test cases of each file in a test data directory. Prints a notice and returns `None` if `BALSA_TESTDATA`
+/// is not set.
 fn read_tables(folder: &str) -> Option<Vec<(String, Vec<Case>)>> {
     let Some(root) = std::env::var_os("BALSA_TESTDATA") else {
-        // Bypasses the capture of `println!`, so that readers of the test run see it.
+        // Write to stdout directly, because the test harness would capture `println!` and hide the notice.
         let word = format!("left out: {folder}, because BALSA_TESTDATA is not set\n");
         std::io::stdout().write_all(word.as_bytes()).expect("a standard output");
         return None;

@@ -1,18 +1,19 @@
-//! Votes and commit indexes of majority and joint quorums.
+//! Runs etcd's table tests of vote tallies and commit indexes, for majority and joint quorums.
 
 use super::{Case, read_tables};
 use balsa_raft::quorum::{VoteResult, joint_reached, joint_vote};
 use balsa_raft::{Index, Membership, NodeId};
 use std::collections::BTreeMap;
 
-/// The numbers of a list; `zero` is an empty set.
+/// Parses a list of node IDs, in which `zero` means the empty set.
 fn ids(list: &str) -> Vec<NodeId> {
-    // One table writes a single voter as "123" without commas, by accident. The result is the same.
+    // One of etcd's tables omits the commas in "123". Parsing that as a single voter gives the same result.
     let numbers = list.split([',', ' ']).filter(|word| !word.is_empty() && *word != "zero");
     numbers.map(|word| NodeId(word.parse().expect("a number"))).collect()
 }
 
-/// The membership of a case, and the value of each voter, in the order in which the voters are first named.
+/// Parses a test case's membership and each voter's value. Values are listed in the order in which the voters first
+/// appear.
 fn read(case: &Case, values: &str) -> (Membership, BTreeMap<NodeId, String>) {
     let (voters, outgoing) =
         (ids(case.argument("cfg").unwrap_or("")), ids(case.argument("cfgj").unwrap_or("")));

@@ -1,8 +1,7 @@
-//! A node with everything that belongs to it: the real core, its disk, and its pending writes.
+//! One node of the model: the real Raft core with a simulated disk and its pending writes.
 //!
-//! A site takes an input, carries out what the core requests as far as it concerns only this node, and returns the messages
-//! to send. Its fingerprint ignores everything that only reflects time and chance, because in this model a timer may run out
-//! at any time. It knows neither other sites nor properties.
+//! A node processes an input, performs the core's local work, and returns the messages to send. Its fingerprint ignores
+//! clocks and random state, because timers in this model can expire at any time.
 
 use balsa_raft::{
     Change, Config, Entry, EntryKind, HardState, Index, Membership, Message, NodeId, Persist, Raft, ReadId,
@@ -13,123 +12,123 @@ use std::collections::VecDeque;
 use std::fmt::Write as _;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-/// The shortest election timeout in ticks. There are never this many heartbeats, so timers only run out through
-/// [`Input::Timeout`] and [`Input::Patience`].
+/// The minimum election timeout, in ticks. No search sends this many heartbeats, so timers expire only through
+/// [`Input::Timeout`] and [`Input::LeaderSilent`].
 const ELECTION_TICKS: u32 = 64;
 
-/// The events that can happen to a site.
+/// An event that the model checker can apply to a node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
-    /// The message with this number arrives.
+    /// Delivers the interned message with this ID.
     Deliver(u32),
     /// The oldest pending write becomes durable.
     Persist,
-    /// The election timer runs out; for a leader, it is time to check its quorum.
+    /// The election timer expires. On a leader, this triggers a quorum check instead.
     Timeout,
-    /// The node has not heard from its leader for so long that it would vote for another, but its own timer has not run out
-    /// yet.
-    Patience,
+    /// The leader has been silent for long enough that this node would vote for another, but the node's own election
+    /// timer has not expired yet.
+    LeaderSilent,
     /// The connection to the node with this ID breaks.
     ConnectionLost(u64),
-    /// It is time for a heartbeat.
+    /// The leader's heartbeat interval elapses.
     Heartbeat,
     /// A client proposes the next value.
     Propose,
-    /// A client reads at the leader, at a time when this many entries are committed anywhere.
+    /// A client starts a read on the leader. The value is the number of entries committed on any node at that moment.
     Read(u64),
-    /// A client reads at a follower, which asks its leader.
-    Ask,
-    /// A follower's question arrives.
-    Answer(Question),
-    /// The membership change of this world is proposed.
+    /// A client starts a read on a follower, which sends a ReadIndex request to its leader.
+    StartFollowerRead,
+    /// A follower's ReadIndex request reaches the leader.
+    DeliverFollowerRead(FollowerRead),
+    /// The leader proposes the membership change defined by the search bounds.
     Change,
-    /// The node is asked to hand leadership to this one.
+    /// The leader starts a leadership transfer to the node with this ID.
     Transfer(u64),
     /// The node loses everything that is not durable, and restarts.
     Crash,
 }
 
-/// What a follower asks its leader when a client reads.
+/// A ReadIndex request from a follower to its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Question {
-    /// The follower.
+pub struct FollowerRead {
+    /// The follower's node ID.
     pub from: u8,
-    /// Its leader.
+    /// The leader's node ID.
     pub to: u8,
     /// The follower's term.
     pub term: u8,
-    /// How many entries were committed anywhere.
+    /// The number of entries committed on any node when the read started.
     pub committed: u8,
 }
 
-/// The state that survives a crash.
+/// A node's durable state, which survives a crash.
 #[derive(Clone, Debug)]
 struct Disk {
     hard_state: HardState,
-    /// The entries from index 1.
+    /// The log entries, starting at index 1.
     entries: Vec<Entry>,
 }
 
-/// A node.
+/// A Raft node in the model, with its simulated disk and the writes that are not durable yet.
 #[derive(Clone, Debug)]
-pub struct Site {
+pub struct ModelNode {
     raft: Raft,
     disk: Disk,
     pending: VecDeque<Persist>,
 }
 
-/// The facts about a site that properties may use.
+/// The observable state of a node, against which the safety properties are checked.
 #[derive(Clone, Debug)]
-pub struct Facts {
-    /// Its role.
+pub struct NodeView {
+    /// The node's role.
     pub role: Role,
-    /// Its term.
+    /// The node's current term.
     pub term: Term,
-    /// Its commit index.
+    /// The node's commit index.
     pub commit: Index,
-    /// Its log: the term of each entry and a digest of its kind and payload, from index 1.
+    /// The node's log from index 1, as each entry's term and a hash of its kind and payload.
     pub log: Vec<(Term, u64)>,
-    /// The part of its log that is on its disk, in the same form.
+    /// The log on the node's disk, in the same form as `log`.
     pub durable: Vec<(Term, u64)>,
-    /// Term and vote on its disk.
+    /// The term and vote on the node's disk.
     pub hard_state: HardState,
-    /// The leader, as far as it knows.
+    /// The current leader, if the node knows one.
     pub leader: Option<NodeId>,
-    /// The effective membership.
+    /// The latest membership in the node's log.
     pub membership: Membership,
-    /// Whether a write is pending.
+    /// Whether the node has a disk write that is not durable yet.
     pub is_writing: bool,
 }
 
-impl Site {
-    /// A founder of a cluster with this membership.
-    pub fn founder(id: NodeId, membership: &Membership) -> Site {
+impl ModelNode {
+    /// Creates an initial member of a new cluster with the given membership.
+    pub fn initial_member(id: NodeId, membership: &Membership) -> ModelNode {
         let disk = Disk {
             hard_state: HardState { term: Term(1), vote: None },
             entries: vec![Raft::bootstrap_entry(membership)],
         };
-        Site::start(id, disk)
+        ModelNode::start(id, disk)
     }
 
-    /// A node with a blank disk.
-    pub fn blank(id: NodeId) -> Site {
-        Site::start(id, Disk { hard_state: HardState::default(), entries: Vec::new() })
+    /// Creates a node with an empty disk, which is not a member yet.
+    pub fn blank(id: NodeId) -> ModelNode {
+        ModelNode::start(id, Disk { hard_state: HardState::default(), entries: Vec::new() })
     }
 
-    fn start(id: NodeId, disk: Disk) -> Site {
+    fn start(id: NodeId, disk: Disk) -> ModelNode {
         let config =
             Config { election_ticks: ELECTION_TICKS, heartbeat_ticks: 1, ..Config::with_defaults(id, id.0) };
         let restored =
             Restored { hard_state: disk.hard_state, entries: disk.entries.clone(), ..Restored::blank() };
         let raft = Raft::new(config, restored).unwrap_or_else(|error| panic!("the disk of {id}: {error}"));
-        let mut site = Site { raft, disk, pending: VecDeque::new() };
-        let sent = site.drain();
+        let mut node = ModelNode { raft, disk, pending: VecDeque::new() };
+        let sent = node.drain();
         assert!(sent.is_empty(), "{id} sends at its start: {sent:?}");
-        site
+        node
     }
 
-    /// Processes an input, and returns the messages to send. `message` is the one that arrives, `change` the proposed
-    /// change.
+    /// Applies an input and returns the messages that the node sends. `message` is used by [`Input::Deliver`], and
+    /// `change` by [`Input::Change`].
     pub fn input(&mut self, input: Input, message: Option<&Message>, change: &[Change]) -> Vec<Message> {
         let mut sent = Vec::new();
         match input {
@@ -158,7 +157,7 @@ impl Site {
                     }
                 }
             }
-            Input::Patience => {
+            Input::LeaderSilent => {
                 let before = self.raft.role();
                 for _ in 0..ELECTION_TICKS {
                     self.raft.tick();
@@ -169,17 +168,17 @@ impl Site {
             }
             Input::ConnectionLost(peer) => self.raft.handle_connection_lost(NodeId(peer)),
             Input::Heartbeat => self.raft.tick(),
-            // A refusal changes nothing, so the result does not matter here.
+            // A rejected request leaves the node unchanged, so the results of these requests can be ignored.
             Input::Propose => {
                 let _ = self.raft.propose(Bytes::from_static(b"value"));
             }
             Input::Read(committed) => {
                 let _ = self.raft.read(ReadId(committed));
             }
-            Input::Ask => {} // only the question is new
-            Input::Answer(Question { from, term, committed, .. }) => {
+            Input::StartFollowerRead => {} // the request is recorded in the world, and the node does not change
+            Input::DeliverFollowerRead(FollowerRead { from, term, committed, .. }) => {
                 let (from, term) = (NodeId(from.into()), Term(term.into()));
-                let _ = self.raft.read_of_peer(ReadId(committed.into()), from, term);
+                let _ = self.raft.read_for_follower(ReadId(committed.into()), from, term);
             }
             Input::Change => {
                 let _ = self.raft.propose_membership(change, Bytes::new());
@@ -187,13 +186,13 @@ impl Site {
             Input::Transfer(to) => {
                 let _ = self.raft.transfer_leadership(Some(NodeId(to)));
             }
-            Input::Crash => *self = Site::start(self.raft.id(), self.disk.clone()),
+            Input::Crash => *self = ModelNode::start(self.raft.id(), self.disk.clone()),
         }
         sent.extend(self.drain());
         sent
     }
 
-    /// Carries out everything that the core requests.
+    /// Processes `Ready`s until the core has no more work, and returns the messages to send.
     fn drain(&mut self) -> Vec<Message> {
         let mut sent = Vec::new();
         loop {
@@ -202,8 +201,8 @@ impl Site {
                 return sent;
             }
             sent.extend(ready.send);
-            // A read must see everything that was committed when it was requested (thesis 6.4, hazard 30). Its id says how
-            // much that was.
+            // A linearizable read must see every entry that was committed when it started (thesis 6.4, hazard 30). The
+            // read's ID is the number of those entries.
             for read in &ready.reads_confirmed {
                 assert!(
                     read.index.0 >= read.id.0,
@@ -220,12 +219,12 @@ impl Site {
         }
     }
 
-    /// The facts that properties may use.
-    pub fn facts(&self) -> Facts {
+    /// Returns the node's observable state, after asserting the invariants that concern only this node.
+    pub fn view(&self) -> NodeView {
         let status = self.raft.status();
         let digest =
             |entry: &Entry| (entry.term, xxh3_64(format!("{:?}{:?}", entry.kind, entry.data).as_bytes()));
-        // The log as the core knows it: the durable part, followed by the pending writes.
+        // Reconstruct the core's log by applying the pending writes to a copy of the disk.
         let mut log = self.disk.clone();
         self.pending.iter().for_each(|persist| log.write(persist));
         let changes: Vec<&Entry> =
@@ -233,7 +232,7 @@ impl Site {
         let newest = changes.last().map(|entry| Membership::decode(&entry.data));
         let in_log = newest.unwrap_or_else(|| Ok(Membership::clone(&Restored::blank().snapshot.membership)));
         assert_eq!(in_log.as_ref(), Ok(&*status.membership), "the membership of {} and its log", status.id);
-        // There is only one change at a time (thesis 4.3, hazard 14).
+        // A leader must not append a membership change before the previous one has committed (thesis 4.3, hazard 14).
         for pair in
             changes.windows(2).filter(|pair| status.role == Role::Leader && pair[1].term == status.term)
         {
@@ -244,7 +243,7 @@ impl Site {
                 status.id
             );
         }
-        // The entries for which a leader counts itself (hazards 3 and 4).
+        // Every entry that the core considers durable must be on the disk (hazards 3 and 4).
         let stable = status.stable.0 as usize;
         assert_eq!(
             self.disk.entries.get(..stable),
@@ -258,7 +257,7 @@ impl Site {
             let index = Index(at as u64 + 1);
             assert_eq!(self.raft.term_at(index), Some(*term), "entry {index} of {}", status.id);
         }
-        Facts {
+        NodeView {
             role: status.role,
             term: status.term,
             commit: status.commit,
@@ -271,7 +270,8 @@ impl Site {
         }
     }
 
-    /// Equal for sites that only differ in time and chance, and different for all others.
+    /// Returns a hash of the node's state that ignores clocks and random state, so that equivalent nodes are explored
+    /// only once.
     pub fn fingerprint(&self, buffer: &mut String) -> u128 {
         buffer.clear();
         let _ = write!(buffer, "{:?}{:?}{:?}", self.raft, self.disk, self.pending);
@@ -293,9 +293,11 @@ impl Disk {
     }
 }
 
-/// The core as text, without numbers that only reflect time and chance, and with tokens counted backwards from the newest
-/// one. Of the election timer, only remains whether a leader could still count as alive; of points in time, whether they
-/// were just now, since the last heartbeat, or an election timeout ago. Nothing else matters to the core.
+/// Normalizes the core's `Debug` output for fingerprinting. The field names below must match those in `balsa-raft`.
+///
+/// Clocks and random state are removed, and persist tokens become relative to the newest one. The election timer is
+/// reduced to whether a leader still counts as alive. Each timestamp is reduced to one of three classes: the current
+/// tick, within the election timeout, or older. The model does not depend on finer distinctions.
 fn without_time(text: &str) -> String {
     const MOMENTS: [&str; 3] = [" moved_at: ", " since: ", " heard_at: Some("];
     const TIMES: [&str; 6] = [
@@ -361,7 +363,7 @@ mod tests {
         assert_eq!(without_time(moments), "Raft {,n,r,o) }");
         let membership = Membership::of_voters([1, 2, 3].map(NodeId));
         let mut buffer = String::new();
-        let fresh = Site::founder(NodeId(1), &membership);
+        let fresh = ModelNode::initial_member(NodeId(1), &membership);
         assert!(
             !without_time(&format!("{fresh:?}")).contains("SplitMix"),
             "the generator's state is part of the fingerprint"
@@ -376,17 +378,17 @@ mod tests {
 
     #[test]
     fn a_crash_forgets_what_was_not_durable() {
-        let mut site = Site::founder(NodeId(1), &Membership::of_voters([NodeId(1)]));
-        site.input(Input::Timeout, None, &[]);
-        assert_eq!(site.facts().term, Term(2));
+        let mut node = ModelNode::initial_member(NodeId(1), &Membership::of_voters([NodeId(1)]));
+        node.input(Input::Timeout, None, &[]);
+        assert_eq!(node.view().term, Term(2));
         let mut buffer = String::new();
-        let mut crashed = site.clone();
+        let mut crashed = node.clone();
         crashed.input(Input::Crash, None, &[]);
-        assert_eq!(crashed.facts().term, Term(1));
-        site.input(Input::Persist, None, &[]);
-        let durable = site.clone();
-        site.input(Input::Crash, None, &[]);
-        assert_eq!(site.facts().hard_state.vote, Some(NodeId(1)));
-        assert_ne!(durable.fingerprint(&mut buffer), site.fingerprint(&mut buffer));
+        assert_eq!(crashed.view().term, Term(1));
+        node.input(Input::Persist, None, &[]);
+        let durable = node.clone();
+        node.input(Input::Crash, None, &[]);
+        assert_eq!(node.view().hard_state.vote, Some(NodeId(1)));
+        assert_ne!(durable.fingerprint(&mut buffer), node.fingerprint(&mut buffer));
     }
 }

@@ -1,4 +1,5 @@
-//! The first election after a start: as soon as a quorum can be reached, but never against a living leader.
+//! Tests of the first election after startup, which begins as soon as a quorum is reachable but never disrupts a known
+//! leader.
 
 use balsa_raft::message::{Body, Message};
 use balsa_raft::{Config, HardState, Membership, NodeId, Raft, Restored, Role, Term};
@@ -28,13 +29,13 @@ fn asks_pre_votes(raft: &mut Raft) -> usize {
 #[test]
 fn it_waits_for_a_quorum_in_reach_and_not_for_the_timer() {
     let mut raft = started();
-    raft.maybe_hasten_first_election(|_| false);
+    raft.maybe_start_first_election(|_| false);
     assert_eq!((raft.role(), asks_pre_votes(&mut raft)), (Role::Follower, 0));
-    raft.maybe_hasten_first_election(|id| id == OTHER);
+    raft.maybe_start_first_election(|id| id == OTHER);
     assert_eq!((raft.role(), asks_pre_votes(&mut raft)), (Role::PreCandidate, 2));
     assert_eq!(raft.term(), Term(4), "asking changes nobody's term");
-    // The answers were lost, so it asks again with the next connection.
-    raft.maybe_hasten_first_election(|_| true);
+    // The responses were lost, so the next connection triggers another pre-vote.
+    raft.maybe_start_first_election(|_| true);
     assert_eq!(asks_pre_votes(&mut raft), 2);
     let body = Body::PreVoteReply { granted: true };
     raft.step(Message { from: OTHER, to: ME, term: Term(5), body });
@@ -46,7 +47,7 @@ fn it_asks_nobody_where_a_leader_is_known() {
     let mut raft = started();
     let body = Body::Heartbeat { commit: balsa_raft::Index(0), context: 0 };
     raft.step(Message { from: THIRD, to: ME, term: Term(4), body });
-    raft.maybe_hasten_first_election(|_| true);
+    raft.maybe_start_first_election(|_| true);
     assert_eq!((raft.role(), raft.leader()), (Role::Follower, Some(THIRD)));
     assert_eq!(asks_pre_votes(&mut raft), 0);
 }
@@ -54,9 +55,9 @@ fn it_asks_nobody_where_a_leader_is_known() {
 #[test]
 fn one_that_has_asked_for_votes_waits_for_them() {
     let mut raft = started();
-    raft.maybe_hasten_first_election(|_| true);
+    raft.maybe_start_first_election(|_| true);
     raft.step(Message { from: OTHER, to: ME, term: Term(5), body: Body::PreVoteReply { granted: true } });
-    raft.maybe_hasten_first_election(|_| true);
+    raft.maybe_start_first_election(|_| true);
     assert_eq!((raft.role(), raft.term()), (Role::Candidate, Term(5)));
 }
 
@@ -64,6 +65,6 @@ fn one_that_has_asked_for_votes_waits_for_them() {
 fn a_learner_asks_nobody() {
     let voters = [OTHER, THIRD].into();
     let mut raft = started_in(Membership { voters, learners: [ME].into(), ..Membership::default() });
-    raft.maybe_hasten_first_election(|_| true);
+    raft.maybe_start_first_election(|_| true);
     assert_eq!((raft.role(), asks_pre_votes(&mut raft)), (Role::Follower, 0));
 }
