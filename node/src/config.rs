@@ -1,13 +1,12 @@
-//! The settings of a node: one struct, from flags, environment and a file.
+//! Node configuration from flags, environment variables and a JSON settings file.
 //!
-//! The first of these that contains a setting wins: flag (`--election-timeout-ms 1000`), environment
-//! (`BALSA_ELECTION_TIMEOUT_MS=1000`), the file named by `--config` (JSON: `{"election_timeout_ms": 1000}`), default. Names
-//! are the same everywhere, with the unit last. All three are read alike, as people write them (`config/value.rs`), and what
-//! they leave out is completed (`config/complete.rs`). [`Config::validate`] (in `config/validate.rs`) checks settings and how
-//! they relate, and changes nothing. An invalid one prevents the start, with one sentence that names it, its value and what is
-//! allowed.
+//! In order of precedence, a setting comes from a flag (`--election-timeout-ms 1000`), an environment variable
+//! (`BALSA_ELECTION_TIMEOUT_MS=1000`), the file named by `--config` (`{"election_timeout_ms": 1000}`), or its default. It
+//! has the same name in all three sources, with the unit last.
 //!
-//! This module opens no socket and no data directory.
+//! [`ServeArgs::load`] parses the values (`config/value.rs`), fills in omitted parts such as ports
+//! ([`Config::complete`]), and validates the result ([`Config::validate`]). An invalid setting prevents startup, with an
+//! error that gives its name, its value and the allowed values. This module opens no socket and no data directory.
 
 use crate::roles;
 use balsa_store::command::Role;
@@ -33,285 +32,314 @@ pub use value::{parser, without_empty_variables};
 /// The arguments of `serve`.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ServeArgs {
-    /// A JSON file with settings, or `-` for standard input; flags and environment variables take precedence
+    /// JSON settings file, or `-` for standard input. Flags and environment variables take precedence over the file
     #[arg(long, env = "BALSA_CONFIG", value_name = "FILE", value_parser = parser::<PathBuf>("config"))]
     pub config: Option<PathBuf>,
     /// The settings from flags and environment.
     #[command(flatten)]
     pub settings: Settings,
+    /// Former name of --client-threads, which takes precedence if both are set
+    // A separate argument, because clap has no aliases for environment variables.
+    #[arg(long, env = "BALSA_DOOR_THREADS", value_name = "N", help_heading = "Deprecated options")]
+    #[arg(value_parser = parser::<usize>("door_threads"))]
+    pub door_threads: Option<usize>,
 }
 
 impl ServeArgs {
-    /// Merges flags, environment, file and defaults, completes them, and checks the result.
+    /// Merges flags, environment variables, the settings file and defaults into a validated [`Config`].
     pub fn load(self) -> Result<Config, ConfigError> {
         let file = match &self.config {
             None => Settings::default(),
             Some(path) => file::read(path)?,
         };
-        let mut config = Config::from_settings(self.settings.over(file));
+        let deprecated = Settings { client_threads: self.door_threads, ..Settings::default() };
+        let mut config = Config::from_settings(self.settings.over(deprecated).over(file));
         config.complete()?;
         config.validate()?;
         Ok(config)
     }
 }
 
-/// Why the settings are invalid, in one sentence for the operator.
+/// An error from loading the configuration. The message is written for the operator.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file cannot be read.
+    /// The settings file cannot be read.
     #[error("cannot read the settings file {}: {why}", path.display())]
     Unreadable {
-        /// The file.
+        /// The path of the settings file.
         path: PathBuf,
-        /// The system's error.
+        /// The I/O error message.
         why: String,
     },
-    /// The file does not contain valid settings.
+    /// The settings file does not contain valid settings.
     #[error("the settings file {} is invalid: {why}", path.display())]
     Malformed {
-        /// The file.
+        /// The path of the settings file.
         path: PathBuf,
-        /// What is wrong, and where.
+        /// The parse error, with its line number if known.
         why: String,
     },
     /// A setting has an invalid value.
     #[error("{setting} is {value}: {right}")]
     Setting {
-        /// Its name.
+        /// The setting's name.
         setting: &'static str,
-        /// Its value.
+        /// The rejected value.
         value: String,
-        /// What is allowed.
+        /// A description of the allowed values.
         right: String,
     },
 }
 
-/// Declares every setting once: its description, name, type, default, environment variable and placeholder.
+/// Expands to the type of a setting in [`Config`]: `T` if the setting has a default, otherwise `Option<T>`.
+macro_rules! setting_type {
+    ($type:ty, $default:expr) => { $type };
+    ($type:ty) => { Option<$type> };
+}
+
+/// Generates [`Settings`] and [`Config`] from one table.
+///
+/// Each entry has the help text, name, type, optional default, environment variable and value placeholder of a setting.
+/// `--help` and the reference page list the groups and their entries in the order of the table.
 macro_rules! settings {
-    (
-        with_default { $($(#[$doc:meta])* $name:ident: $type:ty = $default:expr, $env:literal, $value:literal;)* }
-        optional { $($(#[$odoc:meta])* $oname:ident: $otype:ty, $oenv:literal, $ovalue:literal;)* }
-    ) => {
-        /// The settings from one source; any may be absent.
+    ($($heading:literal {
+        $($(#[$doc:meta])* $name:ident: $type:ty $(= $default:expr)?, $env:literal, $value:literal;)*
+    })*) => {
+        /// The settings from one source, such as the settings file. A field is `None` if the source does not set it.
         #[derive(Clone, Debug, Default, PartialEq, Args)]
         pub struct Settings {
-            $(
+            $($(
                 $(#[$doc])*
-                #[arg(long, env = $env, value_name = $value, value_parser = parser::<$type>(stringify!($name)))]
+                #[arg(long, env = $env, value_name = $value, help_heading = $heading)]
+                #[arg(value_parser = parser::<$type>(stringify!($name)))]
                 pub $name: Option<$type>,
-            )*
-            $(
-                $(#[$odoc])*
-                #[arg(long, env = $oenv, value_name = $ovalue, value_parser = parser::<$otype>(stringify!($oname)))]
-                pub $oname: Option<$otype>,
-            )*
+            )*)*
         }
 
-        /// The settings of a node.
+        /// The effective configuration of a node, with all sources merged and defaults applied.
         #[derive(Clone, Debug, PartialEq)]
         pub struct Config {
-            $($(#[$doc])* pub $name: $type,)*
-            $($(#[$odoc])* pub $oname: Option<$otype>,)*
+            $($($(#[$doc])* pub $name: setting_type!($type $(, $default)?),)*)*
         }
 
         impl Settings {
-            const NAMES: &[&str] = &[$(stringify!($name),)* $(stringify!($oname),)*];
+            const NAMES: &[&str] = &[$($(stringify!($name),)*)*];
 
-            /// Sets the setting with this name to what the text says; an empty one sets nothing.
+            /// Parses `text` and stores it in the setting called `name`. An empty value leaves the setting unset.
             fn set(&mut self, name: &str, text: &str) -> Result<(), file::FieldError> {
                 match file::setting(name)? {
-                    $(stringify!($name) => file::put(stringify!($name), &mut self.$name, text),)*
-                    $(stringify!($oname) => file::put(stringify!($oname), &mut self.$oname, text),)*
-                    other => unreachable!("{other} is none of NAMES"),
+                    $($(stringify!($name) => file::put(stringify!($name), &mut self.$name, text),)*)*
+                    other => unreachable!("{other} is not in NAMES"),
                 }
             }
 
-            /// Takes each setting from `self`, or else from `below`.
+            /// Merges two sources of settings. Values in `self` take precedence over those in `below`.
             pub fn over(self, below: Settings) -> Settings {
-                Settings {
-                    $($name: self.$name.or(below.$name),)*
-                    $($oname: self.$oname.or(below.$oname),)*
-                }
+                Settings { $($($name: self.$name.or(below.$name),)*)* }
             }
         }
 
         #[cfg(test)]
         impl Config {
-            /// Names and defaults, for the test that compares them with the help texts.
+            /// Returns each default with its setting's name, so that a test can compare it with the help text.
             fn defaults() -> Vec<(&'static str, String)> {
-                vec![$((stringify!($name), { let default: $type = $default; format!("{default:?}") }),)*]
+                vec![$($($((stringify!($name), { let default: $type = $default; format!("{default:?}") }),)?)*)*]
             }
         }
 
         impl Config {
-            /// Fills in the defaults; does not check the settings.
+            /// Applies the defaults to `settings`, without validating the result.
             pub fn from_settings(settings: Settings) -> Config {
-                Config {
-                    $($name: settings.$name.unwrap_or_else(|| $default),)*
-                    $($oname: settings.$oname,)*
-                }
+                Config { $($($name: settings.$name $(.unwrap_or_else(|| $default))?,)*)* }
             }
         }
     };
 }
 
 settings! {
-    with_default {
-        /// The directory for the node's identity, log and store [default: balsa-data]
+    "Essential options" {
+        /// Data directory, which holds the node's identity, log and store [default: balsa-data]
         data: PathBuf = PathBuf::from("balsa-data"), "BALSA_DATA", "DIR";
-        /// The address on which to listen for clients [default: 127.0.0.1:3000]
+        /// Address to listen on for client requests [default: 127.0.0.1:3000]
         listen: SocketAddr = SocketAddr::from(([127, 0, 0, 1], 3000)), "BALSA_LISTEN", "IP:PORT";
-        /// The address on which to listen for peers [default: 127.0.0.1:3300]
+        /// Address to listen on for connections from other nodes [default: 127.0.0.1:3300]
         peer_listen: SocketAddr = SocketAddr::from(([127, 0, 0, 1], 3300)), "BALSA_PEER_LISTEN", "IP:PORT";
+        /// Address that clients use to reach this node. Default: the listen address
+        advertise: String, "BALSA_ADVERTISE", "HOST:PORT";
+        /// Address that other nodes use to reach this node. Default: the peer listen address
+        peer_advertise: String, "BALSA_PEER_ADVERTISE", "HOST:PORT";
+        /// Initial members of a new cluster, as comma-separated SLOT=HOST:PORT pairs with their peer addresses. Pass
+        /// the same list to every initial member
+        initial_peers: InitialPeers, "BALSA_INITIAL_PEERS", "SLOT=HOST:PORT,...";
+        /// Client URL of any member of an existing cluster to join. Use instead of --initial-peers
+        join: String, "BALSA_JOIN", "URL";
+        /// Number that identifies this node's position in the cluster. A new node with the same slot replaces a lost
+        /// member. Default: for an initial member, the slot of its address in --initial-peers, or else 0; for a joining
+        /// node, the lowest free slot
+        slot: u32, "BALSA_SLOT", "N";
+        /// File with the secret that all nodes share; create one with `balsa-node new-key`. It enables mutual TLS
+        /// between nodes and HTTPS for clients. The file is reloaded every 10 s
+        cluster_key: PathBuf, "BALSA_CLUSTER_KEY", "FILE";
+        /// Display name of the cluster, such as production, shown by `balsa status` and the console
+        cluster_name: String, "BALSA_CLUSTER_NAME", "NAME";
+        /// Address to serve the etcd API on, such as 127.0.0.1:2379. The offset between the client port and the etcd
+        /// port must be the same on every member. Default: the etcd API is disabled
+        etcd_listen: SocketAddr, "BALSA_ETCD_LISTEN", "IP:PORT";
+    }
 
-        /// Length of a tick, the unit of time of the consensus core, in milliseconds [default: 10]
-        tick_ms: u64 = 10, "BALSA_TICK_MS", "MS";
-        /// How often the leader sends heartbeats, in milliseconds [default: 50]
-        heartbeat_ms: u64 = 50, "BALSA_HEARTBEAT_MS", "MS";
-        /// How long a node waits without a leader before it starts an election, in milliseconds; the actual time is random,
-        /// up to twice this [default: 500]
-        election_timeout_ms: u64 = 500, "BALSA_ELECTION_TIMEOUT_MS", "MS";
-        /// The largest factor by which a node may extend its election timeout when links or disks are slow; 1: never
-        /// [default: 4]
-        election_stretch_max: u32 = 4, "BALSA_ELECTION_STRETCH_MAX", "TIMES";
+    "Security options" {
+        /// Directory with your own server certificate, as tls.crt and tls.key. Until it expires, the node presents it
+        /// to clients that request one of its host names. The files are reloaded when they change. Requires a cluster
+        /// key
+        tls: PathBuf, "BALSA_TLS", "DIR";
+        /// RBAC roles to manage declaratively, as a JSON object that maps each role name to the body of `PUT
+        /// /v1/roles/NAME`. The leader reverts other changes to these roles, so use the same value on all nodes. If it
+        /// includes the role `anonymous`, a new cluster starts with authentication enabled
+        roles: Roles, "BALSA_ROLES", "JSON";
+        /// PEM file with CA certificates for client certificate authentication on the etcd API. A client is
+        /// authenticated as the common name (CN) of its certificate. The file is reloaded when it changes. Requires a
+        /// cluster key
+        etcd_client_ca: PathBuf, "BALSA_ETCD_CLIENT_CA", "FILE";
+        /// Treat plain HTTP clients on this machine as administrators, unless another process here listens for remote
+        /// connections. Meant for Pods, so that `kubectl port-forward` needs no token [default: false]
+        local_access: bool = false, "BALSA_LOCAL_ACCESS", "BOOL";
+        /// Accept tokens over unencrypted network connections. Use this only if a proxy or service mesh in front of the
+        /// node provides encryption [default: false]
+        plain_tokens: bool = false, "BALSA_PLAIN_TOKENS", "BOOL";
+    }
 
-        /// How long a blank node waits before it founds a cluster, in milliseconds. If it was a member of a running cluster
-        /// and lost its disk, the other members contact it in this time (about once a second), and it rejoins them. 0: do
-        /// not wait, for throwaway clusters [default: 3000]
-        founding_wait_ms: u64 = 3_000, "BALSA_FOUNDING_WAIT_MS", "MS";
+    "Console options" {
+        /// Serve the web console at /ui [default: true]
+        console: bool = true, "BALSA_CONSOLE", "BOOL";
+        /// Comma-separated host names that browsers use to reach this node, such as that of an ingress. API requests
+        /// from pages loaded under other host names are rejected
+        console_hosts: String, "BALSA_CONSOLE_HOSTS", "NAME,...";
+    }
 
-        /// The longest key, in bytes [default: 4096]
-        key_bytes_max: usize = 4096, "BALSA_KEY_BYTES_MAX", "BYTES";
-        /// The largest value, in bytes [default: 1048576]
-        value_bytes_max: usize = 1 << 20, "BALSA_VALUE_BYTES_MAX", "BYTES";
-        /// Maximum number of client connections, on the HTTP and etcd ports together; further ones are rejected [default: 16384]
-        connections_max: usize = 16_384, "BALSA_CONNECTIONS_MAX", "N";
-        /// The most open watches; further ones get a 503 [default: 12000]
-        watchers_max: usize = 12_000, "BALSA_WATCHERS_MAX", "N";
-        /// How often an idle watch gets a progress event, which a quorum has confirmed, in milliseconds [default: 5000]
-        watch_progress_ms: u64 = 5_000, "BALSA_WATCH_PROGRESS_MS", "MS";
-        /// The most writes in flight; further ones get a 503 [default: 16384]
-        writes_in_flight_max: usize = 16_384, "BALSA_WRITES_IN_FLIGHT_MAX", "N";
-        /// The most bytes of writes in flight; further writes get a 503 [default: 67108864]
-        write_bytes_in_flight_max: usize = 64 << 20, "BALSA_WRITE_BYTES_IN_FLIGHT_MAX", "BYTES";
-        /// The time limit from a request's head to its response, in milliseconds [default: 5000]
-        request_timeout_ms: u64 = 5_000, "BALSA_REQUEST_TIMEOUT_MS", "MS";
-        /// The time limit from a request's first byte to the end of its head, in milliseconds [default: 10000]
-        head_timeout_ms: u64 = 10_000, "BALSA_HEAD_TIMEOUT_MS", "MS";
-        /// How long a connection may stay open without a request, in milliseconds [default: 120000]
-        idle_timeout_ms: u64 = 120_000, "BALSA_IDLE_TIMEOUT_MS", "MS";
-        /// How long a stopping node waits for requests in flight, in milliseconds [default: 6000]
-        drain_timeout_ms: u64 = 6_000, "BALSA_DRAIN_TIMEOUT_MS", "MS";
+    "Logging options" {
+        /// Format of log messages [default: text]
+        log_format: LogFormat = LogFormat::Text, "BALSA_LOG_FORMAT", "FORMAT";
+        /// Log verbosity, as a comma-separated list of LEVEL or MODULE=LEVEL [default: info]
+        log_filter: String = "info".to_owned(), "BALSA_LOG_FILTER", "FILTER";
+    }
 
-        /// A disk with less free space than this, in bytes, is nearly full. If the disks of a quorum are, writes that need
-        /// space get a 507; deletes and compaction still work, using the rest [default: 268435456]
-        disk_headroom_bytes: u64 = 256 << 20, "BALSA_DISK_HEADROOM_BYTES", "BYTES";
-        /// The size of the leader's store, including history, from which writes that need space get a 507, in bytes; 0: no
-        /// limit but the disk [default: 0]
+    "Storage options" {
+        /// Size limit of the leader's store, including history, in bytes. At this size, writes that need space fail
+        /// with HTTP 507. 0 means no quota [default: 0]
         quota_bytes: u64 = 0, "BALSA_QUOTA_BYTES", "BYTES";
-        /// How long a stopping leader waits for another member to take over, in milliseconds [default: 2000]
-        handover_timeout_ms: u64 = 2_000, "BALSA_HANDOVER_TIMEOUT_MS", "MS";
-
-        /// How many revisions of history to keep; older ones are compacted [default: 100000]
+        /// Free space below which a disk counts as nearly full, in bytes. While the disks of a quorum are nearly full,
+        /// writes that need space fail with HTTP 507. Deletes and compaction still work, using the reserved space
+        /// [default: 268435456]
+        disk_headroom_bytes: u64 = 256 << 20, "BALSA_DISK_HEADROOM_BYTES", "BYTES";
+        /// Number of revisions of history to keep. Older revisions are compacted automatically [default: 100000]
         history_revisions: u64 = 100_000, "BALSA_HISTORY_REVISIONS", "N";
-        /// How long to keep a revision of history at most, in milliseconds of the log's time; 0: no limit [default: 0]
+        /// Maximum age of the history, in milliseconds of cluster time. Older revisions are compacted automatically. 0
+        /// means no age limit [default: 0]
         history_age_ms: u64 = 0, "BALSA_HISTORY_AGE_MS", "MS";
-        /// The size at which the store's overlay in memory is flushed to disk, in bytes [default: 16777216]
+        /// Size at which the store's overlay (its memtable) is flushed to disk, in bytes [default: 16777216]
         overlay_bytes: usize = 16 << 20, "BALSA_OVERLAY_BYTES", "BYTES";
-        /// The size of a log segment, in bytes [default: 16777216]
+        /// Size of each segment file of the Raft log, in bytes [default: 16777216]
         log_segment_bytes: u64 = 16 << 20, "BALSA_LOG_SEGMENT_BYTES", "BYTES";
-        /// How much of the log to keep, for members that are behind, after the store has made it durable, in bytes
-        /// [default: 33554432]
+        /// Amount of Raft log to keep after the store has flushed it, in bytes, so that lagging members can catch up
+        /// without a snapshot [default: 33554432]
         log_margin_bytes: u64 = 32 << 20, "BALSA_LOG_MARGIN_BYTES", "BYTES";
-
-        /// Up to this size, the leader's log (held in memory) keeps all entries that live members still need, including a
-        /// member that is receiving a snapshot. A member that needs older entries gets a snapshot. In bytes
+        /// Maximum amount of Raft log that the leader keeps in memory for reachable members that still need it,
+        /// including a member that is receiving a snapshot, in bytes. A member that needs older entries gets a snapshot
         /// [default: 268435456]
         log_hold_bytes: u64 = 256 << 20, "BALSA_LOG_HOLD_BYTES", "BYTES";
-        /// The rate at which snapshots are sent, in total, in bytes per second [default: 67108864]
+    }
+
+    "Client limit options" {
+        /// Maximum key length, in bytes [default: 4096]
+        key_bytes_max: usize = 4096, "BALSA_KEY_BYTES_MAX", "BYTES";
+        /// Maximum value size, in bytes [default: 1048576]
+        value_bytes_max: usize = 1 << 20, "BALSA_VALUE_BYTES_MAX", "BYTES";
+        /// Maximum number of client connections, on the HTTP and etcd ports together. Further connections are rejected
+        /// [default: 16384]
+        connections_max: usize = 16_384, "BALSA_CONNECTIONS_MAX", "N";
+        /// Maximum number of open watches. Further watch requests fail with HTTP 503 [default: 12000]
+        watchers_max: usize = 12_000, "BALSA_WATCHERS_MAX", "N";
+        /// Interval between progress events on an idle watch, in milliseconds. A quorum confirms each event, which
+        /// proves that the watch has missed nothing [default: 5000]
+        watch_progress_ms: u64 = 5_000, "BALSA_WATCH_PROGRESS_MS", "MS";
+        /// Maximum number of writes in flight. Further writes fail with HTTP 503 [default: 16384]
+        writes_in_flight_max: usize = 16_384, "BALSA_WRITES_IN_FLIGHT_MAX", "N";
+        /// Maximum total size of the writes in flight, in bytes. Further writes fail with HTTP 503 [default: 67108864]
+        write_bytes_in_flight_max: usize = 64 << 20, "BALSA_WRITE_BYTES_IN_FLIGHT_MAX", "BYTES";
+        /// Timeout for a request, from the end of its headers to the response, in milliseconds [default: 5000]
+        request_timeout_ms: u64 = 5_000, "BALSA_REQUEST_TIMEOUT_MS", "MS";
+        /// Timeout for receiving a request's headers, from their first byte, in milliseconds [default: 10000]
+        head_timeout_ms: u64 = 10_000, "BALSA_HEAD_TIMEOUT_MS", "MS";
+        /// Time after which an idle client connection is closed, in milliseconds [default: 120000]
+        idle_timeout_ms: u64 = 120_000, "BALSA_IDLE_TIMEOUT_MS", "MS";
+        /// Number of threads that serve client connections. With 0, they run on the Raft engine's thread, which is most
+        /// efficient on small machines. Default: the number of CPUs minus one, or 0 with one or two CPUs
+        client_threads: usize, "BALSA_CLIENT_THREADS", "N";
+    }
+
+    "Raft options" {
+        /// Interval between the leader's heartbeats, in milliseconds [default: 50]
+        heartbeat_ms: u64 = 50, "BALSA_HEARTBEAT_MS", "MS";
+        /// Time without contact from a leader after which a node starts an election, in milliseconds. The actual
+        /// timeout is randomized between this value and twice this value [default: 500]
+        election_timeout_ms: u64 = 500, "BALSA_ELECTION_TIMEOUT_MS", "MS";
+        /// Maximum factor by which a node extends its election timeout when the network or disks are slow. 1 disables
+        /// the adaptive timeout [default: 4]
+        election_stretch_max: u32 = 4, "BALSA_ELECTION_STRETCH_MAX", "TIMES";
+        /// Length of a Raft tick, the resolution of the heartbeat and election timers, in milliseconds [default: 10]
+        tick_ms: u64 = 10, "BALSA_TICK_MS", "MS";
+    }
+
+    "Snapshot and backup options" {
+        /// Rate limit for sending snapshots to other members, across all transfers, in bytes per second
+        /// [default: 67108864]
         snapshot_bytes_per_second: u64 = 64 << 20, "BALSA_SNAPSHOT_BYTES_PER_SECOND", "BYTES";
-        /// The rate at which backups are sent, in total, in bytes per second [default: 83886080]
-        backup_bytes_per_second: u64 = 80 << 20, "BALSA_BACKUP_BYTES_PER_SECOND", "BYTES";
-        /// How long a member that is receiving a snapshot may be silent before the transfer is given up, in milliseconds
+        /// Time after which a snapshot transfer is cancelled if the receiving member does not respond, in milliseconds
         /// [default: 60000]
         snapshot_patience_ms: u64 = 60_000, "BALSA_SNAPSHOT_PATIENCE_MS", "MS";
+        /// Rate limit for sending backups to clients, across all downloads, in bytes per second [default: 83886080]
+        backup_bytes_per_second: u64 = 80 << 20, "BALSA_BACKUP_BYTES_PER_SECOND", "BYTES";
+    }
 
-        /// Callers on this machine that use plain HTTP are administrators, as long as no other program here listens for other
-        /// machines. For Pods: it makes `kubectl port-forward` enough [default: false]
-        local_access: bool = false, "BALSA_LOCAL_ACCESS", "BOOL";
-        /// Accept tokens that come over the network in the clear, because a proxy or mesh in front of this node encrypts
-        /// [default: false]
-        plain_tokens: bool = false, "BALSA_PLAIN_TOKENS", "BOOL";
+    "Startup, shutdown and upgrade options" {
+        /// Time that a node with an empty data directory waits before it bootstraps a new cluster, in milliseconds. If
+        /// the node is a member that lost its disk, the other members contact it during this time (about once a
+        /// second), and it rejoins their cluster instead. 0 skips the wait; use it only for throwaway clusters
+        /// [default: 3000]
+        founding_wait_ms: u64 = 3_000, "BALSA_FOUNDING_WAIT_MS", "MS";
+        /// Time that a leader waits for another member to take over leadership during shutdown, in milliseconds
+        /// [default: 2000]
+        handover_timeout_ms: u64 = 2_000, "BALSA_HANDOVER_TIMEOUT_MS", "MS";
+        /// Time that a node waits for requests in flight to finish during shutdown, in milliseconds [default: 6000]
+        drain_timeout_ms: u64 = 6_000, "BALSA_DRAIN_TIMEOUT_MS", "MS";
+        /// Highest feature level (version of the replicated commands) that this node accepts. The cluster raises its
+        /// level when a write first needs it and all members accept it. After that, members cannot be downgraded to a
+        /// build without that level. Set a lower value to keep a downgrade possible [default: 4]
+        feature_level: u32 = balsa_store::FEATURE_LEVEL, "BALSA_FEATURE_LEVEL", "N";
+    }
 
-        /// Serve the console at /ui [default: true]
-        console: bool = true, "BALSA_CONSOLE", "BOOL";
-
-        /// The directory with the token, ca.crt and namespace of the Pod's service account
+    "Kubernetes options" {
+        /// Name of the StatefulSet that this node's Pod belongs to. If set, cluster membership follows the replica
+        /// count, and nodes with empty volumes never bootstrap a second cluster
+        kubernetes_stateful_set: String, "BALSA_KUBERNETES_STATEFUL_SET", "NAME";
+        /// Name of the Secret that holds the cluster key, in the field `cluster.key`. Use instead of --cluster-key. If
+        /// the Secret is empty, the first node of a new cluster generates the key
+        kubernetes_key: String, "BALSA_KUBERNETES_KEY", "NAME";
+        /// Audience that service account tokens must be issued for. Setting it lets clients authenticate with service
+        /// account tokens
+        kubernetes_audience: String, "BALSA_KUBERNETES_AUDIENCE", "NAME";
+        /// Comma-separated additional issuers of service account tokens. The issuer of the Pod's own token is always
+        /// accepted
+        kubernetes_issuers: String, "BALSA_KUBERNETES_ISSUERS", "URL,...";
+        /// File with the public keys that verify service account tokens, as a JWK set. Needed only if the API server
+        /// does not serve /openid/v1/jwks. The file is reloaded while the node runs
+        kubernetes_jwks: PathBuf, "BALSA_KUBERNETES_JWKS", "FILE";
+        /// URL of the Kubernetes API server. Default: taken from the Pod's environment
+        kubernetes_api: String, "BALSA_KUBERNETES_API", "URL";
+        /// Directory with the files token, ca.crt and namespace of the Pod's service account
         /// [default: /var/run/secrets/kubernetes.io/serviceaccount]
         kubernetes_account: PathBuf = PathBuf::from("/var/run/secrets/kubernetes.io/serviceaccount"),
             "BALSA_KUBERNETES_ACCOUNT", "DIR";
-
-        /// The highest feature level that this node accepts. The cluster moves to a higher level when a write first needs it and
-        /// all members accept it; then no member can go back to an older build. A lower value prevents that [default: 4]
-        feature_level: u32 = balsa_store::FEATURE_LEVEL, "BALSA_FEATURE_LEVEL", "N";
-
-        /// The format of log messages [default: text]
-        log_format: LogFormat = LogFormat::Text, "BALSA_LOG_FORMAT", "FORMAT";
-        /// Which log messages to write: LEVEL or MODULE=LEVEL, separated by commas [default: info]
-        log_filter: String = "info".to_owned(), "BALSA_LOG_FILTER", "FILTER";
-    }
-    optional {
-        /// The node's stable number in the cluster; a new node with the same slot replaces a lost one. Default: for a
-        /// founder, the one that initial_peers gives to its address, or else 0; for a node that joins, the lowest free slot
-        slot: u32, "BALSA_SLOT", "N";
-        /// The address at which clients reach this node; default: the address on which it listens
-        advertise: String, "BALSA_ADVERTISE", "HOST:PORT";
-        /// The address at which peers reach this node; default: the address on which it listens
-        peer_advertise: String, "BALSA_PEER_ADVERTISE", "HOST:PORT";
-        /// The nodes that form a new cluster, each as SLOT=HOST:PORT with its peer address, separated by commas; the same
-        /// list on all of them
-        initial_peers: InitialPeers, "BALSA_INITIAL_PEERS", "SLOT=HOST:PORT,...";
-        /// The address on which to serve etcd's API, such as 127.0.0.1:2379; all members' ports for it must be equally far from
-        /// those for clients. Default: do not serve it
-        etcd_listen: SocketAddr, "BALSA_ETCD_LISTEN", "IP:PORT";
-        /// A file with the certificates of authorities, as PEM: whoever shows etcd's API a certificate of theirs has its common name.
-        /// It is read again while the node runs. Needs a cluster key
-        etcd_client_ca: PathBuf, "BALSA_ETCD_CLIENT_CA", "FILE";
-        /// The number of threads that serve clients; 0: the thread that runs the engine also serves clients, which is
-        /// cheapest with few processors. Default: the number of processors minus one, or 0 with at most two processors
-        door_threads: usize, "BALSA_DOOR_THREADS", "N";
-        /// The cluster's name for people, such as production; `balsa status` and the console show it
-        cluster_name: String, "BALSA_CLUSTER_NAME", "NAME";
-        /// Host names under which browsers reach this node, such as that of an ingress, separated by commas. Through any other name,
-        /// pages may not use the API
-        console_hosts: String, "BALSA_CONSOLE_HOSTS", "NAME,...";
-        /// The client URL of any member of the cluster to join; use instead of --initial-peers
-        join: String, "BALSA_JOIN", "URL";
-        /// The file with the key that all nodes of the cluster share (`balsa-node new-key` makes one). With it, nodes prove to each
-        /// other that they belong together, all connections between them are encrypted, and clients may use https://. It is read
-        /// again every 10 s
-        cluster_key: PathBuf, "BALSA_CLUSTER_KEY", "FILE";
-        /// A directory with your own certificate for clients, as tls.crt and tls.key. It is shown for the names in it, until it ends,
-        /// and read again while the node runs. Needs a cluster key
-        tls: PathBuf, "BALSA_TLS", "DIR";
-        /// Roles that the leader keeps as they are here: a JSON object with the body of `PUT /v1/roles/NAME` for each name; the same
-        /// on all nodes. With the role `anonymous` among them, a new cluster serves nobody without a name
-        roles: Roles, "BALSA_ROLES", "JSON";
-        /// The Kubernetes StatefulSet that this node's Pod belongs to. The membership then follows its replicas, and nodes
-        /// with blank disks never found a second cluster
-        kubernetes_stateful_set: String, "BALSA_KUBERNETES_STATEFUL_SET", "NAME";
-        /// The URL of the Kubernetes API server; default: taken from the Pod's environment
-        kubernetes_api: String, "BALSA_KUBERNETES_API", "URL";
-        /// The Kubernetes Secret that has the cluster key, as `cluster.key`; use instead of --cluster-key. If it is empty, the
-        /// first node of a new cluster fills it
-        kubernetes_key: String, "BALSA_KUBERNETES_KEY", "NAME";
-        /// The audience for which tokens of Kubernetes' service accounts must be made. With it, those are accepted
-        kubernetes_audience: String, "BALSA_KUBERNETES_AUDIENCE", "NAME";
-        /// Further issuers of service account tokens, separated by commas. The issuer of the Pod's own token is always accepted
-        kubernetes_issuers: String, "BALSA_KUBERNETES_ISSUERS", "URL,...";
-        /// A file with the public keys that sign service account tokens, as a JWK set, for an API server that does not serve
-        /// /openid/v1/jwks. It is read again while the node runs
-        kubernetes_jwks: PathBuf, "BALSA_KUBERNETES_JWKS", "FILE";
     }
 }
 
@@ -324,7 +352,7 @@ pub enum LogFormat {
     Json,
 }
 
-/// Roles by name.
+/// The RBAC roles declared in the `roles` setting, by name.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Roles(pub BTreeMap<String, Role>);
 
@@ -333,18 +361,18 @@ impl FromStr for Roles {
 
     fn from_str(text: &str) -> Result<Roles, String> {
         let asked: BTreeMap<String, PutRole> =
-            serde_json::from_str(text).map_err(|error| format!("it is not the right JSON: {error}"))?;
+            serde_json::from_str(text).map_err(|error| format!("invalid JSON for roles: {error}"))?;
         let read = |(name, role)| Ok((String::clone(&name), roles::read(&name, role)?));
         asked.into_iter().map(read).collect::<Result<_, _>>().map(Roles)
     }
 }
 
-/// The slot and peer address of each founder, ordered by slot. [`Config::complete`] adds missing ports.
+/// The slot and peer address of each initial member, ordered by slot. [`Config::complete`] adds missing ports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InitialPeers(pub Vec<(u32, String)>);
 
 impl InitialPeers {
-    /// The same with `missing` as the port of the addresses that have none.
+    /// Returns a copy in which addresses without a port have the port `missing`.
     fn with_port(&self, missing: u16) -> Result<InitialPeers, String> {
         let mut peers = Vec::new();
         for (slot, address) in &self.0 {
@@ -388,7 +416,8 @@ impl FromStr for InitialPeers {
     }
 }
 
-/// The addresses in `parts` with slots in this order, in place of names as etcd has them, or of slots that are set off otherwise.
+/// Builds the `initial_peers` value that an error message suggests, by numbering the addresses in `parts` from 0. Any
+/// etcd-style `NAME=` or mistyped `SLOT:` prefix is dropped.
 fn numbered(parts: &[&str]) -> String {
     let address = |part: &&str| {
         let is_slot = |(slot, _): &(&str, &str)| slot.parse::<u32>().is_ok();
@@ -409,52 +438,53 @@ impl fmt::Display for InitialPeers {
 }
 
 impl Config {
-    /// The slot of this node as a founder.
-    pub fn founding_slot(&self) -> u32 {
+    /// Returns this node's slot for bootstrap: the `slot` setting, or its entry in `initial_peers`, or 0.
+    pub fn bootstrap_slot(&self) -> u32 {
         let own = self.peer_address();
         let mut initial = self.initial_peers.iter().flat_map(|peers| &peers.0);
         let listed = || initial.find(|(_, address)| *address == own).map(|(slot, _)| *slot);
         self.slot.or_else(listed).unwrap_or_default()
     }
 
-    /// The address at which clients reach this node, `host:port`.
+    /// Returns the advertised client address, as `host:port`.
     pub fn client_address(&self) -> String {
         self.advertise.clone().unwrap_or_else(|| self.listen.to_string())
     }
 
-    /// The address at which peers reach this node, `host:port`.
+    /// Returns the advertised peer address, as `host:port`.
     pub fn peer_address(&self) -> String {
         self.peer_advertise.clone().unwrap_or_else(|| self.peer_listen.to_string())
     }
 
-    /// The number of threads that serve clients, besides the engine's.
-    pub fn door_threads(&self) -> usize {
+    /// Returns the number of dedicated client threads. With 0, clients are served on the engine thread.
+    pub fn client_threads(&self) -> usize {
         let processors = || std::thread::available_parallelism().map_or(1, usize::from);
-        self.door_threads.unwrap_or_else(|| threads_for_clients(processors()))
+        self.client_threads.unwrap_or_else(|| threads_for_clients(processors()))
     }
 
-    /// The length of a tick.
+    /// Returns the length of a Raft tick.
     pub fn tick(&self) -> Duration {
         Duration::from_millis(self.tick_ms)
     }
 
-    /// The interval between heartbeats, in ticks.
+    /// Returns the heartbeat interval in ticks.
     pub fn heartbeat_ticks(&self) -> u32 {
         ticks(self.heartbeat_ms, self.tick_ms)
     }
 
-    /// The election timeout, in ticks.
+    /// Returns the election timeout in ticks.
     pub fn election_ticks(&self) -> u32 {
         ticks(self.election_timeout_ms, self.tick_ms)
     }
 }
 
-/// The number of threads for clients beside the engine's, which serves them, too, where there are few processors.
+/// Returns the default number of client threads: one per CPU, minus one for the engine. With one or two CPUs it is 0,
+/// and the engine thread serves clients itself.
 fn threads_for_clients(processors: usize) -> usize {
     if processors <= 2 { 0 } else { processors - 1 }
 }
 
-/// The whole ticks in `ms`. Validated settings are far below the 32-bit limit.
+/// Converts milliseconds to ticks, rounding down. Validated settings are far too small to overflow a `u32`.
 fn ticks(ms: u64, tick_ms: u64) -> u32 {
     u32::try_from(ms / tick_ms.max(1)).unwrap_or(u32::MAX)
 }

@@ -1,7 +1,7 @@
-//! `dev`: a cluster on this machine, with one process and one data directory for each node.
+//! The `dev` command: runs a cluster on this machine, with one process and one data directory per node.
 
 use crate::config::parser;
-use crate::data_dir::{FolderLock, LockError, PID_FILE, cluster_key};
+use crate::data_dir::{DataDirLock, LockError, PID_FILE, cluster_key};
 use crate::http_call;
 use anyhow::{anyhow, bail};
 use balsa_tls::{PeerTls, ca_certificates, new_key};
@@ -20,14 +20,14 @@ use tokio::process::{Child, Command};
 /// The arguments of `dev`.
 #[derive(Clone, Debug, Args)]
 pub struct DevArgs {
-    /// The number of nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// The first node's port for clients; the other nodes use the following ports. Ports for peers are 300 higher, and
-    /// those for etcd's API 621 lower
+    /// Client port of the first node; the other nodes use the next ports. A node's peer port is 300 above its client
+    /// port, and its etcd port is 621 below (2379 by default)
     #[arg(long, default_value_t = 3000, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     pub base_port: u16,
-    /// The directory for the nodes' data directories (node-1 for slot 0, node-2 for slot 1, ...)
+    /// Parent directory of the nodes' data directories (node-1 for slot 0, node-2 for slot 1, ...)
     #[arg(
         long,
         default_value = "balsa-data",
@@ -35,26 +35,26 @@ pub struct DevArgs {
         value_parser = parser::<PathBuf>("data")
     )]
     pub data: PathBuf,
-    /// Make a cluster key in that directory: the cluster serves only callers with a token, and speaks TLS
+    /// Enable TLS and token authentication, with a cluster key that is generated in the --data directory
     #[arg(long)]
     pub secure: bool,
 }
 
-/// The key of a cluster that is to be secure, and the certificates for its clients.
+/// File names of the cluster key and the CA certificates that `--secure` creates.
 const KEY: &str = "cluster.key";
 const CERTIFICATES: &str = "ca.crt";
 
-/// The distance from a node's port for clients to that for peers.
+/// Offset from a node's client port up to its peer port.
 const PEER_PORTS_ABOVE: u16 = 300;
-/// The distance from a node's port for clients to that for etcd's API. The default ports map to etcd's usual 2379.
+/// Offset from a node's client port down to its etcd port, chosen so that the default is etcd's usual 2379.
 const ETCD_PORTS_BELOW: u16 = 3000 - 2379;
-/// Variables that describe a single node; all others are settings of each node here, too.
-const OF_ONE_NODE: [&str; 4] =
+/// Environment variables that only make sense for a single node. The child processes inherit all variables but these.
+const PER_NODE_VARIABLES: [&str; 4] =
     ["BALSA_ADVERTISE", "BALSA_PEER_ADVERTISE", "BALSA_JOIN", "BALSA_KUBERNETES_STATEFUL_SET"];
-/// How often to ask the nodes for the leader, until there is one.
-const ASK_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between requests for the cluster status while waiting for the first leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a node may take to stop before it is killed.
-const STOP_PATIENCE: Duration = Duration::from_secs(15);
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Prints a line. If stdout is closed, the nodes keep running.
 macro_rules! say {
@@ -63,7 +63,7 @@ macro_rules! say {
     }};
 }
 
-/// One node of the cluster.
+/// A node running as a child process.
 struct Node {
     slot: u16,
     client_address: String,
@@ -73,7 +73,7 @@ struct Node {
     ended: bool,
 }
 
-/// Runs a cluster until `shutdown` resolves or all its nodes have ended.
+/// Runs a cluster until `shutdown` resolves or all of its nodes have exited.
 pub async fn run(mut args: DevArgs, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
     let mut shutdown = std::pin::pin!(shutdown);
     check_folder(&args)?;
@@ -98,7 +98,7 @@ pub async fn run(mut args: DevArgs, shutdown: impl Future<Output = ()>) -> anyho
     outcome
 }
 
-/// The key in this directory, which is made if there is none.
+/// Loads the cluster key from `data`, generating it if it does not exist, and writes the CA certificates next to it.
 fn make_key(data: &Path) -> anyhow::Result<PeerTls> {
     let (path, certificates) = (data.join(KEY), data.join(CERTIFICATES));
     let cannot = |what: &Path, error| anyhow!("cannot write {}: {error}", what.display());
@@ -106,7 +106,7 @@ fn make_key(data: &Path) -> anyhow::Result<PeerTls> {
     if !path.exists() {
         if folder_of(data, 1).exists() {
             bail!(
-                "{} contains a cluster that was founded without a key, and would stay open: set another --data",
+                "{} contains a cluster that was bootstrapped without a key, so authentication would stay disabled: set another --data",
                 data.display()
             );
         }
@@ -120,7 +120,8 @@ fn make_key(data: &Path) -> anyhow::Result<PeerTls> {
     Ok(PeerTls::new(&keys, true)?)
 }
 
-/// Refuses data of a cluster that is running, or has another number of nodes: that would found a second cluster, or none.
+/// Fails if the data directories are in use, or belong to a cluster with a different number of nodes. Starting with the
+/// wrong number could bootstrap a second cluster, or never reach a quorum.
 fn check_folder(args: &DevArgs) -> anyhow::Result<()> {
     let there = (1..=99u16).filter(|number| folder_of(&args.data, *number).exists()).count();
     if there != 0 && there != usize::from(args.nodes) {
@@ -143,11 +144,11 @@ fn check_folder(args: &DevArgs) -> anyhow::Result<()> {
 }
 
 fn is_in_use(folder: &Path) -> bool {
-    folder.exists() && matches!(FolderLock::try_take(folder), Err(LockError::Held))
+    folder.exists() && matches!(DataDirLock::try_take(folder), Err(LockError::Held))
 }
 
-/// Checks that all ports are free: a node could not use one that is taken, and whoever answers there would look like the
-/// node.
+/// Checks that all client and peer ports are free. Otherwise a node would fail to listen, and `dev` could mistake the
+/// process on that port for the node.
 fn check_ports(args: &DevArgs) -> anyhow::Result<()> {
     for number in 1..=args.nodes {
         for address in [client_address(args, number), peer_address(args, number)] {
@@ -169,7 +170,7 @@ fn peer_address(args: &DevArgs, number: u16) -> String {
     format!("127.0.0.1:{}", args.base_port + PEER_PORTS_ABOVE + number - 1)
 }
 
-/// Returns the first node's port for etcd's API, if the ports of all nodes are free.
+/// Returns the first node's etcd port, or `None` unless the etcd ports of all nodes are free.
 fn free_etcd_port(args: &DevArgs) -> Option<u16> {
     let first = args.base_port.checked_sub(ETCD_PORTS_BELOW).filter(|port| *port > 0)?;
     (first..first + args.nodes).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()).then_some(first)
@@ -187,7 +188,7 @@ fn start(program: &Path, args: &DevArgs, number: u16, etcd_port: Option<u16>) ->
     let mut arguments: Vec<String> = [
         "serve",
         "--data",
-        &from_anywhere(&folder),
+        &absolute_path(&folder),
         "--slot",
         &(number - 1).to_string(),
         "--listen",
@@ -205,7 +206,7 @@ fn start(program: &Path, args: &DevArgs, number: u16, etcd_port: Option<u16>) ->
         arguments.extend(["--etcd-listen".to_owned(), format!("127.0.0.1:{}", first + number - 1)]);
     }
     if args.secure {
-        arguments.extend(["--cluster-key".to_owned(), from_anywhere(&args.data.join(KEY))]);
+        arguments.extend(["--cluster-key".to_owned(), absolute_path(&args.data.join(KEY))]);
     }
     let child = spawn(program, &arguments, &folder)?;
     Ok(Node {
@@ -218,12 +219,12 @@ fn start(program: &Path, args: &DevArgs, number: u16, etcd_port: Option<u16>) ->
     })
 }
 
-/// The path as it can be used in another folder, too.
-fn from_anywhere(path: &Path) -> String {
+/// Returns `path` as an absolute path, so that printed commands work from any working directory.
+fn absolute_path(path: &Path) -> String {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).to_string_lossy().into_owned()
 }
 
-/// A word as a shell has to read it.
+/// Quotes `word` for a POSIX shell, if it needs quoting.
 fn quoted(word: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "-_./:=,@+".contains(c);
     if word.chars().all(is_plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
@@ -234,7 +235,7 @@ fn spawn(program: &Path, arguments: &[String], folder: &Path) -> anyhow::Result<
     let log = File::options().create(true).append(true).open(&log_path);
     let log = log.map_err(|error| anyhow!("cannot write {}: {error}", log_path.display()))?;
     let mut command = Command::new(program);
-    for variable in OF_ONE_NODE {
+    for variable in PER_NODE_VARIABLES {
         command.env_remove(variable);
     }
     command
@@ -246,7 +247,7 @@ fn spawn(program: &Path, arguments: &[String], folder: &Path) -> anyhow::Result<
         .map_err(|error| anyhow!("cannot start {}: {error}", program.display()))
 }
 
-/// Prints the cluster's nodes once there is a leader, and reports nodes that end. Returns when none is left.
+/// Prints the list of nodes once a leader is elected, and reports each node that exits. Fails when all have exited.
 async fn watch(
     program: &Path,
     nodes: &mut [Node],
@@ -266,12 +267,12 @@ async fn watch(
             (at, status) = next_end(nodes) => {
                 nodes[at].ended = true;
                 let node = &nodes[at];
-                say!("slot {} has ended ({status}); see its log, {}", node.slot, node.folder.join("node.log").display());
+                say!("slot {} has exited ({status}); see its log, {}", node.slot, node.folder.join("node.log").display());
                 let words = node.arguments.iter().map(|word| quoted(word)).collect::<Vec<_>>();
                 let program = quoted(&program.to_string_lossy());
-                say!("  to restart it, until you stop it yourself: {program} {}", words.join(" "));
+                say!("  to restart it (you must then stop it yourself): {program} {}", words.join(" "));
                 if nodes.iter().all(|node| node.ended) {
-                    bail!("all nodes have ended");
+                    bail!("all nodes have exited");
                 }
             }
         }
@@ -282,18 +283,18 @@ async fn find_leader(addresses: &[(u16, String)], key: Option<&PeerTls>) -> Stri
     loop {
         for (_, address) in addresses {
             let answer =
-                http_call::call(key, Method::GET, address, "/v1/cluster", Vec::new(), ASK_INTERVAL * 10)
+                http_call::call(key, Method::GET, address, "/v1/cluster", Vec::new(), POLL_INTERVAL * 10)
                     .await;
             let leader = answer.ok().and_then(|(_, body)| leader_in(&body));
             if let Some(leader) = leader {
                 return leader;
             }
         }
-        tokio::time::sleep(ASK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The leader's client address in the answer of `GET /v1/cluster`.
+/// Extracts the leader's client address from the response body of `GET /v1/cluster`.
 fn leader_in(body: &[u8]) -> Option<String> {
     let cluster: serde_json::Value = serde_json::from_slice(body).ok()?;
     Some(cluster.get("leader_address")?.as_str()?.to_string())
@@ -318,7 +319,7 @@ fn greet(program: &Path, nodes: &[Node], leader: &str, is_secure: bool) {
     let mut curl = "curl".to_owned();
     if is_secure {
         let folder = nodes[0].folder.parent().unwrap_or(Path::new("."));
-        let [key, certificates] = [KEY, CERTIFICATES].map(|name| quoted(&from_anywhere(&folder.join(name))));
+        let [key, certificates] = [KEY, CERTIFICATES].map(|name| quoted(&absolute_path(&folder.join(name))));
         let program = quoted(&program.to_string_lossy());
         say!("  export CURL_CA_BUNDLE={certificates}");
         say!("  T=$({program} admin-token --cluster-key {key})    # lasts an hour");
@@ -340,20 +341,20 @@ fn greet(program: &Path, nodes: &[Node], leader: &str, is_secure: bool) {
     say!("The console is at http://localhost:{port}/ui/");
 }
 
-/// Says how etcd's clients reach the cluster, and how to stop it.
+/// Prints how to connect with `etcdctl`, and how to stop the cluster.
 fn greet_etcd(port: Option<u16>, is_secure: bool) {
     match (port, is_secure) {
         (Some(2379), false) => {
-            say!("etcd's clients find the cluster at its usual port: etcdctl get exampleKey")
+            say!("The etcd API is on its default port: etcdctl get exampleKey")
         }
         (Some(port), false) => {
-            say!("etcd's clients, too: etcdctl --endpoints localhost:{port} get exampleKey")
+            say!("The etcd API is served too: etcdctl --endpoints localhost:{port} get exampleKey")
         }
         (Some(port), true) => say!(
-            "etcd's clients, too: etcdctl --endpoints https://localhost:{port} --cacert $CURL_CA_BUNDLE --user root:$T get exampleKey"
+            "The etcd API is served too: etcdctl --endpoints https://localhost:{port} --cacert $CURL_CA_BUNDLE --user root:$T get exampleKey"
         ),
         (None, _) => say!(
-            "etcd's API is not served, because the ports {ETCD_PORTS_BELOW} below those for clients are not all free"
+            "The etcd API is disabled, because its ports ({ETCD_PORTS_BELOW} below the client ports) are not all free"
         ),
     }
     say!("Ctrl-C stops all nodes. The data is kept for the next start.");
@@ -367,21 +368,23 @@ async fn next_end(nodes: &mut [Node]) -> (usize, String) {
     (at, status.map_or_else(|error| error.to_string(), |status| status.to_string()))
 }
 
-/// Asks all nodes to stop, and kills those that do not.
+/// Sends SIGTERM to all nodes, and kills those that do not exit within the timeout.
 async fn stop(nodes: &mut [Node]) {
     for node in nodes.iter().filter(|node| !node.ended) {
         if let Some(pid) = node.child.id().and_then(|pid| rustix::process::Pid::from_raw(pid.cast_signed())) {
-            let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM); // it may have ended already
+            // The node may have exited already.
+            let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
         }
     }
     for node in nodes.iter_mut().filter(|node| !node.ended) {
-        if tokio::time::timeout(STOP_PATIENCE, node.child.wait()).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, node.child.wait()).await.is_err() {
             say!("slot {} did not stop in time, killing it", node.slot);
             let _ = node.child.kill().await;
         }
     }
     for node in nodes.iter().filter(|node| !is_in_use(&node.folder)) {
-        let _ = fs::remove_file(node.folder.join(PID_FILE)); // a node that was killed leaves it, and others may get its number
+        // A killed node leaves its PID file behind, and another process may reuse the ID.
+        let _ = fs::remove_file(node.folder.join(PID_FILE));
     }
 }
 

@@ -1,6 +1,7 @@
-//! balsa-node: the server binary and its library.
+//! The Balsa server: the library behind the `balsa-node` binary.
 //!
-//! A request enters through a listener, the engine decides what to do, and the answer leaves through the same listener:
+//! A client request arrives at the HTTP or etcd API and passes through the shared service layer to the shell. The shell
+//! is the set of threads that run the Raft engine and perform its disk and network I/O:
 //!
 //! ```text
 //!   http, etcd ──► service ──► shell: balsa-engine, log, apply
@@ -8,7 +9,8 @@
 //!                                       balsa-peer
 //! ```
 //!
-//! Each module uses only those above it in this file (checked by `tests/imports`).
+//! [`server`] starts and stops these parts. The modules are listed in dependency order: each uses only those declared
+//! before it, which `tests/imports` checks.
 
 pub mod routes;
 

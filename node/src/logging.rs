@@ -1,9 +1,10 @@
-//! Log messages: to standard error, as text or JSON.
+//! Logging to standard error, as text or JSON.
 //!
-//! Systemd's journal notes the time of a line by itself, and its level if the line begins with it (`<4>`): then
-//! `journalctl --priority warning` finds what is wrong.
+//! Under systemd, text lines have no timestamp and start with a syslog priority such as `<4>`. The journal adds the
+//! time itself, and the priority makes `journalctl --priority warning` work.
 //!
-//! A regular file is written directly. Anything else has a reader that may stall, so lines go through a bounded queue.
+//! If standard error is a regular file, lines are written directly. Otherwise its reader may stall, so lines go through
+//! a bounded queue.
 
 mod queue;
 
@@ -18,10 +19,10 @@ use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Set if standard error may block.
+/// The queue for log lines. It is set only if writing to standard error may block.
 static QUEUE: OnceLock<Queue> = OnceLock::new();
 
-/// Starts to write the messages that the settings ask for.
+/// Installs the global `tracing` subscriber with the configured format and filter.
 pub fn start(config: &Config) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(&config.log_filter).map_err(|error| {
         anyhow!(
@@ -44,7 +45,8 @@ pub fn start(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes a line, with its newline, to standard error, after all earlier log lines. It is lost if it cannot be written.
+/// Writes a newline-terminated line to standard error, after all earlier log lines. The line is dropped if it cannot be
+/// written.
 pub fn write_line(line: impl Into<Vec<u8>>) {
     match QUEUE.get() {
         Some(queue) => queue.push(line.into()),
@@ -74,7 +76,7 @@ fn start_queue() -> io::Result<()> {
     Ok(())
 }
 
-/// Whether standard error is the connection to the journal that systemd has made for this service.
+/// Returns whether systemd has connected standard error to the journal.
 fn goes_to_journal() -> bool {
     let named = std::env::var("JOURNAL_STREAM").ok();
     named.is_some_and(|named| {
@@ -82,9 +84,9 @@ fn goes_to_journal() -> bool {
     })
 }
 
-/// Makes a [`Line`] for each event.
+/// Creates a [`Line`] writer for each `tracing` event.
 struct Lines {
-    /// Each line begins with its level, as syslog numbers them.
+    /// Whether to start each line with its syslog priority, for the systemd journal.
     is_journal: bool,
 }
 
@@ -100,7 +102,7 @@ impl MakeWriter<'_> for Lines {
     }
 }
 
-/// Collects a line, and writes it as a whole when dropped.
+/// Buffers one log line, and writes it in one piece when dropped.
 struct Line(Vec<u8>);
 
 impl Write for Line {

@@ -1,5 +1,5 @@
-//! The server binary: `balsa-node serve` runs a node, and `balsa-node dev` a cluster on this machine. The other commands are
-//! for Kubernetes and for repair.
+//! The server binary. `balsa-node serve` runs one node, and `balsa-node dev` runs a local development cluster. The
+//! other subcommands manage the cluster key, support Kubernetes, and repair data directories.
 
 use anyhow::{Context as _, anyhow};
 use balsa_node::config::{self, Config, ServeArgs, Settings};
@@ -25,12 +25,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Most memory is allocated on one thread and freed on another. This is expensive with the system's allocator, which keeps
-/// returning memory to the kernel and requesting it again.
+/// The node frees most memory on a different thread than the one that allocated it. That pattern is slow with the
+/// system allocator, which keeps returning memory to the kernel and requesting it again.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// A node of Balsa, a strongly consistent, replicated key-value store that you can operate with curl.
+/// The server of Balsa, a strongly consistent, replicated key-value store that you can operate with curl.
 #[derive(Parser)]
 #[command(version, about)]
 struct Cli {
@@ -40,52 +40,53 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run one node
+    /// Run a node
     Serve(Box<ServeArgs>),
-    /// For Kubernetes' preStop hook: if the Pod was scaled in, wait until its member is removed from the cluster
+    /// Wait until this node's Pod can stop safely (the Kubernetes preStop hook). After a scale-in, this waits until the
+    /// member has been removed from the cluster
     PreStop(Box<ServeArgs>),
-    /// After the permanent loss of a quorum: start a new cluster from this data directory
+    /// Recover from permanent quorum loss by turning this data directory into a new single-node cluster
     Recover {
         #[command(flatten)]
         repair: RepairArgs,
         /// Print the result as JSON
         #[arg(long)]
         json: bool,
-        /// ID of the new cluster, 16 hexadecimal digits; random by default. For tools that record the ID in advance
+        /// ID of the new cluster, as 16 hexadecimal digits, for tools that record the ID in advance. Random by default
         #[arg(long, value_name = "ID", value_parser = parse_cluster)]
         new_cluster: Option<u64>,
     },
-    /// Create a new cluster with a single member from a backup, in an empty data directory
+    /// Restore a backup into an empty data directory, as a new single-node cluster
     Restore(RestoreArgs),
-    /// Set this data directory's contents aside, so that its node starts blank
+    /// Move a node's data into a subdirectory, so that the node joins a cluster as a new member at its next start
     SetAside(RepairArgs),
-    /// Delete the data that recover, set-aside and removals have set aside; the node may be running
+    /// Delete the old data kept by recover, set-aside and member removal. The node may be running
     ClearAside(ClearArgs),
-    /// Print a new cluster key, for --cluster-key; the same file for all nodes
+    /// Generate a cluster key and print it. Give the same key file to every node with --cluster-key
     NewKey,
-    /// Print the certificates that clients need for https://, made from the cluster key
+    /// Print the CA certificates that clients need for HTTPS, derived from the cluster key
     Ca {
-        /// The cluster key
+        /// File with the cluster key
         #[arg(long, env = "BALSA_CLUSTER_KEY", value_name = "FILE", value_parser = config::parser::<PathBuf>("cluster_key"))]
         cluster_key: PathBuf,
     },
-    /// Print a token with which its holder is an administrator for an hour, made from the cluster key
+    /// Print an administrator token that is signed with the cluster key and expires after one hour
     AdminToken(AdminTokenArgs),
-    /// Run a cluster on this machine, with one process for each node
+    /// Run a development cluster on this machine, with one process per node
     Dev(DevArgs),
 }
 
 fn main() -> ExitCode {
-    // A huge page is cleared and kept as a whole, however little of it is needed: that takes a fifth more memory, and delays
-    // what needs the first byte.
+    // Transparent huge pages increase memory use by about a fifth, and add latency: the kernel zeroes a whole huge page
+    // on its first use.
     balsa_background::disable_huge_pages();
-    // Data directories hold every value, token digest and key of the cluster.
+    // Keep new files private: a data directory holds all values, the token digests and the cluster key.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let parser = Cli::command().mut_subcommands(config::without_empty_variables);
     let parsed = parser.try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches));
-    let Cli { command } = parsed.unwrap_or_else(|error| refuse(&error));
+    let Cli { command } = parsed.unwrap_or_else(|error| exit_with_usage(&error));
     if !matches!(command, Command::Serve(_) | Command::PreStop(_) | Command::Dev(_)) {
-        environment::warning(std::env::vars_os()).iter().for_each(say);
+        environment::warning(std::env::vars_os()).iter().for_each(print_message);
     }
     let outcome = match command {
         Command::Serve(args) => serve(*args),
@@ -103,7 +104,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Every message already includes its cause, so printing the source chain would repeat it.
-            say(&error);
+            print_message(&error);
             ExitCode::FAILURE
         }
     };
@@ -111,11 +112,11 @@ fn main() -> ExitCode {
     code
 }
 
-/// Ends the process because of its arguments, or after the help that they ask for.
-fn refuse(error: &clap::Error) -> ! {
+/// Prints clap's usage error or help text, with secrets masked, and exits.
+fn exit_with_usage(error: &clap::Error) -> ! {
     let text = error.to_string();
     let shown = masked(&text);
-    // Failures to write are ignored, as in `say`.
+    // Ignore write errors: if the output is closed, the exit code still reports the failure.
     let _ = match (shown == text, error.use_stderr()) {
         (true, _) => error.print(),
         (false, true) => write!(std::io::stderr(), "{shown}"),
@@ -127,20 +128,20 @@ fn refuse(error: &clap::Error) -> ! {
     if error.kind() == ErrorKind::UnknownArgument
         && let Some(flag) = std::env::args_os().filter_map(|text| text.into_string().ok()).find(is_flag)
     {
-        say(format_args!("flags have two dashes, as in -{flag}"));
+        print_message(format_args!("flags have two dashes, as in -{flag}"));
     }
     std::process::exit(error.exit_code())
 }
 
-/// Writes a line to standard error. If that is closed, the exit code still tells.
-fn say(what: impl Display) {
+/// Writes a line to standard error, with secrets masked. Write errors are ignored.
+fn print_message(what: impl Display) {
     logging::write_line(format!("balsa-node: {}\n", masked(&what.to_string())));
 }
 
 fn serve(args: ServeArgs) -> anyhow::Result<()> {
     let unknown = environment::warning(std::env::vars_os());
     // A misspelled variable may be the reason why the settings are invalid.
-    let config = args.load().inspect_err(|_| unknown.iter().for_each(say))?;
+    let config = args.load().inspect_err(|_| unknown.iter().for_each(print_message))?;
     logging::start(&config)?;
     if let Some(unknown) = unknown {
         tracing::warn!("{unknown}");
@@ -152,9 +153,10 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
             tracing::warn!("{setting} is {address}: other machines cannot connect to that");
         }
     }
-    let threads = config.door_threads().max(1);
+    let threads = config.client_threads().max(1);
     run(threads, async {
-        // People send SIGHUP to have certificates read again, which happens without it. The handler only keeps the node alive.
+        // Operators send SIGHUP to reload certificates. The node reloads them by itself, so this handler only keeps the
+        // signal from terminating the process.
         let _hangups = signal(SignalKind::hangup());
         Ok(server::serve(config, terminated()).await?)
     })
@@ -164,15 +166,15 @@ fn pre_stop(args: ServeArgs) -> anyhow::Result<()> {
     let config = args.load()?;
     run(1, async {
         let released = pre_stop::wait(&config).await?;
-        say(format_args!("the Pod may stop: {released}"));
+        print_message(format_args!("the Pod may stop: {released}"));
         Ok(())
     })
 }
 
-/// Arguments of all repair commands.
+/// Arguments shared by the repair commands.
 #[derive(Args)]
 struct RepairArgs {
-    /// The data directory; its node must not be running
+    /// Data directory. Its node must be stopped
     #[arg(
         long,
         env = "BALSA_DATA",
@@ -181,7 +183,7 @@ struct RepairArgs {
         value_parser = config::parser::<PathBuf>("data")
     )]
     data: PathBuf,
-    /// Make the changes; without this, only print what would be done
+    /// Apply the changes. Without this flag, only print what would be done
     #[arg(long)]
     yes: bool,
     /// Also write the result or the error to this file, for example a Pod's termination message
@@ -203,14 +205,14 @@ fn recover(args: RepairArgs, json: bool, new_cluster: Option<u64>) -> anyhow::Re
         recovery if !json => recovery.map(|recovery| recovery.to_string()).map_err(Into::into),
         Ok(recovery) if args.yes => to_json(&recovery.to_answer()),
         Err(error) if args.yes => Err(error.into()),
-        // A dry run reports the state of the data directory, even if it cannot be recovered.
+        // A dry run with `--json` succeeds and describes the data directory even if it cannot be recovered.
         Ok(recovery) => to_json(&RecoveryLook::Member(recovery.to_answer())),
         Err(RepairError::Begun(left)) => to_json(&RecoveryLook::Begun(left.to_answer())),
         Err(RepairError::Restoring) => to_json(&RecoveryLook::Restoring),
         Err(error @ RepairError::Nothing(_)) => to_json(&RecoveryLook::Nothing { why: error.to_string() }),
         Err(error) => Err(error.into()),
     };
-    tell(report, args.report.as_deref())
+    print_report(report, args.report.as_deref())
 }
 
 fn to_json(report: &impl Serialize) -> anyhow::Result<String> {
@@ -220,11 +222,12 @@ fn to_json(report: &impl Serialize) -> anyhow::Result<String> {
 /// Arguments of `restore`.
 #[derive(Args)]
 struct RestoreArgs {
-    /// A backup written by `balsa backup`, or `-` for standard input. All of it is verified first
+    /// Backup file written by `balsa backup`, or `-` for standard input. The whole backup is verified before it is
+    /// restored
     file: PathBuf,
     #[command(flatten)]
     repair: RepairArgs,
-    /// The slot with which the node will be started
+    /// Slot that the restored node will be started with
     #[arg(
         long,
         env = "BALSA_SLOT",
@@ -233,7 +236,7 @@ struct RestoreArgs {
         value_parser = config::parser::<u32>("slot")
     )]
     slot: u32,
-    /// The address at which clients will reach the node
+    /// Address that clients will use to reach the restored node
     #[arg(
         long,
         env = "BALSA_ADVERTISE",
@@ -242,7 +245,7 @@ struct RestoreArgs {
         value_parser = config::parser::<String>("advertise")
     )]
     advertise: String,
-    /// The address at which peers will reach the node; joining nodes use it
+    /// Address that other nodes will use to reach the restored node
     #[arg(
         long,
         env = "BALSA_PEER_ADVERTISE",
@@ -251,8 +254,8 @@ struct RestoreArgs {
         value_parser = config::parser::<String>("peer_advertise")
     )]
     peer_advertise: String,
-    /// Leave out the tokens in the backup: some may have been revoked since. An administrator's, which comes from the cluster
-    /// key, is valid anyway
+    /// Do not restore the access tokens in the backup, because some may have been revoked since. Administrator tokens
+    /// signed with the cluster key remain valid
     #[arg(long)]
     without_tokens: bool,
     /// Print the result as JSON
@@ -274,7 +277,7 @@ fn restore(args: RestoreArgs) -> anyhow::Result<()> {
         let restored = repair::restore(&config, &args.file, tokens, args.repair.yes)?;
         if args.json { to_json(&restored.to_answer()) } else { Ok(restored.to_string()) }
     });
-    tell(report, args.repair.report.as_deref())
+    print_report(report, args.repair.report.as_deref())
 }
 
 fn set_aside(args: &RepairArgs) -> anyhow::Result<()> {
@@ -286,13 +289,13 @@ fn set_aside(args: &RepairArgs) -> anyhow::Result<()> {
             format!("the data would be moved to {}; nothing was done, add --yes to do it", kept.display())
         }
     });
-    tell(said, args.report.as_deref())
+    print_report(said, args.report.as_deref())
 }
 
 /// Arguments of `clear-aside`.
 #[derive(Args)]
 struct ClearArgs {
-    /// The data directory
+    /// Data directory
     #[arg(
         long,
         env = "BALSA_DATA",
@@ -301,7 +304,7 @@ struct ClearArgs {
         value_parser = config::parser::<PathBuf>("data")
     )]
     data: PathBuf,
-    /// Delete the data; without this, only list it
+    /// Delete the data. Without this flag, only list it
     #[arg(long)]
     yes: bool,
 }
@@ -327,13 +330,13 @@ fn ca(path: &Path) -> anyhow::Result<String> {
 /// Arguments of `admin-token`.
 #[derive(Args)]
 struct AdminTokenArgs {
-    /// The cluster key
+    /// File with the cluster key
     #[arg(long, env = "BALSA_CLUSTER_KEY", value_name = "FILE", value_parser = config::parser::<PathBuf>("cluster_key"))]
     cluster_key: Option<PathBuf>,
-    /// A node's data directory, which has a copy of the key
+    /// Data directory of a node. Its copy of the cluster key is used if --cluster-key is not given
     #[arg(long, env = "BALSA_DATA", value_name = "DIR", value_parser = config::parser::<PathBuf>("data"))]
     data: Option<PathBuf>,
-    /// What logs call its holder
+    /// Name that identifies the token's holder in logs
     #[arg(long = "as", value_name = "NAME", default_value = "root")]
     name: String,
 }
@@ -348,8 +351,8 @@ fn admin_token(args: &AdminTokenArgs) -> anyhow::Result<String> {
     Ok(jwt::admin_token(&keys, &args.name)?)
 }
 
-/// Prints the result of a repair, and writes the result or the error to the report file.
-fn tell(said: anyhow::Result<String>, report: Option<&Path>) -> anyhow::Result<()> {
+/// Prints the result of a repair command. If a report file is given, also writes the result or the error to it.
+fn print_report(said: anyhow::Result<String>, report: Option<&Path>) -> anyhow::Result<()> {
     if let Some(report) = report {
         let text = said.as_ref().map_or_else(ToString::to_string, Clone::clone);
         std::fs::write(report, &text).map_err(|error| {
@@ -368,12 +371,12 @@ fn run(threads: usize, future: impl Future<Output = anyhow::Result<()>>) -> anyh
         .build();
     let runtime = runtime.map_err(|error| anyhow!("cannot start threads: {error}"))?;
     let outcome = runtime.block_on(future);
-    runtime.shutdown_background(); // remaining tasks no longer matter
+    runtime.shutdown_background(); // do not wait for the remaining tasks
     outcome
 }
 
-/// Resolves on SIGTERM or SIGINT. The handlers are installed at once: without them, the first process of a container ignores
-/// both signals.
+/// Returns a future that resolves on SIGTERM or SIGINT. The handlers are installed immediately, before the first poll,
+/// because PID 1 in a container ignores signals that have no handler.
 fn terminated() -> impl Future<Output = ()> {
     let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
     async {
@@ -385,8 +388,8 @@ fn terminated() -> impl Future<Output = ()> {
     }
 }
 
-/// Resolves like [`terminated`], and on SIGHUP unless that is ignored, as under `nohup`. Nodes survive a hangup, so `dev` has to
-/// stop them when its terminal closes.
+/// Returns a future that resolves on SIGTERM, SIGINT or SIGHUP (unless SIGHUP is ignored, as under `nohup`). Nodes
+/// survive a hangup, so `dev` has to stop them when its terminal closes.
 fn terminated_or_hung_up() -> impl Future<Output = ()> {
     let terminated = terminated();
     let hangups = if balsa_background::ignores_hangups() { None } else { signal(SignalKind::hangup()).ok() };

@@ -1,9 +1,9 @@
-//! Every metric of the node, with its meaning and unit.
+//! The node's Prometheus metrics.
 //!
-//! This module does not know where the numbers come from: other parts of the node update the fields. Labels have fixed sets
-//! of values, so the number of series is fixed when the process starts. The series of hot paths are looked up once, never
-//! during a request. Names have the prefix `balsa_`, base units, and the suffix `_total` on counters. On Linux, the standard
-//! `process_*` metrics are exported too.
+//! This module only defines the metrics; other modules update them. Every label has a fixed set of values, so the
+//! number of series is constant. Series on hot paths are looked up once at startup instead of for each request. Names
+//! have the prefix `balsa_`, use base units, and end in `_total` for counters. On Linux, the standard `process_*`
+//! metrics are exported too.
 
 use crate::routes::Route;
 use balsa_engine::apply_stage::DIGEST_INTERVALS;
@@ -28,13 +28,13 @@ pub(crate) const LATENCY_SECONDS: &[f64] = &[
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
 
-/// How many slots have their own series; members in higher slots share the label `other`.
+/// Number of slots that get their own value of the `slot` label. Members in higher slots share the value `other`.
 pub const SLOTS_MAX: u32 = 16;
 
-/// The series of one kind of request.
+/// The request counters and latency histogram for one route and method, or for one kind of etcd call.
 #[derive(Debug)]
 struct HttpSeries {
-    /// By class of the status: 2xx to 5xx.
+    /// Request counters by status class, from 2xx to 5xx.
     requests: [IntCounter; 4],
     seconds: Histogram,
 }
@@ -54,7 +54,7 @@ impl HttpSeries {
     }
 }
 
-/// Declares the metrics of a single series each, once: field, name and meaning.
+/// Generates [`SingleSeries`] from a table of the field name, type, metric name and help text of each metric.
 macro_rules! single_series {
     ($($field:ident: $kind:ident = $register:ident $name:literal $help:literal;)*) => {
         /// The metrics that have no labels.
@@ -73,7 +73,7 @@ macro_rules! single_series {
 
 single_series! {
     connections: IntGauge = gauge "balsa_http_connections" "Open client connections.";
-    writes_in_flight: IntGauge = gauge "balsa_writes_in_flight" "Writes accepted and not answered yet.";
+    writes_in_flight: IntGauge = gauge "balsa_writes_in_flight" "Writes that were accepted and have no response yet.";
     write_bytes_in_flight: IntGauge = gauge "balsa_write_bytes_in_flight" "Bytes reserved for the bodies of writes in flight.";
     term: IntGauge = gauge "balsa_term" "The current term.";
     has_leader: IntGauge = gauge "balsa_has_leader" "1 if the node knows a leader, otherwise 0.";
@@ -85,21 +85,21 @@ single_series! {
     applied_index: IntGauge = gauge "balsa_applied_index" "The index up to which entries are applied.";
     voters: IntGauge = gauge "balsa_voters" "Voting members.";
     learners: IntGauge = gauge "balsa_learners" "Members that do not vote.";
-    voters_answering: IntGauge = gauge "balsa_voters_answering" "On the leader: voters that answer it, including itself; 0 on other nodes.";
-    members_silent: IntGauge = gauge "balsa_members_silent" "On the leader: members that do not answer it; 0 on other nodes.";
+    voters_answering: IntGauge = gauge "balsa_voters_answering" "Voters that respond to the leader, including the leader itself. 0 on other nodes than the leader.";
+    members_silent: IntGauge = gauge "balsa_members_silent" "Members that do not respond to the leader. 0 on other nodes than the leader.";
     disk_available_bytes: IntGauge = gauge "balsa_disk_available_bytes" "Free bytes on the data directory's disk.";
-    disk_headroom_bytes: IntGauge = gauge "balsa_disk_headroom_bytes" "A disk with fewer free bytes is nearly full. If the disks of a quorum are, writes that need space are refused.";
-    storage_full: IntGauge = gauge "balsa_storage_full" "1 if writes that need space are refused, as far as this node knows, otherwise 0.";
-    flush_waits: IntGauge = gauge "balsa_flush_waits" "1 if the disk has no space for the data that the store holds in memory, so that no write is accepted.";
+    disk_headroom_bytes: IntGauge = gauge "balsa_disk_headroom_bytes" "Free space below which a disk counts as nearly full, in bytes. While the disks of a quorum are nearly full, writes that need space are rejected.";
+    storage_full: IntGauge = gauge "balsa_storage_full" "1 if this node knows that the cluster rejects writes that need space, otherwise 0.";
+    flush_waits: IntGauge = gauge "balsa_flush_waits" "1 if a flush of the store is waiting for disk space, so that this node accepts no writes, otherwise 0.";
     revision: IntGauge = gauge "balsa_revision" "The store's revision.";
     log_bytes: IntGauge = gauge "balsa_log_size_bytes" "Bytes of the log on disk.";
     store_bytes: IntGauge = gauge "balsa_store_size_bytes" "Bytes of the store on disk.";
     overlay_bytes: IntGauge = gauge "balsa_overlay_size_bytes" "Bytes of the store's overlay in memory.";
     reply_table_entries: IntGauge = gauge "balsa_reply_table_entries" "Recorded replies to requests with idempotency keys.";
     sessions: IntGauge = gauge "balsa_sessions" "Open sessions.";
-    leases: IntGauge = gauge "balsa_leases" "Leases.";
-    leased_keys: IntGauge = gauge "balsa_leased_keys" "Keys with leases.";
-    lock_places: IntGauge = gauge "balsa_lock_places" "Places in lock queues: holders and waiting requests.";
+    leases: IntGauge = gauge "balsa_leases" "Active leases.";
+    leased_keys: IntGauge = gauge "balsa_leased_keys" "Keys that are attached to a lease.";
+    lock_places: IntGauge = gauge "balsa_lock_places" "Entries in lock queues, counting both holders and waiters.";
     compacted_revision: IntGauge = gauge "balsa_compacted_revision" "The oldest revision that can be read; 0 if nothing was compacted.";
     watchers: IntGauge = gauge "balsa_watchers" "Open watches.";
     watch_events: IntCounter = counter "balsa_watch_events_total" "Events sent to watchers.";
@@ -109,80 +109,82 @@ single_series! {
     peer_received_bytes: IntCounter = counter "balsa_peer_received_bytes_total" "Bytes received from peers.";
     peer_dropped: IntCounter = counter "balsa_peer_dropped_total" "Messages to peers that were dropped because a queue was full.";
     peer_dial_failures: IntCounter = counter "balsa_peer_dial_failures_total" "Failed attempts to connect to peers.";
-    anonymous_requests: IntCounter = counter "balsa_anonymous_requests_total" "Requests of clients without credentials, in a cluster with a key.";
-    cluster_key_unusable: IntGauge = gauge "balsa_cluster_key_unusable" "1 if the file or Secret with the cluster key cannot be read or used, so that the node goes on with the key that it had, otherwise 0.";
-    certificates_unusable: IntGauge = gauge "balsa_certificates_unusable" "1 if the files of `tls` or `etcd_client_ca` cannot be read or used, so that the node goes on with what it had, otherwise 0.";
-    certificate_end: IntGauge = gauge "balsa_certificate_end_time_seconds" "When the certificate in `tls` ends, in seconds since 1970; 0 if there is none.";
-    audit_dropped: IntCounter = counter "balsa_audit_dropped_total" "Lines of the audit log that were not written, because there were too many.";
+    anonymous_requests: IntCounter = counter "balsa_anonymous_requests_total" "Requests without credentials, in a cluster that has a cluster key.";
+    cluster_key_unusable: IntGauge = gauge "balsa_cluster_key_unusable" "1 if the cluster key's file or Secret is unreadable or invalid, otherwise 0. The node keeps using the last valid key.";
+    certificates_unusable: IntGauge = gauge "balsa_certificates_unusable" "1 if the certificate files in `tls` or `etcd_client_ca` are unreadable or invalid, otherwise 0. The node keeps using the last valid files.";
+    certificate_end: IntGauge = gauge "balsa_certificate_end_time_seconds" "Expiry time of the certificate in `tls`, in seconds since the Unix epoch; 0 if there is none.";
+    audit_dropped: IntCounter = counter "balsa_audit_dropped_total" "Audit log lines that were dropped by the rate limit.";
 }
 
-/// What was counted since the node started.
+/// A snapshot of the counters that the console's charts are computed from. Counts are totals since the node started.
 #[derive(Clone, Default, Debug)]
 pub struct Counts {
-    /// Writes of single keys, and transactions of etcd's API.
+    /// Number of single-key puts, including etcd transactions.
     pub puts: u64,
-    /// Reads of single keys, and all those of etcd's API.
+    /// Number of single-key gets, including all etcd range requests.
     pub gets: u64,
-    /// How many of these writes took at most as long as each bound of the latency histograms, and how many there were.
+    /// Cumulative bucket counts of the latency of `puts`, followed by the total count.
     pub put_buckets: Vec<u64>,
-    /// The same for syncs of the log.
+    /// Cumulative bucket counts of the log's fsync latency, followed by the total count.
     pub sync_buckets: Vec<u64>,
-    /// Backups that were sent.
+    /// Number of backups sent completely.
     pub backups: u64,
     /// The store's revision.
     pub revision: u64,
 }
 
-/// Every metric of a node.
+/// The metrics registry of a node, with a handle to each metric.
 #[derive(Debug)]
 pub struct Metrics {
     single: SingleSeries,
     registry: Registry,
     /// For each route: one entry for unsupported methods, then one for each supported method.
     http: Vec<HttpSeries>,
-    /// The index in `http`, by [`Route`] and [`Method`].
+    /// Maps a [`Route`] and [`Method`] to an index in `http`.
     http_at: Vec<usize>,
-    /// By [`EtcdCall`].
+    /// Request series of the etcd API, indexed by [`EtcdCall`].
     etcd: Vec<HttpSeries>,
-    /// By [`Rejected`].
+    /// Rejection counters, indexed by [`Rejected`].
     rejected: Vec<IntCounter>,
-    /// By [`RoleLabel`]: 1 for the current role, 0 for the others.
+    /// Role gauges, indexed by [`RoleLabel`]: 1 for the current role, 0 for the others.
     role: Vec<IntGauge>,
-    /// By [`Refusal`].
+    /// Counters of rejected peer connections, indexed by reason.
     peer_refused: Vec<IntCounter>,
-    /// By slot; the last one is for all slots from [`SLOTS_MAX`].
+    /// Replication lag, indexed by slot. The last gauge covers all slots from [`SLOTS_MAX`] up.
     peer_lag: Vec<IntGauge>,
-    /// By slot, like `peer_lag`.
+    /// Highest accepted feature level, indexed by slot. The last gauge covers all slots from [`SLOTS_MAX`] up.
     member_level: Vec<IntGauge>,
-    /// By [`SnapshotEvent`].
+    /// Snapshot counters, indexed by [`SnapshotEvent`].
     snapshots: Vec<IntCounter>,
 
     /// Duration of each fdatasync of the log, in seconds.
     pub fsync_seconds: Histogram,
     /// Time from proposal to commit, for this node's own proposals, in seconds.
     pub commit_seconds: Histogram,
-    /// How long the stages of a write take, in the order of [`WriteStage`].
+    /// Duration of each stage of a write, indexed by [`WriteStage`].
     pub write_stages: Vec<Histogram>,
     /// Time to apply a batch of committed entries, in seconds.
     pub apply_seconds: Histogram,
-    /// Entries per synced batch of the log.
+    /// Number of log entries written per fsync (the group commit batch size).
     pub append_batch_entries: Histogram,
 
-    /// The indexes of `digests`: the newest multiple of each of [`DIGEST_INTERVALS`]; 0: none since start.
+    /// For each of [`DIGEST_INTERVALS`], the log index at which the state digest was last taken, or 0 if none was taken
+    /// since startup.
     pub digest_indexes: Vec<IntGauge>,
-    /// As much of the state's digest as fits into a sample: equal on all nodes at the same index.
+    /// The low 52 bits of the state digest at each of `digest_indexes`. Nodes that report the same index must report
+    /// the same digest.
     pub digests: Vec<IntGauge>,
 
     /// Backups that were sent completely.
     pub backups_sent: IntCounter,
-    /// Backups that were cut off.
+    /// Backups that were interrupted.
     pub backups_failed: IntCounter,
 
     /// Snapshots being sent to peers.
     pub snapshots_out: IntGauge,
     /// Snapshots being received.
     pub snapshots_in: IntGauge,
-    /// Bytes of snapshots sent, including those sent again.
+    /// Bytes of snapshots sent, including retransmissions.
     pub snapshot_sent_bytes: IntCounter,
     /// Bytes of snapshots received and accepted.
     pub snapshot_received_bytes: IntCounter,
@@ -196,12 +198,12 @@ impl Deref for Metrics {
     }
 }
 
-/// Raises a counter to the value of one that is kept elsewhere.
+/// Advances `counter` to `to`, to mirror a count that another component maintains. Never decreases it.
 pub(crate) fn raise(counter: &IntCounter, to: u64) {
     counter.inc_by(to.saturating_sub(counter.get()));
 }
 
-/// Registers collectors. A duplicate name is a bug, which any test finds.
+/// Creates metrics and adds them to a registry. Registering a name twice is an error.
 struct Register {
     registry: Registry,
 }
@@ -246,12 +248,12 @@ impl Metrics {
         r.registry.register(Box::new(prometheus::process_collector::ProcessCollector::for_self()))?;
         let requests = r.counters(
             "balsa_http_requests_total",
-            "HTTP requests answered, by route, method and status class.",
+            "Completed HTTP requests, by route, method and status class.",
             &["route", "method", "status"],
         )?;
         let seconds = r.latencies(
             "balsa_http_request_duration_seconds",
-            "Time from the end of a request's head until its response is handed to the connection, in seconds.",
+            "Time from the end of a request's headers until its response is ready to send, in seconds.",
             &["route", "method"],
         )?;
         let (mut http, mut http_at) = (Vec::new(), Vec::new());
@@ -271,35 +273,36 @@ impl Metrics {
         }
         let etcd_requests = r.counters(
             "balsa_etcd_requests_total",
-            "Calls of etcd's API answered, by kind and by the status class that they have in its JSON gateway.",
+            "Completed etcd API calls, by kind and by the HTTP status class that etcd's JSON gateway maps them to.",
             &["call", "status"],
         )?;
         let etcd_seconds = r.latencies(
             "balsa_etcd_request_duration_seconds",
-            "Time until a call of etcd's API is answered, or its stream begins, in seconds.",
+            "Time until an etcd API call returns its response or opens its stream, in seconds.",
             &["call"],
         )?;
         let write_stage = r.latencies(
             "balsa_write_stage_seconds",
-            "Time that writes of this node's clients spend in each stage, in seconds, on the leader: waiting for the engine \
-             (queue), until a quorum has it on disk (commit), in the store (apply), and until the handler has the answer \
-             (respond). One write at a time is followed, so the stages add up.",
+            "Time that a write sent directly to the leader spends in each stage, in seconds: waiting for the \
+             engine (queue), replicating to a quorum's disks (commit), updating the store (apply), and returning \
+             to the handler (respond). Whole writes are sampled, one at a time, so the stages add up to the \
+             total.",
             &["stage"],
         )?;
         let rejected = r.counters(
             "balsa_rejected_total",
-            "Requests and connections refused without being tried, by reason.",
+            "Requests and connections that were rejected before processing, by reason.",
             &["reason"],
         )?;
         let role = r.gauges("balsa_role", "1 for the node's current role, 0 for the others.", &["role"])?;
         let peer_refused = r.counters(
             "balsa_peer_refused_total",
-            "Connections from peers that were refused, by reason.",
+            "Connections from peers that were rejected, by reason.",
             &["reason"],
         )?;
         let peer_lag = r.gauges(
             "balsa_peer_lag_entries",
-            "On the leader: entries that the member in this slot does not have on disk yet.",
+            "Log entries that the member in this slot has not yet persisted. Reported by the leader only.",
             &["slot"],
         )?;
         let member_level = r.gauges(
@@ -328,7 +331,7 @@ impl Metrics {
         build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
         let start: Gauge = r.add(Gauge::new(
             "balsa_start_time_seconds",
-            "When the process started, in seconds since 1970.",
+            "Start time of the process, in seconds since the Unix epoch.",
         ))?;
         let since_1970 = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
         start.set(since_1970.map_or(0.0, |since| since.as_secs_f64()));
@@ -376,7 +379,7 @@ impl Metrics {
             )?,
             digest_indexes: by_interval(&r.gauges(
                 "balsa_digest_index",
-                "The log index of balsa_digest: the newest multiple of `every`; 0 if there was none since start.",
+                "The log index at which balsa_digest was taken, which is the latest multiple of `every`; 0 if none was taken since startup.",
                 &["every"],
             )?),
             digests: by_interval(&r.gauges(
@@ -394,12 +397,12 @@ impl Metrics {
         self.series(route, method).observe(status, took);
     }
 
-    /// Counts an answer of etcd's API.
+    /// Counts a response of the etcd API.
     pub fn observe_etcd(&self, call: EtcdCall, status: u16, took: Duration) {
         self.etcd[call as usize].observe(status, took);
     }
 
-    /// What was counted so far.
+    /// Returns the current values of the counters in [`Counts`].
     pub fn counts(&self) -> Counts {
         let of = |method, calls: &'static [EtcdCall]| {
             let http = [Route::RootKey, Route::KvKey].map(|route| self.series(route, method));
@@ -423,17 +426,17 @@ impl Metrics {
         &self.http[self.http_at[route as usize * Method::ALL.len() + method as usize]]
     }
 
-    /// Counts a refused request or connection.
+    /// Counts a rejected request or connection.
     pub fn reject(&self, reason: Rejected) {
         self.rejected[reason as usize].inc();
     }
 
-    /// Sets how many streams of peers were refused for this reason since start.
+    /// Sets the total number of peer connections rejected for `reason` since startup.
     pub fn set_peer_refused(&self, reason: Refusal, times: u64) {
         raise(&self.peer_refused[reason as usize], times);
     }
 
-    /// Counts what happened to a snapshot.
+    /// Counts a snapshot transfer event.
     pub fn snapshot(&self, event: SnapshotEvent) {
         self.snapshots[event as usize].inc();
     }
@@ -445,8 +448,8 @@ impl Metrics {
         }
     }
 
-    /// Sets how many entries the members in these slots are behind, and 0 for all other slots. Empty unless this node leads.
-    /// Of the members that share a series, the one furthest behind counts.
+    /// Sets the replication lag gauges from `(slot, entries)` pairs, and resets all other slots to 0. Only the leader
+    /// passes any pairs. If several members share a series, it shows the largest lag.
     pub fn set_peer_lags(&self, lags: impl Iterator<Item = (u32, u64)>) {
         let mut by_series = [0; SLOTS_MAX as usize + 1];
         for (slot, entries) in lags {
@@ -458,8 +461,8 @@ impl Metrics {
         }
     }
 
-    /// Sets the highest feature levels that the members in these slots accept. Of those that share a series, the lowest
-    /// counts.
+    /// Sets the members' highest accepted feature levels from `(slot, level)` pairs. If several members share a series,
+    /// it shows the lowest level.
     pub fn set_member_levels(&self, levels: impl Iterator<Item = (u32, u32)>) {
         let mut by_series: [Option<u32>; SLOTS_MAX as usize + 1] = Default::default();
         for (slot, level) in levels {
@@ -471,21 +474,21 @@ impl Metrics {
         }
     }
 
-    /// All metrics in Prometheus' text format.
+    /// Renders all metrics in the Prometheus text format.
     pub fn render(&self) -> prometheus::Result<Vec<u8>> {
         let mut text = Vec::with_capacity(64 * 1024);
         TextEncoder::new().encode(&self.registry.gather(), &mut text)?;
         Ok(text)
     }
 
-    /// All metrics with their names and meanings.
+    /// Returns all metric families, for generating the reference page.
     #[cfg(test)]
     pub(crate) fn gather(&self) -> Vec<prometheus::proto::MetricFamily> {
         self.registry.gather()
     }
 }
 
-/// How many observations were at most as large as each bound, and how many there were.
+/// Returns the histogram's cumulative bucket counts, followed by its total count.
 fn cumulative(histogram: &Histogram) -> Vec<u64> {
     let metric = histogram.metric();
     let buckets = metric.get_histogram().get_bucket().iter().map(|bucket| bucket.cumulative_count());
@@ -496,7 +499,7 @@ fn by_interval(gauges: &IntGaugeVec) -> Vec<IntGauge> {
     DIGEST_INTERVALS.iter().map(|every| gauges.with_label_values(&[&every.to_string()])).collect()
 }
 
-/// One series for each slot below [`SLOTS_MAX`], and one for all others.
+/// Creates one series for each slot below [`SLOTS_MAX`], and a last one that all higher slots share.
 fn by_slot(gauges: &IntGaugeVec) -> Vec<IntGauge> {
     let slots = (0..SLOTS_MAX).map(|slot| slot.to_string()).chain(["other".to_string()]);
     slots.map(|slot| gauges.with_label_values(&[&slot])).collect()

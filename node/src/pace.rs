@@ -1,13 +1,13 @@
-//! A rate limit shared by everything that sends in bulk, so that the node's other work has room.
+//! A rate limiter for bulk transfers, so that snapshots and backups leave bandwidth for the node's other work.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A limit in bytes per second, shared by all callers.
+/// A rate limit in bytes per second, shared by all concurrent senders.
 #[derive(Debug)]
 pub(crate) struct Pace {
     bytes_per_second: u64,
-    /// When the next bytes may be sent. A std Mutex, since nothing awaits while it is held.
+    /// The earliest time of the next send. A `std` mutex is enough, because it is never held across an `.await`.
     next: Mutex<Instant>,
 }
 
@@ -16,7 +16,7 @@ impl Pace {
         Pace { bytes_per_second, next: Mutex::new(Instant::now()) }
     }
 
-    /// When this many bytes may be sent; later callers wait until after them.
+    /// Reserves bandwidth for `bytes`, and returns the time at which the caller may send them.
     pub(crate) fn reserve(&self, bytes: usize) -> Instant {
         let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
         let at = (*next).max(Instant::now());
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_who_ask_share_it() {
+    fn all_senders_share_the_rate() {
         let pace = Pace::new(1_000);
         let first = pace.reserve(500);
         let second = pace.reserve(1);

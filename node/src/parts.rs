@@ -1,4 +1,4 @@
-//! Derives the settings of each part of the node from the one config.
+//! Derives each component's configuration from the node's [`Config`].
 
 use crate::config::Config;
 use crate::kubernetes::Api;
@@ -18,48 +18,50 @@ use balsa_wire::verdict::Place;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The most concurrent writes, and the most concurrent reads, in a node's engine.
-const UNDER_WAY_MAX: usize = 65_536;
-/// How long the engine waits for the leader's answer to a read request before it asks again, in ms.
+/// The engine's limit on writes in flight, and separately on reads in flight.
+const IN_FLIGHT_MAX: usize = 65_536;
+/// Time after which the engine resends an unanswered ReadIndex request to the leader, in milliseconds.
 const READ_RETRY_MS: u64 = 250;
-/// The most snapshots being sent at once: each keeps old files of the store here, and staged data on the receiver.
+/// Maximum number of concurrent outgoing snapshots. Each pins old store files on the sender, and takes staging space on
+/// the receiver.
 const SNAPSHOTS_MAX: usize = 2;
-/// How often deadlines are checked, in ms.
+/// Interval at which the engine checks request deadlines, in milliseconds.
 const DEADLINE_INTERVAL_MS: u64 = 50;
 
 impl Config {
-    /// The settings for founding, joining and finding peers.
+    /// Returns the settings for bootstrapping or joining a cluster.
     pub fn membership(&self) -> MembershipSettings {
         let initial_peers: BTreeMap<u32, String> =
             self.initial_peers.iter().flat_map(|peers| peers.0.iter().cloned()).collect();
         MembershipSettings {
-            slot: if self.join.is_some() { self.slot } else { Some(self.founding_slot()) },
+            slot: if self.join.is_some() { self.slot } else { Some(self.bootstrap_slot()) },
             initial_peers,
             join: self.join.clone(),
             peer_address: self.peer_address(),
             client_address: self.client_address(),
             log: self.log(),
-            founding_wait: Duration::from_millis(self.founding_wait_ms),
-            closed: self.founds_closed(),
+            bootstrap_wait: Duration::from_millis(self.founding_wait_ms),
+            closed: self.bootstraps_with_authentication(),
             feature_level: self.feature_level,
             kubernetes: self.kubernetes(),
             tls: None,
         }
     }
 
-    /// Whether a cluster that this node founds serves only callers with a name: if a person gave it a key, or says what others may do.
-    /// A key that the nodes made for themselves only protects their connections.
-    fn founds_closed(&self) -> bool {
+    /// Returns whether a cluster that this node bootstraps starts with authentication enabled. It does if the operator
+    /// provides a cluster key or declares the `anonymous` role. A key that the nodes generate themselves on Kubernetes
+    /// only secures the connections.
+    fn bootstraps_with_authentication(&self) -> bool {
         self.cluster_key.is_some() || self.roles.iter().any(|roles| roles.0.contains_key(ANONYMOUS))
     }
 
-    /// The Kubernetes API, or `None` if the node does not run in a StatefulSet.
+    /// Returns a Kubernetes API client, or `None` if the node does not run in a StatefulSet.
     pub fn kubernetes(&self) -> Option<Api> {
         let (url, stateful_set) = (self.kubernetes_api.as_ref()?, self.kubernetes_stateful_set.as_ref()?);
         Some(Api::new(url, self.kubernetes_account.clone(), stateful_set))
     }
 
-    /// Whether the console is served, and to whom.
+    /// Returns the web console's settings. The advertised host name is always allowed.
     pub fn console(&self) -> Console {
         let hosts = self.console_hosts.iter().flat_map(|hosts| hosts.split(','));
         let advertised = self.advertise.as_deref().and_then(host_and_port).map(|(host, _)| host);
@@ -68,7 +70,7 @@ impl Config {
         Console { is_on: self.console, hosts: hosts.collect() }
     }
 
-    /// Where this node runs.
+    /// Returns whether the node runs on plain machines or on Kubernetes, so that status can suggest the right commands.
     pub fn place(&self) -> Place {
         match self.kubernetes() {
             None => Place::Machines,
@@ -79,12 +81,13 @@ impl Config {
         }
     }
 
-    /// The settings of the peer transport.
+    /// Returns the configuration of the peer transport.
     pub fn peer(&self, tls: Option<PeerTls>) -> PeerConfig {
         PeerConfig { own_address: self.peer_address(), tls, ..PeerConfig::default() }
     }
 
-    /// Everything needed to boot. `incarnation` increases with every start on the same disk.
+    /// Returns the configuration of the engine, Raft core, log and store. `incarnation` must increase with every start
+    /// of the node.
     pub fn boot(&self, member: &Member, incarnation: u64) -> BootConfig {
         let mut raft = balsa_raft::Config::with_defaults(member.node, incarnation ^ member.node.0);
         raft.election_ticks = self.election_ticks();
@@ -100,8 +103,8 @@ impl Config {
             peer_address: self.peer_address(),
             fixed_addresses,
             feature_level: self.feature_level,
-            max_writes: UNDER_WAY_MAX,
-            max_reads: UNDER_WAY_MAX,
+            max_writes: IN_FLIGHT_MAX,
+            max_reads: IN_FLIGHT_MAX,
             read_retry_ms: READ_RETRY_MS,
             forwarded_ttl_ms: 2 * self.request_timeout_ms,
             deadline_ticks: (DEADLINE_INTERVAL_MS / self.tick_ms).max(1),
@@ -123,7 +126,7 @@ impl Config {
         }
     }
 
-    /// The settings of watches.
+    /// Returns the configuration of the watch hub.
     pub fn watches(&self) -> HubConfig {
         HubConfig {
             watchers_max: self.watchers_max,
@@ -132,16 +135,17 @@ impl Config {
         }
     }
 
-    /// The settings for sending snapshots; `incarnation` as for [`Config::boot`].
+    /// Returns the settings for sending snapshots. Transfer IDs are derived from `incarnation`, so they are unique
+    /// across restarts.
     pub fn snapshots(&self, incarnation: u64) -> StreamSettings {
         StreamSettings {
             bytes_per_second: self.snapshot_bytes_per_second,
-            patience: Duration::from_millis(self.snapshot_patience_ms),
+            timeout: Duration::from_millis(self.snapshot_patience_ms),
             first_id: incarnation << 12,
         }
     }
 
-    /// The settings of the store.
+    /// Returns the configuration of the store.
     pub fn store(&self) -> StoreConfig {
         StoreConfig {
             overlay_bytes: self.overlay_bytes,
@@ -151,16 +155,16 @@ impl Config {
         }
     }
 
-    /// The settings of the log.
+    /// Returns the configuration of the Raft log, with a new random salt.
     pub fn log(&self) -> LogConfig {
         LogConfig {
             segment_bytes: self.log_segment_bytes,
-            salt: crate::data_dir::mint_id(),
+            salt: crate::data_dir::random_id(),
             ..LogConfig::default()
         }
     }
 
-    /// The limits on requests.
+    /// Returns the limits on client requests.
     pub fn limits(&self) -> Limits {
         Limits {
             key_bytes: self.key_bytes_max,
@@ -175,7 +179,7 @@ impl Config {
         }
     }
 
-    /// The limits on connections.
+    /// Returns the limits on client connections.
     pub fn connection_limits(&self) -> ConnectionLimits {
         ConnectionLimits {
             connections: self.connections_max,

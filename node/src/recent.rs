@@ -1,6 +1,8 @@
-//! What this node saw in the last minutes: a sample a second, what changed, and how each member stands.
+//! The node's recent activity, for status and the console: one sample of the metrics per second, notable events, and
+//! when each member last responded.
 //!
-//! One task writes it ([`follow`]), and publishes it as a whole, so that requests never wait. Its size is fixed: about 100 KB.
+//! A single task ([`follow`]) updates the data and publishes an immutable copy, so readers never wait. Its size is
+//! bounded at about 100 KB.
 
 use crate::metrics::{Counts, LATENCY_SECONDS, Metrics};
 use arc_swap::ArcSwap;
@@ -13,14 +15,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-/// How often a sample is taken.
+/// Interval between samples.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How many samples are kept: 15 minutes.
+/// Number of samples kept, which covers 15 minutes.
 const SAMPLES: usize = 900;
-/// How many happenings are kept.
+/// Number of events kept.
 const EVENTS: usize = 50;
 
-/// A second.
+/// Request counts and latencies for one second. The `slow_` fields are 99th percentiles, and `put_ms` is the median.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
 struct Sample {
     at_ms: u64,
@@ -33,28 +35,28 @@ struct Sample {
     slow_sync_ms: Option<f64>,
 }
 
-/// What was seen.
+/// The samples and events of the last minutes, and the last contact with each member.
 #[derive(Clone, Default, Debug)]
-pub struct Past {
+pub struct RecentActivity {
     samples: VecDeque<Sample>,
     events: VecDeque<Happening>,
-    members: BTreeMap<NodeId, Seen>,
+    members: BTreeMap<NodeId, MemberContact>,
 }
 
-/// What was seen of a member.
+/// This node's last contact with a member.
 #[derive(Clone, Copy, Debug)]
-struct Seen {
-    /// When it was last known to answer, or first seen.
+struct MemberContact {
+    /// When the member last responded, or was first listed if it never has, in milliseconds since the Unix epoch.
     answered_ms: u64,
     is_silent: bool,
 }
 
-/// The past, for whoever asks.
-pub type Recent = Arc<ArcSwap<Past>>;
+/// A shared handle to the latest [`RecentActivity`].
+pub type Recent = Arc<ArcSwap<RecentActivity>>;
 
-/// Takes samples and logs lasting faults, until dropped.
+/// Takes a sample every second and logs persistent faults. Runs until dropped.
 pub async fn follow(recent: Recent, status: Arc<ArcSwap<Status>>, metrics: Arc<Metrics>) {
-    let (mut past, mut before) = (Past::default(), None);
+    let (mut activity, mut before) = (RecentActivity::default(), None);
     let (mut faults, started) = (FaultLog::default(), Instant::now());
     loop {
         let counts = metrics.counts();
@@ -62,24 +64,25 @@ pub async fn follow(recent: Recent, status: Arc<ArcSwap<Status>>, metrics: Arc<M
         for line in faults.update(u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX), &seen) {
             match line {
                 Line::Warning(fault) => tracing::warn!("{fault}"),
-                Line::Cleared(fault) => tracing::info!(fault, "a fault is over"),
+                Line::Cleared(fault) => tracing::info!(fault, "fault cleared"),
             }
         }
-        past.note((now_ms(), &seen), &counts, before.as_ref());
-        recent.store(Arc::new(past.clone()));
+        activity.note((now_ms(), &seen), &counts, before.as_ref());
+        recent.store(Arc::new(activity.clone()));
         before = Some((seen, counts));
         tokio::time::sleep(INTERVAL).await;
     }
 }
 
-/// The time in milliseconds since 1970.
+/// Returns the wall-clock time in milliseconds since the Unix epoch.
 pub fn now_ms() -> u64 {
     let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl Past {
-    /// Takes a sample. `before`: what the last one was made of.
+impl RecentActivity {
+    /// Records a sample, and an event for each notable change since `before`, the status and counters of the previous
+    /// call.
     fn note(
         &mut self,
         (now_ms, status): (u64, &Status),
@@ -117,12 +120,14 @@ impl Past {
             let leader = status.members.iter().find(|member| Some(member.id) == status.leader);
             let name =
                 leader.map_or_else(|| "Another node".to_owned(), |member| format!("Slot {}", member.slot));
-            self.happened(now_ms, format!("{name} leads, in term {}.", status.term));
+            self.happened(now_ms, format!("{name} became leader in term {}.", status.term));
         } else if status.leader.is_none() && then.leader.is_some() {
-            self.happened(now_ms, "This node hears no leader any more.".to_owned());
+            self.happened(now_ms, "This node lost contact with the leader.".to_owned());
         }
         match (&then.storage_full, &status.storage_full) {
-            (None, Some(why)) => self.happened(now_ms, format!("Writes that need space are refused: {why}.")),
+            (None, Some(why)) => {
+                self.happened(now_ms, format!("Writes that need space are rejected: {why}."))
+            }
             (Some(_), None) => self.happened(now_ms, "There is space for writes again.".to_owned()),
             _ => {}
         }
@@ -130,7 +135,7 @@ impl Past {
             self.happened(now_ms, "This node was removed from the cluster.".to_owned());
         }
         if counts.backups > old.backups {
-            self.happened(now_ms, format!("A backup was downloaded, of revision {}.", counts.revision));
+            self.happened(now_ms, format!("A backup of revision {} was downloaded.", counts.revision));
         }
     }
 
@@ -138,11 +143,11 @@ impl Past {
         let answers = match member.active {
             _ if Some(member.id) == status.node => Some(true),
             Some(is_active) => Some(is_active || member.impairment.is_some()),
-            // Without a leader, this node knows only whom it heard itself.
+            // Without the leader's view, rely on this node's own last contact with the member.
             None => member.heard_ms_ago.map(|ms| ms < 2 * INTERVAL.as_millis() as u64),
         };
-        // Before it was heard, nobody can say that it is silent.
-        let new = Seen { answered_ms: now_ms, is_silent: false };
+        // A newly listed member starts out as responsive.
+        let new = MemberContact { answered_ms: now_ms, is_silent: false };
         let seen = self.members.entry(member.id).or_insert(new);
         let was_silent = std::mem::replace(&mut seen.is_silent, answers == Some(false));
         if answers == Some(true) {
@@ -150,9 +155,9 @@ impl Past {
         }
         let (is_silent, slot) = (seen.is_silent, member.slot);
         if is_silent && !was_silent {
-            self.happened(now_ms, format!("Slot {slot} stopped answering."));
+            self.happened(now_ms, format!("Slot {slot} stopped responding."));
         } else if was_silent && answers == Some(true) {
-            self.happened(now_ms, format!("Slot {slot} answers again."));
+            self.happened(now_ms, format!("Slot {slot} is responding again."));
         }
     }
 
@@ -161,7 +166,7 @@ impl Past {
         self.events.truncate(EVENTS);
     }
 
-    /// What is known of each member.
+    /// Returns each member's last contact, replication lag and free disk space.
     pub fn standing(&self, status: &Status, now_ms: u64) -> Vec<Standing> {
         let standing = |member: &MemberStatus| {
             let seen = self.members.get(&member.id).map(|seen| seen.answered_ms);
@@ -178,7 +183,8 @@ impl Past {
         status.members.iter().map(standing).collect()
     }
 
-    /// How long ago a log that ends at `index` had everything. If that is longer than samples are kept: at least so long.
+    /// Returns the replication lag of a member whose log ends at `index`: the time since this node's log grew past it.
+    /// A lag older than the oldest sample is reported as that sample's age.
     fn behind_ms(&self, index: u64, last_index: u64, now_ms: u64) -> u64 {
         if index >= last_index {
             return 0;
@@ -188,7 +194,7 @@ impl Past {
         now_ms.saturating_sub(since_ms)
     }
 
-    /// The samples after this time.
+    /// Returns the samples taken after `after_ms`, and all stored events.
     pub fn answer(&self, after_ms: u64, now_ms: u64) -> SamplesAnswer {
         let from = self.samples.partition_point(|sample| sample.at_ms <= after_ms);
         let samples = || self.samples.range(from..);
@@ -206,7 +212,8 @@ impl Past {
     }
 }
 
-/// The time in seconds that this share of the observations between two counts did not exceed, to two digits.
+/// Estimates the quantile `share` of the latencies observed between two snapshots of a cumulative histogram, in
+/// seconds, to two significant digits. Returns `None` if there were no observations.
 fn quantile(now: &[u64], old: &[u64], share: f64) -> Option<f64> {
     let bounds = LATENCY_SECONDS;
     let new = |at: usize| {
@@ -255,24 +262,27 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_falls_silent_is_behind_since_it_lacks_writes() {
-        let mut past = Past::default();
+    fn lag_counts_from_the_first_write_that_a_member_missed() {
+        let mut activity = RecentActivity::default();
         let mut before = None;
-        let mut seen = |past: &mut Past, at_ms, last, active, matched| {
+        let mut seen = |activity: &mut RecentActivity, at_ms, last, active, matched| {
             let now = status(last, vec![member(1, Some(true), last), member(2, active, matched)]);
-            past.note((at_ms, &now), &Counts::default(), before.as_ref());
-            let standing = past.standing(&now, at_ms);
+            activity.note((at_ms, &now), &Counts::default(), before.as_ref());
+            let standing = activity.standing(&now, at_ms);
             before = Some((Arc::new(now), Counts::default()));
             (standing[1].heard_ms_ago, standing[1].behind_ms)
         };
-        assert_eq!(seen(&mut past, 1_000, 10, Some(true), 10), (Some(0), Some(0)));
-        assert_eq!(seen(&mut past, 2_000, 10, Some(false), 10), (Some(1_000), Some(0)));
-        assert_eq!(seen(&mut past, 3_000, 20, Some(false), 10), (Some(2_000), Some(0)));
-        assert_eq!(seen(&mut past, 5_000, 30, Some(false), 10), (Some(4_000), Some(2_000)));
-        assert_eq!(seen(&mut past, 6_000, 30, Some(true), 30), (Some(0), Some(0)));
-        let said: Vec<&str> = past.events.iter().map(|event| event.text.as_str()).collect();
-        assert_eq!(said, ["Slot 2 answers again.", "Slot 2 stopped answering.", "This node was started."]);
-        assert_eq!(past.answer(3_000, 6_000).at_ms, [5_000, 6_000]);
+        assert_eq!(seen(&mut activity, 1_000, 10, Some(true), 10), (Some(0), Some(0)));
+        assert_eq!(seen(&mut activity, 2_000, 10, Some(false), 10), (Some(1_000), Some(0)));
+        assert_eq!(seen(&mut activity, 3_000, 20, Some(false), 10), (Some(2_000), Some(0)));
+        assert_eq!(seen(&mut activity, 5_000, 30, Some(false), 10), (Some(4_000), Some(2_000)));
+        assert_eq!(seen(&mut activity, 6_000, 30, Some(true), 30), (Some(0), Some(0)));
+        let said: Vec<&str> = activity.events.iter().map(|event| event.text.as_str()).collect();
+        assert_eq!(
+            said,
+            ["Slot 2 is responding again.", "Slot 2 stopped responding.", "This node was started."]
+        );
+        assert_eq!(activity.answer(3_000, 6_000).at_ms, [5_000, 6_000]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
-//! The pages of `docs/` that are made from tables in the code: settings, metrics and errors; and the packages' settings file.
+//! Generates the reference pages for settings, metrics and error codes, and the packages' `node.env`, from the code.
 //!
-//! A test compares each page with its table. `BALSA_BLESS=1 cargo test -p balsa-node --lib reference` writes them anew.
+//! Each test fails if its generated file is out of date. To regenerate the files, run
+//! `BALSA_BLESS=1 cargo test -p balsa-node --lib reference`.
 
 use crate::config::ServeArgs;
 use crate::metrics::Metrics;
@@ -10,17 +11,17 @@ use prometheus::proto::MetricType;
 use std::fmt::Write;
 use std::path::Path;
 
-/// Compares a page with what it must be, or writes it.
+/// Asserts that the file at `name`, relative to `docs/reference`, is up to date. With `BALSA_BLESS`, writes it first.
 fn check(name: &str, expected: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference").join(name);
     if std::env::var_os("BALSA_BLESS").is_some() {
         std::fs::write(&path, expected).unwrap();
     }
     let found = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(found == expected, "{} is not as its table says: BALSA_BLESS=1 writes it anew", path.display());
+    assert!(found == expected, "{} is out of date; regenerate it with BALSA_BLESS=1", path.display());
 }
 
-/// Text for a cell of a table.
+/// Escapes `text` for a Markdown table cell.
 fn cell(text: &str) -> String {
     text.replace('\n', " ").replace('|', "\\|")
 }
@@ -28,50 +29,56 @@ fn cell(text: &str) -> String {
 #[test]
 fn settings() {
     let mut page = "\
-# Settings of a node
+# Configuration reference
 
-Each setting is a flag of `balsa-node serve`, an environment variable, and a member of the JSON file that `--config` names:
-`--election-timeout-ms 1000`, `BALSA_ELECTION_TIMEOUT_MS=1000`, `{\"election_timeout_ms\": 1000}`. The first of these that has
-it wins. On Kubernetes, the chart's `config.election_timeout_ms` is the same.
+This page lists every setting of `balsa-node serve`. Most clusters need only the [essential options](#essential-options).
 
-- Numbers may be written as `1_000`, `16MiB` or `5s`, addresses as URLs, without their port, or as `:3000`. What can mean two
-  things, such as `16M`, is refused with both.
-- An empty variable is not set, nor is `null` or an empty text in the file.
-- A variable `BALSA_...` that means nothing gets a warning, with the nearest one that does.
+A setting can come from three sources. In order of precedence:
 
-| setting | meaning |
+| source | example |
 | --- | --- |
+| flag | `--election-timeout-ms 1000` |
+| environment variable | `BALSA_ELECTION_TIMEOUT_MS=1000` |
+| JSON file named by `--config` | `{\"election_timeout_ms\": 1000}` |
+
+With the Helm chart, set `config.election_timeout_ms`.
+
+- Numbers may have separators or units, as in `1_000`, `16MiB` or `5s`. An ambiguous value such as `16M` is rejected, and
+  the error gives both interpretations.
+- An address may be written as a URL or without its port. A listen address may also omit the host, as in `:3000`.
+- An empty environment variable counts as unset, and so does `null` or an empty string in the file.
+- An unknown `BALSA_...` variable causes a warning that suggests the closest known name.
 "
     .to_owned();
     let command = ServeArgs::augment_args(clap::Command::new("serve"));
+    let mut current_heading = None;
     for argument in command.get_arguments() {
+        // Only `--config` has no heading of its own.
+        let heading = argument.get_help_heading().unwrap_or("Essential options");
+        if current_heading.replace(heading) != Some(heading) {
+            writeln!(page, "\n## {heading}\n\n| setting | description |\n| --- | --- |").unwrap();
+        }
         let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
         writeln!(page, "| `{}` | {} |", argument.get_id(), cell(&help)).unwrap();
     }
     check("configuration.md", &page);
 }
 
-/// The settings that say who can reach a node and which others there are.
-const OF_THE_CLUSTER: [&str; 7] =
-    ["listen", "peer_listen", "advertise", "peer_advertise", "slot", "initial_peers", "join"];
-
 #[test]
 fn settings_file_of_the_packages() {
     let mut page = "\
-# Settings of this machine's node. After a change: systemctl restart balsa
+# Configuration of the Balsa node on this machine. To apply a change: systemctl restart balsa
 #
-# As installed, this node is a cluster of its own, which only programs on this machine can reach. docs/getting-started/install.md has what to
-# write here for a cluster of three machines.
+# As installed, the node is a single-node cluster that only local clients can reach. To set up a
+# cluster of three machines, see docs/operating/machines.md.
 "
     .to_owned();
     let command = ServeArgs::augment_args(clap::Command::new("serve"));
-    let of_the_cluster = |name: &str| OF_THE_CLUSTER.iter().position(|first| *first == name);
-    let mut settings: Vec<_> = command.get_arguments().collect();
-    settings.sort_by_key(|setting| of_the_cluster(setting.get_id().as_str()).unwrap_or(OF_THE_CLUSTER.len()));
-    for setting in settings {
+    for setting in command.get_arguments() {
         let name = setting.get_id().as_str();
-        if matches!(name, "config" | "data") || name.starts_with("kubernetes") {
-            continue; // the unit sets the directory
+        // The systemd unit sets the data directory. The other skipped settings are deprecated or do not apply to packages.
+        if matches!(name, "config" | "data" | "door_threads") || name.starts_with("kubernetes") {
+            continue;
         }
         let help = setting.get_help().map(ToString::to_string).unwrap_or_default();
         let (help, default) = help.split_once(" [default: ").unwrap_or((&help, ""));
@@ -92,17 +99,17 @@ fn settings_file_of_the_packages() {
         }
         .unwrap();
     }
-    check("../deploy/package/node.env", &page);
+    check("../../deploy/package/node.env", &page);
 }
 
 #[cfg_attr(not(target_os = "linux"), ignore = "the page includes the process metrics")]
 #[test]
 fn metrics() {
     let mut page = "\
-# Metrics
+# Metrics reference
 
-Each node serves its metrics at `/metrics`, in Prometheus' text format. [runbook.md](runbook.md) explains the alerts that are
-made of them. The `process_*` metrics are exported on Linux only, and `process_cpu_seconds_total` counts whole seconds.
+Each node exports these metrics at `/metrics`, in the Prometheus text format. The [runbook](../runbook.md) explains the alerts
+that use them. The `process_*` metrics are exported on Linux only, and `process_cpu_seconds_total` counts whole seconds.
 `process_start_time_seconds` is 0 under the packaged systemd unit, whose `ProcSubset=pid` hides the boot time.
 
 | metric | kind | labels | meaning |
@@ -126,10 +133,11 @@ made of them. The `process_*` metrics are exported on Linux only, and `process_c
 #[test]
 fn errors() {
     let mut page = "\
-# Errors
+# Error code reference
 
-Every error is a problem document (RFC 9457). Its `code` is for programs, its `detail` says what went wrong this time, and for
-writes its `outcome` says whether the write was `applied`, `not_applied`, or is `unknown`.
+The HTTP API returns every error as a problem details document (RFC 9457). Programs should match on the `code` field. The
+`detail` field describes the specific failure for a person, and its wording may change. For a write, the `outcome` field is
+`applied`, `not_applied` or `unknown`.
 
 | status | code | meaning | what to do |
 | --- | --- | --- | --- |

@@ -1,20 +1,22 @@
-//! Roles as people write them, in the API and in the settings.
+//! Validation of RBAC roles, and conversion between their JSON form (in the API and the settings) and their stored
+//! form.
 
 use balsa_store::Access;
 use balsa_store::access::{ADMIN, ANONYMOUS, KUBERNETES};
-use balsa_store::command::{Can, Role, Rule};
+use balsa_store::command::{Permission, Role, Rule};
 use balsa_wire::access as wire;
 use std::collections::BTreeSet;
 
-/// The longest name of a caller or role, in bytes.
+/// Maximum length of a user or role name, in bytes.
 const NAME_BYTES_MAX: usize = 128;
-/// What names may have besides letters and digits.
+/// The characters allowed in a name, in addition to ASCII letters and digits.
 const NAME_MARKS: &str = "._@-";
 
-/// Reads a role. The error says what would be right.
+/// Validates a role definition and converts it to its stored form. The error describes what is allowed.
 pub(crate) fn read(name: &str, asked: wire::PutRole) -> Result<Role, String> {
     check_name("the role's name", name)?;
-    // What the role has may be sent back, by whoever has read it to change its members.
+    // The rules of `admin` are fixed. Accept them unchanged, so that a client can read the role, edit its members and
+    // write it back.
     let is_everything = |rule: &wire::Rule| rule.prefix.is_empty() && rule.can == [wire::Right::Admin];
     if name == ADMIN && !asked.allow.iter().all(is_everything) {
         return Err(
@@ -28,7 +30,7 @@ pub(crate) fn read(name: &str, asked: wire::PutRole) -> Result<Role, String> {
     Ok(Role { allow, members: asked.members })
 }
 
-/// Writes a role.
+/// Converts a stored role to its JSON form.
 pub(crate) fn write(name: &str, role: &Role) -> wire::RoleState {
     wire::RoleState {
         role: name.to_owned(),
@@ -70,20 +72,20 @@ pub(crate) fn describe_change(name: &str, before: Option<&Role>, after: Option<&
 }
 
 /// Returns the name of a permission.
-fn verb_of(can: Can) -> &'static str {
+fn verb_of(can: Permission) -> &'static str {
     match can {
-        Can::Read => "read",
-        Can::Write => "write",
-        Can::Lock => "lock",
-        Can::Admin => "admin",
-        Can::Anything => "any",
+        Permission::Read => "read",
+        Permission::Write => "write",
+        Permission::Lock => "lock",
+        Permission::Admin => "admin",
+        Permission::Anything => "any",
     }
 }
 
-/// Logs a warning if a role change has enabled authentication while there are tokens or role members: until then, any client could
-/// create them.
+/// Logs a warning if a role change enables authentication while tokens or role members exist. Any client could have
+/// created them while authentication was disabled.
 pub(crate) fn warn_if_authentication_enabled(before: &Access, name: &str, after: Option<&Role>) {
-    let is_admin = |role: &Role| role.allow.iter().any(|rule| rule.can().any(|can| can == Can::Admin));
+    let is_admin = |role: &Role| role.allow.iter().any(|rule| rule.can().any(|can| can == Permission::Admin));
     if name != ANONYMOUS || !before.anonymous().is_admin() || after.is_some_and(is_admin) {
         return;
     }
@@ -99,7 +101,7 @@ pub(crate) fn warn_if_authentication_enabled(before: &Access, name: &str, after:
     }
 }
 
-/// Checks the name of a role or caller; `what` says which.
+/// Validates a user or role name. `what` describes the name in the error message.
 pub(crate) fn check_name(what: &str, name: &str) -> Result<(), String> {
     let is_good = |letter: char| letter.is_ascii_alphanumeric() || NAME_MARKS.contains(letter);
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_good) {
@@ -110,14 +112,14 @@ pub(crate) fn check_name(what: &str, name: &str) -> Result<(), String> {
     ))
 }
 
-/// Checks the name of a role's member.
+/// Validates an entry of a role's `members`: a user name, or `kubernetes:NAMESPACE/ACCOUNT`.
 fn check_member(name: &str) -> Result<(), String> {
     let Some(account) = name.strip_prefix(KUBERNETES) else {
         return match name {
-            ANONYMOUS => {
-                Err("`members` has `anonymous`; what everybody may do belongs into the role `anonymous`"
-                    .into())
-            }
+            ANONYMOUS => Err(
+                "`members` has `anonymous`; put the permissions for all clients into the role `anonymous`"
+                    .into(),
+            ),
             _ => check_name("a member", name),
         };
     };
@@ -135,22 +137,22 @@ fn read_rule(rule: wire::Rule) -> Result<Rule, String> {
         return Err("`admin` needs an empty `prefix`, because it allows everything".into());
     }
     let can = |right: &wire::Right| match right {
-        wire::Right::Read => Can::Read,
-        wire::Right::Write => Can::Write,
-        wire::Right::Lock => Can::Lock,
-        wire::Right::Admin => Can::Admin,
+        wire::Right::Read => Permission::Read,
+        wire::Right::Write => Permission::Write,
+        wire::Right::Lock => Permission::Lock,
+        wire::Right::Admin => Permission::Admin,
     };
     Ok(Rule { prefix: rule.prefix, can: rule.can.iter().map(|right| can(right) as i32).collect() })
 }
 
-/// Writes what a rule allows.
+/// Converts a stored rule to its JSON form.
 pub(crate) fn write_rule(rule: &Rule) -> wire::Rule {
-    let right = |can: Can| match can {
-        Can::Read => Some(wire::Right::Read),
-        Can::Write => Some(wire::Right::Write),
-        Can::Lock => Some(wire::Right::Lock),
-        Can::Admin => Some(wire::Right::Admin),
-        Can::Anything => None,
+    let right = |can: Permission| match can {
+        Permission::Read => Some(wire::Right::Read),
+        Permission::Write => Some(wire::Right::Write),
+        Permission::Lock => Some(wire::Right::Lock),
+        Permission::Admin => Some(wire::Right::Admin),
+        Permission::Anything => None,
     };
     wire::Rule { prefix: rule.prefix.clone(), can: rule.can().filter_map(right).collect() }
 }

@@ -12,12 +12,12 @@ macro_rules! routes {
             /// All routes, in the order of their discriminants.
             pub const ALL: &[Route] = &[$(Route::$name,)*];
 
-            /// The path, as metrics and the API's description name it.
+            /// Returns the route's path template, as it appears in metric labels and the OpenAPI description.
             pub fn label(self) -> &'static str {
                 match self { $(Route::$name => $path,)* }
             }
 
-            /// The methods, as in the `Allow` header.
+            /// Returns the route's methods, formatted for the `Allow` header.
             pub fn allow(self) -> &'static str {
                 match self { $(Route::$name => $methods,)* }
             }
@@ -25,7 +25,7 @@ macro_rules! routes {
     };
 }
 
-// `/` is what balancers check by default; `none` is any other path.
+// `/` is a route because load balancers use it as their default health check. `none` stands for any unknown path.
 routes! {
     RootKey "/{key}" "GET, HEAD, PUT, DELETE",
     Clear "/clear" "POST",
@@ -73,7 +73,7 @@ pub enum Access {
 }
 
 impl Route {
-    /// The path as the router reads it, where `{*name}` may contain slashes.
+    /// Returns the path pattern for axum's router, in which `{*name}` also matches slashes.
     pub fn pattern(self) -> String {
         match self {
             Route::KvKey | Route::Lock | Route::Ui => self.label().replace('{', "{*"),
@@ -81,7 +81,7 @@ impl Route {
         }
     }
 
-    /// Other paths that lead here.
+    /// Returns the additional paths that this route serves.
     pub fn aliases(self) -> &'static [&'static str] {
         match self {
             Route::Livez => &["/healthz"],

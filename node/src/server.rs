@@ -1,13 +1,17 @@
-//! A node as a process: it opens the listeners, locks the data directory, becomes a member, starts the engine, and obeys
-//! signals.
+//! The lifecycle of a node: startup, background tasks and shutdown.
 //!
-//! The listeners open first, so that probes and people can see what the node is waiting for. It serves no requests until the
-//! engine runs. To stop, it hands over leadership, answers the requests in flight, and then ends all threads.
+//! The listeners open first, so that probes and operators can follow the progress of startup. The node then locks the
+//! data directory, becomes a member and starts the engine; until then it rejects reads and writes. On shutdown it
+//! transfers leadership, finishes the requests in flight, and stops its threads.
 //!
-//! A node that learns of its removal records that first. If it had just returned to a cluster that had removed it meanwhile,
-//! it starts again in this process as a new member ([`set_aside`](crate::data_dir::set_aside)). If it was running when it was
-//! removed, that was intended: it stays, not ready, until it is stopped, and joins as a new member when it is restarted. In a
-//! StatefulSet that still wants its Pod it starts again at once, because nobody else would restart it.
+//! A node that learns of its removal from the cluster first records that on disk. What happens next depends on the
+//! timing:
+//!
+//! - If it was removed while it was offline, it sets its data aside ([`set_aside`](crate::data_dir::set_aside)) and
+//!   rejoins as a new member in the same process.
+//! - If it was removed while running, the removal was intentional. The node keeps running without being ready, and
+//!   joins as a new member only after a restart. In a StatefulSet that still includes its Pod, it rejoins immediately,
+//!   because nothing else would restart it.
 
 mod background;
 mod certificates;
@@ -23,15 +27,15 @@ mod systemd;
 mod tests;
 
 use crate::config::Config;
-use crate::data_dir::{FolderLock, LockError, incarnation, last_flush};
+use crate::data_dir::{DataDirLock, LockError, incarnation, last_flush};
 use crate::kubernetes;
-use crate::membership::{self, ControlCall, Member, MembershipSettings, Waiting};
+use crate::membership::{self, ControlCall, Member, MembershipSettings, WaitReason};
 use crate::recent;
 use crate::shell::{self, Arrival, Wiring};
 use balsa_engine::Event;
 use balsa_engine::boot::{self, BootConfig, BootError};
 use balsa_engine::request::Unavailable;
-use balsa_log::{Folder, RealDisk};
+use balsa_log::{DiskDir, RealDisk};
 use balsa_peer::{LocalIdentity, PeerHub};
 use balsa_store::{DiskRows, StoreError};
 use cluster_key::{ClusterKey, close_when_all_have_it};
@@ -44,39 +48,39 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-/// How often to retry the lock of the data directory.
+/// Interval between attempts to lock the data directory.
 const LOCK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Why a node ended without being told to.
+/// An error that prevents a node from starting or forces it to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// It cannot listen on an address.
+    /// A listen address cannot be bound.
     #[error("cannot listen on {address}: {error}")]
     Listen {
-        /// The address.
+        /// The listen address.
         address: String,
-        /// The system's error.
+        /// The I/O error.
         error: std::io::Error,
     },
-    /// It cannot lock the data directory.
+    /// The data directory cannot be locked.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// It cannot open the log or the store.
+    /// The log or the store cannot be opened.
     #[error(transparent)]
     Boot(#[from] BootError),
-    /// It cannot use the cluster key.
+    /// The cluster key or a configured certificate is unusable.
     #[error("{0}")]
     Key(String),
-    /// It cannot record this start.
-    #[error("cannot record this start of the node in the data directory: {0}")]
+    /// The incarnation number cannot be read or stored.
+    #[error("cannot record the node's incarnation number in the data directory: {0}")]
     Incarnation(std::io::Error),
-    /// It cannot become or stay a member of the cluster.
+    /// The node cannot become or remain a cluster member.
     #[error("{0}")]
     Member(String),
     /// A fatal error while running.
     #[error("{0}")]
     Fatal(String),
-    /// The system refused a thread or another resource.
+    /// The operating system failed to provide a thread or another resource.
     #[error("the operating system refused a resource: {0}")]
     System(String),
 }
@@ -87,78 +91,79 @@ impl ServeError {
     }
 }
 
-/// How a node's time as a member ended.
-enum End {
-    /// It was told to stop.
+/// The reason why the node stopped running under its current identity.
+enum MemberExit {
+    /// Shutdown was requested.
     Stopped,
-    /// Its disk came back to a cluster that had removed it: it starts again as a new member.
+    /// The node was removed from the cluster, and must now rejoin as a new member.
     Returned,
 }
 
-/// Runs a node until `shutdown` resolves or it cannot go on.
+/// Runs a node until `shutdown` resolves or a fatal error occurs.
 pub async fn serve(config: Config, shutdown: impl Future<Output = ()>) -> Result<(), ServeError> {
     let mut shutdown = pin!(shutdown);
-    while let End::Returned = serve_as_member(&config, shutdown.as_mut()).await? {}
+    while let MemberExit::Returned = serve_as_member(&config, shutdown.as_mut()).await? {}
     Ok(())
 }
 
-/// From opening the listeners to closing them, as one member.
+/// Runs the node under one identity, from opening the listeners to closing them.
 async fn serve_as_member(
     config: &Config,
     mut shutdown: Pin<&mut impl Future<Output = ()>>,
-) -> Result<End, ServeError> {
+) -> Result<MemberExit, ServeError> {
     let key = ClusterKey::read(config).await?;
     let (mut listeners, mut queues) = Listeners::open(config, key).await?;
     let _systemd = systemd::report(listeners.status.clone(), listeners.engine_health.alive());
-    // Until the engine runs, refuse requests and answer questions about founding.
-    let place = tokio::select! {
-        place = take_place(config, &listeners, &mut queues.control) => place?,
-        () = refuse_all(&mut queues.requests) => return Ok(End::Stopped),
-        () = &mut shutdown => return Ok(End::Stopped),
+    // Until the engine runs, reject client requests but serve the control requests for bootstrap.
+    let local = tokio::select! {
+        local = lock_and_become_member(config, &listeners, &mut queues.control) => local?,
+        () = reject_all(&mut queues.requests) => return Ok(MemberExit::Stopped),
+        () = &mut shutdown => return Ok(MemberExit::Stopped),
     };
-    let mut node = start(config, &mut listeners, queues, &place).await?;
-    let Place { folder, settings, member, .. } = &place;
+    let mut node = start(config, &mut listeners, queues, &local).await?;
+    let LocalMember { folder, settings, member, .. } = &local;
     let (handle, api) = (&listeners.handle, settings.kubernetes.as_ref());
     let outcome = tokio::select! {
         reason = listeners.fatal.reported() => Err(ServeError::Fatal(reason)),
-        () = shutdown => Ok(End::Stopped),
+        () = shutdown => Ok(MemberExit::Stopped),
         why = membership::wrong_cluster(member.cluster, member.slot, settings, handle) => Err(ServeError::Member(why)),
-        why = membership::given_up(member.cluster, api) => Err(ServeError::Member(why)),
-        recorded = removal::returned(folder, &mut node.removed, handle, api) => recorded.map(|()| End::Returned),
+        why = membership::wait_until_abandoned(member.cluster, api) => Err(ServeError::Member(why)),
+        recorded = removal::returned(folder, &mut node.removed, handle, api) => recorded.map(|()| MemberExit::Returned),
     };
-    if !matches!(outcome, Ok(End::Returned)) {
+    if !matches!(outcome, Ok(MemberExit::Returned)) {
         systemd::stopping();
     }
     stop(config, listeners, node, outcome.is_ok()).await;
     outcome
 }
 
-/// The node's membership, and the data directory that this process has locked.
-struct Place {
-    folder: Folder,
+/// This node's cluster membership, together with its locked data directory.
+struct LocalMember {
+    folder: DiskDir,
     settings: MembershipSettings,
     member: Member,
-    /// Held until everything has ended.
-    _lock: FolderLock,
+    /// The data directory's lock, held until shutdown is complete.
+    _lock: DataDirLock,
 }
 
-/// Locks the data directory and becomes a member, however long that takes. The status shows what it is waiting for.
-async fn take_place(
+/// Locks the data directory and becomes a cluster member, waiting without a timeout. Meanwhile, the node's status shows
+/// the reason for the wait.
+async fn lock_and_become_member(
     config: &Config,
     listeners: &Listeners,
     calls: &mut mpsc::Receiver<ControlCall>,
-) -> Result<Place, ServeError> {
+) -> Result<LocalMember, ServeError> {
     let mut lock = take_lock(&config.data).await?;
     lock.write_pid(&config.data);
     if let Err(error) = crate::data_dir::permissions::restrict(&config.data) {
         tracing::warn!(%error, "cannot restrict the data directory's permissions; other users may be able to read it");
     }
-    let folder = Folder { disk: Arc::new(RealDisk), path: config.data.clone() };
+    let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
     if let Some(key) = &listeners.key {
         key.keep(&folder)?;
     }
     let settings = MembershipSettings { tls: listeners.tls(), ..config.membership() };
-    let waiting = Waiting::default();
+    let waiting = WaitReason::default();
     let callers = listeners.inbound.callers();
     let mut waits = waiting.subscribe();
     let telling = async {
@@ -172,13 +177,13 @@ async fn take_place(
         () = telling => unreachable!("it is held until the wait ends"),
     };
     let member = member.map_err(|error| ServeError::Member(error.to_string()))?;
-    Ok(Place { folder, settings, member, _lock: lock })
+    Ok(LocalMember { folder, settings, member, _lock: lock })
 }
 
-async fn take_lock(folder: &Path) -> Result<FolderLock, ServeError> {
+async fn take_lock(folder: &Path) -> Result<DataDirLock, ServeError> {
     let mut told = false;
     loop {
-        match FolderLock::try_take(folder) {
+        match DataDirLock::try_take(folder) {
             Ok(lock) => return Ok(lock),
             Err(LockError::Held) => {
                 if !std::mem::replace(&mut told, true) {
@@ -191,8 +196,8 @@ async fn take_lock(folder: &Path) -> Result<FolderLock, ServeError> {
     }
 }
 
-/// Refuses requests until dropped.
-async fn refuse_all(requests: &mut mpsc::Receiver<Arrival>) {
+/// Fails every client request with a "no leader" error, until dropped.
+async fn reject_all(requests: &mut mpsc::Receiver<Arrival>) {
     while let Some(request) = requests.recv().await {
         match request {
             Arrival::Event(Event::Write { ticket, .. }) => ticket.send(Err(Unavailable::NoLeader.into())),
@@ -202,29 +207,29 @@ async fn refuse_all(requests: &mut mpsc::Receiver<Arrival>) {
             Arrival::Event(Event::Admin { ticket, .. }) => {
                 drop(ticket.send(Err(Unavailable::NoLeader.into())))
             }
-            _ => {} // nothing else comes this way before a read was confirmed
+            _ => {} // other requests are sent only after a successful ReadIndex
         }
     }
 }
 
-/// What runs behind the listeners of a member.
+/// The engine, peer connections and background tasks of a running member.
 struct Node {
     engine: shell::Running,
     peers: Arc<PeerHub>,
-    /// Reports that this node was removed, and whether that happened before it returned.
+    /// Receives a message when this node is removed from the cluster: `true` if that happened while it was offline.
     removed: mpsc::UnboundedReceiver<bool>,
-    /// Tasks beside the engine. They end when this is dropped.
+    /// The background tasks, which are aborted on drop.
     background: JoinSet<()>,
 }
 
-/// Opens log and store, and starts the engine on them.
+/// Opens the log and the store, and starts the peer transport, the engine and the background tasks.
 async fn start(
     config: &Config,
     listeners: &mut Listeners,
     queues: Queues,
-    place: &Place,
+    local: &LocalMember,
 ) -> Result<Node, ServeError> {
-    let Place { folder, settings, member, .. } = place;
+    let LocalMember { folder, settings, member, .. } = local;
     let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let now_us = u64::try_from(since_1970.as_micros()).unwrap_or(u64::MAX);
     let incarnation = incarnation::next(folder, now_us).map_err(ServeError::Incarnation)?;
@@ -249,7 +254,7 @@ async fn start(
     listeners.identity.send_replace(Some(identity));
     let mut background = JoinSet::new();
     let client_address = settings.client_address.clone();
-    background.spawn(background::answer_founders(
+    background.spawn(background::serve_control_requests(
         queues.control,
         folder.clone(),
         member.slot,
@@ -286,7 +291,7 @@ async fn start(
 
     let (metrics, handle) = (listeners.metrics.clone(), listeners.handle.clone());
     metrics.disk_headroom_bytes.set(i64::try_from(config.disk_headroom_bytes).unwrap_or(i64::MAX));
-    background.spawn(background::finish_founding(folder.clone(), member.clone(), settings.clone()));
+    background.spawn(background::finish_bootstrap(folder.clone(), member.clone(), settings.clone()));
     if let Some(key) = listeners.key.clone() {
         let tls = key.tls.clone();
         background.spawn(key.follow(folder.clone(), metrics.clone()));
@@ -315,10 +320,10 @@ async fn start(
     Ok(Node { engine, peers, removed, background })
 }
 
-/// Opens log and store. This replays the log, so it runs on a thread that may block.
+/// Opens the log and the store on a blocking thread, because this replays the log.
 async fn open(
     config: &Config,
-    folder: &Folder,
+    folder: &DiskDir,
     boot_config: &BootConfig,
 ) -> Result<boot::Booted, ServeError> {
     let state_folder = config.data.join("state");
@@ -338,35 +343,38 @@ async fn open(
     Ok(opening.await.map_err(ServeError::refused)??)
 }
 
-/// Ends the node's time as a member. `in_order`: first hand over leadership and answer the requests in flight. After a fatal error, the node does
-/// neither.
-async fn stop(config: &Config, listeners: Listeners, node: Node, in_order: bool) {
+/// Shuts the member down. A `graceful` shutdown first transfers leadership and finishes the requests in flight. After a
+/// fatal error, both are skipped.
+async fn stop(config: &Config, listeners: Listeners, node: Node, graceful: bool) {
     let Node { mut engine, peers, mut background, .. } = node;
-    if in_order {
+    if graceful {
         tracing::info!("stopping: handing over leadership and finishing requests in flight");
         let _ = listeners.inputs.send(Arrival::Event(Event::Stop)).await;
-        let patience = Duration::from_millis(config.handover_timeout_ms + 1_000);
-        let _ = tokio::time::timeout(patience, &mut engine.handed_over).await;
+        let timeout = Duration::from_millis(config.handover_timeout_ms + 1_000);
+        let _ = tokio::time::timeout(timeout, &mut engine.handed_over).await;
     }
     listeners.stop_clients.send_replace(true);
-    if in_order {
-        // Keep listening to peers until the last client has its answer: answers to forwarded requests come from the leader.
-        let patience = Duration::from_millis(config.drain_timeout_ms + 1_000);
+    if graceful {
+        // Keep the peer listener open until all client requests have finished, because responses to forwarded requests
+        // come from the leader.
+        let timeout = Duration::from_millis(config.drain_timeout_ms + 1_000);
         let all = async {
             let _ = listeners.clients.await;
             if let Some(etcd) = listeners.etcd {
                 let _ = etcd.await;
             }
         };
-        let _ = tokio::time::timeout(patience, all).await;
+        let _ = tokio::time::timeout(timeout, all).await;
         listeners.stop_peers.send_replace(true);
         let _ = listeners.inputs.send(Arrival::Halt).await;
         let _ = tokio::task::spawn_blocking(move || engine.join()).await;
     }
     listeners.stop_peers.send_replace(true);
-    let _ = listeners.peers.await; // the next member of this process needs the address
-    if in_order {
-        background.shutdown().await; // the next member must be the only one that writes identity.json
+    // Wait for the peer port to be released, because this process may bind it again to rejoin.
+    let _ = listeners.peers.await;
+    if graceful {
+        // Wait for the background tasks, so that none can overwrite `identity.json` after this process rejoins.
+        background.shutdown().await;
     }
     drop(peers);
 }

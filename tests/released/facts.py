@@ -26,7 +26,7 @@ def flags(command: list[str]) -> Iterator[str]:
             yield f"{name} {words[0]}"
             yield from (f"{name} {alias}" for alias in named(line, "alias(?:es)?").split(", ") if alias)
             yield from flags([*command, words[0]])
-        elif section == "Options:" and words:
+        elif section.lower().endswith("options:") and words:
             if "--help" in words:
                 continue
             if words[0].startswith("-") and indent < 8:

@@ -1,17 +1,20 @@
-//! Completes what people leave out, once flags, variables and file are merged. What is complete stays as it is written.
+//! Fills in omitted parts of settings, such as ports and URL schemes, after all sources are merged. Values that are
+//! already complete are not changed.
 
 use super::{Config, ConfigError};
 use balsa_wire::address::{endpoint, host_and_port, with_port, without_tls};
 
-/// The port of a `https` URL that has none.
+/// The default port of an `https` URL.
 const HTTPS_PORT: u16 = 443;
-/// Levels of log messages as other programs name them.
+/// Log level names that other software uses, and their equivalents in `tracing`.
 const LEVELS: [(&str, &str); 4] =
     [("warning", "warn"), ("err", "error"), ("fatal", "error"), ("verbose", "debug")];
 
 impl Config {
-    /// Gives all addresses the form `HOST:PORT`, or `http://HOST:PORT` for the one to join. A port that is missing is the one on
-    /// which this node listens for the same purpose, as nodes of a cluster mostly have the same.
+    /// Normalizes addresses to `HOST:PORT`, and the `join` setting to a URL.
+    ///
+    /// A missing port defaults to this node's own listen port of the same kind (client or peer), because the nodes of a
+    /// cluster usually use the same ports.
     pub fn complete(&mut self) -> Result<(), ConfigError> {
         let (clients, peers) = (self.listen.port(), self.peer_listen.port());
         for (setting, address, port) in
@@ -53,7 +56,7 @@ fn wrong(setting: &'static str, value: &str, right: String) -> ConfigError {
     ConfigError::Setting { setting, value: value.to_owned(), right }
 }
 
-/// The API server's URL, from the environment variables that Kubernetes sets in every Pod.
+/// Returns the API server's URL from the environment variables that Kubernetes sets in every Pod.
 fn api_of_this_pod() -> Option<String> {
     let said = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let (host, port) = (said("KUBERNETES_SERVICE_HOST")?, said("KUBERNETES_SERVICE_PORT")?);
@@ -61,10 +64,10 @@ fn api_of_this_pod() -> Option<String> {
     Some(format!("https://{host}:{port}"))
 }
 
-/// With commas between its parts, and this program's names of levels.
+/// Normalizes a log filter: separates its directives with commas, and translates level names such as `warning`.
 fn log_filter(text: &str) -> String {
     if text.contains('[') {
-        return text.to_owned(); // names a span, in which anything may be
+        return text.to_owned(); // A span filter can contain any character, so it must not be split.
     }
     let separates = |c: char| matches!(c, ',' | ';') || c.is_whitespace();
     let parts = text.split(separates).filter(|part| !part.is_empty()).map(|part| {
@@ -87,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_port_is_that_on_which_this_node_listens() {
+    fn a_missing_port_defaults_to_the_listen_port() {
         let settings = || Settings {
             listen: "0.0.0.0:4000".parse().ok(),
             peer_listen: "0.0.0.0:4300".parse().ok(),
@@ -156,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_of_other_programs_are_known() {
+    fn common_log_level_names_are_translated() {
         for (text, filter) in [
             ("info", "info"),
             ("WARNING", "warn"),

@@ -1,7 +1,8 @@
-//! Reads the file with settings: a JSON object, as editors, scripts and templates write it.
+//! Parser for the JSON settings file.
 //!
-//! Names may be written as those of flags and variables. A value is a text or a number, whatever the setting's type; `null` and
-//! an empty text are not set, as for variables. What would have no effect is refused.
+//! The parser is lenient, because files come from editors, scripts and templates. A field may be spelled like the flag
+//! or the environment variable, and its value may be a string or a number, regardless of the setting's type. `null` and
+//! an empty string mean unset. Unknown and duplicate fields are errors, because they would silently have no effect.
 
 use super::value::{Value, bare};
 use super::{ConfigError, Settings};
@@ -14,12 +15,13 @@ use std::fmt;
 use std::io::Read as _;
 use std::path::Path;
 
-/// Reads the settings in `path`; `-`: from standard input.
+/// Reads the settings file at `path`, or standard input if `path` is `-`.
 pub(super) fn read(path: &Path) -> Result<Settings, ConfigError> {
     let mut bytes = Vec::new();
-    let read = match path.as_os_str() == "-" {
-        true => std::io::stdin().lock().read_to_end(&mut bytes),
-        false => std::fs::File::open(path).and_then(|mut file| file.read_to_end(&mut bytes)),
+    let read = if path.as_os_str() == "-" {
+        std::io::stdin().lock().read_to_end(&mut bytes)
+    } else {
+        std::fs::File::open(path).and_then(|mut file| file.read_to_end(&mut bytes))
     };
     read.map_err(|error| ConfigError::Unreadable { path: path.to_owned(), why: error.to_string() })?;
     if bytes.is_empty() && path == Path::new("/dev/null") {
@@ -44,7 +46,7 @@ enum FileError {
 /// The reason why one field of a settings file is invalid.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FieldError {
-    #[error("there is no setting `{name}`{}", similar.as_ref().map_or_else(String::new, |name| format!("; is it `{name}`?")))]
+    #[error("there is no setting `{name}`{}", similar.as_ref().map_or_else(String::new, |name| format!("; did you mean `{name}`?")))]
     Unknown { name: String, similar: Option<String> },
     #[error("{setting} is {text}: {why}")]
     Invalid { setting: &'static str, text: String, why: String },
@@ -58,7 +60,7 @@ fn settings(bytes: Vec<u8>) -> Result<Settings, FileError> {
     if text.trim().is_empty() {
         return Err(FileError::Empty);
     }
-    let Members(members) =
+    let Fields(members) =
         serde_json::from_str(text).map_err(|error| FileError::Json { hint: hint(text, &error), error })?;
     let mut settings = Settings::default();
     for (name, value) in members {
@@ -71,12 +73,12 @@ fn settings(bytes: Vec<u8>) -> Result<Settings, FileError> {
     Ok(settings)
 }
 
-/// What people may not know about JSON who made this mistake.
+/// Returns a hint to append to a JSON syntax error for common mistakes, such as comments or a YAML file.
 fn hint(text: &str, error: &serde_json::Error) -> &'static str {
     let line = text.lines().nth(error.line().saturating_sub(1)).unwrap_or_default();
     let before = line.char_indices().nth(error.column().saturating_sub(1)).map_or(line.len(), |(at, _)| at);
     if error.is_data() {
-        "" // it is JSON
+        "" // valid JSON of the wrong type
     } else if !text.trim_start().starts_with('{') {
         "; the file must be JSON, as in {\"listen\": \"127.0.0.1:3000\"}, not YAML, TOML or a list of variables"
     } else if line[before..].starts_with(['/', '#']) {
@@ -88,29 +90,29 @@ fn hint(text: &str, error: &serde_json::Error) -> &'static str {
     }
 }
 
-/// The members of an object in their order; a map would hide that one is there twice.
-struct Members(Vec<(String, Json)>);
+/// The fields of a JSON object, in order. A map would hide duplicate names.
+struct Fields(Vec<(String, Json)>);
 
-impl<'de> Deserialize<'de> for Members {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Members, D::Error> {
+impl<'de> Deserialize<'de> for Fields {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Fields, D::Error> {
         struct Object;
         impl<'de> Visitor<'de> for Object {
-            type Value = Members;
+            type Value = Fields;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("an object with settings")
             }
 
-            fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Members, A::Error> {
-                std::iter::from_fn(|| object.next_entry().transpose()).collect::<Result<_, _>>().map(Members)
+            fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Fields, A::Error> {
+                std::iter::from_fn(|| object.next_entry().transpose()).collect::<Result<_, _>>().map(Fields)
             }
         }
         from.deserialize_map(Object)
     }
 }
 
-/// The value as a flag would have it. Lists become texts with commas, and objects lists of `NAME=VALUE`, unless there are objects in
-/// them.
+/// Converts a JSON value to the text that the equivalent flag would take. An array becomes a comma-separated list, and
+/// a flat object a list of `NAME=VALUE` pairs. An object that contains objects stays JSON.
 fn text_of(value: &Json) -> String {
     let list = |texts: &mut dyn Iterator<Item = String>| texts.collect::<Vec<_>>().join(",");
     match value {
@@ -129,11 +131,13 @@ fn text_of(value: &Json) -> String {
     }
 }
 
-/// The setting that `name` means, be it written as that of a flag, a variable or a member of a file.
+/// Returns the canonical name of a setting, given its spelling as a flag, an environment variable or a JSON field.
 pub(super) fn setting(name: &str) -> Result<&'static str, FieldError> {
     let plain = |name: &str| name.replace(['-', '_', '.', ' '], "").to_lowercase();
     let (settings, wanted) = (Settings::NAMES, plain(name));
     let wanted = wanted.strip_prefix("balsa").unwrap_or(&wanted);
+    // Released settings files use this former name.
+    let wanted = if wanted == "doorthreads" { "clientthreads" } else { wanted };
     let found = settings.iter().find(|setting| plain(setting) == wanted);
     found.copied().ok_or_else(|| {
         let similar = similar(&name.to_uppercase().replace('-', "_")).map(str::to_lowercase);
@@ -142,7 +146,7 @@ pub(super) fn setting(name: &str) -> Result<&'static str, FieldError> {
     })
 }
 
-/// Sets a setting to what `text` says.
+/// Parses `text` into `value`. Fails if the text is invalid or the setting is already set.
 pub(super) fn put<T: Value>(
     setting: &'static str,
     value: &mut Option<T>,
@@ -168,7 +172,7 @@ mod tests {
     use crate::config::{InitialPeers, LogFormat};
 
     #[test]
-    fn files_as_people_and_programs_write_them() {
+    fn encodings_and_spellings_of_the_file_are_equivalent() {
         let expected = Settings {
             slot: Some(1),
             overlay_bytes: Some(16 << 20),
@@ -207,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_line_and_what_would_be_right() {
+    fn errors_give_the_line_and_a_hint() {
         for (file, says) in [
             ("", "it is empty; write {}"),
             (" \n", "it is empty"),
@@ -221,8 +225,8 @@ mod tests {
             ("listen = \"127.0.0.1:3000\"\n", "must be JSON"),
             ("BALSA_SLOT=1\n", "must be JSON"),
             ("[1]", "invalid type: sequence, expected an object with settings"),
-            ("{\n\"slots\": 1}", "there is no setting `slots`; is it `slot`? (line 2)"),
-            ("{\"data-dir\": \"x\"}", "there is no setting `data-dir`; is it `data`?"),
+            ("{\n\"slots\": 1}", "there is no setting `slots`; did you mean `slot`? (line 2)"),
+            ("{\"data-dir\": \"x\"}", "there is no setting `data-dir`; did you mean `data`?"),
             ("{\"slot\": true}", "slot is true: use a whole number"),
             ("{\"slot\": 1,\n\"SLOT\": 1}", "slot is set twice (line 2)"),
         ] {

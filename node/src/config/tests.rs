@@ -1,4 +1,4 @@
-//! Where settings come from, and the errors for invalid ones.
+//! Tests for the precedence of configuration sources, and for validation errors.
 
 use super::*;
 use crate::membership::Member;
@@ -20,7 +20,7 @@ fn valid() -> Config {
 }
 
 #[test]
-fn defaults_are_valid_but_for_the_founders() {
+fn defaults_are_valid_once_initial_peers_is_set() {
     assert_eq!(valid().validate(), Ok(()));
     let error = Config::from_settings(Settings::default()).validate().unwrap_err().to_string();
     assert!(error.starts_with("initial_peers is not set: name the nodes"), "{error}");
@@ -46,7 +46,7 @@ fn every_setting_has_a_flag_and_an_environment_variable_of_its_name() {
 }
 
 #[test]
-fn help_tells_the_defaults() {
+fn help_shows_the_actual_defaults() {
     let command = Line::command();
     for (name, default) in Config::defaults() {
         let argument = command.get_arguments().find(|a| a.get_id() == name).unwrap();
@@ -57,7 +57,7 @@ fn help_tells_the_defaults() {
 }
 
 #[test]
-fn a_flag_goes_before_the_file_and_the_file_before_the_default() {
+fn flags_override_the_file_and_the_file_overrides_defaults() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("settings.json");
     let text =
@@ -65,20 +65,48 @@ fn a_flag_goes_before_the_file_and_the_file_before_the_default() {
     std::fs::write(&file, text).unwrap();
     let line = ["serve", "--config", file.to_str().unwrap(), "--slot", "1"];
     let config = Line::try_parse_from(line).unwrap().serve.load().unwrap();
-    assert_eq!((config.founding_slot(), config.election_timeout_ms, config.heartbeat_ms), (1, 900, 50));
+    assert_eq!((config.bootstrap_slot(), config.election_timeout_ms, config.heartbeat_ms), (1, 900, 50));
     assert_eq!(config.log_format, LogFormat::Json);
     assert_eq!(config.initial_peers, Some(InitialPeers(vec![(1, "h:3300".to_owned())])));
 }
 
 #[test]
-fn a_founder_finds_its_slot_by_its_address() {
+fn door_threads_is_an_alias_of_client_threads() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("settings.json");
+    let client_threads = |json: &str, flags: &[&str]| {
+        std::fs::write(&file, json).unwrap();
+        let common = ["serve", "--initial-peers", "0=a:3300", "--config", file.to_str().unwrap()];
+        let line = Line::try_parse_from(common.iter().chain(flags).copied()).unwrap();
+        line.serve.load().unwrap().client_threads
+    };
+    assert_eq!(client_threads("{}", &["--door-threads", "3"]), Some(3));
+    assert_eq!(client_threads(r#"{"door_threads": 4}"#, &[]), Some(4));
+    assert_eq!(client_threads(r#"{"client_threads": 4}"#, &["--door-threads", "3"]), Some(3));
+    assert_eq!(client_threads(r#"{"door_threads": 4}"#, &["--client-threads", "5"]), Some(5));
+    assert_eq!(client_threads("{}", &["--client-threads", "5", "--door-threads", "3"]), Some(5));
+
+    let command = Line::command();
+    let alias = command.get_arguments().find(|a| a.get_id() == "door_threads").unwrap();
+    assert_eq!(alias.get_env().unwrap(), "BALSA_DOOR_THREADS");
+}
+
+#[test]
+fn help_lists_the_essential_settings_first() {
+    let command = Line::command();
+    let first_heading = command.get_arguments().find_map(clap::Arg::get_help_heading);
+    assert_eq!(first_heading, Some("Essential options"));
+}
+
+#[test]
+fn an_initial_member_finds_its_slot_by_its_address() {
     let config = |slot, peer_advertise: &str| {
         let initial_peers = "0=a:3300,1=b:3300,2=c:3300".parse().ok();
         let peer_advertise = Some(peer_advertise.to_owned());
         Config::from_settings(Settings { slot, peer_advertise, initial_peers, ..Settings::default() })
     };
     for (slot, address, found) in [(None, "b:3300", 1), (Some(2), "b:3300", 2), (None, "elsewhere:3300", 0)] {
-        assert_eq!(config(slot, address).founding_slot(), found, "{slot:?} {address}");
+        assert_eq!(config(slot, address).bootstrap_slot(), found, "{slot:?} {address}");
     }
 }
 
@@ -89,7 +117,7 @@ fn an_error_names_the_file() {
     std::fs::write(&file, "{\"initial_peers\": \"x\"}").unwrap();
     let load = |file: &str| {
         let config = Some(folder.path().join(file));
-        ServeArgs { config, settings: Settings::default() }.load().unwrap_err()
+        ServeArgs { config, ..ServeArgs::default() }.load().unwrap_err()
     };
     let error = load("settings.json").to_string();
     assert!(
@@ -99,7 +127,7 @@ fn an_error_names_the_file() {
     assert!(matches!(load("no"), ConfigError::Unreadable { .. }));
 }
 
-/// The error that a valid config gives after `change`, or "nothing".
+/// Applies `change` to a valid config, and returns the validation error's message, or "nothing" if it is still valid.
 fn said(change: impl FnOnce(&mut Config)) -> String {
     let mut config = valid();
     change(&mut config);
@@ -107,7 +135,7 @@ fn said(change: impl FnOnce(&mut Config)) -> String {
 }
 
 #[test]
-fn errors_name_the_setting_its_value_and_what_would_be_right() {
+fn errors_give_the_setting_its_value_and_the_allowed_values() {
     let any = SocketAddr::from(([0, 0, 0, 0], 3000));
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
     for (said, starts) in [
@@ -185,7 +213,7 @@ fn errors_name_the_setting_its_value_and_what_would_be_right() {
 }
 
 #[test]
-fn founders() {
+fn initial_peers_are_parsed_and_validated() {
     for text in [
         "2=c:1, 0=a:1,1=[::1]:1",
         "0=a:1,1=[::1]:1,2=c:1,",
@@ -215,7 +243,7 @@ fn founders() {
 }
 
 #[test]
-fn engine_core_and_store_are_told_what_was_set() {
+fn settings_reach_the_engine_raft_and_store() {
     let config = Config {
         feature_level: 1,
         election_timeout_ms: 700,
@@ -255,7 +283,7 @@ fn engine_core_and_store_are_told_what_was_set() {
 }
 
 #[test]
-fn doors_watches_and_snapshots_are_told_what_was_set() {
+fn settings_reach_the_listeners_watches_and_snapshots() {
     let config = Config {
         connections_max: 1,
         head_timeout_ms: 2,
@@ -284,11 +312,11 @@ fn doors_watches_and_snapshots_are_told_what_was_set() {
     let watches = config.watches();
     assert_eq!((watches.watchers_max, watches.progress_interval), (11, ms(12)));
     let snapshots = config.snapshots(1);
-    assert_eq!((snapshots.bytes_per_second, snapshots.patience), (13, ms(14)));
+    assert_eq!((snapshots.bytes_per_second, snapshots.timeout), (13, ms(14)));
 }
 
 #[test]
-fn only_a_founder_has_a_slot_unless_it_is_told_one() {
+fn a_joining_node_has_no_default_slot() {
     let joining = Config { join: Some("http://a:3000".into()), initial_peers: None, ..valid() };
     assert_eq!((valid().membership().slot, joining.membership().slot), (Some(0), None));
     let joining = Config { slot: Some(2), ..joining };
@@ -296,7 +324,7 @@ fn only_a_founder_has_a_slot_unless_it_is_told_one() {
 }
 
 #[test]
-fn few_processors_have_no_threads_for_clients_alone() {
+fn small_machines_have_no_dedicated_client_threads() {
     assert_eq!([1, 2, 3, 8].map(threads_for_clients), [0, 0, 2, 7]);
 }
 

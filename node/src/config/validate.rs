@@ -1,20 +1,20 @@
-//! Checks each setting, and how settings relate.
+//! Validation of individual settings and of the constraints between them.
 //!
-//! Pure, and changes nothing: a config that passes is used as it is. Each error is one sentence with the setting, its value
-//! and what is allowed.
+//! Validation has no side effects and never adjusts a value. Each error gives the setting's name, its value and the
+//! allowed values.
 
 use super::{Config, ConfigError};
 use balsa_wire::address::{host_and_port, of_endpoint, without_tls};
 use std::fmt;
 use tracing_subscriber::filter::LevelFilter;
 
-/// The most founders. Larger clusters start smaller and grow.
+/// Maximum number of initial members. A larger cluster must start smaller and add members.
 const INITIAL_PEERS_MAX: usize = 9;
 
 impl Config {
-    /// Checks all settings.
+    /// Validates all settings, and returns the first error.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        self.validate_places()?;
+        self.validate_addresses()?;
         self.validate_kubernetes()?;
         self.validate_security()?;
         self.validate_times()?;
@@ -23,7 +23,7 @@ impl Config {
         self.validate_sizes()
     }
 
-    fn validate_places(&self) -> Result<(), ConfigError> {
+    fn validate_addresses(&self) -> Result<(), ConfigError> {
         require(!self.data.as_os_str().is_empty(), "data", "empty", || "name a directory".into())?;
         for (name, advertised, listen_name, listen) in [
             ("advertise", &self.advertise, "listen", self.listen),
@@ -56,9 +56,9 @@ impl Config {
                 require((1..=INITIAL_PEERS_MAX).contains(&count), "initial_peers", peers, || {
                     format!("it must name 1 to {INITIAL_PEERS_MAX} nodes, not {count}")
                 })?;
-                let slot = self.founding_slot();
+                let slot = self.bootstrap_slot();
                 if self.kubernetes_stateful_set.is_some() {
-                    return Ok(()); // a Pod with a higher slot joins the founders' cluster
+                    return Ok(()); // A Pod whose slot is not in `initial_peers` joins the cluster after bootstrap.
                 }
                 require(peers.0.iter().any(|(founder, _)| *founder == slot), "slot", slot, || {
                     format!(
@@ -84,7 +84,7 @@ impl Config {
             (None, None) => require(false, "initial_peers", "not set", || {
                 format!(
                     "name the nodes that form the new cluster ({}={} for a single node), or set join",
-                    self.founding_slot(),
+                    self.bootstrap_slot(),
                     self.peer_address()
                 )
             }),
@@ -166,18 +166,18 @@ impl Config {
         between("founding_wait_ms", self.founding_wait_ms, 0, 60_000)?;
         between("head_timeout_ms", self.head_timeout_ms, 100, 600_000)?;
         between("idle_timeout_ms", self.idle_timeout_ms, 1_000, 86_400_000)?;
-        // Clients give up on a node that is silent for half a minute.
+        // Clients drop a watch after 30 s without an event, so progress events must come well before that.
         between("watch_progress_ms", self.watch_progress_ms, 100, 10_000)?;
         between("snapshot_patience_ms", self.snapshot_patience_ms, 1_000, 86_400_000)?;
         between("drain_timeout_ms", self.drain_timeout_ms, 100, 600_000)
     }
 
     fn validate_sizes(&self) -> Result<(), ConfigError> {
-        // In a path, percent-encoding makes a key up to three times as long, and a path has at most 64 KiB.
+        // Percent-encoding can triple a key's length, and a request path is limited to 64 KiB.
         between("key_bytes_max", self.key_bytes_max as u64, 1, 16_384)?;
-        // With its key and command, a value must fit into one record of the log and one frame to a peer.
+        // A value, its key and the command's other fields must fit into one log record and one peer frame.
         between("value_bytes_max", self.value_bytes_max as u64, 1, 3 << 20)?;
-        between("door_threads", self.door_threads.unwrap_or_default() as u64, 0, 512)?;
+        between("client_threads", self.client_threads.unwrap_or_default() as u64, 0, 512)?;
         between("connections_max", self.connections_max as u64, 1, 1_000_000)?;
         between("writes_in_flight_max", self.writes_in_flight_max as u64, 1, 1_000_000)?;
         let value = self.value_bytes_max;
@@ -210,7 +210,8 @@ impl Config {
         })?;
         between("snapshot_bytes_per_second", self.snapshot_bytes_per_second, 64 << 10, 1 << 40)?;
         between("backup_bytes_per_second", self.backup_bytes_per_second, 64 << 10, 1 << 40)?;
-        // Any other word would be taken for a module, and nothing would be logged.
+        // `EnvFilter` treats any unknown word as a module name, so a misspelled level would silently disable all
+        // logging.
         let is_meant = |part: &str| {
             part.contains(['=', '[', ']']) || part.starts_with("balsa") || part.parse::<LevelFilter>().is_ok()
         };

@@ -1,8 +1,8 @@
-//! Reads the values of settings as people write them; flags, variables and the file all come through here.
+//! Parsers for setting values, shared by flags, environment variables and the settings file.
 //!
-//! Blanks and quotes around a value are no part of it: lists of variables for containers leave them there. A plain number is in
-//! the unit that ends the setting's name, and one with a unit of its own is converted. What can mean two things is refused with
-//! both.
+//! Whitespace and quotes around a value are ignored, because container env files pass them through. A plain number is
+//! in the unit that ends the setting's name, and a number with its own unit (`5s`, `16MiB`) is converted. An ambiguous
+//! value such as `16M` is rejected with an error that gives both interpretations.
 
 use super::{InitialPeers, LogFormat, Roles};
 use balsa_wire::address::{CLIENT_PORT, PEER_PORT, with_port};
@@ -14,18 +14,18 @@ use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// The type of a setting.
+/// A type that a setting can have.
 pub trait Value: Clone + Send + Sync + 'static {
-    /// Reads a value of `setting`. The error says what would be right.
+    /// Parses a value of `setting`. The error describes the accepted format.
     fn read(setting: &str, text: &OsStr) -> Result<Self, String>;
 
-    /// The only values that there are, for the help.
+    /// Returns the values to list in `--help`, if the type is an enumeration.
     fn choices() -> Option<Vec<PossibleValue>> {
         None
     }
 }
 
-/// Reads the flag and the variable of this setting.
+/// Returns the clap value parser for the flag and environment variable of `setting`.
 pub fn parser<T: Value>(setting: &'static str) -> impl TypedValueParser<Value = T> {
     Parser(setting, PhantomData)
 }
@@ -47,28 +47,29 @@ impl<T: Value> TypedValueParser for Parser<T> {
     }
 }
 
-/// Makes variables that are empty count as not set: compose files and charts pass on empty ones for what nobody has set.
+/// Makes clap treat empty environment variables as unset. Compose files and Helm charts often pass an empty variable
+/// for a value that the user has not set.
 pub fn without_empty_variables(command: Command) -> Command {
     command.mut_args(|argument| {
         let is_empty = |name: &&OsStr| {
             std::env::var_os(name).is_some_and(|text| text.to_str().is_some_and(|text| bare(text).is_empty()))
         };
         match argument.get_env().filter(is_empty).map(|name| format!("{}=", name.display())) {
-            // No variable has such a name, and the help shows the same as before.
+            // Point the argument at `NAME=`, which cannot be a variable's name but looks the same in `--help`.
             Some(name) => argument.env(&*name.leak()).hide_env_values(true),
             None => argument,
         }
     })
 }
 
-/// A text without the blanks and quotes around it.
+/// Strips surrounding whitespace and quotes.
 pub(super) fn bare(text: &str) -> &str {
     let text = text.trim();
     let quoted = ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote));
     quoted.map_or(text, str::trim)
 }
 
-/// As [`bare`]; an error if nothing is left.
+/// Strips surrounding whitespace and quotes, and fails if the rest is empty or not UTF-8.
 fn given(text: &OsStr) -> Result<&str, String> {
     match text.to_str().map(bare) {
         Some("") => Err("it is empty; leave it out, or give it a value".into()),
@@ -106,7 +107,8 @@ impl Value for LogFormat {
 }
 
 impl Value for PathBuf {
-    /// A path at which there is something is taken literally, whatever it looks like: it may hold a member's data.
+    /// Parses a path and expands `~`. A path that exists is used literally, however odd it looks, because it may hold a
+    /// member's data.
     fn read(_: &str, text: &OsStr) -> Result<PathBuf, String> {
         let literal = PathBuf::from(text);
         if literal.exists() || text.to_str().is_none() {
@@ -117,14 +119,14 @@ impl Value for PathBuf {
         match (in_home, std::env::home_dir()) {
             (Some(rest), Some(home)) => Ok(home.join(rest.trim_start_matches('/'))),
             (None, _) if !path.starts_with('~') && !path.contains('$') => Ok(path.into()),
-            _ => Err("no shell has replaced `~` or `$` in it; write the whole path".into()),
+            _ => Err("`~` or `$` was not expanded by a shell; write the whole path".into()),
         }
     }
 }
 
 impl Value for SocketAddr {
-    /// Takes names that are the same on all machines. Any other would have to be resolved, perhaps to an address that this
-    /// machine does not have yet.
+    /// Parses a listen address. The only host name allowed is `localhost`: any other would need DNS, and could resolve
+    /// to an address that this machine does not have yet.
     fn read(setting: &str, text: &OsStr) -> Result<SocketAddr, String> {
         let text = given(text)?;
         if let Ok(address) = text.parse() {
@@ -184,7 +186,8 @@ impl Value for usize {
     }
 }
 
-/// A number without a unit: `1000`, `1_000`, `1,000`, `0x3e8`, or `1.6777216e+07`, as Helm writes large ones.
+/// Parses a number without a unit: `1000`, `1_000`, `1,000`, `0x3e8`, or `1.6777216e+07`, which is how Helm renders
+/// large numbers.
 fn number(text: &str) -> Option<u64> {
     let text = text.replace('_', "");
     if let Some(digits) = text.strip_prefix("0x") {
@@ -198,13 +201,13 @@ fn number(text: &str) -> Option<u64> {
     text.parse().ok().or_else(|| in_powers_of_ten().and_then(exact))
 }
 
-/// The same as an integer, if it is one that was not rounded.
+/// Converts a float to an integer if it is a whole number small enough to be represented exactly.
 fn exact(number: f64) -> Option<u64> {
     const EXACT_MAX: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
     (number.fract() == 0.0 && (0.0..=EXACT_MAX).contains(&number)).then_some(number as u64)
 }
 
-/// A number of bytes with a unit.
+/// Parses a size with a unit, such as `16MiB`, into bytes.
 fn bytes(text: &str) -> Result<u64, String> {
     let wrong = || "use a number of bytes, or one with KiB, MiB or GiB, as in 16MiB".to_owned();
     let (count, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(wrong)?);
@@ -240,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_as_people_write_them() {
+    fn numbers_accept_separators_and_units() {
         for (setting, text, number) in [
             ("slot", "5", 5),
             ("slot", " 5\r\n", 5),
@@ -271,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_mean_nothing_or_two_things() {
+    fn invalid_and_ambiguous_numbers_are_rejected() {
         for (setting, text, says) in [
             ("slot", "", "it is empty"),
             ("slot", "x", "a whole number"),
@@ -301,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn where_to_listen_as_people_write_it() {
+    fn listen_addresses_accept_common_forms() {
         for (setting, text, address) in [
             ("listen", "127.0.0.1:3000", "127.0.0.1:3000"),
             ("listen", "127.0.0.1:0", "127.0.0.1:0"),
@@ -336,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_literal_where_something_is_there() {
+    fn existing_paths_are_used_literally() {
         let folder = tempfile::tempdir().unwrap();
         let within = |name: &str| folder.path().join(name);
         let path = |path: PathBuf| PathBuf::read("data", path.as_os_str());

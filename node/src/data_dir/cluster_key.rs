@@ -1,9 +1,10 @@
-//! The node's copy of the cluster key, and whether it speaks only with nodes that have it.
+//! The copy of the cluster key in the data directory, and the marker file that makes TLS mandatory for peers.
 //!
-//! With its copy, a node goes on if its settings lose the key, so that no change of settings parts members.
+//! A node falls back to the copy if the key disappears from its settings, so a configuration mistake cannot cut it off
+//! from the other members.
 
 use super::identity;
-use balsa_log::{Folder, durable_file};
+use balsa_log::{DiskDir, durable_file};
 use balsa_tls::ClusterKeys;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -29,15 +30,15 @@ pub fn read(path: &Path) -> Result<(Vec<u8>, ClusterKeys), KeyFileError> {
     Ok((file, keys))
 }
 
-/// The path of the copy, if there is one.
+/// Returns the path of the key's copy in the data directory `folder`, if the copy exists.
 pub fn copy_in(folder: &Path) -> Option<PathBuf> {
     Some(folder.join(COPY)).filter(|copy| copy.exists())
 }
 
-/// Keeps a copy, as [`durable_file::write`] would, but one that only this user can read.
-pub fn save(folder: &Folder, file: &[u8]) -> io::Result<()> {
+/// Saves a copy of the key file atomically and durably, readable only by this user.
+pub fn save(folder: &DiskDir, file: &[u8]) -> io::Result<()> {
     let (path, new) = (folder.path.join(COPY), folder.path.join(format!("{COPY}.new")));
-    let _ = fs::remove_file(&new); // left by a crash, or not there
+    let _ = fs::remove_file(&new); // a crash may have left this temporary file behind
     let mut copy = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
     copy.write_all(file)?;
     copy.sync_all()?;
@@ -45,12 +46,13 @@ pub fn save(folder: &Folder, file: &[u8]) -> io::Result<()> {
     folder.disk.sync_dir(&folder.path)
 }
 
-/// Whether this node speaks only with nodes that have a key. One with a blank disk does so from its first moment.
+/// Returns whether the node rejects peers that do not have the cluster key. A node with an empty data directory does so
+/// from the start.
 pub fn is_closed(folder: &Path) -> bool {
     folder.join(CLOSED).exists() || !folder.join(identity::FILE).exists()
 }
 
-/// Records that, for good.
-pub fn close(folder: &Folder) -> io::Result<()> {
+/// Records permanently that the node rejects peers without the cluster key.
+pub fn close(folder: &DiskDir) -> io::Result<()> {
     durable_file::write(folder, CLOSED, b"")
 }

@@ -1,44 +1,48 @@
-//! The disk's identity: the IDs of its cluster and node, created once and kept in `identity.json` in the data directory.
+//! The node's persistent identity: its cluster ID and node ID, stored in `identity.json` in the data directory.
 //!
-//! It is written before anything that depends on it is said to anybody, and never rewritten with another node ID. If the
-//! file cannot be read, the node stops: a node that guessed its identity could vote twice.
+//! The identity is made durable before the node sends any message that depends on it, and a member's data is never
+//! reused under another node ID. If the file cannot be read, the node stops, because a node that guessed its identity
+//! could vote twice in one term.
 
 use balsa_engine::status::ClusterId;
-use balsa_log::{Folder, durable_file};
+use balsa_log::{DiskDir, durable_file};
 use balsa_raft::NodeId;
 use serde::{Deserialize, Serialize};
 use std::io;
 
-/// The file of a node that is, or is about to be, a member.
+/// Name of the identity file. It exists once the node has started to bootstrap or join a cluster.
 pub const FILE: &str = "identity.json";
 const FORMAT: u32 = 1;
 
-/// What a disk knows about itself.
+/// The contents of `identity.json`: the node's IDs and its progress in becoming a member.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Identity {
-    /// The cluster; `None` while this node still asks to join.
+    /// The cluster's ID, or `None` if the node is still trying to join a cluster.
     pub cluster: Option<ClusterId>,
-    /// This node.
+    /// This node's ID.
     pub node: NodeId,
-    /// Its slot; `None` while joining without one.
+    /// The node's slot, or `None` if it is joining and lets the cluster assign one.
     pub slot: Option<u32>,
-    /// The founders, if this disk takes part in a founding; empty if it joined.
-    pub founders: Vec<Founder>,
-    /// It proposed the founding.
+    /// The cluster's initial members if this node took part in bootstrap; empty if it joined later.
+    pub founders: Vec<InitialMember>,
+    /// Whether this node proposed the bootstrap.
     pub proposer: bool,
-    /// All founders have begun: the founding is complete.
+    /// Whether bootstrap is complete. The proposer sets this once all initial members have created their logs.
     pub founded: bool,
-    /// Its log was created, so it may have voted or acknowledged. Without that log, this identity must never be used again.
+    /// Whether the node has created its log, and so may have voted or acknowledged entries. If that log is lost, this
+    /// identity must never be used again.
     pub begun: bool,
-    /// It was removed from its cluster, for certain: this identity must never be used again.
+    /// Whether the node is known to have been removed from its cluster. If so, this identity must never be used again.
     pub removed: bool,
-    /// Where members were when it was removed, by slot: they may add it again.
+    /// The slots and peer addresses of the other members at the time of this node's removal, used to rejoin the
+    /// cluster.
     pub members: Vec<(u32, String)>,
 }
 
 impl Identity {
-    /// The identity of a disk that takes no part in a founding: a member of `cluster`, or one that asks to join.
-    pub fn without_founding(cluster: Option<ClusterId>, node: NodeId, slot: Option<u32>) -> Identity {
+    /// Creates the identity of a node that takes no part in bootstrap: a member of `cluster`, or a joining node if
+    /// `cluster` is `None`.
+    pub fn without_bootstrap(cluster: Option<ClusterId>, node: NodeId, slot: Option<u32>) -> Identity {
         Identity {
             cluster,
             node,
@@ -52,31 +56,31 @@ impl Identity {
         }
     }
 
-    /// Whether it says only that this disk is to join a cluster, no matter which.
-    pub fn is_to_join(&self) -> bool {
+    /// Returns whether the node is waiting to join a cluster and is not tied to a particular one.
+    pub fn is_joining(&self) -> bool {
         self.cluster.is_none() && !self.begun
     }
 }
 
-/// A node that takes part in a founding.
+/// An initial member of a cluster, as listed in the bootstrap proposal.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Founder {
-    /// Its slot.
+pub struct InitialMember {
+    /// The member's slot.
     pub slot: u32,
-    /// The ID that the proposer created for it.
+    /// The node ID that the proposer generated for the member.
     #[serde(with = "hex_id")]
     pub node: u64,
-    /// Where peers reach it.
+    /// The member's peer address, as `host:port`.
     pub peer_address: String,
 }
 
-/// Why an identity cannot be loaded or saved.
+/// An error from loading or saving `identity.json`.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The disk failed.
+    /// A disk operation failed.
     #[error("{FILE} cannot be read or written: {0}")]
     Io(#[from] io::Error),
-    /// The file is not what was written.
+    /// The file is corrupt or has an unknown format.
     #[error(
         "{FILE} is damaged ({0}), so the node does not know its identity. Restore the file, or move the data directory away so \
          that the node joins again under a new identity"
@@ -92,7 +96,7 @@ struct Stored {
     #[serde(with = "hex_id")]
     node: u64,
     slot: Option<u32>,
-    founders: Vec<Founder>,
+    founders: Vec<InitialMember>,
     proposer: bool,
     founded: bool,
     #[serde(default)]
@@ -103,8 +107,8 @@ struct Stored {
     members: Vec<(u32, String)>,
 }
 
-/// Reads the identity of a data directory; `None`: the disk is blank.
-pub fn load(folder: &Folder) -> Result<Option<Identity>, IdentityError> {
+/// Loads the identity from a data directory. Returns `None` if the directory has no identity file.
+pub fn load(folder: &DiskDir) -> Result<Option<Identity>, IdentityError> {
     let Some(bytes) = durable_file::read(folder, FILE)? else { return Ok(None) };
     let text = String::from_utf8(bytes).map_err(|_| IdentityError::Damaged("not text".into()))?;
     let (body, sum) =
@@ -130,8 +134,8 @@ pub fn load(folder: &Folder) -> Result<Option<Identity>, IdentityError> {
     }))
 }
 
-/// Writes the identity; durable when this returns.
-pub fn save(folder: &Folder, identity: &Identity) -> Result<(), IdentityError> {
+/// Saves the identity atomically. It is durable when this returns.
+pub fn save(folder: &DiskDir, identity: &Identity) -> Result<(), IdentityError> {
     let stored = Stored {
         format: FORMAT,
         cluster: identity.cluster.map_or(0, |cluster| cluster.0),
@@ -149,15 +153,16 @@ pub fn save(folder: &Folder, identity: &Identity) -> Result<(), IdentityError> {
     Ok(durable_file::write(folder, FILE, text.as_bytes())?)
 }
 
-/// Deletes the identity of a disk that never voted or acknowledged anything under it.
-pub fn discard(folder: &Folder) -> Result<(), IdentityError> {
+/// Deletes the identity file. This is safe only if the node has never voted or acknowledged entries under that
+/// identity.
+pub fn discard(folder: &DiskDir) -> Result<(), IdentityError> {
     folder.disk.remove(&folder.path.join(FILE))?;
     folder.disk.sync_dir(&folder.path)?;
     Ok(())
 }
 
-/// A new random ID from the operating system. Never 0.
-pub(crate) fn mint_id() -> u64 {
+/// Generates a random, nonzero cluster or node ID from the operating system's random source.
+pub(crate) fn random_id() -> u64 {
     loop {
         match getrandom::u64() {
             Ok(0) => {}
@@ -171,7 +176,7 @@ fn checksum(body: &str) -> String {
     format!("crc32c {:08x}", crc32c::crc32c(body.as_bytes()))
 }
 
-/// IDs as people see them in logs: 16 hex digits.
+/// Serde adapter that writes an ID as 16 hexadecimal digits, the same way that logs show it.
 pub(crate) mod hex_id {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
@@ -199,7 +204,7 @@ mod tests {
             cluster: Some(ClusterId(0xabc)),
             node: NodeId(7),
             slot: Some(2),
-            founders: vec![Founder { slot: 0, node: 9, peer_address: "a:1".into() }],
+            founders: vec![InitialMember { slot: 0, node: 9, peer_address: "a:1".into() }],
             proposer: false,
             founded: true,
             begun: true,
@@ -208,9 +213,9 @@ mod tests {
         }
     }
 
-    fn folder() -> (Arc<SimDisk>, Folder) {
+    fn folder() -> (Arc<SimDisk>, DiskDir) {
         let disk = Arc::new(SimDisk::default());
-        (disk.clone(), Folder { disk, path: "/data".into() })
+        (disk.clone(), DiskDir { disk, path: "/data".into() })
     }
 
     #[test]
@@ -224,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_refused_at_every_byte() {
+    fn corruption_of_any_byte_is_detected() {
         let (_, folder) = folder();
         save(&folder, &sample()).unwrap();
         let path = folder.path.join(FILE);

@@ -1,25 +1,25 @@
-//! A number that increases with every start on a disk, even if the wall clock was set back between two starts.
+//! The incarnation number, which increases with every start of a node, even if the wall clock was set back.
 //!
-//! It tells peers a node's newer streams and requests from older ones: a late answer is not mistaken for the answer to a
-//! later process's request with the same number. The number starts from the wall clock, so that it increases even if the
-//! file is lost; the last one is kept on disk.
+//! Peers use it to tell a restarted node's connections and requests from those of its previous process, so a late
+//! response is never matched to a new request. The last number is stored in the data directory. The number is also at
+//! least the current time in microseconds, so it still increases if that file is lost.
 
-use balsa_log::Folder;
+use balsa_log::DiskDir;
 use balsa_log::durable_file;
 use std::io;
 
 const FILE: &str = "incarnation";
-/// Request numbers consist of this and 12 more bits, and must fit into 64.
+/// Largest incarnation number. A request ID is the incarnation shifted left by 12 bits, and must fit into 64 bits.
 const MAX: u64 = (1 << 52) - 1;
-/// The least distance between two starts: a process that makes more requests than 12 bits can count uses up the numbers
-/// after its own.
+/// Minimum increase between two starts. A process that sends more than 2^12 requests uses the request IDs of the
+/// incarnations after its own, so the next start must skip those.
 const APART: u64 = 1 << 20;
 
-/// The number of the start at `now_us` (microseconds since 1970). It is recorded when this returns.
+/// Returns the incarnation number for a start at `now_us` (microseconds since the Unix epoch), and stores it durably.
 ///
-/// A full disk must not keep a node from starting. In that case, the next start knows only of earlier ones, and its number
-/// exceeds this one as far as the clock has moved on.
-pub fn next(folder: &Folder, now_us: u64) -> io::Result<u64> {
+/// If the disk is full, the number is not stored, because a full disk must not prevent startup. The next start then
+/// relies on the wall clock to exceed this number.
+pub fn next(folder: &DiskDir, now_us: u64) -> io::Result<u64> {
     let least = match durable_file::read(folder, FILE)? {
         None => 0,
         Some(bytes) => {
@@ -34,7 +34,7 @@ pub fn next(folder: &Folder, now_us: u64) -> io::Result<u64> {
     let next = (now_us & MAX).max(least);
     match durable_file::write(folder, FILE, format!("{next}\n").as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-            tracing::warn!(next, "the disk is too full to record this start");
+            tracing::warn!(next, "cannot store the incarnation number because the disk is full");
         }
         written => written?,
     }
@@ -53,8 +53,8 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn it_rises_though_the_clock_is_set_back() {
-        let folder = Folder { disk: Arc::new(SimDisk::default()), path: "data".into() };
+    fn increases_even_if_the_clock_is_set_back() {
+        let folder = DiskDir { disk: Arc::new(SimDisk::default()), path: "data".into() };
         assert_eq!(next(&folder, 1_000).unwrap(), 1_000);
         assert_eq!(next(&folder, 10).unwrap(), 1_000 + APART);
         assert_eq!(next(&folder, 1_001 + APART).unwrap(), 1_000 + 2 * APART);
@@ -62,16 +62,16 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_keeps_no_node_from_starting() {
+    fn a_full_disk_does_not_prevent_startup() {
         let disk = Arc::new(SimDisk::default());
-        let folder = Folder { disk: disk.clone(), path: "data".into() };
+        let folder = DiskDir { disk: disk.clone(), path: "data".into() };
         assert_eq!(next(&folder, 1_000).unwrap(), 1_000);
         disk.set_capacity(Some(disk.used_bytes()));
         assert_eq!(next(&folder, 2 * APART).unwrap(), 2 * APART);
     }
 
     #[test]
-    fn a_damaged_record_is_not_guessed_at() {
+    fn a_corrupt_file_is_rejected() {
         assert_eq!(parse(b"12\n"), Some(12));
         for damaged in [b"".as_slice(), b"12", b"1x2\n", b"\0\0\n", b"9999999999999999999\n"] {
             assert_eq!(parse(damaged), None);

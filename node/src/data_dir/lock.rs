@@ -1,8 +1,9 @@
-//! The exclusive lock on the data directory, held for the life of the process, so that two processes never write to one folder.
-//! Beside it is a file with the holder's process ID, for people and scripts.
+//! The exclusive file lock that keeps two processes from writing to the same data directory.
 //!
-//! Root repairs the folder of a service now and then. With the lock, it leaves what it wrote there to the folder's owner, or the
-//! service could not open it.
+//! The holder can also write its process ID to a PID file, for operators and scripts.
+//!
+//! Operators sometimes run repair commands as root on a service's data directory. When root releases the lock, the
+//! files that it created are handed to the directory's owner, so that the service can still open them.
 
 use super::identity;
 use balsa_log::{Disk, RealDisk};
@@ -17,61 +18,63 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-/// The file with the ID of the process that holds the folder.
+/// Name of the file that contains the process ID of the node that has locked the data directory.
 pub const PID_FILE: &str = "balsa.pid";
 
-/// The lock. It is released when the process ends, however that happens.
+/// An exclusive lock on a data directory. It is released on drop, or by the kernel when the process dies.
 #[derive(Debug)]
-pub struct FolderLock {
+pub struct DataDirLock {
     _file: File,
     folder: PathBuf,
     pid_file: Option<PathBuf>,
 }
 
-/// Why the lock was not taken.
+/// An error from locking a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// Another process holds it.
+    /// Another process holds the lock.
     #[error("another process holds the data directory")]
     Held,
-    /// It cannot be used as a data directory.
+    /// The path cannot be used as a data directory.
     #[error("{} cannot be the data directory: {why}", folder.display())]
     Unusable {
-        /// The directory.
+        /// The path of the data directory.
         folder: PathBuf,
-        /// What is wrong with it.
+        /// The reason why the path is unusable.
         why: String,
     },
 }
 
-impl FolderLock {
-    /// Takes the lock, or says that it is held. Creates the folder if it is missing.
-    pub fn try_take(folder: &Path) -> Result<FolderLock, LockError> {
+impl DataDirLock {
+    /// Locks the data directory without waiting, and creates it first if it does not exist.
+    pub fn try_take(folder: &Path) -> Result<DataDirLock, LockError> {
         let unusable = |error: io::Error| LockError::Unusable {
             folder: folder.to_owned(),
             why: match error.kind() {
                 _ if folder.is_file() => "it is a file".into(),
-                // In a container, mostly the volume belongs to somebody else.
+                // In a container, the usual cause is a volume that another user owns, so report the user ID.
                 io::ErrorKind::PermissionDenied => {
                     format!("{error}; this process runs as user {}", rustix::process::geteuid())
                 }
                 _ => error.to_string(),
             },
         };
-        RealDisk.create_dir_all(folder).map_err(unusable)?; // its name must survive a loss of power, too
+        // Create the directory durably, so that its entry in the parent survives a power failure.
+        RealDisk.create_dir_all(folder).map_err(unusable)?;
         let path = folder.join("lock");
         let file =
             OpenOptions::new().create(true).truncate(false).write(true).open(path).map_err(unusable)?;
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(FolderLock { _file: file, folder: folder.to_owned(), pid_file: None }),
+            Ok(()) => Ok(DataDirLock { _file: file, folder: folder.to_owned(), pid_file: None }),
             Err(rustix::io::Errno::WOULDBLOCK) => Err(LockError::Held),
             Err(error) => Err(unusable(error.into())),
         }
     }
 
-    /// Writes this process's ID to `balsa.pid` in the folder. The file is removed with the lock, so that nobody kills
-    /// another process by a stale ID; it stays only if this process is killed. If it cannot be written, the node does
-    /// without it.
+    /// Writes this process's ID to `balsa.pid` in the data directory. A failure is only logged.
+    ///
+    /// The file is deleted when the lock is dropped, so that a stale ID cannot lead anyone to kill an unrelated
+    /// process. It remains only if this process is killed.
     pub fn write_pid(&mut self, folder: &Path) {
         let path = folder.join(PID_FILE);
         match std::fs::write(&path, format!("{}\n", std::process::id())) {
@@ -83,33 +86,36 @@ impl FolderLock {
     }
 }
 
-impl Drop for FolderLock {
+impl Drop for DataDirLock {
     fn drop(&mut self) {
         if let Some(path) = &self.pid_file {
-            let _ = std::fs::remove_file(path); // if this fails, the file stays as after a kill
+            let _ = std::fs::remove_file(path); // a leftover PID file is tolerated, as after a kill
         }
         if rustix::process::geteuid().is_root()
             && let Err(error) = leave_to_owner(&self.folder)
         {
-            tracing::warn!(folder = %self.folder.display(), %error, "cannot give the files to the folder's owner");
+            tracing::warn!(folder = %self.folder.display(), %error, "cannot change the files' owner to that of the data directory");
         }
     }
 }
 
-/// Gives what belongs to root in `folder` to the folder's owner. In a folder that is no data directory, that is only the lock.
+/// Changes the owner of root's files in `folder` to the directory's owner. If `folder` has no identity file, it may not
+/// be a data directory, so only the lock file is changed.
 fn leave_to_owner(folder: &Path) -> io::Result<()> {
     let opened = open(CWD, folder, OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
     let owner = fstat(&opened)?;
     if owner.st_uid == 0 {
         return Ok(());
     }
-    match folder.join(identity::FILE).exists() {
-        true => leave_to(&owner, opened),
-        false => leave_entry_to(&owner, &opened, c"lock").map(|_| ()),
+    if folder.join(identity::FILE).exists() {
+        leave_to(&owner, opened)
+    } else {
+        leave_entry_to(&owner, &opened, c"lock").map(|_| ())
     }
 }
 
-/// The same for everything below an open folder. Links are not followed: the owner may have made them.
+/// Recursively changes the owner of root's files below `folder` to `owner`. Symbolic links are not followed, because
+/// the unprivileged owner may have created them.
 fn leave_to(owner: &Stat, folder: OwnedFd) -> io::Result<()> {
     for entry in Dir::read_from(&folder)? {
         let entry = entry?;
@@ -122,7 +128,7 @@ fn leave_to(owner: &Stat, folder: OwnedFd) -> io::Result<()> {
     Ok(())
 }
 
-/// The same for one entry of a folder. Returns whether that is a folder.
+/// Changes the owner of one directory entry to `owner` if root owns it. Returns whether the entry is a directory.
 fn leave_entry_to(owner: &Stat, folder: &OwnedFd, name: &CStr) -> io::Result<bool> {
     let found = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
     if found.st_uid == 0 {
@@ -138,23 +144,23 @@ mod tests {
     use std::os::unix::fs::{MetadataExt, lchown};
 
     #[test]
-    fn a_second_holder_is_refused_until_the_first_is_gone() {
+    fn the_lock_is_exclusive_until_dropped() {
         let folder = tempfile::tempdir().unwrap();
-        let first = FolderLock::try_take(folder.path()).unwrap();
-        assert!(matches!(FolderLock::try_take(folder.path()), Err(LockError::Held)));
+        let first = DataDirLock::try_take(folder.path()).unwrap();
+        assert!(matches!(DataDirLock::try_take(folder.path()), Err(LockError::Held)));
         drop(first);
-        FolderLock::try_take(folder.path()).unwrap();
+        DataDirLock::try_take(folder.path()).unwrap();
     }
 
     #[test]
     fn a_file_is_no_data_directory() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let refused = FolderLock::try_take(file.path()).unwrap_err().to_string();
+        let refused = DataDirLock::try_take(file.path()).unwrap_err().to_string();
         assert_eq!(refused, format!("{} cannot be the data directory: it is a file", file.path().display()));
     }
 
     #[test]
-    fn what_root_writes_into_a_data_directory_is_left_to_its_owner() {
+    fn files_created_by_root_go_to_the_directory_owner() {
         if !rustix::process::geteuid().is_root() {
             eprintln!("skipped: only root can give files away");
             return;
@@ -171,28 +177,28 @@ mod tests {
         let users = |names: &[&str]| {
             names.iter().map(|name| std::fs::symlink_metadata(path(name)).unwrap().uid()).collect::<Vec<_>>()
         };
-        drop(FolderLock::try_take(folder.path()).unwrap());
+        drop(DataDirLock::try_take(folder.path()).unwrap());
         assert_eq!(
             users(&["lock", "log", "log/segment", "another's"]),
             [1234, 0, 0, 99],
             "it is no data directory"
         );
         std::fs::write(path(identity::FILE), "").unwrap();
-        drop(FolderLock::try_take(folder.path()).unwrap());
+        drop(DataDirLock::try_take(folder.path()).unwrap());
         assert_eq!(users(&["log", "log/segment", "link", "another's"]), [1234, 1234, 1234, 99]);
     }
 
     #[test]
-    fn the_holders_number_goes_with_the_lock_and_is_not_needed() {
+    fn the_pid_file_is_optional_and_deleted_with_the_lock() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("balsa.pid");
-        let mut lock = FolderLock::try_take(folder.path()).unwrap();
+        let mut lock = DataDirLock::try_take(folder.path()).unwrap();
         lock.write_pid(folder.path());
         assert_eq!(std::fs::read_to_string(&path).unwrap(), format!("{}\n", std::process::id()));
         drop(lock);
         assert!(!path.exists());
         std::fs::create_dir(&path).unwrap();
-        let mut lock = FolderLock::try_take(folder.path()).unwrap();
+        let mut lock = DataDirLock::try_take(folder.path()).unwrap();
         lock.write_pid(folder.path());
     }
 }

@@ -1,4 +1,5 @@
-//! What a data directory holds beside log and store: whose it is, who may use it, and what is being done to it.
+//! The files in a data directory other than the log and the store: the node's identity, the directory lock, the copy of
+//! the cluster key, and the markers of unfinished repairs.
 
 pub mod cluster_key;
 pub mod identity;
@@ -9,5 +10,5 @@ pub(crate) mod permissions;
 pub(crate) mod repair_work;
 pub mod set_aside;
 
-pub(crate) use identity::mint_id;
-pub use lock::{FolderLock, LockError, PID_FILE};
+pub(crate) use identity::random_id;
+pub use lock::{DataDirLock, LockError, PID_FILE};

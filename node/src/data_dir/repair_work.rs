@@ -1,17 +1,18 @@
-//! Marks of a [repair](crate::repair) that has not finished.
+//! Marker files of an unfinished [repair](crate::repair).
 
-use balsa_log::Folder;
+use balsa_log::DiskDir;
 use std::io;
 
-/// How far a recovery got.
+/// Name of the file that records the progress of `balsa-node recover`.
 pub(crate) const RECOVERY: &str = "recovering.json";
-/// How far a restore got.
+/// Name of the file that records the progress of `balsa-node restore`.
 pub(crate) const RESTORE: &str = "restoring.json";
-/// A backup that a restore receives.
+/// Name of the temporary copy of a backup that `balsa-node restore` reads from a pipe.
 pub(crate) const INCOMING: &str = "incoming.backup";
 
-/// The command whose work on this folder has not finished; no node may start on it.
-pub(crate) fn under_way(folder: &Folder) -> io::Result<Option<&'static str>> {
+/// Returns the name of the repair command that was interrupted in this data directory, if any. A node must not start
+/// until that command has finished.
+pub(crate) fn unfinished_command(folder: &DiskDir) -> io::Result<Option<&'static str>> {
     for (file, command) in [(RECOVERY, "recover"), (RESTORE, "restore")] {
         if folder.disk.exists(&folder.path.join(file))? {
             return Ok(Some(command));
@@ -20,8 +21,8 @@ pub(crate) fn under_way(folder: &Folder) -> io::Result<Option<&'static str>> {
     Ok(None)
 }
 
-/// Removes the backup that a killed restore left behind. The caller must hold the folder's lock.
-pub(crate) fn sweep(folder: &Folder) -> io::Result<()> {
+/// Deletes the temporary backup copy that a killed restore left behind. The caller must hold the data directory's lock.
+pub(crate) fn sweep(folder: &DiskDir) -> io::Result<()> {
     let left = folder.path.join(INCOMING);
     if folder.disk.exists(&left)? { folder.disk.remove(&left) } else { Ok(()) }
 }
@@ -33,11 +34,11 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn what_a_killed_restore_left_is_swept() {
+    fn sweep_deletes_the_backup_copy_of_a_killed_restore() {
         let home = tempfile::tempdir().unwrap();
         let left = home.path().join(INCOMING);
         std::fs::write(&left, "half").unwrap();
-        let folder = Folder { disk: Arc::new(RealDisk), path: home.path().into() };
+        let folder = DiskDir { disk: Arc::new(RealDisk), path: home.path().into() };
         sweep(&folder).unwrap();
         sweep(&folder).unwrap();
         assert!(!left.exists());

@@ -1,36 +1,36 @@
-//! Sets aside the data of a node that was removed from its cluster, so that its disk can join again.
+//! Moves the data of a removed member into a subdirectory, so that the node can rejoin under a new identity.
 //!
 //! ```text
 //! data/identity.json        (removed) ──copied──▶ data/removed-ID/identity.json
 //! data/log, data/state, …   ────────────moved───▶ data/removed-ID/…
-//! data/identity.json        replaced by a new identity that asks to join, and never founds a cluster
-//! data/removed-OTHER        older ones are deleted: at most one is kept
+//! data/identity.json        replaced by a new identity that joins, and never bootstraps a cluster
+//! data/removed-OTHER        deleted, so that at most one old copy is kept
 //! ```
-//! The order matters: if this is interrupted, the identity says *removed* until everything has been moved, and the next
-//! start does the rest. Whatever a removed member held that was ever acknowledged, the other members hold, too. Its data is
-//! kept only for people who want to look at it. It is deleted when the node is removed again, because a volume whose node is
-//! repeatedly removed and added would otherwise fill up.
+//! The order makes this crash-safe: the identity stays marked as removed until everything has been moved, so the next
+//! start finishes the job. The remaining members hold every acknowledged write, so the old data is kept only for
+//! inspection. Older copies are deleted because a node that is repeatedly removed and added would otherwise fill its
+//! volume.
 
 use super::identity::{self, Identity, IdentityError};
 use super::last_flush;
 use balsa_engine::apply_stage::INSTALLATION_RECORDS;
 use balsa_engine::boot;
-use balsa_log::Folder;
+use balsa_log::DiskDir;
 use balsa_raft::NodeId;
 
-/// The prefix of the names of set-aside folders; the removed identity follows.
+/// Name prefix of a directory with set-aside data. The removed member's node ID follows.
 pub const PREFIX: &str = "removed-";
-/// What is moved besides the log.
+/// Name of the store's subdirectory.
 const STATE: &str = "state";
 
-/// Sets the data of `removed` aside. Returns the identity under which the disk asks to join again.
-pub fn set_aside(folder: &Folder, removed: &Identity, new_id: u64) -> Result<Identity, IdentityError> {
+/// Sets aside the data of the member `removed`, and returns the new identity under which the node rejoins.
+pub fn set_aside(folder: &DiskDir, removed: &Identity, new_id: u64) -> Result<Identity, IdentityError> {
     move_data(folder, removed)?;
     let (disk, kept) = (&folder.disk, kept_in(folder, removed.node));
     let own = Identity {
         cluster: removed.cluster,
         members: removed.members.clone(),
-        ..Identity::without_founding(None, NodeId(new_id), None)
+        ..Identity::without_bootstrap(None, NodeId(new_id), None)
     };
     identity::save(folder, &own)?;
     for older in disk.list(&folder.path)?.iter().filter(|older| older.starts_with(PREFIX)) {
@@ -47,14 +47,14 @@ pub fn set_aside(folder: &Folder, removed: &Identity, new_id: u64) -> Result<Ide
     Ok(own)
 }
 
-/// Where the data of a removed member is kept.
-pub fn kept_in(folder: &Folder, removed: NodeId) -> Folder {
-    Folder { disk: folder.disk.clone(), path: folder.path.join(format!("{PREFIX}{:016x}", removed.0)) }
+/// Returns the directory that holds the set-aside data of the member `removed`.
+pub fn kept_in(folder: &DiskDir, removed: NodeId) -> DiskDir {
+    DiskDir { disk: folder.disk.clone(), path: folder.path.join(format!("{PREFIX}{:016x}", removed.0)) }
 }
 
-/// Moves the log and state of `removed` there, with what installations of snapshots left behind and a copy of its identity.
-/// What was moved before stays.
-pub fn move_data(folder: &Folder, removed: &Identity) -> Result<(), IdentityError> {
+/// Moves the log, the store and any snapshot installation records of `removed` to its set-aside directory, and saves a
+/// copy of its identity there. Idempotent: files moved by an earlier attempt stay where they are.
+pub fn move_data(folder: &DiskDir, removed: &Identity) -> Result<(), IdentityError> {
     assert!(removed.removed, "the data of a member is set aside: {removed:?}");
     let (disk, kept) = (&folder.disk, kept_in(folder, removed.node));
     disk.create_dir_all(&kept.path)?;
@@ -81,7 +81,7 @@ mod tests {
     use std::sync::Arc;
 
     fn removed(node: u64) -> Identity {
-        let member = Identity::without_founding(Some(ClusterId(7)), NodeId(node), Some(2));
+        let member = Identity::without_bootstrap(Some(ClusterId(7)), NodeId(node), Some(2));
         Identity { removed: true, ..member }
     }
 
@@ -90,9 +90,9 @@ mod tests {
     }
 
     #[test]
-    fn data_is_kept_once_and_the_disk_asks_to_be_taken_in_under_another_identity() {
+    fn keeps_only_the_newest_copy_and_creates_a_new_identity() {
         let home = tempfile::tempdir().unwrap();
-        let folder = Folder { disk: Arc::new(RealDisk), path: home.path().into() };
+        let folder = DiskDir { disk: Arc::new(RealDisk), path: home.path().into() };
         for node in [0xa, 0xb] {
             identity::save(&folder, &removed(node)).unwrap();
             for part in ["log", "state"] {
@@ -121,11 +121,11 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_at_any_step_is_made_good_at_the_next_start() {
-        // What a crash may leave behind: some parts moved, the identity still the removed one.
+    fn the_next_start_finishes_after_a_crash_at_any_step() {
+        // Simulate a crash: some directories have been moved, and the identity is still marked as removed.
         for moved in 0..3 {
             let home = tempfile::tempdir().unwrap();
-            let folder = Folder { disk: Arc::new(RealDisk), path: home.path().into() };
+            let folder = DiskDir { disk: Arc::new(RealDisk), path: home.path().into() };
             identity::save(&folder, &removed(0xa)).unwrap();
             let kept = home.path().join(format!("removed-{:016x}", 0xa));
             fs::create_dir(&kept).unwrap();
@@ -144,7 +144,7 @@ mod tests {
     #[should_panic(expected = "the data of a member is set aside")]
     fn the_data_of_a_member_is_never_touched() {
         let home = tempfile::tempdir().unwrap();
-        let folder = Folder { disk: Arc::new(RealDisk), path: home.path().into() };
+        let folder = DiskDir { disk: Arc::new(RealDisk), path: home.path().into() };
         let _ = set_aside(&folder, &Identity { removed: false, ..removed(1) }, 5);
     }
 }

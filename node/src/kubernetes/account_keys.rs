@@ -1,11 +1,11 @@
-//! Fetches the keys that sign the tokens of service accounts, and keeps them on the disk, so that nodes can start without the API
-//! server.
+//! Fetches the public keys that verify Kubernetes service account tokens. The keys are cached in the data directory, so
+//! that a node can start while the API server is down.
 
 use super::Api;
 use super::error::{ApiError, FileError};
 use crate::config::Config;
 use crate::service::ServiceAccounts;
-use balsa_log::{Folder, durable_file};
+use balsa_log::{DiskDir, durable_file};
 use balsa_tls::jwt::ServiceAccountKeys;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
@@ -14,17 +14,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-const KEPT: &str = "service-account-keys.json";
-/// How often keys are fetched at most.
+const CACHE_FILE: &str = "service-account-keys.json";
+/// Minimum time between two fetches of the keys.
 const FETCH_INTERVAL: Duration = Duration::from_secs(10);
-/// How often they are fetched even if no token has an unknown one: a key may be withdrawn.
+/// Interval at which the keys are refreshed even if no token refers to an unknown key, so that revoked keys are
+/// dropped.
 const RENEW_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Returns a task that keeps `accounts` up to date with the keys of this Kubernetes cluster.
+/// Returns a task that keeps `accounts` supplied with the Kubernetes cluster's current service account keys.
 pub fn follow_account_keys(
     config: &Config,
     api: Api,
-    folder: Folder,
+    folder: DiskDir,
     accounts: Arc<ServiceAccounts>,
 ) -> impl Future<Output = ()> + use<> {
     let issuers = config.kubernetes_issuers.iter().flat_map(|issuers| issuers.split(','));
@@ -32,19 +33,20 @@ pub fn follow_account_keys(
     follow(api, config.kubernetes_jwks.clone(), issuers, folder, accounts)
 }
 
-/// `file` replaces the API server as the source of the keys. `issuers` are accepted besides that of the Pod's own token.
+/// Refreshes the keys forever, from `file` if given and otherwise from the API server. Tokens are accepted from
+/// `issuers` and from the issuer of the Pod's own token.
 async fn follow(
     api: Api,
     file: Option<PathBuf>,
     issuers: Vec<String>,
-    folder: Folder,
+    folder: DiskDir,
     accounts: Arc<ServiceAccounts>,
 ) {
     let read = |keys: &[u8]| {
         let own_token = api.account_file("token").map_err(|error| error.to_string())?;
         ServiceAccountKeys::new(keys, &own_token, &issuers, accounts.audience())
     };
-    if let Ok(Ok(keys)) = fs::read(folder.path.join(KEPT)).map(|kept| read(&kept)) {
+    if let Ok(Ok(keys)) = fs::read(folder.path.join(CACHE_FILE)).map(|kept| read(&kept)) {
         accounts.learn(keys, false);
     }
     let (mut kept, mut is_told) = (Bytes::new(), false);
@@ -60,8 +62,8 @@ async fn follow(
             Ok((keys, read)) => {
                 accounts.learn(read, true);
                 if keys != kept {
-                    if let Err(error) = durable_file::write(&folder, KEPT, &keys) {
-                        tracing::warn!(%error, "cannot keep the keys of service accounts in the data directory");
+                    if let Err(error) = durable_file::write(&folder, CACHE_FILE, &keys) {
+                        tracing::warn!(%error, "cannot cache the service account keys in the data directory");
                     }
                     kept = keys;
                 }
@@ -73,7 +75,7 @@ async fn follow(
                 if !std::mem::replace(&mut is_told, true) {
                     tracing::warn!(
                         why,
-                        "cannot read the keys of service accounts, so only tokens of keys that are already known are accepted"
+                        "cannot fetch the service account keys; only tokens signed with a cached key are accepted"
                     );
                 }
                 accounts.fail(why);

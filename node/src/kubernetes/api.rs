@@ -1,11 +1,10 @@
-//! The part of the Kubernetes API that a node uses: it reads its own StatefulSet, and reads and writes the mark of the founding. What
-//! concerns keys is beside this file.
+//! A minimal Kubernetes API client that reads the node's StatefulSet, and reads and writes the bootstrap marker.
 //!
-//! Each request has its own connection, because requests are rare: the leader sends one per second, other nodes only when
-//! they start or stop. Token and CA are read again for each request, because Kubernetes replaces them. This module makes no
-//! decisions.
+//! Each request opens its own connection, because requests are rare: the leader sends about one per second, and other
+//! nodes fewer. The token and the CA certificate are reread for each request, because Kubernetes rotates them. The
+//! requests for the cluster key and the service account keys are in `key_secret.rs` and `account_keys.rs`.
 
-use super::decide::{Seen, StatefulSet};
+use super::decide::{StatefulSet, StatefulSetLookup};
 use super::error::{ApiError, FileError, RequestError};
 use crate::data_dir::identity::hex_id;
 use crate::http_call::{self, HttpError};
@@ -28,10 +27,10 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The most Pods that are asked whether they are members.
+/// Maximum number of Pods that a joining node contacts to find a cluster member.
 const PEERS_MAX: u32 = 64;
 
-/// The API server's address, this Pod's credentials and its StatefulSet. Cheap to clone.
+/// A client for the Kubernetes API that authenticates as this Pod's service account. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Api {
     /// `https://host:port`, or `http://host:port` of a proxy that adds the credentials.
@@ -41,23 +40,24 @@ pub struct Api {
     stateful_set: Arc<str>,
 }
 
-/// The mark that records a founded cluster. It is not on the cluster's volumes, so it survives their loss.
+/// The bootstrap marker: a ConfigMap that records which cluster was bootstrapped in this StatefulSet. It is stored
+/// outside the members' volumes, so it survives their loss.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Mark {
-    /// The cluster that was founded, if any.
+pub struct MarkContents {
+    /// The ID of the bootstrapped cluster, or `None` before the first bootstrap.
     pub cluster: Option<ClusterId>,
-    /// Clusters that were given up: a recovery turned what was left of them into another cluster.
+    /// IDs of abandoned clusters, which a disaster recovery has replaced with a new cluster.
     pub given_up: Vec<ClusterId>,
-    /// The version of the object that was read. Changes are conditional on it.
+    /// The ConfigMap's `resourceVersion` when it was read. Updates are conditional on it (compare-and-swap).
     version: String,
 }
 
-/// The result of writing a mark.
+/// The result of a conditional update of a Kubernetes object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Marked {
-    /// It was written.
+pub enum PatchOutcome {
+    /// The object was updated.
     Done,
-    /// Someone else changed it meanwhile: read it again.
+    /// The object changed after it was read. The caller must read it again.
     Conflict,
 }
 
@@ -105,7 +105,7 @@ struct PodSpec {
 
 impl Default for PodSpec {
     fn default() -> PodSpec {
-        PodSpec { termination_grace_period_seconds: 30 } // as in Kubernetes
+        PodSpec { termination_grace_period_seconds: 30 } // the Kubernetes default
     }
 }
 
@@ -113,7 +113,7 @@ impl Default for PodSpec {
 #[serde(rename_all = "camelCase", default)]
 struct PodCounts {
     ready_replicas: u32,
-    /// Those that have been ready for `minReadySeconds`.
+    /// Number of Pods that have been ready for at least `minReadySeconds`.
     available_replicas: u32,
 }
 
@@ -127,13 +127,14 @@ struct ConfigMapObject {
 struct MarkData {
     #[serde(default, with = "optional_cluster")]
     cluster: Option<ClusterId>,
-    /// IDs, separated by commas.
+    /// Comma-separated IDs of abandoned clusters.
     #[serde(default)]
     given_up: String,
 }
 
 impl Api {
-    /// Takes the API server's URL, the directory with this Pod's credentials, and the name of its StatefulSet.
+    /// Creates a client from the API server's URL, the directory with the Pod's credentials, and the StatefulSet's
+    /// name.
     pub fn new(url: &str, account: PathBuf, stateful_set: &str) -> Api {
         Api {
             url: url.trim_end_matches('/').into(),
@@ -142,12 +143,12 @@ impl Api {
         }
     }
 
-    /// The name of the ConfigMap with the mark.
+    /// Returns the name of the ConfigMap that holds the bootstrap marker.
     pub fn mark_name(&self) -> String {
         self.name_of("founding")
     }
 
-    /// The name of an object that the chart makes for this StatefulSet.
+    /// Returns the name of an object that the Helm chart creates: the StatefulSet's name with the suffix `what`.
     pub(super) fn name_of(&self, what: &str) -> String {
         format!("{}-{what}", self.stateful_set)
     }
@@ -157,7 +158,7 @@ impl Api {
     }
 
     /// Reads this Pod's StatefulSet.
-    pub async fn stateful_set(&self) -> Seen {
+    pub async fn stateful_set(&self) -> StatefulSetLookup {
         let asked = async {
             let path =
                 format!("/apis/apps/v1/namespaces/{}/statefulsets/{}", self.namespace()?, self.stateful_set);
@@ -165,23 +166,28 @@ impl Api {
         };
         match asked.await {
             Ok((StatusCode::OK, body)) => read_stateful_set(&body),
-            Ok((StatusCode::NOT_FOUND, _)) => Seen::Missing,
-            Ok((status, body)) => Seen::Unanswered(ApiError::from_response(status, &body).to_string()),
-            Err(error) => Seen::Unanswered(error.to_string()),
+            Ok((StatusCode::NOT_FOUND, _)) => StatefulSetLookup::Missing,
+            Ok((status, body)) => {
+                StatefulSetLookup::Unanswered(ApiError::from_response(status, &body).to_string())
+            }
+            Err(error) => StatefulSetLookup::Unanswered(error.to_string()),
         }
     }
 
-    /// The addresses of the nodes in the StatefulSet's other Pods, by slot: they differ from this Pod's address only in the
-    /// ordinal. Empty if that is not a Pod's name; `None` if the StatefulSet cannot be read.
+    /// Returns the slots and peer addresses of the StatefulSet's other Pods, derived by replacing the ordinal in
+    /// `own_address`. The list is empty if `own_address` is not a Pod's DNS name. Returns `None` if the StatefulSet
+    /// cannot be read.
     pub async fn peers(&self, own_address: &str, own_slot: u32) -> Option<Vec<(u32, String)>> {
         match self.stateful_set().await {
-            Seen::Found(set) => Some(pod_addresses(&self.stateful_set, &set, own_address, own_slot)),
-            Seen::Missing | Seen::Unanswered(_) => None,
+            StatefulSetLookup::Found(set) => {
+                Some(pod_addresses(&self.stateful_set, &set, own_address, own_slot))
+            }
+            StatefulSetLookup::Missing | StatefulSetLookup::Unanswered(_) => None,
         }
     }
 
-    /// Reads the mark.
-    pub async fn mark(&self) -> Result<Mark, ApiError> {
+    /// Reads the bootstrap marker.
+    pub async fn mark(&self) -> Result<MarkContents, ApiError> {
         let (status, body) = self.call(Method::GET, &self.mark_path()?, None).await?;
         match status {
             StatusCode::OK => read_mark(&body),
@@ -189,21 +195,25 @@ impl Api {
         }
     }
 
-    /// Whether a cluster is known to have been founded here.
+    /// Returns whether the bootstrap marker can be read and names a cluster.
     pub async fn has_mark(&self) -> bool {
         self.mark().await.is_ok_and(|mark| mark.cluster.is_some())
     }
 
-    /// Writes the mark for `cluster`, unless it has changed since `read`.
-    pub async fn leave_mark(&self, read: &Mark, cluster: ClusterId) -> Result<Marked, ApiError> {
+    /// Writes `cluster` to the bootstrap marker, unless the ConfigMap has changed since `read` was fetched.
+    pub async fn write_mark(
+        &self,
+        read: &MarkContents,
+        cluster: ClusterId,
+    ) -> Result<PatchOutcome, ApiError> {
         let patch = json!({
             "metadata": {"resourceVersion": read.version},
             "data": {"cluster": cluster.to_string()},
         });
         let (status, body) = self.call(Method::PATCH, &self.mark_path()?, Some(patch)).await?;
         match status {
-            StatusCode::OK => Ok(Marked::Done),
-            StatusCode::CONFLICT => Ok(Marked::Conflict),
+            StatusCode::OK => Ok(PatchOutcome::Done),
+            StatusCode::CONFLICT => Ok(PatchOutcome::Conflict),
             status => Err(self.mark_error(status, &body)),
         }
     }
@@ -219,7 +229,7 @@ impl Api {
         }
     }
 
-    /// The namespace of this Pod.
+    /// Returns the namespace of this Pod.
     pub fn namespace(&self) -> Result<String, ApiError> {
         Ok(self.account_file("namespace")?.trim().to_owned())
     }
@@ -285,31 +295,31 @@ fn pod_addresses(name: &str, set: &StatefulSet, own_address: &str, own_slot: u32
     slots.filter(|slot| *slot != own_slot).map(|slot| (slot, format!("{name}-{slot}.{service}"))).collect()
 }
 
-fn read_stateful_set(body: &Bytes) -> Seen {
+fn read_stateful_set(body: &Bytes) -> StatefulSetLookup {
     match serde_json::from_slice::<StatefulSetObject>(body) {
-        Ok(object) => Seen::Found(StatefulSet {
+        Ok(object) => StatefulSetLookup::Found(StatefulSet {
             replicas: object.spec.replicas,
             first_ordinal: object.spec.ordinals.map_or(0, |ordinals| ordinals.start),
             being_deleted: object.metadata.deletion_timestamp.is_some(),
             grace_period: Duration::from_secs(object.spec.template.spec.termination_grace_period_seconds),
             is_settling: object.status.available_replicas < object.status.ready_replicas,
         }),
-        Err(error) => Seen::Unanswered(format!("cannot parse its answer about the StatefulSet: {error}")),
+        Err(error) => StatefulSetLookup::Unanswered(format!("cannot parse the StatefulSet: {error}")),
     }
 }
 
-fn read_mark(body: &Bytes) -> Result<Mark, ApiError> {
+fn read_mark(body: &Bytes) -> Result<MarkContents, ApiError> {
     let malformed =
-        |error: Box<dyn Error + Send + Sync>| ApiError::Parse("the founding mark".to_owned(), error);
+        |error: Box<dyn Error + Send + Sync>| ApiError::Parse("the bootstrap marker".to_owned(), error);
     let object: ConfigMapObject = serde_json::from_slice(body).map_err(|error| malformed(error.into()))?;
     let MarkData { cluster, given_up } = object.data.unwrap_or_default();
     let ids = given_up.split(',').map(str::trim).filter(|id| !id.is_empty());
     let ids = ids.map(|id| u64::from_str_radix(id, 16).map(ClusterId));
     let given_up = ids.collect::<Result<_, _>>().map_err(|error| malformed(error.into()))?;
-    Ok(Mark { cluster, given_up, version: object.metadata.resource_version })
+    Ok(MarkContents { cluster, given_up, version: object.metadata.resource_version })
 }
 
-/// A cluster ID in a mark, which may be missing.
+/// Deserializes the optional hexadecimal cluster ID in the bootstrap marker.
 mod optional_cluster {
     use super::{ClusterId, hex_id};
     use serde::{Deserialize, Deserializer};
@@ -338,22 +348,28 @@ mod tests {
     }
 
     #[test]
-    fn what_the_api_server_sends() {
+    fn parses_api_server_responses() {
         let found = |text: &'static str| read_stateful_set(&Bytes::from(text));
         let grace_period = Duration::from_secs(30);
         let set = StatefulSet { replicas: 3, grace_period, ..StatefulSet::default() };
-        assert_eq!(found(r#"{"metadata":{"uid":"u"},"spec":{"replicas":3}}"#), Seen::Found(set.clone()));
+        assert_eq!(
+            found(r#"{"metadata":{"uid":"u"},"spec":{"replicas":3}}"#),
+            StatefulSetLookup::Found(set.clone())
+        );
         let text = r#"{"metadata":{"uid":"u","deletionTimestamp":"t"},"spec":{"replicas":3,"ordinals":{"start":2}}}"#;
         assert_eq!(
             found(text),
-            Seen::Found(StatefulSet { being_deleted: true, first_ordinal: 2, ..set.clone() })
+            StatefulSetLookup::Found(StatefulSet { being_deleted: true, first_ordinal: 2, ..set.clone() })
         );
         let text = r#"{"metadata":{"uid":"u"},"spec":{"replicas":3,"template":{"spec":{"terminationGracePeriodSeconds":15}}},
             "status":{"replicas":3,"readyReplicas":3,"availableReplicas":2}}"#;
         let grace_period = Duration::from_secs(15);
-        assert_eq!(found(text), Seen::Found(StatefulSet { grace_period, is_settling: true, ..set.clone() }));
+        assert_eq!(
+            found(text),
+            StatefulSetLookup::Found(StatefulSet { grace_period, is_settling: true, ..set.clone() })
+        );
         for text in ["", "{}", r#"{"metadata":{},"spec":{}}"#, r#"{"metadata":{},"spec":{"replicas":-1}}"#] {
-            assert!(matches!(found(text), Seen::Unanswered(_)), "{text}");
+            assert!(matches!(found(text), StatefulSetLookup::Unanswered(_)), "{text}");
         }
         let mark = |text: &'static str| read_mark(&Bytes::from(text)).map(|mark| mark.cluster);
         assert_eq!(mark(r#"{"metadata":{"resourceVersion":"1"}}"#).unwrap(), None);

@@ -1,92 +1,91 @@
-//! What a StatefulSet means for the membership: which members are wanted, which one leaves next, and when nothing may be
-//! concluded.
+//! Pure rules that decide which member the leader removes after a StatefulSet is scaled in.
 //!
-//! Pure. The rules (hazards 19, 50, 51):
-//! - Only a StatefulSet that was just read, is not being deleted, and wants at least one replica counts. If it is missing,
-//!   being deleted or wants no replicas, or if the API server does not answer, no member is removed: the Pods may come back,
+//! - A decision needs a freshly read StatefulSet with at least one replica. No member is removed if the StatefulSet is
+//!   missing, being deleted or scaled to zero, or if the API server does not respond, because the Pods may come back
 //!   with their volumes.
-//! - Members are removed one at a time, and only by a leader that stays. A leader that has to leave first hands over to a
-//!   voter that stays.
-//! - No member is removed before the StatefulSet has wanted the same Pods for `FORGET_TIME`. Until then, Services may still
-//!   send clients to the Pods that leave, and a removed member answers none. It also leaves time to correct a wrong size.
-//! - Members whose removal costs least leave first: learners, then voters that do not answer, then the highest slot, which
-//!   is also the order of the StatefulSet.
+//! - Members are removed one at a time, and only by a leader that stays. A leader that is itself scaled in first
+//!   transfers leadership to a voter that stays.
+//! - No member is removed until the replica count has been stable for `ENDPOINT_REMOVAL_DELAY`. Until then, Services
+//!   may still route clients to the departing Pods, and a removed member cannot serve them. The delay also leaves time
+//!   to correct a mistyped replica count.
+//! - The least valuable member is removed first: learners, then unresponsive voters, then the highest slot, which
+//!   matches the order in which a StatefulSet deletes Pods.
 //!
-//! This module does not judge whether a removal would lose the quorum: the engine refuses it then, and the leader tries
-//! again later.
+//! This module does not check whether a removal would lose the quorum. The engine rejects such a removal, and the
+//! leader retries later.
 
-use super::FORGET_TIME;
+use super::ENDPOINT_REMOVAL_DELAY;
 use balsa_engine::status::{MemberStatus, Status};
 use balsa_raft::NodeId;
 use std::cmp::Reverse;
 use std::fmt;
 use std::time::Duration;
 
-/// What the membership and the end of a Pod depend on in a StatefulSet.
+/// The fields of a StatefulSet that affect cluster membership and Pod shutdown.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StatefulSet {
-    /// How many Pods it wants.
+    /// The desired number of Pods.
     pub replicas: u32,
-    /// The ordinal of its first Pod, usually 0. A Pod's ordinal is the slot of its member.
+    /// The ordinal of the first Pod, usually 0. A Pod's ordinal is the slot of its member.
     pub first_ordinal: u32,
-    /// It was deleted, and its Pods are being removed.
+    /// Whether the StatefulSet has a deletion timestamp.
     pub being_deleted: bool,
-    /// How long its Pods may take to stop.
+    /// The Pods' termination grace period.
     pub grace_period: Duration,
-    /// A Pod is ready, but has not been for as long as `minReadySeconds` wants.
+    /// Whether some Pod is ready but has not yet been ready for `minReadySeconds`.
     pub is_settling: bool,
 }
 
-/// The result of asking for the StatefulSet.
+/// The result of reading the StatefulSet from the API server.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Seen {
-    /// It exists.
+pub enum StatefulSetLookup {
+    /// The StatefulSet exists.
     Found(StatefulSet),
-    /// The API server says that it does not exist.
+    /// The API server reports that the StatefulSet does not exist.
     Missing,
-    /// There was no usable answer.
+    /// The request failed or its response was invalid. Contains the error message.
     Unanswered(String),
 }
 
-/// Why no conclusion can be drawn.
+/// The reason why a StatefulSet lookup must not be used to decide which members to remove.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Unsaid {
-    /// The API server does not answer.
+pub enum Inconclusive {
+    /// The API server gave no valid response. Contains the error message.
     Unanswered(String),
-    /// There is no such StatefulSet.
+    /// The StatefulSet does not exist.
     Missing,
-    /// It is being deleted.
+    /// The StatefulSet is being deleted.
     BeingDeleted,
-    /// It wants no Pods: the cluster is scaled to zero.
+    /// The StatefulSet is scaled to zero.
     NoReplicas,
 }
 
-impl fmt::Display for Unsaid {
+impl fmt::Display for Inconclusive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Unsaid::Unanswered(why) => write!(f, "the API server does not answer ({why})"),
-            Unsaid::Missing => write!(f, "there is no such StatefulSet"),
-            Unsaid::BeingDeleted => write!(f, "the StatefulSet is being deleted"),
-            Unsaid::NoReplicas => write!(f, "the StatefulSet wants no replicas"),
+            Inconclusive::Unanswered(why) => write!(f, "the API server does not answer ({why})"),
+            Inconclusive::Missing => write!(f, "there is no such StatefulSet"),
+            Inconclusive::BeingDeleted => write!(f, "the StatefulSet is being deleted"),
+            Inconclusive::NoReplicas => write!(f, "the StatefulSet is scaled to zero"),
         }
     }
 }
 
-impl Seen {
-    /// The StatefulSet, if conclusions may be drawn from it.
-    fn said(&self) -> Result<&StatefulSet, Unsaid> {
+impl StatefulSetLookup {
+    /// Returns the StatefulSet if it is safe to base membership decisions on it.
+    fn conclusive(&self) -> Result<&StatefulSet, Inconclusive> {
         match self {
-            Seen::Unanswered(why) => Err(Unsaid::Unanswered(why.clone())),
-            Seen::Missing => Err(Unsaid::Missing),
-            Seen::Found(set) if set.being_deleted => Err(Unsaid::BeingDeleted),
-            Seen::Found(set) if set.replicas == 0 => Err(Unsaid::NoReplicas),
-            Seen::Found(set) => Ok(set),
+            StatefulSetLookup::Unanswered(why) => Err(Inconclusive::Unanswered(why.clone())),
+            StatefulSetLookup::Missing => Err(Inconclusive::Missing),
+            StatefulSetLookup::Found(set) if set.being_deleted => Err(Inconclusive::BeingDeleted),
+            StatefulSetLookup::Found(set) if set.replicas == 0 => Err(Inconclusive::NoReplicas),
+            StatefulSetLookup::Found(set) => Ok(set),
         }
     }
 
-    /// Whether the Pod of this slot is wanted; `Ok(false)`: it was scaled in.
-    pub fn wants(&self, slot: u32) -> Result<bool, Unsaid> {
-        self.said().map(|set| set.wants(slot))
+    /// Returns whether the StatefulSet includes the Pod of `slot`. `Ok(false)` means that the Pod was scaled in.
+    pub fn wants(&self, slot: u32) -> Result<bool, Inconclusive> {
+        self.conclusive().map(|set| set.wants(slot))
     }
 }
 
@@ -96,80 +95,80 @@ impl StatefulSet {
     }
 }
 
-/// What the leader does next.
+/// The leader's next step toward a membership that matches the StatefulSet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Decision {
-    /// Remove this member.
+    /// Remove a member whose Pod was scaled in.
     Remove {
-        /// Which.
+        /// The ID of the member to remove.
         id: NodeId,
-        /// Its slot.
+        /// The slot of the member to remove.
         slot: u32,
     },
-    /// This leader has to leave: hand over to a voter that stays, which continues.
+    /// Transfer leadership, because the leader's own Pod was scaled in. The new leader continues the removals.
     HandOver {
-        /// The new leader.
+        /// The ID of the new leader.
         to: NodeId,
-        /// Its slot.
+        /// The slot of the new leader.
         slot: u32,
     },
-    /// Nothing.
-    Nobody(Reason),
+    /// Leave the membership as it is for now.
+    NoChange(NoChangeReason),
 }
 
-/// Why no member is removed.
+/// The reason why the leader removes no member.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Reason {
-    /// Every member is wanted.
+pub enum NoChangeReason {
+    /// Every member has a Pod in the StatefulSet.
     AllWanted,
-    /// No conclusion can be drawn from the StatefulSet.
-    Unsaid(Unsaid),
-    /// The StatefulSet has wanted these Pods for too short a time.
+    /// The StatefulSet is unavailable, being deleted or scaled to zero.
+    Inconclusive(Inconclusive),
+    /// The replica count changed too recently.
     JustChanged,
-    /// None of the members that stay is a voter yet.
+    /// None of the remaining members is a voter yet.
     NoVoterStays,
-    /// This leader has to leave, but no voter that stays answers.
+    /// The leader was scaled in, but no remaining voter is responsive enough to take over.
     NobodyTakesOver,
 }
 
-impl fmt::Display for Reason {
+impl fmt::Display for NoChangeReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Reason::AllWanted => write!(f, "all members are wanted"),
-            Reason::Unsaid(unsaid) => unsaid.fmt(f),
-            Reason::JustChanged => write!(f, "the StatefulSet has changed just now"),
-            Reason::NoVoterStays => write!(f, "none of the members that stay is a voter yet"),
-            Reason::NobodyTakesOver => {
-                write!(f, "this leader has to leave, but no voter that stays answers")
+            NoChangeReason::AllWanted => write!(f, "every member has a Pod in the StatefulSet"),
+            NoChangeReason::Inconclusive(unsaid) => unsaid.fmt(f),
+            NoChangeReason::JustChanged => write!(f, "the StatefulSet has changed just now"),
+            NoChangeReason::NoVoterStays => write!(f, "none of the remaining members is a voter yet"),
+            NoChangeReason::NobodyTakesOver => {
+                write!(f, "this leader was scaled in, but no remaining voter is responding")
             }
         }
     }
 }
 
-/// What the leader does next. `unchanged_for`: how long it has seen the StatefulSet want the same Pods.
-pub fn decide(seen: &Seen, unchanged_for: Duration, status: &Status) -> Decision {
-    let set = match seen.said() {
+/// Returns the leader's next step. `unchanged_for` is how long the leader has seen the same set of desired Pods.
+pub fn decide(seen: &StatefulSetLookup, unchanged_for: Duration, status: &Status) -> Decision {
+    let set = match seen.conclusive() {
         Ok(set) => set,
-        Err(unsaid) => return Decision::Nobody(Reason::Unsaid(unsaid)),
+        Err(unsaid) => return Decision::NoChange(NoChangeReason::Inconclusive(unsaid)),
     };
     let (staying, leaving): (Vec<&MemberStatus>, Vec<&MemberStatus>) =
         status.members.iter().partition(|member| set.wants(member.slot));
-    // As far as the leader knows; it always counts itself.
+    // A member counts as responsive if the leader has heard from it recently, or if it is the leader.
     let answers = |member: &MemberStatus| status.node == Some(member.id) || member.active == Some(true);
     let next = leaving.iter().min_by_key(|member| (member.voter, answers(member), Reverse(member.slot)));
-    let Some(next) = next else { return Decision::Nobody(Reason::AllWanted) };
+    let Some(next) = next else { return Decision::NoChange(NoChangeReason::AllWanted) };
     if !staying.iter().any(|member| member.voter) {
-        return Decision::Nobody(Reason::NoVoterStays);
+        return Decision::NoChange(NoChangeReason::NoVoterStays);
     }
     if leaving.iter().any(|member| status.node == Some(member.id)) {
         let successors = staying.iter().filter(|member| member.voter && answers(member));
         return match successors.max_by_key(|member| (member.match_index, Reverse(member.slot))) {
             Some(successor) => Decision::HandOver { to: successor.id, slot: successor.slot },
-            None => Decision::Nobody(Reason::NobodyTakesOver),
+            None => Decision::NoChange(NoChangeReason::NobodyTakesOver),
         };
     }
-    if unchanged_for < FORGET_TIME {
-        return Decision::Nobody(Reason::JustChanged);
+    if unchanged_for < ENDPOINT_REMOVAL_DELAY {
+        return Decision::NoChange(NoChangeReason::JustChanged);
     }
     Decision::Remove { id: next.id, slot: next.slot }
 }

@@ -23,10 +23,10 @@ pub enum ApiError {
     /// A mounted file cannot be read.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The named ConfigMap, which holds the bootstrap mark, does not exist.
+    /// The named ConfigMap, which holds the bootstrap marker, does not exist.
     #[error(
-        "the ConfigMap {0} does not exist. It shows whether this cluster was founded before. The chart creates it (empty): \
-         install or upgrade the chart"
+        "the ConfigMap {0} does not exist. It records whether this cluster was already bootstrapped. The chart \
+         creates it (empty): install or upgrade the chart"
     )]
     NoMark(String),
     /// The API server does not publish its service account keys.
@@ -36,7 +36,7 @@ pub enum ApiError {
     )]
     NoIssuerDiscovery(StatusCode),
     /// The cluster key in the named Secret is not valid base64.
-    #[error("cluster.key in the Secret {0} is no Base64")]
+    #[error("cluster.key in the Secret {0} is not valid base64")]
     KeyNotBase64(String),
     /// The named Secret is empty, and another node is responsible for filling it.
     #[error("no other node has written the key into the Secret {0} yet")]

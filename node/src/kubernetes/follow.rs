@@ -1,8 +1,7 @@
-//! The leader makes the membership follow its StatefulSet. A node that was removed while running waits until its Pod is
-//! wanted again.
+//! The reconcile loop with which the leader keeps the cluster membership in line with its StatefulSet.
 
-use super::api::Marked;
-use super::decide::{Decision, Reason, Seen, decide};
+use super::api::PatchOutcome;
+use super::decide::{Decision, NoChangeReason, StatefulSetLookup, decide};
 use super::{Api, ApiError};
 use crate::shell::Handle;
 use balsa_engine::request::{AdminError, AdminRequest};
@@ -10,24 +9,24 @@ use balsa_engine::status::{ClusterId, Phase, Role, Status};
 use balsa_raft::Term;
 use std::time::{Duration, Instant};
 
-/// How often a leader reads its StatefulSet.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How soon it reads it again after a change: there may be more to do.
+/// Interval at which the leader reads its StatefulSet.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before the next read after a membership change. It is short because more changes may be pending.
 const NEXT_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a change may take.
+/// Timeout for one member removal or leadership transfer.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// While this node leads, makes the membership follow the StatefulSet, and keeps the founding mark correct. Never ends.
+/// Runs forever. While this node is the leader, removes the members that were scaled in and repairs the bootstrap marker.
 pub async fn follow(api: Api, handle: Handle) {
-    let mut follower = Follower {
+    let mut follower = Reconciler {
         api,
         handle,
         term: Term(0),
         wanted: None,
         since: Instant::now(),
         marked: false,
-        told: Told::default(),
-        told_of_mark: Told::default(),
+        told: LastWarning::default(),
+        mark_warning: LastWarning::default(),
     };
     loop {
         let interval = follower.turn().await;
@@ -35,25 +34,25 @@ pub async fn follow(api: Api, handle: Handle) {
     }
 }
 
-struct Follower {
+struct Reconciler {
     api: Api,
     handle: Handle,
-    /// The term in which this node last led. The rest was learned in it.
+    /// The last term in which this node was the leader. The fields below are reset when the term changes.
     term: Term,
-    /// The first ordinal and the number of Pods that the StatefulSet was last seen to want, and since when.
+    /// The first ordinal and replica count last read from the StatefulSet. `since` is when they last changed.
     wanted: Option<(u32, u32)>,
     since: Instant,
-    /// The mark was confirmed.
+    /// Whether the bootstrap marker was verified in this term.
     marked: bool,
-    told: Told,
-    told_of_mark: Told,
+    told: LastWarning,
+    mark_warning: LastWarning,
 }
 
-/// The last warning about something, so that only changes are logged.
+/// Remembers the last warning, so that a repeated one is logged only once.
 #[derive(Default)]
-struct Told(Option<String>);
+struct LastWarning(Option<String>);
 
-impl Told {
+impl LastWarning {
     fn warn(&mut self, what: String) {
         if self.0.as_ref() != Some(&what) {
             tracing::warn!("{what}");
@@ -67,23 +66,23 @@ impl Told {
     }
 }
 
-impl Follower {
+impl Reconciler {
     async fn turn(&mut self) -> Duration {
         let status = self.handle.status();
         if !leads(&status) {
-            return LOOK_INTERVAL;
+            return POLL_INTERVAL;
         }
         if std::mem::replace(&mut self.term, status.term) != status.term {
             (self.wanted, self.marked) = (None, false);
-            (self.told, self.told_of_mark) = (Told::default(), Told::default());
+            (self.told, self.mark_warning) = (LastWarning::default(), LastWarning::default());
         }
         self.maybe_mark().await;
         let seen = self.api.stateful_set().await;
-        let status = self.handle.status(); // read again: it may have changed during the request
+        let status = self.handle.status(); // The status may have changed during the API request, so read it again.
         if !leads(&status) {
-            return LOOK_INTERVAL;
+            return POLL_INTERVAL;
         }
-        if let Seen::Found(set) = &seen {
+        if let StatefulSetLookup::Found(set) = &seen {
             let wanted = Some((set.first_ordinal, set.replicas));
             if std::mem::replace(&mut self.wanted, wanted) != wanted {
                 self.since = Instant::now();
@@ -91,9 +90,9 @@ impl Follower {
         }
         let decision = decide(&seen, self.since.elapsed(), &status);
         let (request, what) = match decision {
-            Decision::Nobody(reason) => {
-                self.tell_nobody(&reason);
-                return LOOK_INTERVAL;
+            Decision::NoChange(reason) => {
+                self.log_no_change(&reason);
+                return POLL_INTERVAL;
             }
             Decision::Remove { id, slot } => {
                 (AdminRequest::Remove { id }, format!("remove the member at slot {slot} ({id})"))
@@ -119,30 +118,30 @@ impl Follower {
                     .warn(format!("following the StatefulSet: cannot {what} now, will try again: {error}"));
                 match error {
                     AdminError::Busy => NEXT_INTERVAL,
-                    _ => LOOK_INTERVAL,
+                    _ => POLL_INTERVAL,
                 }
             }
         }
     }
 
-    /// Writes the founding mark for this cluster if it is missing, or names another cluster, such as the one from which this
-    /// one was recovered.
+    /// Rewrites the bootstrap marker if it is missing or names another cluster, such as the one that this cluster was
+    /// recovered from. Does nothing once the marker was verified in this term.
     async fn maybe_mark(&mut self) {
         let Some(cluster) = self.handle.status().cluster.filter(|_| !self.marked) else { return };
         match mark(&self.api, cluster).await {
             Ok(()) => self.marked = true,
             Err(why) => {
-                self.told_of_mark.warn(format!("cannot confirm the founding mark: {why}"));
+                self.mark_warning.warn(format!("cannot verify the bootstrap marker: {why}"));
             }
         }
     }
 
-    fn tell_nobody(&mut self, reason: &Reason) {
+    fn log_no_change(&mut self, reason: &NoChangeReason) {
         match reason {
-            Reason::AllWanted if self.told.over() => {
+            NoChangeReason::AllWanted if self.told.over() => {
                 tracing::info!("the membership matches the StatefulSet again")
             }
-            Reason::AllWanted | Reason::JustChanged => {}
+            NoChangeReason::AllWanted | NoChangeReason::JustChanged => {}
             reason => self.told.warn(format!("no member is removed: {reason}")),
         }
     }
@@ -152,12 +151,12 @@ fn leads(status: &Status) -> bool {
     status.phase == Phase::Running && status.role == Role::Leader
 }
 
-/// An error from confirming or replacing the bootstrap mark.
+/// An error from confirming or replacing the bootstrap marker.
 #[derive(Debug, thiserror::Error)]
 enum MarkError {
     #[error(transparent)]
     Api(#[from] ApiError),
-    #[error("cluster {0} was given up")]
+    #[error("cluster {0} was abandoned in a recovery")]
     GivenUp(ClusterId),
     #[error("someone else changed it at the same time")]
     Conflict,
@@ -173,24 +172,25 @@ async fn mark(api: &Api, cluster: ClusterId) -> Result<(), MarkError> {
     }
     match read.cluster {
         Some(other) => {
-            tracing::warn!(%cluster, %other, "the founding mark named another cluster; it is replaced")
+            tracing::warn!(%cluster, %other, "the bootstrap marker names another cluster; replacing it")
         }
-        None => tracing::warn!(%cluster, "the founding mark was missing; it is written again"),
+        None => tracing::warn!(%cluster, "the bootstrap marker is missing; rewriting it"),
     }
-    match api.leave_mark(&read, cluster).await? {
-        Marked::Done => Ok(()),
-        Marked::Conflict => Err(MarkError::Conflict),
+    match api.write_mark(&read, cluster).await? {
+        PatchOutcome::Done => Ok(()),
+        PatchOutcome::Conflict => Err(MarkError::Conflict),
     }
 }
 
-/// Resolves once the Pod of `slot` is wanted, for a node that was removed while running. Usually Kubernetes stops such a Pod
-/// next. But if the StatefulSet was scaled out again at once, or if someone removed the member by hand, the Pod would
-/// otherwise stay idle forever.
+/// Resolves once the StatefulSet includes the Pod of `slot`, so that a node that was removed while running can rejoin.
+///
+/// Kubernetes usually stops such a Pod soon. But if the StatefulSet was scaled out again immediately, or an operator
+/// removed the member by hand, the Pod would otherwise stay idle forever.
 pub async fn wanted_again(api: &Api, slot: u32) {
     loop {
         if api.stateful_set().await.wants(slot) == Ok(true) {
             return;
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,7 +1,7 @@
-//! The cluster key in a Secret of Kubernetes, and the certificates for clients in a ConfigMap. Both belong to the chart, which makes
-//! them without content; nodes fill them.
+//! Stores the cluster key in a Kubernetes Secret, and publishes the CA certificates for clients in a ConfigMap. The
+//! Helm chart creates both objects empty, and the nodes fill them.
 
-use super::api::{Marked, Metadata};
+use super::api::{Metadata, PatchOutcome};
 use super::{Api, ApiError};
 use balsa_tls::{ClusterKeys, ca_certificates, new_key};
 use balsa_wire::base64;
@@ -10,9 +10,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 
-/// The key's name in the Secret.
+/// Name of the Secret's field that holds the cluster key.
 const KEY: &str = "cluster.key";
-/// What `kubectl balsa restore` notes beside the founding mark if the backup may have roles: they would keep out nodes without a key.
+/// Field that `kubectl balsa restore` adds to the bootstrap marker if the backup may contain roles. The restored cluster
+/// then needs a key, because the roles would lock out nodes that have none.
 const NEEDS_KEY: &str = "needs_key";
 
 /// A Secret or ConfigMap.
@@ -29,22 +30,27 @@ impl Object {
     }
 }
 
-/// What a node brings along in case the Secret is empty.
+/// The node's state that determines whether it may fill an empty cluster key Secret.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Claim<'a> {
-    /// Its copy of the key.
+pub struct KeyBootstrap<'a> {
+    /// The copy of the key from the node's data directory, if any.
     pub copy: Option<&'a [u8]>,
-    /// Its disk belongs to a member.
+    /// Whether the node's data directory has an identity.
     pub is_member: bool,
-    /// It has the lowest slot of the founders.
+    /// Whether the node has the lowest slot among the initial members.
     pub is_first: bool,
-    /// Its settings need a key, so a cluster that was founded without one gets it now.
+    /// Whether the node's settings require a key. If so, a key is generated even for a cluster that was bootstrapped
+    /// without one.
     pub needs_key: bool,
 }
 
 impl Api {
     /// Reads the cluster key from this Secret, and fills an empty Secret if `claim` allows it. Returns `None` if the cluster has no key.
-    pub async fn cluster_key(&self, secret: &str, claim: Claim<'_>) -> Result<Option<Vec<u8>>, ApiError> {
+    pub async fn cluster_key(
+        &self,
+        secret: &str,
+        claim: KeyBootstrap<'_>,
+    ) -> Result<Option<Vec<u8>>, ApiError> {
         loop {
             let path = self.object_path("secrets", secret)?;
             let read = self.object(&path).await?;
@@ -59,7 +65,8 @@ impl Api {
                     if is_founded && !claim.needs_key && !self.data_needs_key().await? {
                         return Ok(None);
                     }
-                    // Only a member knows that its cluster has no key: whoever has one fills the Secret within seconds.
+                    // In an existing cluster, only a member may generate a key. A new node cannot know that there is
+                    // none yet: a member with a copy would refill the Secret within seconds.
                     let may_make = if is_founded { claim.is_member } else { claim.is_first };
                     if !may_make {
                         return Err(ApiError::KeyPending(secret.to_owned()));
@@ -72,13 +79,13 @@ impl Api {
                 "data": {KEY: base64::encode(&key)},
             });
             match self.patch(&path, patch).await? {
-                Marked::Done => return Ok(Some(key)),
-                Marked::Conflict => {} // somebody else was first
+                PatchOutcome::Done => return Ok(Some(key)),
+                PatchOutcome::Conflict => {} // another node filled the Secret first
             }
         }
     }
 
-    /// Publishes the certificates that clients have to trust, unless that has been done for these keys.
+    /// Publishes the CA certificates for `keys` in the chart's ConfigMap, unless they are already there.
     pub async fn publish_ca(&self, keys: &ClusterKeys) -> Result<(), ApiError> {
         let path = self.object_path("configmaps", &self.name_of("ca"))?;
         let read = self.object(&path).await?;
@@ -91,7 +98,7 @@ impl Api {
             "metadata": {"resourceVersion": read.metadata.resource_version},
             "data": {"ca.crt": certificates, "keys": names},
         });
-        self.patch(&path, patch).await.map(drop) // after a conflict, the next look decides
+        self.patch(&path, patch).await.map(drop) // after a conflict, the next periodic call retries
     }
 
     async fn data_needs_key(&self) -> Result<bool, ApiError> {
@@ -99,10 +106,10 @@ impl Api {
         Ok(mark.get(NEEDS_KEY).is_some())
     }
 
-    async fn patch(&self, path: &str, patch: Value) -> Result<Marked, ApiError> {
+    async fn patch(&self, path: &str, patch: Value) -> Result<PatchOutcome, ApiError> {
         match self.call(Method::PATCH, path, Some(patch)).await? {
-            (StatusCode::OK, _) => Ok(Marked::Done),
-            (StatusCode::CONFLICT, _) => Ok(Marked::Conflict),
+            (StatusCode::OK, _) => Ok(PatchOutcome::Done),
+            (StatusCode::CONFLICT, _) => Ok(PatchOutcome::Conflict),
             (status, body) => Err(ApiError::from_response(status, &body)),
         }
     }
@@ -122,7 +129,8 @@ mod tests {
     use super::*;
     use axum::extract::Request;
 
-    /// What a node without a copy gets from an empty Secret, beside this mark.
+    /// Returns the key that a node without a copy gets if the Secret is empty and the bootstrap marker has the data
+    /// `mark`.
     async fn key_beside(mark: Value, is_member: bool) -> Result<Option<Vec<u8>>, ApiError> {
         let mark = json!({"metadata": {}, "data": mark}).to_string();
         let routes = axum::Router::new().fallback(async move |request: Request| {
@@ -136,7 +144,7 @@ mod tests {
         for name in ["token", "namespace"] {
             std::fs::write(account.path().join(name), name).unwrap();
         }
-        let claim = Claim { copy: None, is_member, is_first: is_member, needs_key: false };
+        let claim = KeyBootstrap { copy: None, is_member, is_first: is_member, needs_key: false };
         Api::new(&url, account.path().into(), "kv").cluster_key("kv-key", claim).await
     }
 

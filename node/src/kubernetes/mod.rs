@@ -1,12 +1,15 @@
-//! A node in a StatefulSet of Kubernetes: membership follows `kubectl scale`, and no blank disk founds a second cluster.
+//! Kubernetes integration: cluster membership follows `kubectl scale`, and a node with an empty volume never bootstraps
+//! a second cluster.
 //!
-//! [`decide`] contains all rules about what a StatefulSet means for the membership, and is pure. Around it, [`api`] asks the
-//! API server, [`follow()`] carries out the decisions on the leader, a removed node waits in [`wanted_again`], and the
-//! kubelet runs [`pre_stop`] before it stops the Pod. [`crate::membership`] uses the founding mark, [`crate::server`] the cluster key
-//! in a Secret. [`follow_account_keys`] makes it possible to check the tokens of service accounts.
+//! - [`decide`] holds the pure rules for removing members, and [`follow()`] applies them on the leader.
+//! - [`api`] is the client for the API server. [`crate::membership`] uses it for the bootstrap marker, and
+//!   [`crate::server`] for the cluster key's Secret.
+//! - [`pre_stop`] is the hook that the kubelet runs before it stops the Pod.
+//! - [`wanted_again`] tells a removed node when to rejoin.
+//! - [`follow_account_keys`] fetches the keys that verify service account tokens.
 //!
-//! Nothing here votes, counts a quorum, or touches a disk. At worst, a wrong answer from the API server makes a node ask the
-//! engine for a removal, and the engine refuses any that would lose the quorum.
+//! Raft safety does not depend on this module. At worst, a wrong response from the API server makes the leader request
+//! a removal, and the engine rejects any removal that would lose the quorum.
 
 mod account_keys;
 pub mod api;
@@ -20,10 +23,10 @@ pub use account_keys::follow_account_keys;
 pub use api::Api;
 pub use error::ApiError;
 pub use follow::{follow, wanted_again};
-pub use key_secret::Claim;
+pub use key_secret::KeyBootstrap;
 
 use std::time::Duration;
 
-/// How long Services may go on sending clients to a Pod that is to stop: kube-proxy collects changes for a second, and the
-/// controller and other balancers take their time, too.
-const FORGET_TIME: Duration = Duration::from_secs(5);
+/// Time for which Services may keep routing clients to a terminating Pod. kube-proxy batches changes for a second, and
+/// the endpoints controller and load balancers add their own delays.
+const ENDPOINT_REMOVAL_DELAY: Duration = Duration::from_secs(5);

@@ -1,24 +1,25 @@
-//! What the kubelet runs before it stops a Pod: `balsa-node pre-stop`.
+//! The `balsa-node pre-stop` command, which the kubelet runs as the Pod's preStop hook.
 //!
-//! A member whose Pod was scaled in stays until its removal has committed, because that may need its vote and its log. In
-//! every other case (a rolling update, a drain, a deleted Pod or StatefulSet, `replicas: 0`) it hands over leadership and
-//! lets the Pod stop: it comes back as the same member (hazard 51). This command removes no members; the leader does.
+//! If the Pod was scaled in, the hook waits until the leader has removed its member, because committing the removal may
+//! need that member's vote and log. In every other case (a rolling update, a drain, a deleted Pod or StatefulSet,
+//! `replicas: 0`), the Pod will come back as the same member, so the hook transfers leadership and lets it stop.
 //!
-//! Kubernetes tells the kubelet to stop a Pod at the same time as it tells Services to forget it, so clients still connect to
-//! it for a while. A Pod that comes back therefore serves them for `FORGET_TIME` before it stops. It waits longer, up to
-//! `NEEDED_PATIENCE`, in two cases that a rolling update does not rule out:
-//! - Another member is down or cannot acknowledge writes, so that the rest have no quorum without this one: the update does
-//!   not check the other Pods before it begins.
-//! - Another Pod has just become ready: before Kubernetes 1.34, the update of a StatefulSet that starts its Pods in parallel
-//!   ignores `minReadySeconds`.
+//! Kubernetes stops a Pod and removes it from Services at the same time, so clients keep connecting for a while. A Pod
+//! that will come back therefore keeps serving for `ENDPOINT_REMOVAL_DELAY`. It waits longer, up to `STOP_DELAY_MAX`,
+//! in two cases that a rolling update does not prevent:
 //!
-//! These waits end in time for the node to stop in order within the Pod's grace period.
+//! - Another member is down or cannot acknowledge writes, so stopping this one would lose the quorum. A rolling update
+//!   does not check the other Pods before it starts.
+//! - Another Pod has only just become ready. Before Kubernetes 1.34, the update of a StatefulSet with parallel Pod
+//!   management ignores `minReadySeconds`.
 //!
-//! The chart's pre-upgrade hook also runs this command, in a Pod without a node, to validate new settings with any released
-//! image. It relies on the command failing for invalid settings, and succeeding if no node responds.
+//! These waits end early enough for a graceful shutdown within the Pod's grace period.
+//!
+//! The chart's pre-upgrade hook also runs this command, in a Pod without a node, to validate new settings with any
+//! released image. It relies on the command failing for invalid settings, and succeeding if no node responds.
 
-use super::decide::{Seen, Unsaid};
-use super::{Api, FORGET_TIME};
+use super::decide::{Inconclusive, StatefulSetLookup};
+use super::{Api, ENDPOINT_REMOVAL_DELAY};
 use crate::config::Config;
 use crate::data_dir::cluster_key;
 use crate::http_call;
@@ -31,133 +32,144 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to retry if the API server or the node does not answer, before the Pod stops as in an update. The Pod may have
-/// been scaled in, and it is better to remove the member before it stops.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// How long a Pod that comes back delays its stop for the sake of others.
-const NEEDED_PATIENCE: Duration = Duration::from_secs(60);
-/// How long a change of leader may take.
-const HANDOVER_PATIENCE: Duration = Duration::from_secs(3);
-/// What a node may take to stop, besides handing over and answering the requests in flight.
+/// Time for which the hook retries if the API server or the node does not respond, before it lets the Pod stop. The Pod
+/// may have been scaled in, and then its member should be removed first.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time for which a Pod delays a restart because the other members need it for a quorum.
+const STOP_DELAY_MAX: Duration = Duration::from_secs(60);
+/// Timeout for transferring leadership.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time allowed for shutdown on top of the handover and drain timeouts.
 const STOP_MARGIN: Duration = Duration::from_secs(2);
 
-/// Why the Pod may stop now.
+/// The reason why the preStop hook lets the Pod stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Released {
-    /// It was scaled in, and its member has been removed.
+pub enum StopReason {
+    /// The Pod was scaled in, and its member has been removed.
     Removed,
-    /// It was scaled in, and is not a member (yet).
+    /// The Pod was scaled in, and its node is not a cluster member.
     NoMember,
-    /// It was not scaled in, and comes back. If possible, it has handed over leadership.
+    /// The Pod was not scaled in, so it will come back. Leadership was transferred if possible.
     HandedOver,
-    /// The node does not answer, so there is nothing to wait for.
+    /// The node does not respond, so there is nothing to wait for.
     NodeGone,
 }
 
-impl fmt::Display for Released {
+impl fmt::Display for StopReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Released::Removed => "it was scaled in, and its member was removed",
-            Released::NoMember => "it was scaled in, and its node is not a member",
-            Released::HandedOver => "it was not scaled in, and has handed over leadership if possible",
-            Released::NodeGone => "its node no longer answers",
+            StopReason::Removed => "it was scaled in, and its member was removed",
+            StopReason::NoMember => "it was scaled in, and its node is not a member",
+            StopReason::HandedOver => "it was not scaled in, and has handed over leadership if possible",
+            StopReason::NodeGone => "its node no longer answers",
         })
     }
 }
 
-/// What to do next.
+/// The next action of the preStop hook.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Step {
-    Release(Released),
+enum PreStopAction {
+    Release(StopReason),
     HandOver,
-    /// Hand over, and serve clients until Services have forgotten the Pod.
+    /// Transfer leadership, and keep serving clients until Services have stopped routing to the Pod.
     ServeOn,
     AskAgain,
     Wait,
 }
 
-/// The times that a step depends on.
+/// The elapsed times and the time limit that determine the hook's next action.
 #[derive(Clone, Copy, Debug)]
-struct Times {
-    /// Since the kubelet began to stop the Pod.
+struct PreStopTimes {
+    /// Time since the hook started.
     waited: Duration,
-    /// Since the API server and the node have both answered.
+    /// Time since the API server and the node last both responded.
     silent: Duration,
-    /// How long a Pod that comes back may wait, in total.
+    /// Maximum total wait for a Pod that will come back, derived from its grace period.
     limit: Duration,
 }
 
-fn step(wanted: &Result<bool, Unsaid>, node: Option<Phase>, is_needed: bool, times: Times) -> Step {
-    let Times { waited, silent, limit } = times;
+fn step(
+    wanted: &Result<bool, Inconclusive>,
+    node: Option<Phase>,
+    is_needed: bool,
+    times: PreStopTimes,
+) -> PreStopAction {
+    let PreStopTimes { waited, silent, limit } = times;
     match (wanted, node) {
-        (Err(Unsaid::Unanswered(_)), _) | (Ok(false), None) if silent < PATIENCE => Step::AskAgain,
-        (Ok(true), Some(Phase::Running)) if is_needed && waited < NEEDED_PATIENCE.min(limit) => Step::Wait,
-        (Ok(true), Some(Phase::Running)) if waited < FORGET_TIME.min(limit) => Step::ServeOn,
-        (Err(_) | Ok(true), _) => Step::HandOver,
-        (Ok(false), None) => Step::Release(Released::NodeGone),
-        (Ok(false), Some(Phase::Removed)) => Step::Release(Released::Removed),
-        (Ok(false), Some(Phase::Running)) => Step::Wait,
-        (Ok(false), Some(_)) => Step::Release(Released::NoMember),
+        (Err(Inconclusive::Unanswered(_)), _) | (Ok(false), None) if silent < RETRY_TIMEOUT => {
+            PreStopAction::AskAgain
+        }
+        (Ok(true), Some(Phase::Running)) if is_needed && waited < STOP_DELAY_MAX.min(limit) => {
+            PreStopAction::Wait
+        }
+        (Ok(true), Some(Phase::Running)) if waited < ENDPOINT_REMOVAL_DELAY.min(limit) => {
+            PreStopAction::ServeOn
+        }
+        (Err(_) | Ok(true), _) => PreStopAction::HandOver,
+        (Ok(false), None) => PreStopAction::Release(StopReason::NodeGone),
+        (Ok(false), Some(Phase::Removed)) => PreStopAction::Release(StopReason::Removed),
+        (Ok(false), Some(Phase::Running)) => PreStopAction::Wait,
+        (Ok(false), Some(_)) => PreStopAction::Release(StopReason::NoMember),
     }
 }
 
-/// Waits until the Pod of the node with these settings may stop. After a scale-in, this means until the member has been
-/// removed, however long that takes; the kubelet ends the wait after the Pod's grace period.
-pub async fn wait(config: &Config) -> anyhow::Result<Released> {
+/// Waits until the Pod of the node with this configuration may stop. After a scale-in, this waits without a timeout
+/// until the member has been removed; the kubelet kills the hook when the Pod's grace period ends.
+pub async fn wait(config: &Config) -> anyhow::Result<StopReason> {
     let api = config
         .kubernetes()
         .context("kubernetes_stateful_set is not set, so this node does not belong to a StatefulSet")?;
     let stop_time = Duration::from_millis(config.handover_timeout_ms + config.drain_timeout_ms) + STOP_MARGIN;
     let tls = own_key(config)?;
     let pod = OwnPod { begun: Instant::now(), api, node: own_address(config.listen).to_string(), tls };
-    Ok(wait_for(&pod, config.founding_slot(), stop_time).await)
+    Ok(wait_for(&pod, config.bootstrap_slot(), stop_time).await)
 }
 
-/// The Pod that is to stop, and the time, as [`wait_for`] sees them.
+/// The clock and the requests that [`wait_for`] uses, as a trait so that tests can script them.
 trait Pod {
-    /// How long ago the kubelet began to stop it.
+    /// Returns the time since the hook started.
     fn waited(&self) -> Duration;
-    /// Does nothing for this long.
+    /// Sleeps for `time`.
     async fn rest(&self, time: Duration);
-    /// Asks the API server for the StatefulSet, and the node for its view of the cluster.
-    async fn look(&self) -> (Seen, Option<ClusterAnswer>);
-    /// Hands over leadership, if the node leads and another member can take over.
+    /// Fetches the StatefulSet from the API server and the cluster status from the local node.
+    async fn look(&self) -> (StatefulSetLookup, Option<ClusterAnswer>);
+    /// Transfers leadership, if the local node is the leader and another member can take over.
     async fn hand_over(&self);
 }
 
-async fn wait_for(pod: &impl Pod, slot: u32, stop_time: Duration) -> Released {
+async fn wait_for(pod: &impl Pod, slot: u32, stop_time: Duration) -> StopReason {
     let (mut answered, mut limit) = (Duration::ZERO, Duration::MAX);
     loop {
         let (seen, told) = pod.look().await;
         let waited = pod.waited();
-        if told.is_some() && !matches!(seen, Seen::Unanswered(_)) {
+        if told.is_some() && !matches!(seen, StatefulSetLookup::Unanswered(_)) {
             answered = waited;
         }
         let mut is_needed = told.as_ref().is_some_and(is_needed);
-        if let Seen::Found(set) = &seen {
+        if let StatefulSetLookup::Found(set) = &seen {
             limit = waiting_time(set.grace_period, stop_time);
             is_needed |= set.is_settling;
         }
-        let times = Times { waited, silent: waited - answered, limit };
+        let times = PreStopTimes { waited, silent: waited - answered, limit };
         match step(&seen.wants(slot), told.map(|told| told.phase), is_needed, times) {
-            Step::Release(released) => return released,
-            Step::HandOver => {
+            PreStopAction::Release(released) => return released,
+            PreStopAction::HandOver => {
                 pod.hand_over().await;
-                return Released::HandedOver;
+                return StopReason::HandedOver;
             }
-            Step::ServeOn => {
+            PreStopAction::ServeOn => {
                 pod.hand_over().await;
-                pod.rest(FORGET_TIME.min(limit).saturating_sub(pod.waited())).await;
+                pod.rest(ENDPOINT_REMOVAL_DELAY.min(limit).saturating_sub(pod.waited())).await;
             }
-            Step::AskAgain | Step::Wait => pod.rest(LOOK_INTERVAL).await,
+            PreStopAction::AskAgain | PreStopAction::Wait => pod.rest(POLL_INTERVAL).await,
         }
     }
 }
 
-/// How much of a grace period is left for waiting if the node may need `stop_time` after that. It seldom does, so some time
-/// is left in any case.
+/// Returns the part of the grace period that the hook may use, reserving `stop_time` for the node's shutdown. Shutdown
+/// rarely takes that long, so the hook always gets at least a third.
 fn waiting_time(grace_period: Duration, stop_time: Duration) -> Duration {
     grace_period.saturating_sub(stop_time).max(grace_period / 3)
 }
@@ -167,11 +179,11 @@ struct OwnPod {
     api: Api,
     /// The node's client address.
     node: String,
-    /// Proves to it that this is its own process.
+    /// The peer TLS credentials that authenticate the hook to the node as an administrator.
     tls: Option<PeerTls>,
 }
 
-/// The cluster key of the settings, or else the node's copy of it.
+/// Loads peer TLS credentials from the configured cluster key, or else from its copy in the data directory.
 fn own_key(config: &Config) -> anyhow::Result<Option<PeerTls>> {
     let Some(path) = config.cluster_key.clone().or_else(|| cluster_key::copy_in(&config.data)) else {
         return Ok(None);
@@ -189,12 +201,12 @@ impl Pod for OwnPod {
         tokio::time::sleep(time).await;
     }
 
-    async fn look(&self) -> (Seen, Option<ClusterAnswer>) {
+    async fn look(&self) -> (StatefulSetLookup, Option<ClusterAnswer>) {
         tokio::join!(self.api.stateful_set(), ask(&self.node, self.tls.as_ref()))
     }
 
     async fn hand_over(&self) {
-        let until = Instant::now() + HANDOVER_PATIENCE;
+        let until = Instant::now() + HANDOVER_TIMEOUT;
         while Instant::now() < until
             && ask(&self.node, self.tls.as_ref()).await.is_some_and(|told| told.role == Role::Leader)
         {
@@ -209,7 +221,7 @@ impl Pod for OwnPod {
             )
             .await;
             if !matches!(asked, Ok((StatusCode::OK, _))) {
-                return; // no member can take over now: the node tries again when it is told to stop
+                return; // No member can take over now. The node tries again when it receives SIGTERM.
             }
         }
     }
@@ -223,7 +235,7 @@ async fn ask(node: &str, tls: Option<&PeerTls>) -> Option<ClusterAnswer> {
     }
 }
 
-/// The address at which a node that listens on `listen` can be reached from its own Pod.
+/// Returns the address at which a process in the same Pod can reach a node that listens on `listen`.
 fn own_address(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
@@ -241,7 +253,7 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// The answer of slot 0 in a cluster with members of this health.
+    /// Builds the cluster status that slot 0 reports, with one member for each entry of `health`.
     fn told(phase: &str, leader: Option<&str>, health: &[&str]) -> ClusterAnswer {
         let member = |(id, health): (usize, &str)| {
             serde_json::json!({"id": id.to_string(), "slot": id, "membership": "voter", "leader": false, "health": health,
@@ -257,48 +269,52 @@ mod tests {
 
     #[test]
     fn only_a_scale_in_waits() {
-        let unanswered = || Err(Unsaid::Unanswered("timeout".into()));
+        let unanswered = || Err(Inconclusive::Unanswered("timeout".into()));
         let (soon, late) = (Duration::from_secs(6), Duration::from_secs(11));
-        let released = |released| Step::Release(released);
+        let released = |released| PreStopAction::Release(released);
         let table = [
-            (Ok(true), Some(Phase::Running), soon, Step::HandOver),
-            (Ok(true), Some(Phase::Joining), soon, Step::HandOver),
-            (Ok(true), Some(Phase::Removed), soon, Step::HandOver),
-            (Ok(false), Some(Phase::Running), soon, Step::Wait),
-            (Ok(false), Some(Phase::Running), late, Step::Wait),
-            (Ok(false), Some(Phase::Removed), soon, released(Released::Removed)),
-            (Ok(false), Some(Phase::Joining), soon, released(Released::NoMember)),
-            (Ok(false), Some(Phase::Stopping), soon, released(Released::NoMember)),
-            (Err(Unsaid::Missing), Some(Phase::Running), soon, Step::HandOver),
-            (Err(Unsaid::BeingDeleted), Some(Phase::Running), soon, Step::HandOver),
-            (Err(Unsaid::NoReplicas), Some(Phase::Running), soon, Step::HandOver),
-            (unanswered(), Some(Phase::Running), soon, Step::AskAgain),
-            (unanswered(), Some(Phase::Running), late, Step::HandOver),
-            (Ok(false), None, soon, Step::AskAgain),
-            (Ok(false), None, late, released(Released::NodeGone)),
-            (Ok(true), None, soon, Step::HandOver),
+            (Ok(true), Some(Phase::Running), soon, PreStopAction::HandOver),
+            (Ok(true), Some(Phase::Joining), soon, PreStopAction::HandOver),
+            (Ok(true), Some(Phase::Removed), soon, PreStopAction::HandOver),
+            (Ok(false), Some(Phase::Running), soon, PreStopAction::Wait),
+            (Ok(false), Some(Phase::Running), late, PreStopAction::Wait),
+            (Ok(false), Some(Phase::Removed), soon, released(StopReason::Removed)),
+            (Ok(false), Some(Phase::Joining), soon, released(StopReason::NoMember)),
+            (Ok(false), Some(Phase::Stopping), soon, released(StopReason::NoMember)),
+            (Err(Inconclusive::Missing), Some(Phase::Running), soon, PreStopAction::HandOver),
+            (Err(Inconclusive::BeingDeleted), Some(Phase::Running), soon, PreStopAction::HandOver),
+            (Err(Inconclusive::NoReplicas), Some(Phase::Running), soon, PreStopAction::HandOver),
+            (unanswered(), Some(Phase::Running), soon, PreStopAction::AskAgain),
+            (unanswered(), Some(Phase::Running), late, PreStopAction::HandOver),
+            (Ok(false), None, soon, PreStopAction::AskAgain),
+            (Ok(false), None, late, released(StopReason::NodeGone)),
+            (Ok(true), None, soon, PreStopAction::HandOver),
         ];
         for (wanted, node, time, expected) in table {
-            let times = Times { waited: time, silent: time, limit: MINUTE };
+            let times = PreStopTimes { waited: time, silent: time, limit: MINUTE };
             assert_eq!(step(&wanted, node, false, times), expected, "{wanted:?} {node:?} {time:?}");
         }
-        let times = Times { waited: soon, silent: soon, limit: MINUTE };
+        let times = PreStopTimes { waited: soon, silent: soon, limit: MINUTE };
         assert_eq!(
             step(&Ok(true), Some(Phase::Running), true, times),
-            Step::Wait,
+            PreStopAction::Wait,
             "the others have no quorum"
         );
-        assert_eq!(step(&Err(Unsaid::NoReplicas), Some(Phase::Running), true, times), Step::HandOver);
+        assert_eq!(
+            step(&Err(Inconclusive::NoReplicas), Some(Phase::Running), true, times),
+            PreStopAction::HandOver
+        );
     }
 
-    /// What the API server and the node say, by the seconds since the Pod began to stop.
+    /// A fake Pod with a virtual clock. `says` maps the elapsed seconds to the responses of the API server and the
+    /// node.
     struct Script<F> {
         says: F,
         waited: Cell<Duration>,
         handovers: Cell<usize>,
     }
 
-    impl<F: Fn(u64) -> (Seen, Option<ClusterAnswer>)> Pod for Script<F> {
+    impl<F: Fn(u64) -> (StatefulSetLookup, Option<ClusterAnswer>)> Pod for Script<F> {
         fn waited(&self) -> Duration {
             self.waited.get()
         }
@@ -308,7 +324,7 @@ mod tests {
             assert!(self.waited.get() < 10 * MINUTE, "it waits without end");
         }
 
-        async fn look(&self) -> (Seen, Option<ClusterAnswer>) {
+        async fn look(&self) -> (StatefulSetLookup, Option<ClusterAnswer>) {
             (self.says)(self.waited.get().as_secs())
         }
 
@@ -317,50 +333,58 @@ mod tests {
         }
     }
 
-    /// Why slot 0 is released, after how many seconds, and how often it was asked to hand over.
-    async fn released(says: impl Fn(u64) -> (Seen, Option<ClusterAnswer>)) -> (Released, u64, usize) {
+    /// Runs the hook for slot 0. Returns the stop reason, the elapsed seconds and the number of handover attempts.
+    async fn released(
+        says: impl Fn(u64) -> (StatefulSetLookup, Option<ClusterAnswer>),
+    ) -> (StopReason, u64, usize) {
         let pod = Script { says, waited: Cell::default(), handovers: Cell::default() };
         let released = wait_for(&pod, 0, Duration::from_secs(10)).await;
         (released, pod.waited.get().as_secs(), pod.handovers.get())
     }
 
     #[tokio::test]
-    async fn a_pod_stops_when_nobody_needs_it_any_more() {
+    async fn a_pod_stops_once_clients_and_the_quorum_no_longer_need_it() {
         let set = |replicas| StatefulSet { replicas, grace_period: 5 * MINUTE, ..StatefulSet::default() };
-        let wanted = || Seen::Found(set(3));
-        let settling = || Seen::Found(StatefulSet { is_settling: true, ..set(3) });
-        let silence = || Seen::Unanswered("timeout".into());
-        let scaled_in = || Seen::Found(StatefulSet { first_ordinal: 1, ..set(2) });
-        let short = || Seen::Found(StatefulSet { grace_period: MINUTE / 4, is_settling: true, ..set(3) });
+        let wanted = || StatefulSetLookup::Found(set(3));
+        let settling = || StatefulSetLookup::Found(StatefulSet { is_settling: true, ..set(3) });
+        let silence = || StatefulSetLookup::Unanswered("timeout".into());
+        let scaled_in = || StatefulSetLookup::Found(StatefulSet { first_ordinal: 1, ..set(2) });
+        let short = || {
+            StatefulSetLookup::Found(StatefulSet { grace_period: MINUTE / 4, is_settling: true, ..set(3) })
+        };
         let well = || Some(told("running", Some("1"), &["healthy"; 3]));
         let one_down = || Some(told("running", Some("1"), &["healthy", "healthy", "unreachable"]));
         let removed = || Some(told("removed", None, &[]));
         let joining = || Some(told("joining", None, &[]));
 
-        // It comes back: it serves until Services have forgotten it. Nothing is served where all Pods stop.
-        assert_eq!(released(|_| (wanted(), well())).await, (Released::HandedOver, 5, 2));
-        assert_eq!(released(|_| (wanted(), joining())).await, (Released::HandedOver, 0, 1));
-        assert_eq!(released(|_| (Seen::Found(set(0)), well())).await, (Released::HandedOver, 0, 1));
-        // Others need it.
+        // A restarting Pod serves until Services stop routing to it, unless it is not a member or all Pods are
+        // stopping.
+        assert_eq!(released(|_| (wanted(), well())).await, (StopReason::HandedOver, 5, 2));
+        assert_eq!(released(|_| (wanted(), joining())).await, (StopReason::HandedOver, 0, 1));
+        assert_eq!(
+            released(|_| (StatefulSetLookup::Found(set(0)), well())).await,
+            (StopReason::HandedOver, 0, 1)
+        );
+        // The Pod waits while the other members need it for a quorum.
         let until = async |end, before: fn() -> Option<ClusterAnswer>| {
             released(|now| (wanted(), if now < end { before() } else { well() })).await
         };
-        assert_eq!(until(20, one_down).await, (Released::HandedOver, 20, 1));
-        assert_eq!(until(900, one_down).await, (Released::HandedOver, 60, 1));
+        assert_eq!(until(20, one_down).await, (StopReason::HandedOver, 20, 1));
+        assert_eq!(until(900, one_down).await, (StopReason::HandedOver, 60, 1));
         let late = released(|now| (wanted(), if (4..8).contains(&now) { one_down() } else { well() })).await;
-        assert_eq!(late, (Released::HandedOver, 8, 2), "a member failed while it served on");
+        assert_eq!(late, (StopReason::HandedOver, 8, 2), "a member failed while it served on");
         let ready = released(|now| (if now < 9 { settling() } else { wanted() }, well())).await;
-        assert_eq!(ready, (Released::HandedOver, 9, 1), "another Pod has just become ready");
+        assert_eq!(ready, (StopReason::HandedOver, 9, 1), "another Pod has just become ready");
         assert_eq!(released(|_| (short(), well())).await.1, 5, "the node needs the rest of the grace period");
-        // The API server does not answer, for a while or at all.
-        assert_eq!(released(|_| (silence(), well())).await, (Released::HandedOver, 10, 1));
+        // The API server is unreachable, temporarily or permanently.
+        assert_eq!(released(|_| (silence(), well())).await, (StopReason::HandedOver, 10, 1));
         let later = released(|now| match now {
             0..8 => (silence(), well()),
             8..200 => (scaled_in(), well()),
             _ => (scaled_in(), removed()),
         });
-        assert_eq!(later.await, (Released::Removed, 200, 0));
-        assert_eq!(released(|_| (scaled_in(), None)).await, (Released::NodeGone, 10, 0));
+        assert_eq!(later.await, (StopReason::Removed, 200, 0));
+        assert_eq!(released(|_| (scaled_in(), None)).await, (StopReason::NodeGone, 10, 0));
     }
 
     #[test]

@@ -1,16 +1,16 @@
-//! A bounded queue of log lines, written to standard error by a thread of its own.
+//! A bounded queue of log lines, which a dedicated thread writes to standard error.
 //!
-//! A pipe, socket or terminal blocks its writer for as long as it is not read. Only this thread may block; when the queue is
-//! full, lines are dropped and counted.
+//! A pipe, socket or terminal blocks its writer for as long as nothing reads from it. With the queue, only the
+//! dedicated thread can block. When the queue is full, lines are dropped and counted.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The most bytes in the queue.
+/// Capacity of the queue, in bytes.
 const BYTES_MAX: usize = 4 << 20;
-/// How long a process that exits waits for its last lines to be written.
+/// Maximum time that an exiting process waits for queued lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The lines that have not been written yet.
@@ -24,7 +24,7 @@ pub(super) struct Queue {
 #[derive(Default)]
 struct State {
     lines: VecDeque<Vec<u8>>,
-    /// The size of `lines` and of the line that is being written.
+    /// Total size of `lines` and of the line that is being written, in bytes.
     bytes: usize,
     /// The number of dropped lines that have not been reported yet.
     dropped: u64,
@@ -58,7 +58,8 @@ impl Queue {
         }
     }
 
-    /// Waits for a line and writes it. If that drains the queue, returns how many lines were dropped since the last time.
+    /// Waits for a line and writes it. If the queue is then empty, returns and resets the number of dropped lines;
+    /// otherwise returns 0.
     fn write_next(&self, output: &mut impl Write) -> u64 {
         let waited = self.pushed.wait_while(self.state(), |state| state.lines.is_empty());
         let line = waited.unwrap_or_else(PoisonError::into_inner).lines.pop_front().unwrap_or_default();

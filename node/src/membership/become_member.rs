@@ -1,31 +1,32 @@
-//! How a disk becomes a member: it is one already, it founds a cluster with its peers, or it joins a running cluster.
+//! The startup decision: resume as an existing member, bootstrap a new cluster with the initial peers, or join a
+//! running cluster.
 
-use super::Waiting;
-use super::ask_peers::{Callers, ControlCall, refuse_founding};
-use super::blank::Blank;
-use super::found_with_peers::{Founding, found};
+use super::WaitReason;
+use super::blank::BlankNode;
+use super::bootstrap_driver::{BootstrapOutcome, run_bootstrap};
+use super::control::{Callers, ControlCall, reject_bootstrap};
 use super::join::join;
 use super::member::{Member, MemberError, MembershipSettings, member_of};
-use crate::data_dir::identity::{self, Identity, mint_id};
+use crate::data_dir::identity::{self, Identity, random_id};
 use crate::data_dir::repair_work;
 use crate::data_dir::set_aside::set_aside;
 use balsa_engine::boot::{self, BootError};
-use balsa_log::{Folder, Log};
+use balsa_log::{DiskDir, Log};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// How often the list of possible peers is refreshed.
+/// Interval at which a joining node refreshes its list of the StatefulSet's Pods.
 const PEERS_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Becomes a member, however long that takes. Meanwhile it answers the questions of other founders, which arrive in `calls`.
+/// Makes this node a cluster member, waiting without a timeout. Meanwhile, serves the control requests in `calls`.
 pub async fn become_member(
-    folder: &Folder,
+    folder: &DiskDir,
     settings: &MembershipSettings,
     calls: &mut mpsc::Receiver<ControlCall>,
     callers: &Callers,
-    waiting: &Waiting,
+    waiting: &WaitReason,
 ) -> Result<Member, MemberError> {
-    if let Some(command) = repair_work::under_way(folder)? {
+    if let Some(command) = repair_work::unfinished_command(folder)? {
         return Err(match settings.kubernetes {
             None => MemberError::UnderRepair(command),
             Some(_) => MemberError::UnderRepairOnKubernetes(command),
@@ -34,27 +35,28 @@ pub async fn become_member(
     repair_work::sweep(folder)?;
     let has_log = Log::exists(&boot::log_folder(folder)).map_err(BootError::from)?;
     let identity = match identity::load(folder)? {
-        Some(known) if known.removed => Some(set_aside(folder, &known, mint_id())?),
+        Some(known) if known.removed => Some(set_aside(folder, &known, random_id())?),
         None if has_log => return Err(MemberError::IdentityMissing),
         Some(known) if has_log => {
             let member = member_of(&known, settings)?;
             if !known.begun {
-                identity::save(folder, &Identity { begun: true, ..known })?; // a crash came before this was recorded
+                // The node crashed after creating its log, but before recording that in its identity.
+                identity::save(folder, &Identity { begun: true, ..known })?;
             }
             return Ok(member);
         }
         Some(known) if known.begun => return Err(MemberError::LogMissing),
         known => known,
     };
-    let callers = match settings.founding_wait {
+    let callers = match settings.bootstrap_wait {
         Duration::ZERO => watch::channel(None).1,
         _ => callers.clone(),
     };
     let more_peers = identity.as_ref().map(|own| own.members.clone()).unwrap_or_default();
-    Blank { folder, settings, callers, waiting, identity, more_peers }.become_member(calls).await
+    BlankNode { folder, settings, callers, waiting, identity, more_peers }.become_member(calls).await
 }
 
-impl Blank<'_> {
+impl BlankNode<'_> {
     async fn become_member(mut self, calls: &mut mpsc::Receiver<ControlCall>) -> Result<Member, MemberError> {
         if let Some(url) = self.settings.join.clone() {
             self.forget_proposal()?;
@@ -67,52 +69,53 @@ impl Blank<'_> {
                         .to_string(),
                 ));
             }
-            let what = "a peer that is a member of the cluster to join. This data directory was set aside, or has joined \
-                        before, so it does not found one. If no address here leads to a member, give the URL of one with --join";
+            let what = "a peer that is a member of the cluster to join. This data directory was set aside, or \
+                        has joined before, so it does not bootstrap a new one. If no configured peer is a \
+                        member, pass a member's URL with --join";
             return self.join_by_peers(what.to_string(), calls).await;
         }
         let Some(slot) = self.settings.slot else {
             return Err(MemberError::Settings(
-                "setting slot is missing: it is needed to found a cluster".to_string(),
+                "setting slot is missing: it is needed to bootstrap a cluster".to_string(),
             ));
         };
         if !self.settings.initial_peers.contains_key(&slot) {
-            let what = format!("a peer that is a member: slot {slot} is not a founder, so it joins");
+            let what = format!("a peer that is a member: slot {slot} is not an initial member, so it joins");
             return self.join_by_peers(what, calls).await;
         }
-        match found(&mut self, slot, calls).await? {
-            Founding::Begun(member) => Ok(member),
-            Founding::Beside(living) => {
-                tracing::warn!(cluster = %living.cluster, "a cluster exists already: this blank disk joins it");
+        match run_bootstrap(&mut self, slot, calls).await? {
+            BootstrapOutcome::Started(member) => Ok(member),
+            BootstrapOutcome::ClusterExists(running) => {
+                tracing::warn!(cluster = %running.cluster, "a cluster already exists; joining it as a new member");
                 self.forget_proposal()?;
-                join(self, living.client_address).await
+                join(self, running.client_address).await
             }
-            Founding::Before(what) => self.join_by_peers(what, calls).await,
+            BootstrapOutcome::AlreadyBootstrapped(what) => self.join_by_peers(what, calls).await,
         }
     }
 
-    /// Joins whatever cluster a peer is a member of, and never founds one. Waits for such a peer as long as it takes.
+    /// Waits without a timeout until some peer is a cluster member, and joins its cluster. Never bootstraps a cluster.
     async fn join_by_peers(
         mut self,
         what: String,
         calls: &mut mpsc::Receiver<ControlCall>,
     ) -> Result<Member, MemberError> {
         self.waiting.wait_for(what);
-        let living = loop {
+        let running = loop {
             if let (Some(api), Some(slot)) = (&self.settings.kubernetes, self.settings.slot)
                 && let Some(peers) = api.peers(&self.settings.peer_address, slot).await
             {
                 self.more_peers = peers;
             }
             tokio::select! {
-                living = self.find_living() => break living,
-                () = refuse_founding(calls) => return Err(MemberError::Stopped),
-                // By now the StatefulSet may have more Pods, or its API server may answer.
+                running = self.find_running_cluster() => break running,
+                () = reject_bootstrap(calls) => return Err(MemberError::Stopped),
+                // Refresh the peer list: the StatefulSet may have grown, or the API server may be reachable again.
                 () = tokio::time::sleep(PEERS_INTERVAL) => {}
             }
         };
         self.forget_proposal()?;
-        join(self, living.client_address).await
+        join(self, running.client_address).await
     }
 }
 
@@ -120,37 +123,40 @@ impl Blank<'_> {
 mod tests {
     use super::*;
     use crate::config::{self, Config};
-    use crate::data_dir::identity::Founder;
-    use crate::membership::ask_peers::encode;
-    use crate::membership::founding::{self, First, Question, Reply};
+    use crate::data_dir::identity::InitialMember;
+    use crate::membership::bootstrap::{self, ControlRequest, ControlResponse, InitialState};
+    use crate::membership::control::encode;
     use balsa_engine::status::ClusterId;
     use balsa_log::{LogConfig, LogIdentity, SimDisk};
     use balsa_raft::NodeId;
     use std::collections::BTreeMap;
     use tokio::sync::oneshot;
 
-    fn blank() -> Folder {
-        Folder { disk: SimDisk::new().shared(), path: "data".into() }
+    fn blank() -> DiskDir {
+        DiskDir { disk: SimDisk::new().shared(), path: "data".into() }
     }
 
-    /// Slot 1 of two founders.
+    /// Starts the node in slot 1 of a cluster with two initial members.
     async fn become_slot_1(
-        folder: &Folder,
+        folder: &DiskDir,
         mut calls: mpsc::Receiver<ControlCall>,
     ) -> Result<Member, MemberError> {
         let initial_peers = "0=a:3300,1=b:3300".parse().ok();
         let settings = config::Settings { slot: Some(1), initial_peers, ..config::Settings::default() };
         let settings = Config::from_settings(settings).membership();
-        become_member(folder, &settings, &mut calls, &watch::channel(None).1, &Waiting::default()).await
+        become_member(folder, &settings, &mut calls, &watch::channel(None).1, &WaitReason::default()).await
     }
 
-    /// Hazard 20.
+    /// If a node could forget its agreement in a crash, it could help to bootstrap a second cluster.
     #[tokio::test]
-    async fn a_founder_agrees_once_that_is_on_its_disk() {
+    async fn an_initial_member_stores_the_proposal_before_it_agrees() {
         let folder = blank();
-        let founders =
-            (0..2).map(|slot| Founder { slot, node: 10 + u64::from(slot), peer_address: String::new() });
-        let question = Question::Propose { cluster: 7, founders: founders.collect(), slot: 1 };
+        let founders = (0..2).map(|slot| InitialMember {
+            slot,
+            node: 10 + u64::from(slot),
+            peer_address: String::new(),
+        });
+        let question = ControlRequest::Propose { cluster: 7, founders: founders.collect(), slot: 1 };
         let (calls, received) = mpsc::channel(1);
         let (reply_to, reply) = oneshot::channel();
         calls.send((encode(&question), reply_to)).await.unwrap();
@@ -158,22 +164,26 @@ mod tests {
             ended = become_slot_1(&folder, received) => panic!("{ended:?}"),
             reply = reply => reply.unwrap(),
         };
-        assert!(matches!(serde_json::from_slice(&reply).unwrap(), Reply::Agreed { .. }), "{reply:?}");
+        assert!(
+            matches!(serde_json::from_slice(&reply).unwrap(), ControlResponse::Agreed { .. }),
+            "{reply:?}"
+        );
         let own = identity::load(&folder).unwrap().expect("an identity");
         assert_eq!((own.cluster, own.node), (Some(ClusterId(7)), NodeId(11)));
     }
 
-    /// The proposer's disk may be lost before its log exists anywhere else: the others must be able to elect a leader.
+    /// The proposer's disk may be lost before it has replicated its log. The other initial members must still be able
+    /// to elect a leader.
     #[tokio::test]
-    async fn a_founder_begins_with_the_first_membership() {
+    async fn an_initial_member_starts_its_log_with_the_initial_membership() {
         let folder = blank();
-        let founders: Vec<Founder> = (0..2)
-            .map(|slot| Founder { slot, node: 10 + u64::from(slot), peer_address: String::new() })
+        let founders: Vec<InitialMember> = (0..2)
+            .map(|slot| InitialMember { slot, node: 10 + u64::from(slot), peer_address: String::new() })
             .collect();
         let clients: BTreeMap<u32, String> = [(0, "a:3000".into()), (1, "b:3000".into())].into();
         let questions = [
-            Question::Propose { cluster: 7, founders: founders.clone(), slot: 1 },
-            Question::Begin { cluster: 7, clients: clients.clone(), closed: false },
+            ControlRequest::Propose { cluster: 7, founders: founders.clone(), slot: 1 },
+            ControlRequest::Begin { cluster: 7, clients: clients.clone(), closed: false },
         ];
         let (calls, received) = mpsc::channel(2);
         for question in &questions {
@@ -182,16 +192,18 @@ mod tests {
         become_slot_1(&folder, received).await.unwrap();
         let names = LogIdentity { cluster: 7, node: 11 };
         let (_, recovered) = Log::open(boot::log_folder(&folder), LogConfig::default(), names).unwrap();
-        let first = First { membership: founding::first_membership(&founders, &clients), closed: false };
-        assert_eq!(recovered.entries, founding::first_entries(&first, false));
+        let first =
+            InitialState { membership: bootstrap::first_membership(&founders, &clients), closed: false };
+        assert_eq!(recovered.entries, bootstrap::first_entries(&first, false));
     }
 
-    /// Otherwise it would be told that it was removed from a cluster that never existed.
+    /// If the node kept the proposed cluster ID, joining would fail with an error about its removal from a cluster that
+    /// never existed.
     #[tokio::test]
-    async fn a_disk_that_is_to_join_forgets_what_it_proposed() {
+    async fn a_joining_node_discards_its_own_proposal() {
         let folder = blank();
         let peers = [(0, "a:3300".to_string()), (1, "b:3300".to_string())].into();
-        identity::save(&folder, &founding::propose(0, &peers, mint_id)).unwrap();
+        identity::save(&folder, &bootstrap::propose(0, &peers, random_id)).unwrap();
         let settings = config::Settings {
             slot: Some(0),
             join: Some("http://127.0.0.1:1".into()),
@@ -199,7 +211,7 @@ mod tests {
         };
         let settings = Config::from_settings(settings).membership();
         let (_asking, mut calls) = mpsc::channel(1);
-        let (waiting, callers) = (Waiting::default(), watch::channel(None).1);
+        let (waiting, callers) = (WaitReason::default(), watch::channel(None).1);
         let mut waits = waiting.subscribe();
         tokio::select! {
             ended = become_member(&folder, &settings, &mut calls, &callers, &waiting) => panic!("{ended:?}"),
@@ -209,11 +221,11 @@ mod tests {
         assert_eq!((own.cluster, own.founders), (None, Vec::new()));
     }
 
-    /// Hazard 19: it may have voted, and would be mistaken for the member that did.
+    /// The node may have voted before it lost its log. Under the same ID, it could vote a second time in the same term.
     #[tokio::test]
     async fn a_member_that_lost_its_log_does_not_join_again_under_the_same_identity() {
         let folder = blank();
-        let own = Identity::without_founding(Some(ClusterId(7)), NodeId(11), Some(1));
+        let own = Identity::without_bootstrap(Some(ClusterId(7)), NodeId(11), Some(1));
         identity::save(&folder, &own).unwrap();
         let (_, nobody_asks) = mpsc::channel(1);
         let ended = become_slot_1(&folder, nobody_asks).await;

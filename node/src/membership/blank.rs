@@ -1,51 +1,52 @@
-//! A blank disk: what founding a cluster and joining one both do with it.
+//! State and operations shared by bootstrapping and joining, for a node that has no log yet.
 
-use super::Waiting;
-use super::ask_peers::{Callers, Living, find_member};
-use super::founding::{self, First};
+use super::WaitReason;
+use super::bootstrap::{self, InitialState};
+use super::control::{Callers, RunningCluster, find_member};
 use super::member::{MemberError, MembershipSettings};
 use crate::data_dir::identity::{self, Identity, IdentityError};
 use balsa_engine::boot;
-use balsa_log::{Folder, LogIdentity};
+use balsa_log::{DiskDir, LogIdentity};
 
-/// A disk without a log: its settings, what it has recorded, and whom it may ask.
-pub(super) struct Blank<'a> {
-    pub(super) folder: &'a Folder,
+/// A node that has no Raft log yet, and so must bootstrap or join a cluster.
+pub(super) struct BlankNode<'a> {
+    pub(super) folder: &'a DiskDir,
     pub(super) settings: &'a MembershipSettings,
     pub(super) callers: Callers,
-    pub(super) waiting: &'a Waiting,
+    pub(super) waiting: &'a WaitReason,
     pub(super) identity: Option<Identity>,
-    /// Where members may be, besides the founders' slots.
+    /// Slots and peer addresses of possible members, in addition to `initial_peers`.
     pub(super) more_peers: Vec<(u32, String)>,
 }
 
-impl Blank<'_> {
-    /// Resolves to a living cluster once one is found.
-    pub(super) fn find_living(&self) -> impl Future<Output = Living> + use<> {
-        // A cluster that was only proposed does not exist yet.
+impl BlankNode<'_> {
+    /// Returns a future that resolves once a peer reports that it is a member of a running cluster.
+    pub(super) fn find_running_cluster(&self) -> impl Future<Output = RunningCluster> + use<> {
+        // A removed node may only rejoin its old cluster. A cluster ID from a bootstrap proposal is no such
+        // restriction, because that cluster may never have started.
         let removed_from =
             self.identity.as_ref().filter(|own| own.founders.is_empty()).and_then(|own| own.cluster);
         let tls = self.settings.tls.clone();
-        find_member(self.callers.clone(), true, self.peers_but(self.settings.slot), removed_from, tls)
+        find_member(self.callers.clone(), true, self.peers_except(self.settings.slot), removed_from, tls)
     }
 
-    /// The peer addresses of the founders, and of others if they are known, except that of `slot`.
-    pub(super) fn peers_but(&self, slot: Option<u32>) -> Vec<(u32, String)> {
+    /// Returns the slots and peer addresses of the initial members and of `more_peers`, excluding `slot`.
+    pub(super) fn peers_except(&self, slot: Option<u32>) -> Vec<(u32, String)> {
         let founders = &self.settings.initial_peers;
         let others = self.more_peers.iter().filter(|(peer, _)| !founders.contains_key(peer));
         let peers = founders.iter().map(|(peer, address)| (*peer, address.clone())).chain(others.cloned());
         peers.filter(|(peer, _)| Some(*peer) != slot).collect()
     }
 
-    /// Records the identity that this disk is to have; durable when this returns.
+    /// Saves `identity` durably and makes it the node's current identity.
     pub(super) fn record(&mut self, identity: Identity) -> Result<(), IdentityError> {
         identity::save(self.folder, &identity)?;
         self.identity = Some(identity);
         Ok(())
     }
 
-    /// Gives up what this disk agreed to in a founding that it never began: nothing was ever said or voted under that
-    /// identity.
+    /// Discards the identity from a bootstrap proposal that this node never started. This is safe because the node has
+    /// no log, so it has never voted under that identity.
     pub(super) fn forget_proposal(&mut self) -> Result<(), IdentityError> {
         if self.identity.take_if(|identity| !identity.founders.is_empty()).is_some() {
             identity::discard(self.folder)?;
@@ -53,13 +54,13 @@ impl Blank<'_> {
         Ok(())
     }
 
-    /// Creates the log: from now on this disk may vote as `identity`. The log begins with `first`, if this founder
-    /// knows it.
-    pub(super) fn begin(&self, identity: &Identity, first: Option<&First>) -> Result<(), MemberError> {
+    /// Creates the Raft log, after which the node may vote as `identity`. If `first` is given, the log starts with the
+    /// cluster's initial entries; otherwise it is empty.
+    pub(super) fn begin(&self, identity: &Identity, first: Option<&InitialState>) -> Result<(), MemberError> {
         let cluster = identity.cluster.map_or(0, |cluster| cluster.0);
         let names = LogIdentity { cluster, node: identity.node.0 };
         let entries = first
-            .map(|first| founding::first_entries(first, self.settings.tls.is_some()))
+            .map(|first| bootstrap::first_entries(first, self.settings.tls.is_some()))
             .unwrap_or_default();
         boot::create(self.folder, self.settings.log.clone(), names, entries)?;
         identity::save(self.folder, &Identity { begun: true, ..identity.clone() })?;

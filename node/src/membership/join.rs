@@ -1,10 +1,10 @@
-//! How a disk joins: it asks a member of a running cluster, over the client API (`POST /v1/cluster/members`), to add this
-//! node, and then another member if that one does not help.
+//! Joining a running cluster. The node sends `POST /v1/cluster/members` to a member's client API, and tries other
+//! members if that one keeps failing.
 
-use super::ask_peers::{ASK_TIMEOUT, FIND_INTERVAL, encode, find_member};
-use super::blank::Blank;
+use super::blank::BlankNode;
+use super::control::{CONTROL_TIMEOUT, FIND_INTERVAL, encode, find_member};
 use super::member::{Member, MemberError, MembershipSettings};
-use crate::data_dir::identity::{self, Identity, mint_id};
+use crate::data_dir::identity::{self, Identity, random_id};
 use crate::http_call;
 use balsa_engine::status::ClusterId;
 use balsa_raft::NodeId;
@@ -17,24 +17,24 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(500);
-/// Attempts at one member before another is looked for.
-const ATTEMPTS_AT_ONE: usize = 10;
-/// Refusals of one identity before a new one is tried.
-const REFUSALS_OF_ONE: u32 = 10;
+/// Number of join attempts sent to one member before looking for another.
+const ATTEMPTS_PER_MEMBER: usize = 10;
+/// Number of consecutive conflict responses after which the node retries with a new node ID.
+const REJECTIONS_PER_ID: u32 = 10;
 
-/// Asks a running cluster to add this node, starting at `url`, until it does.
-pub(super) async fn join(mut blank: Blank<'_>, mut url: String) -> Result<Member, MemberError> {
+/// Sends join requests, first to the member at `url`, until the cluster has added this node. Then creates the log.
+pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Member, MemberError> {
     let mut own = match blank.identity.take() {
         Some(recorded) => recorded,
         None => {
-            let own = Identity::without_founding(None, NodeId(mint_id()), blank.settings.slot);
+            let own = Identity::without_bootstrap(None, NodeId(random_id()), blank.settings.slot);
             identity::save(blank.folder, &own)?;
             own
         }
     };
-    own.slot = own.slot.or(blank.settings.slot); // may have been set since
+    own.slot = own.slot.or(blank.settings.slot); // the slot may have been configured since the identity was saved
     let MembershipSettings { peer_address, client_address, .. } = blank.settings;
     if is_unreachable_from(&url, peer_address) || is_unreachable_from(&url, client_address) {
         tracing::warn!(
@@ -55,10 +55,11 @@ pub(super) async fn join(mut blank: Blank<'_>, mut url: String) -> Result<Member
         match asked {
             Ok(member) => {
                 if let Some(wanted) = own.cluster.filter(|wanted| *wanted != member.cluster) {
-                    // Added or not, this disk never begins there: it must return to the cluster that it was removed from.
+                    // A removed node may only rejoin its old cluster, so do not start here even though this cluster has
+                    // added it.
                     return Err(MemberError::Settings(format!(
-                        "this disk was removed from cluster {wanted} and must join that one again, but {url} belongs to \
-                         cluster {}: give the right address, or use an empty data directory",
+                        "this node was removed from cluster {wanted} and must join that one again, but {url} \
+                         belongs to cluster {}: give the right address, or use an empty data directory",
                         member.cluster
                     )));
                 }
@@ -71,16 +72,17 @@ pub(super) async fn join(mut blank: Blank<'_>, mut url: String) -> Result<Member
             }
             Err(error) => tracing::warn!(url, error = error.to_string(), "not added to the cluster yet"),
         }
-        if refusals == REFUSALS_OF_ONE && !own.begun {
-            // This identity may have been added and removed again before it could begin. It was never used.
-            own.node = NodeId(mint_id());
+        if refusals == REJECTIONS_PER_ID && !own.begun {
+            // The cluster may have added and removed this ID before the node could start, and then rejects it forever.
+            // The ID has never voted, so it is safe to replace.
+            own.node = NodeId(random_id());
             identity::save(blank.folder, &own)?;
-            tracing::info!(node = %own.node, "asking again under a new identity");
+            tracing::info!(node = %own.node, "retrying the join under a new identity");
             refusals = 0;
         }
         tokio::time::sleep(ATTEMPT_INTERVAL).await;
-        if attempts % ATTEMPTS_AT_ONE == 0 {
-            url = whom_to_ask_next(&blank, &own, attempts / ATTEMPTS_AT_ONE).await;
+        if attempts % ATTEMPTS_PER_MEMBER == 0 {
+            url = next_member_url(&blank, &own, attempts / ATTEMPTS_PER_MEMBER).await;
         }
     }
 }
@@ -96,21 +98,21 @@ fn is_unreachable_from(url: &str, address: &str) -> bool {
     is_loopback(address) && member.is_some_and(|member| !is_loopback(member))
 }
 
-/// The member that answered first may have been removed itself since, so others are asked. Each attempt begins with another
-/// peer.
-async fn whom_to_ask_next(blank: &Blank<'_>, own: &Identity, attempt: usize) -> String {
-    let mut peers = blank.peers_but(own.slot);
+/// Finds the client address of a member for the next join attempts, because the previous member may have been removed
+/// itself. Each call starts with a different peer.
+async fn next_member_url(blank: &BlankNode<'_>, own: &Identity, attempt: usize) -> String {
+    let mut peers = blank.peers_except(own.slot);
     let first = attempt % peers.len().max(1);
     peers.rotate_left(first);
     let tls = blank.settings.tls.clone();
     match &blank.settings.join {
-        // Do not ask callers first: they may belong to a dead cluster.
+        // Prefer the known peers to nodes that tried to connect, which may belong to a dead cluster.
         None => find_member(blank.callers.clone(), false, peers, own.cluster, tls).await.client_address,
-        // Do not ask callers at all: they may belong to a cluster other than the URL's.
+        // Ignore nodes that tried to connect: they may belong to a different cluster than the `join` URL.
         Some(given) => {
             let remembered = find_member(watch::channel(None).1, false, peers, own.cluster, tls);
-            let found = timeout(FIND_INTERVAL + ASK_TIMEOUT, remembered).await;
-            found.map_or_else(|_| given.clone(), |living| living.client_address)
+            let found = timeout(FIND_INTERVAL + CONTROL_TIMEOUT, remembered).await;
+            found.map_or_else(|_| given.clone(), |running| running.client_address)
         }
     }
 }
@@ -149,7 +151,7 @@ async fn ask(url: &str, own: &Identity, settings: &MembershipSettings) -> Result
         address,
         "/v1/cluster/members",
         json,
-        ANSWER_TIMEOUT,
+        RESPONSE_TIMEOUT,
     );
     let (status, body) = asked.await?;
     if status != StatusCode::OK {
@@ -161,7 +163,7 @@ async fn ask(url: &str, own: &Identity, settings: &MembershipSettings) -> Result
     member_of(answer, own.node)
 }
 
-/// This node, as the cluster has added it.
+/// Builds this node's [`Member`] from the membership in a successful join response.
 fn member_of(answer: MembershipAnswer, node: NodeId) -> Result<Member, JoinError> {
     let id = |text: &str| u64::from_str_radix(text, 16).map_err(|_| JoinError::InvalidId(text.to_owned()));
     let cluster = ClusterId(id(&answer.cluster)?);
@@ -181,14 +183,15 @@ fn member_of(answer: MembershipAnswer, node: NodeId) -> Result<Member, JoinError
 mod tests {
     use super::*;
     use crate::config::{Config, Settings};
-    use crate::membership::{Waiting, become_member};
-    use balsa_log::{Folder, SimDisk};
+    use crate::membership::{WaitReason, become_member};
+    use balsa_log::{DiskDir, SimDisk};
     use balsa_wire::cluster::{MemberAddress, MembershipKind};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
     use tokio::sync::mpsc;
 
-    /// A member of cluster 8, which adds every node, except under the first identity that it hears of if `refuses`.
+    /// Starts a fake member of cluster 8 that accepts join requests. If `refuses` is set, it always rejects the first
+    /// node ID that it sees.
     async fn member(refuses: bool) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -201,9 +204,10 @@ mod tests {
                 }
                 let request = String::from_utf8(request).unwrap();
                 let asked: AddMember = serde_json::from_str(&request[request.find('{').unwrap()..]).unwrap();
-                let (status, body) = match refuses && first.get_or_insert(asked.id.clone()) == &asked.id {
-                    true => ("409 Conflict", "{}".to_string()),
-                    false => ("200 OK", added(asked)),
+                let (status, body) = if refuses && first.get_or_insert(asked.id.clone()) == &asked.id {
+                    ("409 Conflict", "{}".to_string())
+                } else {
+                    ("200 OK", added(asked))
                 };
                 let length = body.len();
                 let answer = format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{body}");
@@ -221,12 +225,12 @@ mod tests {
     }
 
     async fn join_as(own: &Identity, url: String) -> Result<Member, MemberError> {
-        let folder = Folder { disk: SimDisk::new().shared(), path: "data".into() };
+        let folder = DiskDir { disk: SimDisk::new().shared(), path: "data".into() };
         identity::save(&folder, own).unwrap();
         let settings = Config::from_settings(Settings { join: Some(url), ..Settings::default() });
         let (_asking, mut calls) = mpsc::channel(1);
         let (settings, callers, waiting) =
-            (settings.membership(), watch::channel(None).1, Waiting::default());
+            (settings.membership(), watch::channel(None).1, WaitReason::default());
         let joining = become_member(&folder, &settings, &mut calls, &callers, &waiting);
         timeout(Duration::from_secs(60), joining).await.expect("it is refused for ever")
     }
@@ -239,10 +243,10 @@ mod tests {
         assert!(!is_unreachable_from("http://localhost:3000", "127.0.0.1:3300"));
     }
 
-    /// It may have been added and removed again before this node heard of it, and is then refused for ever.
+    /// The cluster rejects an ID forever if it added and removed that ID before the joining node got a response.
     #[tokio::test]
     async fn a_node_whose_identity_is_always_refused_joins_under_another() {
-        let own = Identity::without_founding(None, NodeId(11), Some(1));
+        let own = Identity::without_bootstrap(None, NodeId(11), Some(1));
         let member = join_as(&own, member(true).await).await.unwrap();
         assert_ne!(member.node, own.node);
         assert_eq!((member.cluster, member.slot), (ClusterId(8), 1));
@@ -250,8 +254,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_removed_disk_joins_no_other_cluster() {
-        let own =
-            Identity { cluster: Some(ClusterId(7)), ..Identity::without_founding(None, NodeId(11), Some(1)) };
+        let own = Identity {
+            cluster: Some(ClusterId(7)),
+            ..Identity::without_bootstrap(None, NodeId(11), Some(1))
+        };
         let said = join_as(&own, member(false).await).await.unwrap_err().to_string();
         assert!(
             said.contains("removed from cluster 0000000000000007") && said.contains("belongs to"),

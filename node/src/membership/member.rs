@@ -1,4 +1,4 @@
-//! A member: the settings that lead to one, what its disk says of it, and why a disk cannot be one.
+//! The settings, result and error types for becoming a cluster member.
 
 use crate::data_dir::identity::{Identity, IdentityError};
 use crate::kubernetes::Api;
@@ -10,86 +10,86 @@ use balsa_tls::PeerTls;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A node's settings for its place among others.
+/// The settings that control how a node bootstraps or joins a cluster.
 #[derive(Clone, Debug)]
 pub struct MembershipSettings {
-    /// Its slot; `None` only if it joins by URL and takes a free one.
+    /// The node's slot, or `None` if it joins by URL and takes the lowest free slot.
     pub slot: Option<u32>,
-    /// The founders' peer addresses by slot; empty if it joins by URL.
+    /// The initial members' peer addresses by slot. Empty if the node joins by URL.
     pub initial_peers: BTreeMap<u32, String>,
-    /// A running cluster to join.
+    /// The client URL of a member of the cluster to join.
     pub join: Option<String>,
-    /// Where peers reach this node.
+    /// This node's advertised peer address.
     pub peer_address: String,
-    /// Where clients reach this node.
+    /// This node's advertised client address.
     pub client_address: String,
-    /// The log's settings.
+    /// The configuration for creating the Raft log.
     pub log: LogConfig,
-    /// How long it listens for members of a living cluster before it founds another.
-    pub founding_wait: Duration,
-    /// Callers without a name may do nothing in a cluster that this node founds.
+    /// Time to wait for connections from members of an existing cluster before bootstrapping a new one.
+    pub bootstrap_wait: Duration,
+    /// Whether a cluster that this node bootstraps starts with authentication enabled.
     pub closed: bool,
-    /// The highest feature level that it accepts.
+    /// The highest feature level that this node accepts.
     pub feature_level: u32,
-    /// The Kubernetes API, which remembers whether a cluster was founded here; `None` outside Kubernetes.
+    /// The Kubernetes API client, used for the bootstrap marker, or `None` outside Kubernetes.
     pub kubernetes: Option<Api>,
-    /// How it speaks with its peers; see [`balsa_peer::PeerConfig::tls`].
+    /// The mutual TLS credentials for peer connections, or `None` without a cluster key.
     pub tls: Option<PeerTls>,
 }
 
-/// A disk that is a member: its identity is recorded, and its log exists.
+/// This node as a cluster member. Its identity is stored and its log exists.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// The cluster.
+    /// The cluster's ID.
     pub cluster: ClusterId,
-    /// This node.
+    /// This node's ID.
     pub node: NodeId,
-    /// Its slot.
+    /// This node's slot.
     pub slot: u32,
-    /// The peers that are known before the log says more.
+    /// The IDs and addresses of the peers to connect to until the log provides the membership.
     pub peers: Vec<(NodeId, String)>,
-    /// Founders that may still wait to be told to begin.
+    /// The slots and peer addresses of initial members that may still need the `Begin` request. Only the proposer has
+    /// any.
     pub to_begin: Vec<(u32, String)>,
-    /// The founders' client addresses by slot, as in the first membership; empty unless this disk has just founded the
-    /// cluster.
+    /// The initial members' client addresses by slot. Empty unless this process has just bootstrapped the cluster.
     pub clients: BTreeMap<u32, String>,
 }
 
-/// Why a disk cannot become a member.
+/// An error that prevents a node from becoming a cluster member.
 #[derive(Debug, thiserror::Error)]
 pub enum MemberError {
-    /// Its identity.
+    /// The identity file cannot be loaded or saved.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Its log.
+    /// The log cannot be inspected or created.
     #[error(transparent)]
     Log(#[from] BootError),
-    /// Its settings.
+    /// The settings are incomplete or conflict with the data directory.
     #[error("{0}")]
     Settings(String),
-    /// The disk holds a log but no identity.
+    /// The data directory has a log but no identity file.
     #[error(
         "the data directory holds a log but no identity.json, so the node does not know its identity. Put the file back, or \
          move the data directory away: the node then joins again under a new identity"
     )]
     IdentityMissing,
-    /// The disk has an identity, but not what was promised under it.
+    /// The data directory has a member's identity, but the log with that member's votes is missing.
     #[error(
         "the data directory holds identity.json but no log: this node may have voted, but does not know how{}",
-        boot::GIVE_UP
+        boot::DATA_LOSS_ADVICE
     )]
     LogMissing,
-    /// A repair was interrupted.
+    /// The named repair command was interrupted.
     #[error("`{0}` of this data directory has not finished: run `balsa-node {0} --yes` again")]
     UnderRepair(&'static str),
-    /// The same, if the deploy tool is at hand and other members may live.
+    /// The named repair command was interrupted on Kubernetes, where it must be finished with the kubectl plugin.
     #[error(
-        "`{0}` of this data directory has not finished: finish it with `kubectl balsa {0} --yes`, not by hand. If that \
-         says that another cluster lives, then once this folder holds nothing that you want, delete this Pod's \
+        "`{0}` of this data directory has not finished: finish it with `kubectl balsa {0} --yes`, not by hand. \
+         If that reports another running cluster and you no longer need this volume's data, delete this Pod's \
          PersistentVolumeClaim and the Pod"
     )]
     UnderRepairOnKubernetes(&'static str),
-    /// The disk failed.
+    /// A disk operation failed.
     #[error("the data directory cannot be read: {0}")]
     Io(#[from] std::io::Error),
     /// The process is stopping.
@@ -97,7 +97,7 @@ pub enum MemberError {
     Stopped,
 }
 
-/// The membership of a disk that has begun.
+/// Builds the [`Member`] for a node whose log exists. Fails if the configured slot differs from the stored one.
 pub(super) fn member_of(identity: &Identity, settings: &MembershipSettings) -> Result<Member, MemberError> {
     let Some(cluster) = identity.cluster else { return Err(MemberError::IdentityMissing) };
     let slot = identity.slot.or(settings.slot).unwrap_or_default();
@@ -110,9 +110,10 @@ pub(super) fn member_of(identity: &Identity, settings: &MembershipSettings) -> R
     }
     let others = || identity.founders.iter().filter(|founder| founder.node != identity.node.0);
     let peers = others().map(|founder| (NodeId(founder.node), founder.peer_address.clone())).collect();
-    let to_begin = match identity.proposer && !identity.founded {
-        true => others().map(|founder| (founder.slot, founder.peer_address.clone())).collect(),
-        false => Vec::new(),
+    let to_begin = if identity.proposer && !identity.founded {
+        others().map(|founder| (founder.slot, founder.peer_address.clone())).collect()
+    } else {
+        Vec::new()
     };
     Ok(Member { cluster, node: identity.node, slot, peers, to_begin, clients: BTreeMap::new() })
 }

@@ -1,24 +1,25 @@
-//! How a node becomes part of a cluster, and how it learns that it no longer is.
+//! Cluster bootstrap and joining, and the checks that stop a node whose data belongs to the wrong cluster.
 //!
-//! [`become_member()`] looks at what the disk holds. A blank disk founds a cluster with its peers (`found_with_peers`, by
-//! the rules of [`founding`], which is pure) or joins one (`join`). [`crate::data_dir`] has the records on disk.
+//! [`become_member()`] inspects the data directory at startup. A node without a log either bootstraps a new cluster
+//! with its initial peers or joins a running one. [`bootstrap`] holds the pure protocol rules, `bootstrap_driver`
+//! performs their I/O, and [`crate::data_dir`] stores the resulting identity.
 
-mod ask_peers;
+mod abandoned;
 mod become_member;
 mod blank;
-mod found_with_peers;
-pub mod founding;
-mod founding_mark;
-mod given_up;
+pub mod bootstrap;
+mod bootstrap_driver;
+mod bootstrap_mark;
+mod control;
 mod join;
 mod member;
 mod waiting;
 mod wrong_cluster;
 
-pub use ask_peers::{Callers, ControlCall};
+pub use abandoned::wait_until_abandoned;
 pub use become_member::become_member;
-pub(crate) use found_with_peers::{answer_as_member, tell_to_begin};
-pub use given_up::given_up;
+pub(crate) use bootstrap_driver::{respond_as_member, tell_to_begin};
+pub use control::{Callers, ControlCall};
 pub use member::{Member, MemberError, MembershipSettings};
-pub use waiting::Waiting;
+pub use waiting::WaitReason;
 pub use wrong_cluster::wrong_cluster;

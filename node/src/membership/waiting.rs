@@ -1,18 +1,18 @@
-//! What a node waits for until it is a member.
+//! Progress reporting for a node that is not a cluster member yet.
 
 use tokio::sync::watch;
 
-/// What a node waits for, for people to read.
+/// A human-readable description of what a starting node is waiting for, shown in its log and status.
 #[derive(Debug, Default)]
-pub struct Waiting(watch::Sender<Option<String>>);
+pub struct WaitReason(watch::Sender<Option<String>>);
 
-impl Waiting {
-    /// Follows what the node waits for; the first value comes once there is one.
+impl WaitReason {
+    /// Subscribes to changes of the description. The value is `None` until the first wait begins.
     pub fn subscribe(&self) -> watch::Receiver<Option<String>> {
         self.0.subscribe()
     }
 
-    /// Sets what the node waits for, and logs it once.
+    /// Sets the description, and logs it if it has changed.
     pub(super) fn wait_for(&self, what: String) {
         self.0.send_if_modified(|current| {
             let changed = current.as_ref() != Some(&what);

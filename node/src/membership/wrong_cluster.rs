@@ -1,26 +1,27 @@
-//! Detects a node that was started on another cluster's disk, before it does harm, and says so.
+//! Detects a node that was started with another cluster's data directory.
 //!
-//! If all configured peers are members of another cluster, the node has the wrong disk or the wrong addresses. It checks
-//! only until it has heard of a leader (the only member of a cluster leads at once, so it checks a few times anyway), and
-//! believes only unanimous answers that it gets twice in a row: a single address that now belongs to a node of another
-//! cluster (hazard 48) stops nobody. The only member of a cluster is never stopped, because nobody else has its data: it
-//! logs the error and goes on.
+//! If all configured peers that respond are members of one other cluster, the node has the wrong data or the wrong
+//! addresses, and stops. Two checks in a row must agree, so a single address that was reassigned to another cluster's
+//! node is not enough while other peers respond.
+//!
+//! The checks end once the node has seen a leader. The only member of a cluster elects itself immediately, so it runs a
+//! fixed number of checks instead. It logs the error and keeps running, because no other node has its data.
 
-use super::ask_peers::hello;
-use super::founding::Reply;
+use super::bootstrap::ControlResponse;
+use super::control::hello;
 use super::member::MembershipSettings;
 use crate::shell::Handle;
 use balsa_engine::status::ClusterId;
 use std::time::Duration;
 
-/// How often the peers are asked.
+/// Interval between checks of the peers' cluster IDs.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// How many times the only member of a cluster checks.
-const LOOKS_ALONE: u32 = 5;
+/// Number of checks that the only member of a cluster runs.
+const SINGLE_MEMBER_CHECKS: u32 = 5;
 
-/// Resolves with an error message if this node's peers are members of a cluster other than `own`; never, once the node has
-/// heard of a leader.
+/// Resolves with an error message if this node's peers are members of a cluster other than `own`. Never resolves once
+/// the node has seen a leader.
 pub async fn wrong_cluster(
     own: ClusterId,
     slot: u32,
@@ -32,15 +33,15 @@ pub async fn wrong_cluster(
         tokio::time::sleep(INTERVAL).await;
         let status = handle.status();
         let is_alone = status.members.len() == 1;
-        if status.leader_changes > 0 && (!is_alone || look > LOOKS_ALONE) {
+        if status.leader_changes > 0 && (!is_alone || look > SINGLE_MEMBER_CHECKS) {
             break;
         }
         let mut answers = Vec::new();
         for (_, address) in settings.initial_peers.iter().filter(|(peer, _)| **peer != slot) {
             match hello(address, settings.tls.as_ref()).await {
-                Ok(Reply::Member { cluster, .. }) => answers.push(Some(ClusterId(cluster))),
+                Ok(ControlResponse::Member { cluster, .. }) => answers.push(Some(ClusterId(cluster))),
                 Ok(_) => answers.push(None),
-                Err(_) => {} // nobody there
+                Err(_) => {} // unreachable peers do not count
             }
         }
         let seen = other_cluster(own, &answers);
@@ -63,7 +64,7 @@ pub async fn wrong_cluster(
     std::future::pending().await
 }
 
-/// The other cluster, if all peers that answered are members of the same one.
+/// Returns the peers' cluster if all responding peers are members of the same cluster and it is not `own`.
 fn other_cluster(own: ClusterId, answers: &[Option<ClusterId>]) -> Option<ClusterId> {
     let first = (*answers.first()?)?;
     (first != own && answers.iter().all(|answer| *answer == Some(first))).then_some(first)

@@ -1,6 +1,6 @@
-//! The fixed sets of label values.
+//! Enums for metric label values.
 
-/// Declares sets, each value once: its name here, and in metrics.
+/// Generates an enum for each label, from a table of variants and their exported label values.
 macro_rules! labels {
     ($($(#[$doc:meta])* $set:ident { $($(#[$meaning:meta])* $value:ident $label:literal,)* })*) => {$(
         $(#[$doc])*
@@ -21,7 +21,7 @@ macro_rules! labels {
 }
 
 labels! {
-    /// Request methods as a label.
+    /// The HTTP method of a request.
     Method {
         /// GET.
         Get "GET",
@@ -33,23 +33,23 @@ labels! {
         Post "POST",
         /// DELETE.
         Delete "DELETE",
-        /// Any other.
+        /// Any other method, or a method that the route does not support.
         Other "other",
     }
 
     /// The stages of a write, in order.
     WriteStage {
-        /// It waits for the engine.
+        /// The write waits in the engine's queue.
         Queue "queue",
-        /// It is appended, and a quorum makes it durable.
+        /// The write is appended to the log and persisted on a quorum.
         Commit "commit",
-        /// It is applied to the store.
+        /// The write is applied to the store.
         Apply "apply",
-        /// The answer is on its way to the handler.
+        /// The reply is passed back to the request handler.
         Respond "respond",
     }
 
-    /// Why a request or a connection was refused without being tried.
+    /// The reason why a request or connection was rejected before it was processed.
     Rejected {
         /// Too many client connections.
         Connections "connections",
@@ -63,49 +63,49 @@ labels! {
         TooLarge "too_large",
         /// The request did not arrive in time.
         Timeout "timeout",
-        /// It comes from a web page of another origin.
+        /// The request comes from a web page of another origin.
         CrossOrigin "cross_origin",
-        /// The reply table is full.
+        /// The table of stored replies to idempotent requests is full.
         ReplyTable "reply_table",
         /// Too many watchers.
         Watchers "watchers",
-        /// Too many reads of history or of ranges.
+        /// Too many concurrent history or range reads.
         PastReads "past_reads",
-        /// Too many bytes of large responses that clients have not read yet.
+        /// Too many bytes of large responses are waiting for clients to read them.
         AnswerBytes "answer_bytes",
-        /// Too many backups.
+        /// Too many concurrent backups.
         Backups "backups",
-        /// There is no storage space for it.
+        /// The disks are nearly full or the quota is reached.
         Storage "storage",
-        /// The caller is unknown, or may not do it.
+        /// Authentication or authorization failed.
         Access "access",
     }
 
-    /// A node's role as a label; see [`set_role`](super::Metrics::set_role).
+    /// The Raft role of a node.
     RoleLabel {
-        /// Follows and votes.
+        /// A voter that replicates the leader's log.
         Follower "follower",
-        /// Asks for votes.
+        /// A voter that is campaigning to become leader.
         Candidate "candidate",
-        /// Leads.
+        /// The elected leader.
         Leader "leader",
-        /// Replicates the log, but does not vote.
+        /// A member that replicates the log but does not vote.
         Learner "learner",
     }
 
-    /// What happened to a snapshot; see [`snapshot`](super::Metrics::snapshot).
+    /// An event in a snapshot transfer.
     SnapshotEvent {
-        /// A peer has received it completely.
+        /// A peer received the complete snapshot from this node.
         Sent "sent",
-        /// This node has received and installed it.
+        /// This node received and installed a snapshot.
         Received "received",
-        /// Sending it was resumed after its connection had broken.
+        /// An outgoing transfer resumed after a broken connection.
         Resumed "resumed",
-        /// Sending it was given up.
+        /// An outgoing transfer failed.
         Failed "failed",
     }
 
-    /// The kinds of calls of etcd's API.
+    /// The kind of an etcd API call.
     EtcdCall {
         /// Reads keys.
         Range "range",
@@ -115,11 +115,11 @@ labels! {
         Delete "delete",
         /// A transaction.
         Txn "txn",
-        /// Opens a stream of watches.
+        /// Opens a watch stream.
         Watch "watch",
-        /// Concerns leases.
+        /// Any call of the Lease service.
         Lease "lease",
-        /// Any other.
+        /// Any other call.
         Other "other",
     }
 }

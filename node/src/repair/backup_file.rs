@@ -1,4 +1,4 @@
-//! Reads and checks a backup file: its frames, its chunks, and whether its header describes the state in it.
+//! Reads a backup file, and verifies its framing, its chunks, and that its header matches its contents.
 
 use super::RepairError;
 use super::progress::Progress;
@@ -9,10 +9,10 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-/// Bytes per read.
+/// Size of the read buffer, in bytes.
 const READ_BYTES: usize = 1 << 20;
 
-/// Passes a whole backup to `sink`, which is complete then. Returns the backup's header, and its length in bytes.
+/// Verifies the backup at `path` while streaming all of it into `sink`. Returns its header and its size in bytes.
 pub(super) fn read_into(path: &Path, sink: &mut SnapshotSink) -> Result<(Header, u64), RepairError> {
     let unreadable = |error| RepairError::BackupFile { path: path.display().to_string(), error };
     let mut file = File::open(path).map_err(unreadable)?;
@@ -27,7 +27,7 @@ pub(super) fn read_into(path: &Path, sink: &mut SnapshotSink) -> Result<(Header,
         };
         while let Some(piece) = reader.take(&mut input).map_err(|error| explained(error, path))? {
             match piece {
-                Piece::Header(is_of) => header = Some(within_reach(is_of)?),
+                Piece::Header(is_of) => header = Some(check_feature_level(is_of)?),
                 Piece::Chunk(chunk) => sink.add_chunk(&Bytes::from(chunk)).map_err(RepairError::Contents)?,
                 Piece::End(_) => {}
             }
@@ -42,7 +42,7 @@ pub(super) fn read_into(path: &Path, sink: &mut SnapshotSink) -> Result<(Header,
     }
 }
 
-/// The error, with what the file is if it is no backup.
+/// Converts a backup error. If the file is not a backup at all, adds a guess of what kind of file it is.
 pub(super) fn explained(error: BackupError, path: &Path) -> RepairError {
     let mut start = [0; 64];
     let read = File::open(path).and_then(|mut file| file.read(&mut start));
@@ -52,11 +52,12 @@ pub(super) fn explained(error: BackupError, path: &Path) -> RepairError {
     }
 }
 
-fn within_reach(header: Header) -> Result<Header, RepairError> {
+fn check_feature_level(header: Header) -> Result<Header, RepairError> {
     let (found, known) = (header.feature_level, FEATURE_LEVEL);
-    match found > known {
-        true => Err(RepairError::Contents(StoreError::FeatureLevel { found, known })),
-        false => Ok(header),
+    if found > known {
+        Err(RepairError::Contents(StoreError::FeatureLevel { found, known }))
+    } else {
+        Ok(header)
     }
 }
 

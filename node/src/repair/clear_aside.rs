@@ -1,20 +1,24 @@
-//! Deletes what repair and removal kept aside: a Pod has no shell to do it with.
+//! The `clear-aside` command, which deletes the old data kept by repairs and member removal. It exists because the
+//! container image has no shell.
 
 use super::{RepairError, recover};
-use crate::data_dir::repair_work::under_way;
+use crate::data_dir::repair_work::unfinished_command;
 use crate::data_dir::set_aside;
-use balsa_log::{Disk, Folder, RealDisk};
+use balsa_log::{Disk, DiskDir, RealDisk};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Deletes what was set aside in `path`, or only says what it would delete. No node uses that data, so one may be running
-/// there; but an unfinished recovery needs what it moved.
-pub fn clear_aside(path: &Path, really: bool) -> Result<Vec<PathBuf>, RepairError> {
+/// Deletes the set-aside directories in the data directory `path`, and returns their paths. Without `confirmed`, only
+/// lists them.
+///
+/// The node may be running, because it never uses that data. Fails if a repair is unfinished, because the repair may
+/// still need it.
+pub fn clear_aside(path: &Path, confirmed: bool) -> Result<Vec<PathBuf>, RepairError> {
     let disk = RealDisk;
     if !disk.exists(path)? {
-        return Err(RepairError::Refused(format!("there is no folder {}: give --data", path.display())));
+        return Err(RepairError::Refused(format!("there is no directory {}: set --data", path.display())));
     }
-    if let Some(command) = under_way(&Folder { disk: Arc::new(RealDisk), path: path.to_owned() })? {
+    if let Some(command) = unfinished_command(&DiskDir { disk: Arc::new(RealDisk), path: path.to_owned() })? {
         return Err(RepairError::Refused(format!(
             "`{command}` has not finished here: finish it first with `balsa-node {command} --yes`"
         )));
@@ -22,7 +26,7 @@ pub fn clear_aside(path: &Path, really: bool) -> Result<Vec<PathBuf>, RepairErro
     let is_aside =
         |name: &&String| [set_aside::PREFIX, recover::PREFIX].iter().any(|prefix| name.starts_with(prefix));
     let kept: Vec<PathBuf> = disk.list(path)?.iter().filter(is_aside).map(|name| path.join(name)).collect();
-    if really {
+    if confirmed {
         for kept in &kept {
             disk.remove_dir_all(kept)?;
         }
@@ -38,7 +42,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn only_what_was_kept_aside_goes_and_only_when_told() {
+    fn deletes_only_set_aside_data_and_only_when_confirmed() {
         let home = tempfile::tempdir().unwrap();
         let names = ["log", "recovered-000000000000000a", "removed-000000000000000b", "state"];
         for name in names {

@@ -1,38 +1,37 @@
-//! A backup that arrives through a pipe, which can be read only once. A restore reads it more than once, so it stays in the data
-//! directory until that is done.
+//! Spools a backup from a pipe to a temporary file in the data directory, because a restore reads the backup twice.
 
 use super::RepairError;
 use super::backup_file::explained;
 use crate::config::Config;
-use crate::data_dir::FolderLock;
+use crate::data_dir::DataDirLock;
 use crate::data_dir::repair_work::INCOMING;
 use balsa_wire::backup::Reader;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-/// Bytes per read.
+/// Size of the read buffer, in bytes.
 const READ_BYTES: usize = 1 << 20;
 
-/// Refuses a data directory that nothing may be restored into.
+/// A function that fails if the data directory is not a valid target for a restore.
 type Check = fn(&Config) -> Result<(), RepairError>;
 
-/// A backup that has arrived completely; its file is deleted when this is dropped.
+/// A complete backup in a temporary file, which is deleted on drop.
 #[derive(Debug)]
 pub(super) struct Incoming {
     path: PathBuf,
 }
 
 impl Incoming {
-    /// Takes the backup in `file` (`-`: standard input), unless that can be read again where it is.
+    /// Spools `file` (`-` for standard input) if it is a pipe. Returns `None` for a regular file, which can be read
+    /// again in place.
     pub(super) fn of(file: &Path, config: &Config, check: Check) -> Result<Option<Incoming>, RepairError> {
         if file.as_os_str() == "-" {
             return Incoming::take(&mut io::stdin().lock(), "standard input", config, check).map(Some);
         }
         let name = file.display().to_string();
-        let opened = std::fs::metadata(file).and_then(|found| match found.is_file() || found.is_dir() {
-            true => Ok(None),
-            false => File::open(file).map(Some),
+        let opened = std::fs::metadata(file).and_then(|found| {
+            if found.is_file() || found.is_dir() { Ok(None) } else { File::open(file).map(Some) }
         });
         match opened.map_err(|error| RepairError::BackupFile { path: name.clone(), error })? {
             Some(mut pipe) => Incoming::take(&mut pipe, &name, config, check).map(Some),
@@ -40,15 +39,15 @@ impl Incoming {
         }
     }
 
-    /// Reads a backup from `input`, up to the backup's own end, because the sender may keep the pipe open. Refuses a backup
-    /// that is damaged or ends too early, and any backup if nothing may be restored into the folder.
+    /// Copies a backup from `input` to the temporary file. Stops at the backup's end marker instead of at end of file,
+    /// because the sender may keep the pipe open. Fails if the backup is corrupt or truncated, or if `check` fails.
     fn take(
         input: &mut impl Read,
         name: &str,
         config: &Config,
         check: Check,
     ) -> Result<Incoming, RepairError> {
-        let _lock = FolderLock::try_take(&config.data)?;
+        let _lock = DataDirLock::try_take(&config.data)?;
         check(config)?;
         let incoming = Incoming { path: config.data.join(INCOMING) };
         let unreadable = |error: io::Error| RepairError::BackupFile { path: name.into(), error };
@@ -67,7 +66,7 @@ impl Incoming {
         Ok(incoming)
     }
 
-    /// The file that holds it.
+    /// Returns the path of the temporary file.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
@@ -75,7 +74,7 @@ impl Incoming {
 
 impl Drop for Incoming {
     fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.path); // if this fails, the next one overwrites it
+        let _ = std::fs::remove_file(&self.path); // the next restore overwrites a leftover file
     }
 }
 
@@ -83,7 +82,7 @@ impl Drop for Incoming {
 mod tests {
     use super::*;
     use crate::config::Settings;
-    use crate::repair::restore::refuse_where_it_must_not_be as check;
+    use crate::repair::restore::check_restore_target as check;
     use balsa_wire::backup::{Header, Writer};
 
     fn config(data: &Path) -> Config {
@@ -128,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_where_the_backup_ends_and_leaves_nothing() {
+    fn stops_at_the_end_marker_and_deletes_its_file() {
         let home = tempfile::tempdir().unwrap();
         let data = home.path().join("data");
         let bytes = backup();
@@ -139,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_damaged_or_cut_off_is_refused() {
+    fn a_corrupt_or_truncated_backup_is_rejected() {
         let home = tempfile::tempdir().unwrap();
         let bytes = backup();
         let refused =
@@ -152,14 +151,14 @@ mod tests {
     }
 
     #[test]
-    fn where_nothing_may_be_restored_nothing_is_taken() {
+    fn nothing_is_spooled_into_an_invalid_target() {
         let home = tempfile::tempdir().unwrap();
         let bytes = backup();
         let refused = || {
             Incoming::take(&mut &bytes[..], "a pipe", &config(home.path()), check).unwrap_err().to_string()
         };
         {
-            let _node = FolderLock::try_take(home.path()).unwrap();
+            let _node = DataDirLock::try_take(home.path()).unwrap();
             assert!(refused().contains("stop the node first"));
         }
         std::fs::create_dir(home.path().join("state")).unwrap();

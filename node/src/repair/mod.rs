@@ -1,9 +1,8 @@
-//! Repair of a data directory that no process uses: `balsa-node recover`, `restore` and `set-aside`; and `clear-aside`, which
-//! deletes what the others kept.
+//! Offline repair of a data directory: the commands `recover`, `restore`, `set-aside` and `clear-aside`.
 //!
-//! For people (or the deploy tooling) who know what no node can know: that the quorum is lost for good, or that a backup is
-//! to be restored. Each command first says what it would do, and does it only when told to. Each can be interrupted at any
-//! moment and run again.
+//! An operator or the kubectl plugin runs these commands, because they rest on facts that no node can know, such as
+//! that the quorum is lost permanently. Each command is a dry run unless it is confirmed with `--yes`. Each can be
+//! interrupted at any point and run again.
 
 mod backup_file;
 mod clear_aside;
@@ -27,54 +26,54 @@ use balsa_log::LogError;
 use balsa_store::{ApplyError, StoreError};
 use balsa_wire::backup::BackupError;
 
-/// Why a data directory was not repaired. Each message says what to do.
+/// An error from a repair command.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
-    /// Another process uses it.
+    /// The data directory cannot be locked, usually because its node is running.
     #[error("{0}{todo}", todo = if matches!(.0, LockError::Held) { ": stop the node first" } else { "" })]
     Lock(#[from] LockError),
-    /// Its identity.
+    /// The identity file cannot be loaded or saved.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Its log or store.
+    /// The log or the store cannot be opened.
     #[error(transparent)]
     Boot(#[from] BootError),
-    /// Its log could not be written.
+    /// The log cannot be written.
     #[error("the log cannot be written: {0}")]
     LogWrite(#[from] LogError),
-    /// Its store could not be written.
+    /// A store operation failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// What its log holds cannot be applied.
+    /// A log entry cannot be applied to the store.
     #[error(transparent)]
     Apply(#[from] ApplyError),
-    /// The disk failed.
+    /// A disk operation failed.
     #[error("the data directory cannot be read or written: {0}")]
     Io(#[from] std::io::Error),
-    /// It is not a backup, or it is damaged.
+    /// The file is not a backup, or is corrupt.
     #[error(transparent)]
     Backup(#[from] BackupError),
     /// The backup's contents cannot be installed.
     #[error("the backup cannot be installed: {0}")]
     Contents(StoreError),
-    /// The backup cannot be read.
+    /// The backup file cannot be read.
     #[error("{path} cannot be read: {error}")]
     BackupFile {
-        /// The file.
+        /// The path of the backup file.
         path: String,
-        /// The system's error.
+        /// The I/O error.
         error: std::io::Error,
     },
-    /// The folder certainly holds nothing to recover.
+    /// The data directory is known to hold no member's data to recover.
     #[error("{0}: there is nothing to recover")]
     Nothing(String),
-    /// A recovery of this folder has not finished.
-    #[error("a recovery of this folder has not finished: say --yes to finish it")]
+    /// An earlier recovery of this data directory was interrupted. Only a dry run returns this error.
+    #[error("a recovery of this data directory has not finished: add --yes to finish it")]
     Begun(Box<Recovery>),
-    /// A restore into this folder has not finished.
+    /// An earlier restore into this data directory was interrupted.
     #[error("a restore into this data directory has not finished: there is nothing to recover")]
     Restoring,
-    /// There is nothing to repair, or the repair is not allowed.
+    /// The repair is not allowed or not possible, for the given reason.
     #[error("{0}")]
     Refused(String),
 }

@@ -1,9 +1,9 @@
-//! Shows the progress of long work on standard error, if that is a terminal.
+//! A progress line for long operations, shown if standard error is a terminal.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-/// How often it is shown.
+/// Minimum time between updates of the progress line.
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// The progress of reading `whole_bytes` bytes.
@@ -18,7 +18,7 @@ impl Progress {
         Progress { is_seen: std::io::stderr().is_terminal(), whole_bytes, next: Instant::now() + INTERVAL }
     }
 
-    /// Shows how many bytes are done, if it is time to.
+    /// Updates the progress line to `bytes` read, unless it was updated recently.
     pub(super) fn show(&mut self, bytes: u64) {
         if self.is_seen && Instant::now() >= self.next {
             self.next = Instant::now() + INTERVAL;

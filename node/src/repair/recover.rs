@@ -1,31 +1,34 @@
-//! Recovers from a quorum that is lost for good: one member's data goes on as a new cluster of one, and others join it.
+//! Disaster recovery after permanent quorum loss: turns one surviving member's data into a new single-node cluster.
 //!
-//! Everything in this member's log is applied, including entries that it does not know to be committed: an acknowledged
-//! write is on a majority, but a survivor that has it may not know that yet. What only the lost members had is lost. The new
-//! cluster has another ID, its node another identity, and its revisions begin far above the old ones
-//! ([`balsa_store::Succession`]): nobody can mistake one cluster for the other, and a lost member that comes back is a
-//! stranger.
+//! Every entry in the member's log is applied, even if the member does not know that it is committed. An acknowledged
+//! write is stored on a majority, but a survivor may not have learned that yet. Writes that only the lost members had
+//! are lost.
+//!
+//! The new cluster gets a new cluster ID and node ID, so old members that come back cannot connect to it. Its revision
+//! and log index *leap* far above the old ones ([`balsa_store::Succession`]), so no revision is used by both clusters.
+//!
+//! The steps run in this order:
 //!
 //! ```text
-//! recovering.json    IDs of the new cluster, chosen once; while it is there, no node starts on this folder
-//! store              all of the log applied, then the leap, both durable
-//! log, identity.json ──moved, copied──▶ recovered-ID/   for people who want to look at them
-//! log                new, begins after the leap with a membership of one
-//! identity.json      the new one
-//! recovering.json    removed
+//! recovering.json    records the new IDs; while it exists, no node starts in this directory
+//! store              the whole log is applied, then the leap; both are made durable
+//! log, identity.json ──moved, copied──▶ recovered-ID/   kept for inspection
+//! log                created; starts after the leap, with a single-node membership
+//! identity.json      replaced by the new identity
+//! recovering.json    deleted
 //! ```
-//! In this order. The disk shows what is left to do ([`next_step`], pure), so that the next run finishes an interrupted one.
+//! The next step is derived from the files on disk ([`next_step`]), so a rerun finishes an interrupted recovery.
 
-use super::successor::{Leap, Place, Successor};
+use super::successor::{Leap, RepairDir, Successor};
 use super::{RepairError, now_ms};
 use crate::config::Config;
-use crate::data_dir::FolderLock;
+use crate::data_dir::DataDirLock;
 use crate::data_dir::identity::{self, hex_id};
-use crate::data_dir::repair_work::{RECOVERY, under_way};
+use crate::data_dir::repair_work::{RECOVERY, unfinished_command};
 use balsa_engine::boot::{self, BootError};
 use balsa_engine::directory::{Directory, Member};
 use balsa_engine::status::ClusterId;
-use balsa_log::{Folder, Log, LogIdentity, RealDisk, Recovered};
+use balsa_log::{DiskDir, Log, LogIdentity, RealDisk, Recovered};
 use balsa_raft::membership::Membership;
 use balsa_raft::{Entry, EntryKind, Index, NodeId, Term};
 use balsa_store::{SUCCESSION_STEP, Store};
@@ -34,12 +37,12 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 
-/// The prefix of the names of folders that keep a recovered member's old log; its identity follows.
+/// Name prefix of the directory that keeps a recovered member's old log. The member's old node ID follows.
 pub(super) const PREFIX: &str = "recovered-";
 
-/// A recorded recovery: it was begun and has not finished.
+/// The contents of `recovering.json`, which describes a recovery in progress.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct Begun {
+struct RecoveryRecord {
     #[serde(with = "hex_id")]
     old_cluster: u64,
     #[serde(with = "hex_id")]
@@ -55,35 +58,36 @@ struct Begun {
     /// The old cluster's voters.
     #[serde(default)]
     voters: Vec<u64>,
-    /// Known once the whole log is applied.
+    /// The new cluster's starting index and revision. `None` until the whole log has been applied.
     leap: Option<Leap>,
 }
 
-/// What a recovery starts from, and what it results in.
+/// The report of a recovery or of its dry run: the surviving member's state, and the new cluster if one was created.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovery {
     /// The cluster that lost its quorum.
     pub old_cluster: ClusterId,
-    /// The member whose data goes on.
+    /// The surviving member that provides the new cluster's data.
     pub old_node: NodeId,
-    /// Its slot.
+    /// The surviving member's slot.
     pub slot: u32,
-    /// Its last entry. Of several survivors, the one with the highest term, then index, has the most data.
+    /// Term and index of the member's last log entry. Among several survivors, the one with the highest term, then the
+    /// highest index, has the most data.
     pub last: (Term, Index),
-    /// The revision of its state once its whole log is applied.
+    /// The store's revision after the member's whole log is applied.
     pub revision: u64,
-    /// The voters, according to the end of its log.
+    /// The voters in the last membership entry of the member's log.
     pub voters: Vec<NodeId>,
-    /// The previous voters, if a change of voters was under way.
+    /// The outgoing voters, if the log ends in a joint consensus configuration.
     pub outgoing: Vec<NodeId>,
-    /// The other members of its cluster, as slot and address: they are given up.
+    /// The slots and peer addresses of the old cluster's other members, which the recovery abandons.
     pub others: Vec<(u32, String)>,
-    /// The new cluster and its node; `None`: nothing was done yet.
+    /// The new cluster ID and node ID, or `None` for a dry run.
     pub new: Option<(ClusterId, NodeId)>,
 }
 
 impl Recovery {
-    /// The same, for programs to read.
+    /// Converts the report to its JSON form, for `--json`.
     pub fn to_answer(&self) -> RecoveryAnswer {
         RecoveryAnswer {
             cluster: self.old_cluster.to_string(),
@@ -116,31 +120,32 @@ impl fmt::Display for Recovery {
             }
             None => write!(
                 f,
-                "Nothing was done. Recover the survivor whose last entry has the highest term, then index, and only if no \
-                 quorum can come back: what only the others have is lost. Say --yes to do it."
+                "Nothing was done. Recover the survivor whose last entry has the highest term, then index, and \
+                 only if no quorum can come back: writes that only the other members have will be lost. Add \
+                 --yes to do it."
             ),
         }
     }
 }
 
-/// How far a recovery has come, as the disk shows it.
+/// The recovery steps that are complete, according to the files on disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Facts {
-    /// The leap is on record.
+struct CompletedSteps {
+    /// The log has been applied, and the new index and revision are recorded.
     leap_known: bool,
-    /// The store has leapt.
+    /// The store has advanced to the new index and revision.
     leapt: bool,
-    /// The old log was moved away.
+    /// The old log has been moved to the `recovered-ID` directory.
     log_moved: bool,
-    /// There is a log.
+    /// The data directory contains a log.
     has_log: bool,
-    /// The identity is the new one.
+    /// The identity file holds the new IDs.
     renamed: bool,
 }
 
-/// The next step.
+/// A step of a recovery, in order of execution.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Step {
+enum RecoveryStep {
     ApplyLog,
     Leap,
     MoveLog,
@@ -149,61 +154,61 @@ enum Step {
     End,
 }
 
-fn next_step(facts: Facts) -> Step {
-    match facts {
-        Facts { leap_known: false, .. } => Step::ApplyLog,
-        Facts { leapt: false, .. } => Step::Leap,
-        Facts { log_moved: false, .. } => Step::MoveLog,
-        Facts { has_log: false, .. } => Step::MakeLog,
-        Facts { renamed: false, .. } => Step::Rename,
-        Facts { renamed: true, .. } => Step::End,
+fn next_step(completed: CompletedSteps) -> RecoveryStep {
+    match completed {
+        CompletedSteps { leap_known: false, .. } => RecoveryStep::ApplyLog,
+        CompletedSteps { leapt: false, .. } => RecoveryStep::Leap,
+        CompletedSteps { log_moved: false, .. } => RecoveryStep::MoveLog,
+        CompletedSteps { has_log: false, .. } => RecoveryStep::MakeLog,
+        CompletedSteps { renamed: false, .. } => RecoveryStep::Rename,
+        CompletedSteps { renamed: true, .. } => RecoveryStep::End,
     }
 }
 
-/// Recovers the member in the data directory of `config`, or only says what it would do. A new recovery uses `new_cluster`, if
-/// given, as the ID of the new cluster.
-pub fn recover(config: &Config, really: bool, new_cluster: Option<u64>) -> Result<Recovery, RepairError> {
+/// Recovers the member in the data directory of `config`, or finishes an interrupted recovery. Without `confirmed`,
+/// only reports what would be done. `new_cluster` sets the ID of the new cluster, which is otherwise random.
+pub fn recover(config: &Config, confirmed: bool, new_cluster: Option<u64>) -> Result<Recovery, RepairError> {
     if matches!(config.data.try_exists(), Ok(false)) {
         return Err(RepairError::Nothing(format!("there is no directory {}", config.data.display())));
     }
-    let _lock = FolderLock::try_take(&config.data)?;
-    let folder = Folder { disk: Arc::new(RealDisk), path: config.data.clone() };
-    let work = Work(Place { config, folder, file: RECOVERY });
+    let _lock = DataDirLock::try_take(&config.data)?;
+    let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
+    let work = RecoveryJob(RepairDir { config, folder, file: RECOVERY });
     let begun = work.begun()?;
-    if let (Some(begun), false) = (&begun, really) {
+    if let (Some(begun), false) = (&begun, confirmed) {
         return Err(RepairError::Begun(Box::new(work.left_of(begun))));
     }
     if begun.is_none() {
         let (found, member) = work.look()?;
-        if !really {
+        if !confirmed {
             return Ok(found);
         }
         work.begin(&found, member, new_cluster)?;
     }
     while let Some(begun) = work.begun()? {
-        if work.take_step(&begun)? == Step::End {
+        if work.take_step(&begun)? == RecoveryStep::End {
             return Ok(work.done(&begun));
         }
     }
     Err(RepairError::Refused(format!("{RECOVERY} disappeared during the recovery")))
 }
 
-struct Work<'a>(Place<'a>);
+struct RecoveryJob<'a>(RepairDir<'a>);
 
-impl Work<'_> {
-    fn begun(&self) -> Result<Option<Begun>, RepairError> {
+impl RecoveryJob<'_> {
+    fn begun(&self) -> Result<Option<RecoveryRecord>, RepairError> {
         self.0.begun()
     }
 
-    /// What the folder holds before anything is done, and this node's entry in the cluster's directory.
+    /// Inspects the data directory without changing it. Returns the dry-run report and this node's membership record.
     fn look(&self) -> Result<(Recovery, Member), RepairError> {
-        if under_way(&self.0.folder)?.is_some() {
+        if unfinished_command(&self.0.folder)?.is_some() {
             return Err(RepairError::Restoring);
         }
         let Some(own) = identity::load(&self.0.folder)? else {
             return Err(match self.0.has_log()? {
                 false if self.0.folder.path.join("node-1").exists() => RepairError::Nothing(format!(
-                    "this directory holds those of several nodes; give one of them, as in --data {}/node-1",
+                    "this directory contains the data directories of several nodes; choose one of them, as in --data {}/node-1",
                     self.0.folder.path.display()
                 )),
                 false => RepairError::Nothing("this data directory holds no identity".into()),
@@ -230,7 +235,7 @@ impl Work<'_> {
             .entries
             .last()
             .map_or((recovered.start.term, recovered.start.index), |entry| (entry.term, entry.index));
-        // The store on disk lags behind the log. Without a flush, applying the rest changes only memory.
+        // The store on disk lags behind the log. Applying the remaining entries without a flush changes only memory.
         for entry in &recovered.entries {
             apply(&mut store, entry)?;
         }
@@ -253,7 +258,7 @@ impl Work<'_> {
         let Member { peer_address, client_address, .. } = member;
         let mut successor = Successor::mint(found.slot, peer_address, client_address);
         successor.new_cluster = new_cluster.unwrap_or(successor.new_cluster);
-        self.0.record(&Begun {
+        self.0.record(&RecoveryRecord {
             old_cluster: found.old_cluster.0,
             old_node: found.old_node.0,
             successor,
@@ -264,31 +269,31 @@ impl Work<'_> {
         })
     }
 
-    fn facts(&self, begun: &Begun) -> Result<Facts, RepairError> {
-        let (place, successor) = (&self.0, &begun.successor);
-        Ok(Facts {
+    fn completed(&self, begun: &RecoveryRecord) -> Result<CompletedSteps, RepairError> {
+        let (dir, successor) = (&self.0, &begun.successor);
+        Ok(CompletedSteps {
             leap_known: begun.leap.is_some(),
-            leapt: begun.leap.map_or(Ok(false), |leap| successor.has_leapt(place, leap))?,
-            log_moved: place.folder.disk.exists(&self.aside(begun).join("log"))?,
-            has_log: place.has_log()?,
-            renamed: successor.is_named(place)?,
+            leapt: begun.leap.map_or(Ok(false), |leap| successor.has_leapt(dir, leap))?,
+            log_moved: dir.folder.disk.exists(&self.aside(begun).join("log"))?,
+            has_log: dir.has_log()?,
+            renamed: successor.is_named(dir)?,
         })
     }
 
-    fn take_step(&self, begun: &Begun) -> Result<Step, RepairError> {
-        let step = next_step(self.facts(begun)?);
+    fn take_step(&self, begun: &RecoveryRecord) -> Result<RecoveryStep, RepairError> {
+        let step = next_step(self.completed(begun)?);
         match (step, begun.leap) {
-            (Step::ApplyLog, _) | (_, None) => self.apply_log(begun)?,
-            (Step::Leap, Some(leap)) => begun.successor.leap(&self.0, leap)?,
-            (Step::MoveLog, _) => self.move_log(begun)?,
-            (Step::MakeLog, Some(leap)) => begun.successor.make_log(&self.0, leap)?,
-            (Step::Rename, _) => begun.successor.name(&self.0)?,
-            (Step::End, _) => self.0.forget()?,
+            (RecoveryStep::ApplyLog, _) | (_, None) => self.apply_log(begun)?,
+            (RecoveryStep::Leap, Some(leap)) => begun.successor.leap(&self.0, leap)?,
+            (RecoveryStep::MoveLog, _) => self.move_log(begun)?,
+            (RecoveryStep::MakeLog, Some(leap)) => begun.successor.make_log(&self.0, leap)?,
+            (RecoveryStep::Rename, _) => begun.successor.name(&self.0)?,
+            (RecoveryStep::End, _) => self.0.forget()?,
         }
         Ok(step)
     }
 
-    fn apply_log(&self, begun: &Begun) -> Result<(), RepairError> {
+    fn apply_log(&self, begun: &RecoveryRecord) -> Result<(), RepairError> {
         let names = LogIdentity { cluster: begun.old_cluster, node: begun.old_node };
         let (recovered, mut store) = self.open(names)?;
         for entry in &recovered.entries {
@@ -301,18 +306,18 @@ impl Work<'_> {
         store.flush()?;
         let to = store.succession(now_ms()).ok_or_else(|| {
             RepairError::Refused(
-                "its revisions are too high for another leap: restore a backup instead".into(),
+                "its revision is too high to start a new cluster above it: restore a backup instead".into(),
             )
         })?;
         let leap = Leap::new(to, Term(recovered.hard_state.term.0 + 1));
-        self.0.record(&Begun { leap: Some(leap), ..begun.clone() })
+        self.0.record(&RecoveryRecord { leap: Some(leap), ..begun.clone() })
     }
 
-    fn move_log(&self, begun: &Begun) -> Result<(), RepairError> {
+    fn move_log(&self, begun: &RecoveryRecord) -> Result<(), RepairError> {
         let (disk, aside) = (&self.0.folder.disk, self.aside(begun));
         disk.create_dir_all(&aside)?;
         if let Some(own) = identity::load(&self.0.folder)? {
-            identity::save(&Folder { disk: disk.clone(), path: aside.clone() }, &own)?;
+            identity::save(&DiskDir { disk: disk.clone(), path: aside.clone() }, &own)?;
         }
         disk.rename(&boot::log_folder(&self.0.folder).path, &aside.join("log"))?;
         disk.sync_dir(&aside)?;
@@ -320,23 +325,23 @@ impl Work<'_> {
         Ok(())
     }
 
-    fn aside(&self, begun: &Begun) -> std::path::PathBuf {
+    fn aside(&self, begun: &RecoveryRecord) -> std::path::PathBuf {
         self.0.folder.path.join(format!("{PREFIX}{:016x}", begun.old_node))
     }
 
-    /// Opens the log, which stays as it is, and the store, which must hold everything that the log has released.
+    /// Opens the log and the store. Fails if the store lacks entries that were already truncated from the log.
     fn open(&self, names: LogIdentity) -> Result<(Recovered, Store), RepairError> {
         let folder = &self.0.folder;
         let opened = Log::open(boot::log_folder(folder), self.0.config.log(), names);
         let (_, mut recovered) = opened.map_err(BootError::from)?;
         let store = self.0.open_store()?;
         let applied = Index(store.applied_index());
-        boot::begin_behind_installed(folder, applied, &mut recovered)?;
+        boot::reset_log_to_installed_snapshot(folder, applied, &mut recovered)?;
         Ok((recovered, store))
     }
 
-    /// What the folder held when its recovery began.
-    fn left_of(&self, begun: &Begun) -> Recovery {
+    /// Builds the report for an interrupted recovery, from the state that was recorded when it started.
+    fn left_of(&self, begun: &RecoveryRecord) -> Recovery {
         Recovery {
             old_cluster: ClusterId(begun.old_cluster),
             old_node: NodeId(begun.old_node),
@@ -350,7 +355,7 @@ impl Work<'_> {
         }
     }
 
-    fn done(&self, begun: &Begun) -> Recovery {
+    fn done(&self, begun: &RecoveryRecord) -> Recovery {
         let leap = begun.leap.map_or((0, 0, 0), |leap| (leap.term, leap.applied_index, leap.revision));
         Recovery {
             old_cluster: ClusterId(begun.old_cluster),
@@ -376,7 +381,7 @@ fn apply(store: &mut Store, entry: &Entry) -> Result<(), RepairError> {
     Ok(())
 }
 
-/// The membership at the end of the log: a change in the log counts, committed or not.
+/// Returns the last membership in the log, whether or not it is committed.
 fn last_membership(recovered: &Recovered) -> Result<(Membership, Directory), RepairError> {
     let entries = recovered.entries.iter().rev();
     let last = entries.filter(|entry| entry.kind == EntryKind::Membership).map(|entry| &entry.data).next();

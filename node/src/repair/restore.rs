@@ -1,25 +1,28 @@
-//! Restores a backup as a new cluster of one in a blank data directory; other nodes then join it.
+//! Restores a backup into an empty data directory as a new single-node cluster, which other nodes can then join.
+//!
+//! The new cluster's revision and log index *leap* far above those in the backup, so that the original cluster cannot
+//! have used them. The steps run in this order:
 //!
 //! ```text
-//! the backup         checked as a whole, before anything is touched
-//! restoring.json     which backup, IDs of the new cluster, where its numbers begin; while it is there, no node starts
-//! store              the backup's state, then the leap, both durable
-//! log                new, begins after the leap with a membership of one
-//! identity.json      the new one
-//! restoring.json     removed
+//! the backup         verified completely before anything is written
+//! restoring.json     records the backup's header, the new IDs and the leap; while it exists, no node starts
+//! store              the backup is installed, then the leap; both are made durable
+//! log                created; starts after the leap, with a single-node membership
+//! identity.json      written with the new IDs
+//! restoring.json     deleted
 //! ```
-//! In this order. The disk shows what is left to do ([`next_step`], pure), so that the next run with the same backup
-//! finishes an interrupted one.
+//! The next step is derived from the files on disk ([`next_step`]), so a rerun with the same backup finishes an
+//! interrupted restore.
 
 use super::incoming::Incoming;
-use super::successor::{Leap, Place, Successor};
+use super::successor::{Leap, RepairDir, Successor};
 use super::{RepairError, backup_file, now_ms};
 use crate::config::Config;
-use crate::data_dir::FolderLock;
+use crate::data_dir::DataDirLock;
 use crate::data_dir::identity;
-use crate::data_dir::repair_work::{RESTORE, under_way};
+use crate::data_dir::repair_work::{RESTORE, unfinished_command};
 use balsa_engine::status::ClusterId;
-use balsa_log::{Folder, RealDisk};
+use balsa_log::{DiskDir, RealDisk};
 use balsa_raft::{NodeId, Term};
 use balsa_store::{SnapshotSink, Succession};
 use balsa_wire::backup::Header;
@@ -29,12 +32,12 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The first term of the new cluster's log: there is no older term that it must exceed.
+/// The term that a restored cluster starts in. A backup has no log, so there is no earlier term to exceed.
 const FIRST_TERM: Term = Term(1);
 
-/// A recorded restore: it was begun and has not finished.
+/// The contents of `restoring.json`, which describes a restore in progress.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct Begun {
+struct RestoreRecord {
     backup: Header,
     #[serde(flatten)]
     successor: Successor,
@@ -43,34 +46,35 @@ struct Begun {
     tokens: Tokens,
 }
 
-/// What becomes of the tokens in a backup.
+/// Whether a restore keeps the access tokens that are stored in the backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Tokens {
-    /// They are valid again.
+    /// The tokens are restored, including any that were revoked after the backup was taken.
     #[default]
     Kept,
-    /// None is.
+    /// The tokens are discarded.
     Dropped,
 }
 
-/// What a restore starts from, and what it results in.
+/// The report of a restore or of its dry run: the backup's contents, and the new cluster if one was created.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Restoration {
     /// The backup's header.
     pub backup: Header,
-    /// Its length, in bytes.
+    /// The backup's size in bytes.
     pub bytes: u64,
-    /// Whose tokens are valid again, one for each; of many, the last item is the number of the others.
+    /// The owner's name for each restored token. A long list is truncated, and its last item gives the number of
+    /// omitted names.
     pub token_owners: Vec<String>,
-    /// The revision at which the new cluster begins.
+    /// The revision at which the new cluster starts.
     pub new_revision: u64,
-    /// The new cluster and its node; `None`: nothing was done yet.
+    /// The new cluster ID and node ID, or `None` for a dry run.
     pub new: Option<(ClusterId, NodeId)>,
 }
 
 impl Restoration {
-    /// The same, for programs to read.
+    /// Converts the report to its JSON form, for `--json`.
     pub fn to_answer(&self) -> RestorationAnswer {
         RestorationAnswer {
             backup: self.backup.clone(),
@@ -105,28 +109,28 @@ impl fmt::Display for Restoration {
             ),
             None => write!(
                 f,
-                "Nothing was done. This would create a new cluster of one, at revision {new_revision}. Say --yes to do it."
+                "Nothing was done. This would create a new cluster of one, at revision {new_revision}. Add --yes to do it."
             ),
         }
     }
 }
 
-/// How far a restore has come, as the disk shows it.
+/// The restore steps that are complete, according to the files on disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Facts {
+struct CompletedSteps {
     /// The store holds the backup's state.
     installed: bool,
-    /// The store has leapt.
+    /// The store has advanced to the new index and revision.
     leapt: bool,
-    /// There is a log.
+    /// The data directory contains a log.
     has_log: bool,
-    /// The identity is the new one.
+    /// The identity file holds the new IDs.
     named: bool,
 }
 
-/// The next step.
+/// A step of a restore, in order of execution.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Step {
+enum RestoreStep {
     Install,
     Leap,
     MakeLog,
@@ -134,154 +138,158 @@ enum Step {
     End,
 }
 
-fn next_step(facts: Facts) -> Step {
-    match facts {
-        Facts { installed: false, .. } => Step::Install,
-        Facts { leapt: false, .. } => Step::Leap,
-        Facts { has_log: false, .. } => Step::MakeLog,
-        Facts { named: false, .. } => Step::Name,
-        Facts { named: true, .. } => Step::End,
+fn next_step(completed: CompletedSteps) -> RestoreStep {
+    match completed {
+        CompletedSteps { installed: false, .. } => RestoreStep::Install,
+        CompletedSteps { leapt: false, .. } => RestoreStep::Leap,
+        CompletedSteps { has_log: false, .. } => RestoreStep::MakeLog,
+        CompletedSteps { named: false, .. } => RestoreStep::Name,
+        CompletedSteps { named: true, .. } => RestoreStep::End,
     }
 }
 
-/// Restores the backup in `file` (`-`: standard input) into the blank data directory of `config`, or only says what it would do.
-/// A backup that is incomplete, damaged, or too new for this build is refused before anything is touched.
+/// Restores the backup in `file` (`-` for standard input) into the empty data directory of `config`. Without
+/// `confirmed`, only reports what would be done.
+///
+/// A backup that is truncated, corrupt or too new for this build is rejected before anything is restored.
 pub fn restore(
     config: &Config,
     file: &Path,
     tokens: Tokens,
-    really: bool,
+    confirmed: bool,
 ) -> Result<Restoration, RepairError> {
-    match Incoming::of(file, config, refuse_where_it_must_not_be)? {
-        Some(incoming) => restore_file(config, incoming.path(), tokens, really),
-        None => restore_file(config, file, tokens, really),
+    match Incoming::of(file, config, check_restore_target)? {
+        Some(incoming) => restore_file(config, incoming.path(), tokens, confirmed),
+        None => restore_file(config, file, tokens, confirmed),
     }
 }
 
-/// Reads the file twice: to check it, and to restore it.
+/// Restores from a regular file, which is read twice: once to verify it and once to install it.
 fn restore_file(
     config: &Config,
     file: &Path,
     tokens: Tokens,
-    really: bool,
+    confirmed: bool,
 ) -> Result<Restoration, RepairError> {
     let mut sink = SnapshotSink::checking();
     let (backup, bytes) = backup_file::read_into(file, &mut sink)?;
     let token_owners = match tokens {
-        Tokens::Kept => in_brief(sink.token_owners()),
+        Tokens::Kept => truncate_names(sink.token_owners()),
         Tokens::Dropped => Vec::new(),
     };
     let Some(to) = Succession::of(backup.index, backup.revision, now_ms()) else {
-        return Err(RepairError::Refused("the backup's revisions are too high for another leap".into()));
+        return Err(RepairError::Refused(
+            "the backup's revision is too high to start a new cluster above it".into(),
+        ));
     };
     let found = Restoration { backup, bytes, token_owners, new_revision: to.revision, new: None };
-    if !really && !config.data.exists() {
+    if !confirmed && !config.data.exists() {
         return Ok(found);
     }
-    let _lock = FolderLock::try_take(&config.data)?;
-    let folder = Folder { disk: Arc::new(RealDisk), path: config.data.clone() };
-    let work = Work { place: Place { config, folder, file: RESTORE }, file };
-    match work.place.begun::<Begun>()? {
+    let _lock = DataDirLock::try_take(&config.data)?;
+    let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
+    let work = RestoreJob { dir: RepairDir { config, folder, file: RESTORE }, file };
+    match work.dir.begun::<RestoreRecord>()? {
         None => {
-            work.refuse_what_is_not_blank()?;
-            if !really {
+            work.require_blank()?;
+            if !confirmed {
                 return Ok(found);
             }
             work.begin(&found.backup, to, tokens)?;
         }
         Some(begun) if begun.backup != found.backup => {
             return Err(RepairError::Refused(format!(
-                "a restore of another backup into this folder has not finished (cluster {}, revision {}): finish that one \
-                 first, or empty the folder",
+                "a restore of another backup into this data directory has not finished (cluster {}, revision \
+                 {}): finish that one first, or empty the directory",
                 begun.backup.cluster, begun.backup.revision
             )));
         }
         Some(begun) if begun.tokens != tokens => {
             return Err(RepairError::Refused(format!(
-                "a restore into this folder has not finished, and was begun {} --without-tokens: finish it so",
+                "a restore into this data directory has not finished, and was started {} --without-tokens: finish it the same way",
                 if tokens == Tokens::Kept { "with" } else { "without" }
             )));
         }
-        Some(_) if !really => {
+        Some(_) if !confirmed => {
             return Err(RepairError::Refused(
-                "a restore into this folder has not finished: say --yes to finish it".into(),
+                "a restore into this data directory has not finished: add --yes to finish it".into(),
             ));
         }
         Some(_) => {}
     }
-    while let Some(begun) = work.place.begun::<Begun>()? {
-        if work.take_step(&begun)? == Step::End {
+    while let Some(begun) = work.dir.begun::<RestoreRecord>()? {
+        if work.take_step(&begun)? == RestoreStep::End {
             return Ok(Restoration { new: Some(begun.successor.names()), ..found });
         }
     }
     Err(RepairError::Refused(format!("{RESTORE} disappeared during the restore")))
 }
 
-/// Refuses a folder that nothing can be restored into: one that is not blank, unless a restore was begun there.
-pub(super) fn refuse_where_it_must_not_be(config: &Config) -> Result<(), RepairError> {
-    let folder = Folder { disk: Arc::new(RealDisk), path: config.data.clone() };
-    let work = Work { place: Place { config, folder, file: RESTORE }, file: Path::new("") };
-    match work.place.begun::<Begun>()? {
+/// Fails unless the data directory is empty or contains an interrupted restore.
+pub(super) fn check_restore_target(config: &Config) -> Result<(), RepairError> {
+    let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
+    let work = RestoreJob { dir: RepairDir { config, folder, file: RESTORE }, file: Path::new("") };
+    match work.dir.begun::<RestoreRecord>()? {
         Some(_) => Ok(()),
-        None => work.refuse_what_is_not_blank(),
+        None => work.require_blank(),
     }
 }
 
-struct Work<'a> {
-    place: Place<'a>,
-    /// The backup.
+struct RestoreJob<'a> {
+    dir: RepairDir<'a>,
+    /// The path of the backup file.
     file: &'a Path,
 }
 
-impl Work<'_> {
-    fn refuse_what_is_not_blank(&self) -> Result<(), RepairError> {
-        let Folder { disk, path } = &self.place.folder;
-        let blank = identity::load(&self.place.folder)?.is_none_or(|own| own.is_to_join())
-            && !self.place.has_log()?
+impl RestoreJob<'_> {
+    fn require_blank(&self) -> Result<(), RepairError> {
+        let DiskDir { disk, path } = &self.dir.folder;
+        let blank = identity::load(&self.dir.folder)?.is_none_or(|own| own.is_joining())
+            && !self.dir.has_log()?
             && !disk.exists(&path.join("state"))?
-            && under_way(&self.place.folder)?.is_none();
-        match blank {
-            true => Ok(()),
-            false => Err(RepairError::Refused(
-                "this data directory is not blank: restore into another one, or set it aside first (balsa-node set-aside)"
-                    .into(),
-            )),
+            && unfinished_command(&self.dir.folder)?.is_none();
+        if blank {
+            return Ok(());
         }
+        Err(RepairError::Refused(
+            "this data directory is not blank: restore into another one, or set it aside first (balsa-node set-aside)"
+                .into(),
+        ))
     }
 
     fn begin(&self, backup: &Header, to: Succession, tokens: Tokens) -> Result<(), RepairError> {
-        let config = self.place.config;
+        let config = self.dir.config;
         let successor =
-            Successor::mint(config.founding_slot(), config.peer_address(), config.client_address());
+            Successor::mint(config.bootstrap_slot(), config.peer_address(), config.client_address());
         let leap = Leap::new(to, FIRST_TERM);
-        self.place.record(&Begun { backup: backup.clone(), successor, leap, tokens })
+        self.dir.record(&RestoreRecord { backup: backup.clone(), successor, leap, tokens })
     }
 
-    fn facts(&self, begun: &Begun) -> Result<Facts, RepairError> {
-        let (place, successor) = (&self.place, &begun.successor);
-        let leapt = successor.has_leapt(place, begun.leap)?;
-        Ok(Facts {
-            installed: leapt || place.open_store()?.applied_index() == begun.backup.index,
+    fn completed(&self, begun: &RestoreRecord) -> Result<CompletedSteps, RepairError> {
+        let (dir, successor) = (&self.dir, &begun.successor);
+        let leapt = successor.has_leapt(dir, begun.leap)?;
+        Ok(CompletedSteps {
+            installed: leapt || dir.open_store()?.applied_index() == begun.backup.index,
             leapt,
-            has_log: place.has_log()?,
-            named: successor.is_named(place)?,
+            has_log: dir.has_log()?,
+            named: successor.is_named(dir)?,
         })
     }
 
-    fn take_step(&self, begun: &Begun) -> Result<Step, RepairError> {
-        let step = next_step(self.facts(begun)?);
+    fn take_step(&self, begun: &RestoreRecord) -> Result<RestoreStep, RepairError> {
+        let step = next_step(self.completed(begun)?);
         match step {
-            Step::Install => self.install(begun)?,
-            Step::Leap => begun.successor.leap(&self.place, begun.leap)?,
-            Step::MakeLog => begun.successor.make_log(&self.place, begun.leap)?,
-            Step::Name => begun.successor.name(&self.place)?,
-            Step::End => self.place.forget()?,
+            RestoreStep::Install => self.install(begun)?,
+            RestoreStep::Leap => begun.successor.leap(&self.dir, begun.leap)?,
+            RestoreStep::MakeLog => begun.successor.make_log(&self.dir, begun.leap)?,
+            RestoreStep::Name => begun.successor.name(&self.dir)?,
+            RestoreStep::End => self.dir.forget()?,
         }
         Ok(step)
     }
 
-    fn install(&self, begun: &Begun) -> Result<(), RepairError> {
-        let mut store = self.place.open_store()?;
+    fn install(&self, begun: &RestoreRecord) -> Result<(), RepairError> {
+        let mut store = self.dir.open_store()?;
         let sink = store.begin_install()?;
         let mut sink = match begun.tokens {
             Tokens::Kept => sink,
@@ -295,8 +303,9 @@ impl Work<'_> {
     }
 }
 
-/// The first names, and how many others there are. On Kubernetes, the whole answer must fit into the 4 KiB of a Pod's last message.
-fn in_brief(names: &[String]) -> Vec<String> {
+/// Returns the first 16 names, followed by a count of the rest. On Kubernetes, the whole report must fit into a Pod's 4
+/// KiB termination message.
+fn truncate_names(names: &[String]) -> Vec<String> {
     const NAMED_MAX: usize = 16;
     let others = (names.len() > NAMED_MAX).then(|| format!("{} others", names.len() - NAMED_MAX));
     names.iter().take(NAMED_MAX).cloned().chain(others).collect()

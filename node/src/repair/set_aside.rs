@@ -1,27 +1,28 @@
-//! Gives up the data in a data directory, but keeps it for people to look at: the node that starts there next joins a cluster.
+//! The `set-aside` command: moves a node's data into a subdirectory, so that the node joins a cluster as a new member.
 //!
-//! For members that a recovery left behind: their disks belong to a cluster that no longer exists, and a node would stop on
-//! them. They join the new cluster and never found another beside it, whatever their settings say (hazard 20).
+//! The command is meant for the old members after a recovery: their data belongs to a cluster that no longer exists.
+//! The directory gets an identity that can only join, so the node never bootstraps a second cluster, regardless of its
+//! settings.
 
 use super::RepairError;
 use crate::data_dir::identity::{self, Identity};
-use crate::data_dir::repair_work::{RECOVERY, under_way};
-use crate::data_dir::{FolderLock, mint_id, set_aside as removal};
+use crate::data_dir::repair_work::{RECOVERY, unfinished_command};
+use crate::data_dir::{DataDirLock, random_id, set_aside as removal};
 use balsa_engine::boot;
-use balsa_log::{Folder, RealDisk};
+use balsa_log::{DiskDir, RealDisk};
 use balsa_raft::NodeId;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Sets the data in `path` aside, or only says what it would do. Returns the folder that keeps it; `None`: `path` is blank
-/// already.
-pub fn set_aside(path: &Path, really: bool) -> Result<Option<PathBuf>, RepairError> {
-    let _lock = FolderLock::try_take(path)?;
-    let folder = Folder { disk: Arc::new(RealDisk), path: path.to_owned() };
-    if under_way(&folder)? == Some("restore") {
+/// Sets aside the data in the data directory `path`, and returns the subdirectory that holds it. Returns `None` if
+/// there is no member's data. Without `confirmed`, changes nothing.
+pub fn set_aside(path: &Path, confirmed: bool) -> Result<Option<PathBuf>, RepairError> {
+    let _lock = DataDirLock::try_take(path)?;
+    let folder = DiskDir { disk: Arc::new(RealDisk), path: path.to_owned() };
+    if unfinished_command(&folder)? == Some("restore") {
         return Err(RepairError::Refused(
-            "a restore into this folder has not finished: finish it with `balsa-node restore --yes`, or empty the \
-             folder"
+            "a restore into this data directory has not finished: finish it with `balsa-node restore --yes`, or \
+             empty the directory"
                 .to_owned(),
         ));
     }
@@ -33,26 +34,26 @@ pub fn set_aside(path: &Path, really: bool) -> Result<Option<PathBuf>, RepairErr
             )),
         };
     };
-    if own.is_to_join() {
+    if own.is_joining() {
         return Ok(None);
     }
     let kept = removal::kept_in(&folder, own.node);
-    if !really {
+    if !confirmed {
         return Ok(Some(kept.path));
     }
-    // From here on the identity is never used again, even if this is interrupted.
+    // Mark the identity as removed first, so that it is never used again even if this command is interrupted.
     let own = Identity { removed: true, ..own };
     identity::save(&folder, &own)?;
-    if under_way(&folder)?.is_some() {
-        // An unfinished recovery is given up with the rest. Its record goes first: it must never ask to be finished on a
-        // folder whose data is gone.
+    if unfinished_command(&folder)?.is_some() {
+        // Abandon an unfinished recovery too. Move its record before the data, so that the recovery cannot be resumed
+        // in a directory whose data is gone.
         folder.disk.create_dir_all(&kept.path)?;
         folder.disk.rename(&path.join(RECOVERY), &kept.path.join(RECOVERY))?;
         folder.disk.sync_dir(&kept.path)?;
         folder.disk.sync_dir(path)?;
     }
     removal::move_data(&folder, &own)?;
-    identity::save(&folder, &Identity::without_founding(None, NodeId(mint_id()), None))?;
+    identity::save(&folder, &Identity::without_bootstrap(None, NodeId(random_id()), None))?;
     Ok(Some(kept.path))
 }
 
@@ -62,11 +63,11 @@ mod tests {
     use balsa_engine::status::ClusterId;
 
     #[test]
-    fn what_was_there_is_kept_and_the_folder_is_to_join() {
+    fn keeps_the_data_and_leaves_a_joining_identity() {
         let home = tempfile::tempdir().unwrap();
-        let folder = Folder { disk: Arc::new(RealDisk), path: home.path().into() };
+        let folder = DiskDir { disk: Arc::new(RealDisk), path: home.path().into() };
         assert!(set_aside(home.path(), true).unwrap().is_none(), "there is nothing yet");
-        let own = Identity::without_founding(Some(ClusterId(7)), NodeId(0xa), Some(2));
+        let own = Identity::without_bootstrap(Some(ClusterId(7)), NodeId(0xa), Some(2));
         identity::save(&folder, &own).unwrap();
         for part in ["log", "state"] {
             std::fs::create_dir(home.path().join(part)).unwrap();
@@ -77,9 +78,9 @@ mod tests {
 
         assert_eq!(set_aside(home.path(), true).unwrap(), Some(kept.clone()));
         let next = identity::load(&folder).unwrap().unwrap();
-        assert!(next.is_to_join() && next.node != own.node && next.founders.is_empty(), "{next:?}");
+        assert!(next.is_joining() && next.node != own.node && next.founders.is_empty(), "{next:?}");
         assert!(kept.join("log").is_dir() && kept.join("state").is_dir());
-        let aside = Folder { path: kept, ..folder.clone() };
+        let aside = DiskDir { path: kept, ..folder.clone() };
         assert_eq!(identity::load(&aside).unwrap(), Some(Identity { removed: true, ..own }));
         assert!(set_aside(home.path(), true).unwrap().is_none(), "nothing is left to set aside");
 

@@ -1,18 +1,17 @@
-//! Turns a state into that of a new cluster of one: what recovering and restoring have in common.
+//! The steps that `recover` and `restore` share to turn a store into a new single-node cluster.
 //!
-//! Wherever the state comes from, its numbers leap far above all that the old cluster can have used
-//! ([`balsa_store::Succession`]), the log begins anew after that leap with a membership of one, and the folder gets an
-//! identity that nobody ever had. Each step is looked up on the disk before it is done, so that the next run finishes an
-//! interrupted one.
+//! The store's revision and applied index *leap* far above any that the old cluster can have used
+//! ([`balsa_store::Succession`]). A new log starts at that index with a single-node membership, and the data directory
+//! gets a new identity. Each step has a check for its result on disk, so that an interrupted run can be resumed.
 
 use super::RepairError;
 use crate::config::Config;
 use crate::data_dir::identity::{self, Identity, hex_id};
-use crate::data_dir::mint_id;
+use crate::data_dir::random_id;
 use balsa_engine::boot::{self, BootError};
 use balsa_engine::directory::{Directory, Member};
 use balsa_engine::status::ClusterId;
-use balsa_log::{Folder, Log, LogIdentity, durable_file};
+use balsa_log::{DiskDir, Log, LogIdentity, durable_file};
 use balsa_raft::membership::Membership;
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{HardState, Index, NodeId, Term};
@@ -21,7 +20,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The new cluster and its only node: chosen once, and recorded before anything is done.
+/// The IDs and addresses of the new cluster's only node. They are recorded before the first step, so that a resumed run
+/// uses the same IDs.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Successor {
     #[serde(with = "hex_id")]
@@ -33,7 +33,8 @@ pub(super) struct Successor {
     pub(super) client_address: String,
 }
 
-/// Where the new cluster's numbers begin, far above the old one's.
+/// The log index, revision and term that the new cluster starts at. The index and revision are far above the old
+/// cluster's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Leap {
     pub(super) applied_index: u64,
@@ -48,29 +49,29 @@ impl Leap {
 }
 
 impl Successor {
-    /// A new cluster with IDs that nobody ever had.
+    /// Generates a random cluster ID and node ID for the new cluster.
     pub(super) fn mint(slot: u32, peer_address: String, client_address: String) -> Successor {
-        Successor { new_cluster: mint_id(), new_node: mint_id(), slot, peer_address, client_address }
+        Successor { new_cluster: random_id(), new_node: random_id(), slot, peer_address, client_address }
     }
 
-    /// The IDs of the new cluster and its node.
+    /// Returns the new cluster ID and node ID.
     pub(super) fn names(&self) -> (ClusterId, NodeId) {
         (ClusterId(self.new_cluster), NodeId(self.new_node))
     }
 
-    /// Whether the store has leapt.
-    pub(super) fn has_leapt(&self, place: &Place<'_>, leap: Leap) -> Result<bool, RepairError> {
-        Ok(place.open_store()?.applied_index() == leap.applied_index)
+    /// Returns whether the store has already advanced to the index of `leap`.
+    pub(super) fn has_leapt(&self, dir: &RepairDir<'_>, leap: Leap) -> Result<bool, RepairError> {
+        Ok(dir.open_store()?.applied_index() == leap.applied_index)
     }
 
-    /// Makes the store leap; durable when this returns.
-    pub(super) fn leap(&self, place: &Place<'_>, leap: Leap) -> Result<(), RepairError> {
+    /// Durably advances the store to the index and revision of `leap`.
+    pub(super) fn leap(&self, dir: &RepairDir<'_>, leap: Leap) -> Result<(), RepairError> {
         let to = Succession { applied_index: leap.applied_index, revision: leap.revision };
-        Ok(place.open_store()?.succeed(to)?)
+        Ok(dir.open_store()?.succeed(to)?)
     }
 
-    /// Creates the log, which begins after the leap.
-    pub(super) fn make_log(&self, place: &Place<'_>, leap: Leap) -> Result<(), RepairError> {
+    /// Creates an empty log that starts at the index of `leap`, with this node as the only voter.
+    pub(super) fn make_log(&self, dir: &RepairDir<'_>, leap: Leap) -> Result<(), RepairError> {
         let mut directory = Directory::default();
         directory.put(Member {
             id: self.new_node,
@@ -84,47 +85,47 @@ impl Successor {
         let term = Term(leap.term);
         let start = SnapshotMeta { index: Index(leap.applied_index), term, membership: Arc::new(membership) };
         let names = LogIdentity { cluster: self.new_cluster, node: self.new_node };
-        let log = boot::log_folder(&place.folder);
+        let log = boot::log_folder(&dir.folder);
         let hard_state = HardState { term, vote: None };
-        Log::create(log, place.config.log(), names, balsa_engine::log_start(&start), hard_state, &[])?;
+        Log::create(log, dir.config.log(), names, balsa_engine::log_start(&start), hard_state, &[])?;
         Ok(())
     }
 
-    /// Whether the folder has the new identity.
-    pub(super) fn is_named(&self, place: &Place<'_>) -> Result<bool, RepairError> {
-        Ok(identity::load(&place.folder)?.is_some_and(|own| own.node.0 == self.new_node))
+    /// Returns whether the identity file already holds the new node ID.
+    pub(super) fn is_named(&self, dir: &RepairDir<'_>) -> Result<bool, RepairError> {
+        Ok(identity::load(&dir.folder)?.is_some_and(|own| own.node.0 == self.new_node))
     }
 
-    /// Gives the folder the new identity.
-    pub(super) fn name(&self, place: &Place<'_>) -> Result<(), RepairError> {
+    /// Writes the new IDs to the identity file.
+    pub(super) fn name(&self, dir: &RepairDir<'_>) -> Result<(), RepairError> {
         let (cluster, node) = self.names();
-        let own = Identity::without_founding(Some(cluster), node, Some(self.slot));
-        Ok(identity::save(&place.folder, &own)?)
+        let own = Identity::without_bootstrap(Some(cluster), node, Some(self.slot));
+        Ok(identity::save(&dir.folder, &own)?)
     }
 }
 
-/// A data directory under repair, and the name of the file that records the work: while that exists, no node starts.
-pub(super) struct Place<'a> {
+/// A data directory under repair, and the name of its progress file. No node starts while that file exists.
+pub(super) struct RepairDir<'a> {
     pub(super) config: &'a Config,
-    pub(super) folder: Folder,
+    pub(super) folder: DiskDir,
     pub(super) file: &'static str,
 }
 
-impl Place<'_> {
-    /// The recorded work, if it has not finished.
+impl RepairDir<'_> {
+    /// Reads the progress file. Returns `None` if no repair is in progress.
     pub(super) fn begun<T: DeserializeOwned>(&self) -> Result<Option<T>, RepairError> {
         let Some(bytes) = durable_file::read(&self.folder, self.file)? else { return Ok(None) };
         let damaged = |error| RepairError::Refused(format!("{} is damaged: {error}", self.file));
         serde_json::from_slice(&bytes).map(Some).map_err(damaged)
     }
 
-    /// Records the work; durable when this returns.
+    /// Writes the progress file atomically and durably.
     pub(super) fn record<T: Serialize>(&self, begun: &T) -> Result<(), RepairError> {
         let bytes = serde_json::to_vec(begun).map_err(std::io::Error::other)?;
         Ok(durable_file::write(&self.folder, self.file, &bytes)?)
     }
 
-    /// Removes the record: the work is finished.
+    /// Deletes the progress file, which completes the repair.
     pub(super) fn forget(&self) -> Result<(), RepairError> {
         self.folder.disk.remove(&self.folder.path.join(self.file))?;
         Ok(self.folder.disk.sync_dir(&self.folder.path)?)

@@ -1,4 +1,4 @@
-//! Tasks that run beside the engine, from its start until the node stops.
+//! Background tasks that run from the start of the engine until the node stops.
 
 use crate::data_dir::identity::{self, Identity};
 use crate::membership::{self, ControlCall, Member, MembershipSettings};
@@ -7,7 +7,7 @@ use crate::shell::{self, Arrival, Handle};
 use balsa_engine::Event;
 use balsa_engine::request::AdminRequest;
 use balsa_engine::storage::Space;
-use balsa_log::Folder;
+use balsa_log::DiskDir;
 use balsa_peer::{Inbound, PeerHub};
 use balsa_store::row_store::RowStore;
 use bytes::Bytes;
@@ -15,31 +15,32 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// How often the metrics of the transport and the disk are updated.
+/// Interval between updates of the transport and disk metrics.
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a node checks whether the cluster knows its addresses, until it does.
+/// Interval at which a node checks whether the membership lists its current addresses, until it does.
 const ANNOUNCE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The timeout of a request to record them, and the pause after one that failed.
+/// Timeout of a request to update this node's addresses, and the delay after a failed one.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// As a member: answers founders that ask again.
-pub(super) async fn answer_founders(
+/// Serves control requests (cluster discovery and bootstrap) after this node has become a member.
+pub(super) async fn serve_control_requests(
     mut calls: mpsc::Receiver<ControlCall>,
-    folder: Folder,
+    folder: DiskDir,
     slot: u32,
     client_address: String,
 ) {
     while let Some((question, reply_to)) = calls.recv().await {
         let answer = match identity::load(&folder) {
-            Ok(Some(identity)) => membership::answer_as_member(&identity, slot, &client_address, &question),
+            Ok(Some(identity)) => membership::respond_as_member(&identity, slot, &client_address, &question),
             _ => Bytes::new(),
         };
         let _ = reply_to.send(answer);
     }
 }
 
-/// As the founder that proposed the cluster: tells the others to begin, and records when all have.
-pub(super) async fn finish_founding(folder: Folder, member: Member, settings: MembershipSettings) {
+/// On the node that proposed the bootstrap, sends `Begin` to the other initial members, and records when all have
+/// started.
+pub(super) async fn finish_bootstrap(folder: DiskDir, member: Member, settings: MembershipSettings) {
     if member.to_begin.is_empty() {
         return;
     }
@@ -47,11 +48,11 @@ pub(super) async fn finish_founding(folder: Folder, member: Member, settings: Me
     if let Ok(Some(recorded)) = identity::load(&folder)
         && let Err(error) = identity::save(&folder, &Identity { founded: true, ..recorded })
     {
-        tracing::warn!(%error, "cannot record that the founding is complete; this node will tell the other founders again at its next start");
+        tracing::warn!(%error, "cannot record that bootstrap is complete; this node will notify the other initial members again at its next start");
     }
 }
 
-/// Copies the transport's counters to the metrics.
+/// Periodically copies the peer transport's counters to the metrics.
 pub(super) async fn count(hub: Arc<PeerHub>, inbound: Inbound, metrics: Arc<Metrics>) {
     loop {
         shell::set_transport(&metrics, &hub.stats(), &inbound.stats());
@@ -59,9 +60,9 @@ pub(super) async fn count(hub: Arc<PeerHub>, inbound: Inbound, metrics: Arc<Metr
     }
 }
 
-/// Tells the engine and the metrics how much disk space there is.
+/// Periodically measures free disk space and the store's size, and reports them to the engine and the metrics.
 pub(super) async fn measure_space(
-    folder: Folder,
+    folder: DiskDir,
     row_store: Arc<dyn RowStore>,
     inputs: mpsc::Sender<Arrival>,
     metrics: Arc<Metrics>,
@@ -70,7 +71,7 @@ pub(super) async fn measure_space(
     loop {
         let (folder, row_store) = (folder.clone(), row_store.clone());
         let log_bytes = u64::try_from(metrics.log_bytes.get()).unwrap_or_default();
-        // A disk that hangs blocks only this thread.
+        // Measure on a blocking thread, so that a hung disk cannot stall the runtime.
         let measured = tokio::task::spawn_blocking(move || {
             let free_bytes = folder.disk.free_bytes(&folder.path).ok()?;
             let (store_bytes, is_store_full) = (row_store.size_bytes(), row_store.is_full());
@@ -79,17 +80,17 @@ pub(super) async fn measure_space(
         if let Ok(Some(space)) = measured.await {
             metrics.disk_available_bytes.set(gauge(space.free_bytes));
             metrics.store_bytes.set(gauge(space.store_bytes));
-            let _ = inputs.send(Arrival::Event(Event::Space(space))).await; // closed: the node stops
+            let _ = inputs.send(Arrival::Event(Event::Space(space))).await; // fails only during shutdown
         }
         tokio::time::sleep(COUNT_INTERVAL).await;
     }
 }
 
-/// Tells the cluster this node's addresses, if it has recorded others.
+/// Updates this node's addresses in the cluster membership if they differ from the configured ones.
 pub(super) async fn announce(handle: Handle, (peer_address, client_address): (String, String)) {
     loop {
         let status = handle.status();
-        // Until the node has caught up, its membership may lack a later change of address.
+        // Wait until the node has caught up, because until then its membership may lack a later address change.
         if status.caught_up
             && let (Some(id), Some(_)) = (status.node, status.leader)
             && let Some(own) = status.members.iter().find(|member| member.id == id)

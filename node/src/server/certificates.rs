@@ -1,34 +1,37 @@
-//! The certificates that the operator provides: read at the start, and again while the node runs. What cannot be used stops a start,
-//! but later only leaves the last good one in place.
+//! Loads and reloads the certificates in the settings `tls` and `etcd_client_ca`. An invalid file prevents startup.
+//! After startup, the last valid version stays in use instead.
 
 use super::ServeError;
 use crate::config::Config;
 use crate::metrics::Metrics;
-use balsa_tls::{Authorities, ClientTls, OwnCertificate, Provided};
+use balsa_tls::{ClientCas, ClientTls, OperatorCertificates, ServerCertificate};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
-/// How often the files are read again.
+/// Interval between reloads of the certificate files.
 const READ_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Gives `tls` what the settings name. The task that is returned keeps that up to date.
+/// Loads the configured certificates into `tls`, and returns a task that reloads them when the files change.
 pub(super) fn provide(
     config: &Config,
     tls: ClientTls,
     metrics: Arc<Metrics>,
 ) -> Result<impl Future<Output = ()> + use<>, ServeError> {
     let own = config.tls.iter().flat_map(|folder| ["tls.crt", "tls.key"].map(|name| folder.join(name)));
-    let mut own = Files::new("tls", own, |files| OwnCertificate::parse(&files[0], &files[1]));
+    let mut own = Files::new("tls", own, |files| ServerCertificate::parse(&files[0], &files[1]));
     let mut authorities =
-        Files::new("etcd_client_ca", config.etcd_client_ca.clone(), |files| Authorities::parse(&files[0]));
+        Files::new("etcd_client_ca", config.etcd_client_ca.clone(), |files| ClientCas::parse(&files[0]));
     let has_files = !own.paths.is_empty() || !authorities.paths.is_empty();
     let mut logged_defect = None;
     let mut read = move || {
         let (of_own, of_authorities) = (own.read(), authorities.read());
         if of_own == Ok(true) || of_authorities == Ok(true) {
-            tls.provide(Provided { certificate: own.good.clone(), authorities: authorities.good.clone() });
+            tls.provide(OperatorCertificates {
+                certificate: own.good.clone(),
+                authorities: authorities.good.clone(),
+            });
         }
         let ends = own.good.as_ref().and_then(|own| own.ends.duration_since(SystemTime::UNIX_EPOCH).ok());
         metrics.certificate_end.set(ends.map_or(0, |ends| ends.as_secs().cast_signed()));
@@ -56,19 +59,20 @@ pub(super) fn provide(
             tokio::time::sleep(READ_INTERVAL).await;
             let trouble = read();
             if trouble.is_some() && trouble != told {
-                tracing::warn!(why = trouble, "the certificates that were read before stay in use");
+                tracing::warn!(why = trouble, "cannot reload the certificates; keeping the previous ones");
             }
             told = trouble;
         }
     })
 }
 
-/// The files of a setting, which are taken only together. There are none if it is not set.
+/// The files of one setting, such as a certificate and its private key, which are always reloaded together. `paths` is
+/// empty if the setting is unset.
 struct Files<T> {
     setting: &'static str,
     paths: Vec<PathBuf>,
     parse: fn(&[Vec<u8>]) -> io::Result<T>,
-    /// What they had when they were last usable, and what that means.
+    /// The last valid contents of the files. `good` is their parsed form.
     contents: Vec<Vec<u8>>,
     good: Option<T>,
 }
@@ -82,7 +86,7 @@ impl<T> Files<T> {
         Files { setting, paths: paths.into_iter().collect(), parse, contents: Vec::new(), good: None }
     }
 
-    /// Returns whether they have something new.
+    /// Rereads the files, and returns whether their contents have changed.
     fn read(&mut self) -> Result<bool, String> {
         let unusable =
             |path: &PathBuf, error| format!("cannot use {} ({}): {error}", self.setting, path.display());
@@ -93,7 +97,7 @@ impl<T> Files<T> {
         }
         self.good = Some((self.parse)(&contents).map_err(|error| unusable(&self.paths[0], error))?);
         self.contents = contents;
-        tracing::info!(setting = self.setting, "certificates were read");
+        tracing::info!(setting = self.setting, "loaded certificates");
         Ok(true)
     }
 }

@@ -1,13 +1,13 @@
-//! The node's cluster key: where it comes from, that it is read again while the node runs, and when plain peers are refused.
+//! Loading and rotation of the cluster key, and the switch to TLS-only peer connections once all members have the key.
 
 use super::ServeError;
 use crate::config::Config;
 use crate::data_dir::cluster_key::{close, copy_in, is_closed, read, save};
 use crate::data_dir::identity;
-use crate::kubernetes::{Api, Claim};
+use crate::kubernetes::{Api, KeyBootstrap};
 use crate::metrics::Metrics;
 use crate::shell::Handle;
-use balsa_log::Folder;
+use balsa_log::DiskDir;
 use balsa_peer::PeerHub;
 use balsa_tls::{ClientTls, ClusterKeys, PeerTls};
 use balsa_wire::secrets::masked;
@@ -19,37 +19,37 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often the file is read again.
+/// Interval between reloads of the cluster key.
 const READ_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a blank disk waits for members to write the key of a founded cluster into an empty Secret.
-const EMPTY_PATIENCE: Duration = Duration::from_secs(30);
-/// How soon an API server that did not answer is asked again.
+/// Time that a new node waits for the members of an existing cluster to write their key into an empty Secret.
+const EMPTY_SECRET_TIMEOUT: Duration = Duration::from_secs(30);
+/// Delay before retrying a failed request to the API server.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// How often the node looks whether all members have a key.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between checks of whether all members have the cluster key.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The key of a node that has one.
+/// The node's cluster key, and the peer and client TLS configurations that are derived from it.
 #[derive(Clone)]
 pub(super) struct ClusterKey {
     pub(super) tls: PeerTls,
     pub(super) clients: ClientTls,
     source: Source,
-    /// What it had when it was last read.
+    /// The contents of the key file that is currently in use.
     file: Vec<u8>,
 }
 
-/// Where a node's key comes from.
+/// The source that the cluster key is loaded from.
 #[derive(Clone)]
 enum Source {
     File(PathBuf),
-    /// A Secret of Kubernetes.
+    /// The Kubernetes Secret with this name.
     Secret(Api, String),
-    /// The copy in the data directory, because the settings name none.
+    /// The copy in the data directory, used if no key is configured.
     Copy,
 }
 
 impl ClusterKey {
-    /// Reads the key that the settings name, or else the copy in the data directory.
+    /// Loads the configured cluster key, or else its copy in the data directory. Returns `None` if the node has no key.
     pub(super) async fn read(config: &Config) -> Result<Option<ClusterKey>, ServeError> {
         let copy = copy_in(&config.data);
         let (source, file) = match (&config.cluster_key, config.kubernetes_key.clone(), config.kubernetes()) {
@@ -90,34 +90,40 @@ impl ClusterKey {
         Ok(Some(ClusterKey { tls, clients, source, file }))
     }
 
-    /// Keeps a copy in the data directory, which this process has locked.
-    pub(super) fn keep(&self, folder: &Folder) -> Result<(), ServeError> {
+    /// Saves a copy of the key in the data directory. The caller must hold the directory's lock.
+    pub(super) fn keep(&self, folder: &DiskDir) -> Result<(), ServeError> {
         let kept =
             save(folder, &self.file).and_then(|()| if self.tls.is_closed() { close(folder) } else { Ok(()) });
         kept.map_err(|error| {
-            ServeError::Key(format!("cannot keep the cluster key in the data directory: {error}"))
+            ServeError::Key(format!("cannot save the cluster key in the data directory: {error}"))
         })
     }
 
-    /// Uses what the file has now.
-    fn take(&self, folder: &Folder, file: &[u8]) -> Result<(), Box<dyn Error>> {
+    /// Switches to the keys in `file`, and updates the copy in the data directory.
+    fn take(&self, folder: &DiskDir, file: &[u8]) -> Result<(), Box<dyn Error>> {
         let keys = ClusterKeys::parse(file)?;
         self.tls.replace(&keys)?;
         self.clients.replace(&keys)?;
         Ok(save(folder, file)?)
     }
 
-    /// Uses each new content of its source, if it is valid.
-    pub(super) async fn follow(mut self, folder: Folder, metrics: Arc<Metrics>) {
-        let mut refused = Vec::new(); // what was found last and cannot be used
+    /// Reloads the key periodically, and applies each valid change (key rotation). An invalid key is logged and
+    /// ignored.
+    pub(super) async fn follow(mut self, folder: DiskDir, metrics: Arc<Metrics>) {
+        let mut refused = Vec::new(); // the last invalid contents, so that they are logged only once
         loop {
             self.publish_ca().await;
             tokio::time::sleep(READ_INTERVAL).await;
             let read = match &self.source {
-                Source::File(path) => fs::read(path).ok(), // if not, it is being replaced, or the key stays what it was
+                // If the file is unreadable, for example while it is being replaced, the current key stays in use.
+                Source::File(path) => fs::read(path).ok(),
                 Source::Secret(api, secret) => {
-                    let claim =
-                        Claim { copy: Some(&self.file), is_member: true, is_first: false, needs_key: true };
+                    let claim = KeyBootstrap {
+                        copy: Some(&self.file),
+                        is_member: true,
+                        is_first: false,
+                        needs_key: true,
+                    };
                     api.cluster_key(secret, claim).await.ok().flatten()
                 }
                 Source::Copy => return,
@@ -133,7 +139,7 @@ impl ClusterKey {
                         true
                     }
                     Err(why) => {
-                        tracing::warn!(%why, "the new cluster key is not used; the old one stays");
+                        tracing::warn!(%why, "the new cluster key is not usable; keeping the old one");
                         refused = file;
                         false
                     }
@@ -143,7 +149,7 @@ impl ClusterKey {
         }
     }
 
-    /// On Kubernetes, publishes what clients have to trust.
+    /// On Kubernetes, publishes the CA certificates for clients in a ConfigMap.
     async fn publish_ca(&self) {
         if let Source::Secret(api, _) = &self.source
             && let Ok(keys) = ClusterKeys::parse(&self.file)
@@ -157,7 +163,7 @@ impl ClusterKey {
     }
 }
 
-/// Returns the hosts that clients may dial without naming them in the handshake: the advertised IP address or dotless name, and
+/// Returns the hosts that clients may connect to without sending SNI: the advertised IP address or dotless name, and
 /// the short names of the chart's Services.
 fn hosts_without_sni(config: &Config) -> Vec<String> {
     let advertised = config.client_address();
@@ -170,11 +176,14 @@ fn hosts_without_sni(config: &Config) -> Vec<String> {
     host.into_iter().chain(services).filter(is_dotless).chain(ip).collect()
 }
 
-/// The key in a Secret, or this node's copy if the API server does not answer. A member of a cluster without a key starts as well, unless
-/// its settings need one. A blank disk waits for an answer, since it also has to know whether a cluster was founded here before.
+/// Reads the cluster key from a Kubernetes Secret.
+///
+/// If that fails, a node with a copy of the key uses the copy, and a member without one starts without a key unless its
+/// settings need one. A node with an empty data directory keeps retrying, since it needs the API server for the
+/// bootstrap marker anyway.
 async fn from_secret(config: &Config, api: &Api, secret: &str, copy: Option<Vec<u8>>) -> Option<Vec<u8>> {
     let is_member = config.data.join(identity::FILE).exists();
-    let claim = Claim {
+    let claim = KeyBootstrap {
         copy: copy.as_deref(),
         is_member,
         is_first: config.membership().initial_peers.keys().next() == config.slot.as_ref(),
@@ -193,22 +202,24 @@ async fn from_secret(config: &Config, api: &Api, secret: &str, copy: Option<Vec<
         if copy.is_some() || is_member && !claim.needs_key {
             return copy;
         }
-        if !is_member && claim.needs_key && since.elapsed() > EMPTY_PATIENCE && api.has_mark().await {
-            return None; // its cluster has no key yet: it joins, and gets one when it is restarted
+        if !is_member && claim.needs_key && since.elapsed() > EMPTY_SECRET_TIMEOUT && api.has_mark().await {
+            // The existing cluster has no key yet. Join it without one, and load the key at a later restart.
+            return None;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Ends plain connections for good once all other members take encrypted ones: then they have the key as well.
+/// Permanently disables unencrypted peer connections once every other member is connected over TLS, which proves that
+/// it has the cluster key.
 pub(super) async fn close_when_all_have_it(
     tls: PeerTls,
-    folder: Folder,
+    folder: DiskDir,
     handle: Handle,
     peers: Arc<PeerHub>,
 ) {
     while !tls.is_closed() {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let (status, stats) = (handle.status(), peers.stats());
         let has_key =
             |id| stats.iter().any(|peer| peer.node == id && peer.message.connected && peer.message.encrypted);

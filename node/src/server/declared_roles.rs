@@ -1,4 +1,4 @@
-//! The leader keeps the roles of the settings as they are declared there, once all members have the cluster key.
+//! Reconciles the cluster's RBAC roles with those declared in the `roles` setting.
 
 use crate::config::Roles;
 use crate::roles;
@@ -12,10 +12,11 @@ use balsa_tls::PeerTls;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often the leader compares them, and how long a change may take.
+/// Interval between comparisons of the stored and declared roles, and the timeout for updating one role.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// See above.
+/// Runs forever, and rewrites each stored role that differs from its declaration. Acts only while this node is the
+/// leader and all members have the cluster key.
 pub(super) async fn keep(declared: Roles, tls: PeerTls, handle: Handle, reader: Arc<ArcSwap<Reader>>) {
     let mut is_told = false;
     loop {

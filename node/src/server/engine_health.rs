@@ -1,4 +1,4 @@
-//! What the health checks know about the engine: whether its event loop is running, and how old its state is.
+//! Engine state for health checks: whether the event loop is making progress, and how stale the local store may be.
 
 use crate::service::{AppliedAge, Probe};
 use balsa_background::since_boot;
@@ -6,43 +6,48 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
-/// The engine is alive if its event loop has turned within this time.
+/// The engine counts as alive if its event loop has completed an iteration within this time.
 const ALIVE_WITHIN: Duration = Duration::from_secs(10);
 
-/// Shared by the engine's thread, which writes it, and the API, which reads it.
+/// Liveness and staleness data, written by the engine thread and read by the API.
 #[derive(Clone)]
 pub(super) struct EngineHealth {
-    /// The start of the engine's clock.
+    /// The instant at which the engine's clock is 0.
     pub(super) epoch: Instant,
-    /// The same moment on the clock that goes on while the machine sleeps.
+    /// The time of `epoch` on the boot clock, which keeps running while the machine is suspended.
     boot_epoch: Duration,
-    /// When the engine last turned, in ms since `epoch`.
+    /// Time of the event loop's last iteration, in milliseconds since `epoch`.
     pub(super) turned_ms: Arc<AtomicU64>,
     freshness: Arc<Freshness>,
     is_running: Arc<AtomicBool>,
-    /// When the state that the disk had at the start was the cluster's newest.
+    /// When the store that was on disk at startup was last known to be up to date.
     flushed: Arc<OnceLock<SystemTime>>,
 }
 
-/// When the state was last known to be the cluster's newest. The engine's clock stands still while the machine sleeps, but the
-/// others go on.
+/// The time at which the local store was last known to be up to date. It accounts for machine suspension, during which
+/// the engine's clock stops but the cluster keeps accepting writes.
 #[derive(Default)]
 struct Freshness {
-    /// In ms since `epoch`, with the time asleep; 0: never since the start.
+    /// The time in milliseconds since `epoch`, including time suspended. 0 if the store has not been up to date since
+    /// startup.
     at_ms: AtomicU64,
-    /// How long the machine had slept when it was noted.
+    /// The machine's total time suspended at the last update, in milliseconds.
     slept_ms: AtomicU64,
 }
 
 impl Freshness {
-    /// The state was the newest at `at_ms` by the engine's clock, and the machine has slept for `slept_ms` so far. What was asked
-    /// before a sleep may be answered after it, so a sleep counts as age until the next time.
+    /// Records that the store was up to date at `at_ms` on the engine's clock. `slept_ms` is the total time suspended
+    /// so far.
+    ///
+    /// A suspension counts toward staleness until the second update after it, because the first may result from a
+    /// request sent before the suspension.
     fn note(&self, at_ms: u64, slept_ms: u64) {
         let slept_before_ms = self.slept_ms.swap(slept_ms, Ordering::Relaxed);
         self.at_ms.store(at_ms + slept_before_ms, Ordering::Relaxed);
     }
 
-    /// The age at `now_ms` by the engine's clock; `None` if it was never the newest.
+    /// Returns the store's maximum staleness at `now_ms` on the engine's clock, or `None` if it has not been up to date
+    /// since startup.
     fn age_ms(&self, now_ms: u64, slept_ms: u64) -> Option<u64> {
         let at_ms = self.at_ms.load(Ordering::Relaxed);
         (at_ms != 0).then(|| (now_ms + slept_ms).saturating_sub(at_ms))
@@ -50,7 +55,7 @@ impl Freshness {
 }
 
 impl EngineHealth {
-    /// For an engine that is not running yet.
+    /// Creates the health state of an engine that has not started yet.
     pub(super) fn new() -> EngineHealth {
         EngineHealth {
             epoch: Instant::now(),
@@ -62,17 +67,17 @@ impl EngineHealth {
         }
     }
 
-    /// Records when the state on the disk was the cluster's newest.
+    /// Records when the store on disk was last up to date, as the staleness bound until the node hears from a leader.
     pub(super) fn set_flushed(&self, at: SystemTime) {
-        let _ = self.flushed.set(at); // called once for each member
+        let _ = self.flushed.set(at); // only called once, at startup
     }
 
-    /// From now on, the engine's event loop must keep turning.
+    /// Marks the engine as started. From now on, the liveness probe fails if the event loop stalls.
     pub(super) fn set_running(&self) {
         self.is_running.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the event loop is turning; `true` before the engine runs.
+    /// Returns the liveness probe, which is true while the event loop is making progress or the engine has not started.
     pub(super) fn alive(&self) -> Probe<bool> {
         let engine_health = self.clone();
         Box::new(move || {
@@ -81,13 +86,13 @@ impl EngineHealth {
         })
     }
 
-    /// Records when the state was the cluster's newest, in ms since `epoch`.
+    /// Returns the callback with which the engine reports when the store was up to date, in milliseconds since `epoch`.
     pub(super) fn fresh(&self) -> Box<dyn Fn(u64) + Send> {
         let engine_health = self.clone();
         Box::new(move |at_ms| engine_health.freshness.note(at_ms, engine_health.clocks_ms().1))
     }
 
-    /// The maximum age of the node's state.
+    /// Returns a function that gives an upper bound on the local store's staleness.
     pub(super) fn applied_age(&self) -> AppliedAge {
         let engine_health = self.clone();
         Arc::new(move || {
@@ -99,7 +104,7 @@ impl EngineHealth {
         })
     }
 
-    /// The engine's time, and how long the machine has slept since `epoch`.
+    /// Returns the engine's clock and the time that the machine has been suspended since `epoch`, both in milliseconds.
     fn clocks_ms(&self) -> (u64, u64) {
         let now = self.epoch.elapsed();
         let slept = since_boot().saturating_sub(self.boot_epoch).saturating_sub(now);
@@ -123,7 +128,7 @@ mod tests {
         assert_eq!(freshness.age_ms(150, 0), Some(50));
         let hour = 3_600_000;
         assert_eq!(freshness.age_ms(150, hour), Some(hour + 50));
-        // This may be the answer to what was asked before the machine slept.
+        // This update may come from a request that was sent before the suspension.
         freshness.note(140, hour);
         assert_eq!(freshness.age_ms(150, hour), Some(hour + 10));
         freshness.note(200, hour);

@@ -1,4 +1,5 @@
-//! Passes messages from the peers' listener to the engine. Queues are bounded, and a frame that cannot be decoded is refused.
+//! Decodes messages from the peer listener and queues them for the engine. The queues are bounded, and a batch with an
+//! undecodable frame is rejected.
 
 use crate::membership::ControlCall;
 use crate::shell::Arrival;
@@ -11,29 +12,29 @@ use std::fmt::Display;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-/// The most bytes of snapshots that have been received but are not in the store yet.
-const BULK_ROOM_BYTES: usize = 8 << 20;
+/// Maximum size of the snapshot chunks that have been received but not yet written to the store, in bytes.
+const SNAPSHOT_BUFFER_BYTES: usize = 8 << 20;
 
 /// Passes messages from peers to the engine.
 #[derive(Clone)]
 pub(super) struct EngineInbox {
     inputs: mpsc::Sender<Arrival>,
     control: mpsc::Sender<ControlCall>,
-    /// In bytes; see [`crate::shell::Room`].
-    bulk_room: Arc<Semaphore>,
+    /// Has one permit per byte of buffered snapshot data, which applies backpressure to the sender.
+    snapshot_buffer: Arc<Semaphore>,
 }
 
 impl EngineInbox {
-    /// `inputs` go to the engine, and `control` to the task that answers founders.
+    /// Creates an inbox that sends Raft messages and snapshots to `inputs`, and control requests to `control`.
     pub(super) fn new(inputs: mpsc::Sender<Arrival>, control: mpsc::Sender<ControlCall>) -> EngineInbox {
-        EngineInbox { inputs, control, bulk_room: Arc::new(Semaphore::new(BULK_ROOM_BYTES)) }
+        EngineInbox { inputs, control, snapshot_buffer: Arc::new(Semaphore::new(SNAPSHOT_BUFFER_BYTES)) }
     }
 }
 
 impl Inbox for EngineInbox {
     async fn message(&self, from: NodeId, frames: Vec<Bytes>) -> Result<(), NotUnderstood> {
-        let messages = understand(frames, message::decode)?;
-        let _ = self.inputs.send(Arrival::Messages(from, messages)).await; // closed if the node is stopping
+        let messages = decode_all(frames, message::decode)?;
+        let _ = self.inputs.send(Arrival::Messages(from, messages)).await; // fails only during shutdown
         Ok(())
     }
 
@@ -58,17 +59,17 @@ impl Inbox for EngineInbox {
     }
 
     async fn bulk(&self, from: NodeId, frames: Vec<Bytes>) -> Result<(), NotUnderstood> {
-        let bytes = frames.iter().map(Bytes::len).sum::<usize>().min(BULK_ROOM_BYTES);
+        let bytes = frames.iter().map(Bytes::len).sum::<usize>().min(SNAPSHOT_BUFFER_BYTES);
         let wanted = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let frames = understand(frames, SnapshotFrame::decode)?;
-        let Ok(room) = self.bulk_room.clone().acquire_many_owned(wanted).await else { return Ok(()) };
+        let frames = decode_all(frames, SnapshotFrame::decode)?;
+        let Ok(room) = self.snapshot_buffer.clone().acquire_many_owned(wanted).await else { return Ok(()) };
         let _ = self.inputs.send(Arrival::Bulk(from, frames, Arc::new(room))).await;
         Ok(())
     }
 }
 
-/// Decodes all frames, or fails: none is skipped.
-fn understand<M, E: Display>(
+/// Decodes all frames, or fails if any is invalid. Skipping a frame would silently lose a message.
+fn decode_all<M, E: Display>(
     frames: Vec<Bytes>,
     decode: impl Fn(Bytes) -> Result<M, E>,
 ) -> Result<Vec<M>, NotUnderstood> {
@@ -84,10 +85,10 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test]
-    async fn what_a_newer_build_says_is_refused_with_all_that_came_beside_it() {
+    async fn an_unknown_frame_rejects_its_whole_batch() {
         let (inputs, mut told) = mpsc::channel(1);
         let inbox = EngineInbox::new(inputs, mpsc::channel(1).0);
-        let newer = Bytes::from_static(&[0x9a, 0x06, 0x00]); // field 99 of a frame
+        let newer = Bytes::from_static(&[0x9a, 0x06, 0x00]); // an unknown protobuf field, number 99
         let known = message::encode(&PeerMessage::ReadIndex { id: 1, term: balsa_raft::Term(1) });
         assert!(inbox.message(NodeId(2), vec![known, newer.clone()]).await.is_err());
         let known = SnapshotFrame::Answer(Answer::Refused { id: 1 }).encode();
@@ -96,11 +97,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_snapshot_that_comes_faster_than_it_is_stored_is_held_up() {
+    async fn a_full_snapshot_buffer_applies_backpressure() {
         let (inputs, mut told) = mpsc::channel(4);
         let inbox = EngineInbox::new(inputs, mpsc::channel(1).0);
         let chunk = SnapshotFrame::Chunk { id: 1, sequence: 0, data: vec![0; 256 << 10].into() }.encode();
-        let as_much_as_there_is_room = BULK_ROOM_BYTES / chunk.len() + 1;
+        let as_much_as_there_is_room = SNAPSHOT_BUFFER_BYTES / chunk.len() + 1;
         assert!(inbox.bulk(NodeId(2), vec![chunk.clone(); as_much_as_there_is_room]).await.is_ok());
         let not_stored_yet = told.recv().await;
         let mut next = std::pin::pin!(inbox.bulk(NodeId(2), vec![chunk]));

@@ -1,5 +1,7 @@
-//! The two listeners of a node, for clients and peers, and the state behind them. They open before the node is a member, so that
-//! probes and people can see what it is waiting for, and close last.
+//! The node's HTTP, etcd and peer listeners, and the state that their requests share.
+//!
+//! The listeners open before the node is a cluster member, so that probes and operators can follow the progress of
+//! startup. They close last.
 
 use super::ServeError;
 use super::cluster_key::ClusterKey;
@@ -26,38 +28,39 @@ use tokio::runtime;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
-/// The most client requests waiting for the engine; further ones are refused.
+/// Capacity of the engine's queue of client requests. When it is full, requests are rejected.
 const REQUEST_QUEUE: usize = 16_384;
-/// The most batches of peer messages waiting for the engine; when the queue is full, connections are not read.
+/// Capacity of the engine's queue of peer message batches. When it is full, the node stops reading from peer
+/// connections (backpressure).
 const INPUT_QUEUE: usize = 4_096;
-/// The most questions about founding waiting for an answer.
+/// Capacity of the queue of control requests (cluster discovery and bootstrap).
 const CONTROL_QUEUE: usize = 64;
 
-/// Both listeners, and the state that their requests see.
+/// The running listeners, and the state that they share with the engine.
 pub(super) struct Listeners {
-    /// The clients' listener. Ends after it was told to stop, when all requests in flight have been answered.
+    /// The HTTP listener's task. After `stop_clients` is set, it exits once all requests in flight have finished.
     pub(super) clients: JoinHandle<()>,
     pub(super) stop_clients: watch::Sender<bool>,
-    /// The listener for etcd's API, if there is one. Ends as `clients` does.
+    /// The etcd listener's task, if the etcd API is enabled. It also stops on `stop_clients`.
     pub(super) etcd: Option<JoinHandle<()>>,
-    /// The peers' listener. Ends after it was told to stop.
+    /// The peer listener's task. It exits after `stop_peers` is set.
     pub(super) peers: JoinHandle<()>,
     pub(super) stop_peers: watch::Sender<bool>,
-    /// This node's identity, once it is a member. Until then, streams of peers are refused.
+    /// This node's identity, set once it is a member. Until then, the peer listener rejects Raft connections.
     pub(super) identity: watch::Sender<Option<LocalIdentity>>,
-    /// Counts and callers of incoming peer streams.
+    /// Statistics of incoming peer connections, and the address of the last peer that connected too early.
     pub(super) inbound: Inbound,
-    /// Passes on messages from peers.
+    /// Decodes peer messages and queues them for the engine.
     pub(super) inbox: EngineInbox,
-    /// What peers and this process tell the engine.
+    /// The engine's queue for peer messages and internal events.
     pub(super) inputs: mpsc::Sender<Arrival>,
-    /// Requests to the engine from clients.
+    /// The handle for sending client requests to the engine.
     pub(super) handle: Handle,
-    /// The node's status.
+    /// The node's latest status.
     pub(super) status: Arc<ArcSwap<Status>>,
-    /// Reads the store; empty until there is one.
+    /// The store's reader. It reads an empty store until the real one is open.
     pub(super) reader: Arc<ArcSwap<Reader>>,
-    /// Wakes the watchers.
+    /// Signals each new state of the store to watches and other waiting requests.
     pub(super) published: Arc<Signal>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) engine_health: EngineHealth,
@@ -65,13 +68,14 @@ pub(super) struct Listeners {
     pub(super) fatal: Fatal,
     /// The cluster key, if this node has one.
     pub(super) key: Option<ClusterKey>,
-    /// Checks tokens of Kubernetes, if they are to be accepted.
+    /// Verifies Kubernetes service account tokens, if they are enabled.
     pub(super) service_accounts: Option<Arc<ServiceAccounts>>,
-    /// Reads the operator's certificates again, until it is dropped.
+    /// The task that reloads the configured certificates. It is aborted on drop.
     _certificates: JoinSet<()>,
-    /// The last minutes.
+    /// The samples and events of the last minutes.
     pub(super) recent: Recent,
-    /// The thread of the engine and the peers' listener. The last field, because dropping it ends all its tasks.
+    /// The thread that runs the engine and the peer listener. It must be the last field, because dropping it cancels
+    /// all its tasks.
     pub(super) event_loop: EventLoop,
 }
 
@@ -83,7 +87,7 @@ pub(super) struct Queues {
 }
 
 impl Listeners {
-    /// Opens both listeners.
+    /// Binds the listen addresses and starts serving on them.
     pub(super) async fn open(
         config: &Config,
         key: Option<ClusterKey>,
@@ -93,7 +97,7 @@ impl Listeners {
         let fatal = Fatal::default();
         let event_loop = EventLoop::start(fatal.clone()).map_err(ServeError::refused)?;
         let peer_runtime = event_loop.handle();
-        let with_engine = config.door_threads() == 0;
+        let with_engine = config.client_threads() == 0;
         let client_runtime = if with_engine { peer_runtime.clone() } else { runtime::Handle::current() };
         let client_tasks = event_loop.client_tasks();
         let spawn: Spawn = if with_engine {
@@ -196,41 +200,41 @@ impl Listeners {
         Ok((listeners, queues))
     }
 
-    /// How this node speaks with its peers.
+    /// Returns the mutual TLS credentials for peer connections, or `None` without a cluster key.
     pub(super) fn tls(&self) -> Option<PeerTls> {
         self.key.as_ref().map(|key| key.tls.clone())
     }
 
-    /// Shows in the status what a node without an engine is waiting for.
+    /// Publishes a status that says what the node is waiting for. Only for use before the engine starts.
     pub(super) fn wait_for(&self, config: &Config, what: &str) {
         self.status.store(Arc::new(before_membership(config, what)));
     }
 }
 
-/// Listens on `address`, on `runtime`.
+/// Binds `address`, and registers the socket with the I/O driver of `runtime`.
 async fn listen(runtime: &runtime::Handle, address: SocketAddr) -> Result<TcpListener, ServeError> {
     let failed = |error| ServeError::Listen { address: address.to_string(), error };
     let bound = runtime.spawn(TcpListener::bind(address)).await;
     bound.map_err(ServeError::refused)?.map_err(failed)
 }
 
-/// The status of a node that is not a member yet.
+/// Builds the status of a node whose engine has not started.
 fn before_membership(config: &Config, waiting_for: &str) -> Status {
     Status {
-        slot: config.founding_slot(),
+        slot: config.bootstrap_slot(),
         phase: if config.join.is_some() { Phase::Joining } else { Phase::Founding },
         waiting_for: Some(waiting_for.to_string()),
         ..Status::default()
     }
 }
 
-/// A reader of an empty store, for the time before there is one.
+/// Returns a reader of an empty in-memory store, as a placeholder until the real store is open.
 fn empty_reader() -> Result<Reader, ServeError> {
     let store = Store::open(Arc::new(MemoryRows::new()), StoreConfig::default());
     Ok(store.map_err(BootError::Store)?.reader())
 }
 
-/// Resolves when the listener is told to stop.
+/// Resolves when `stopped` becomes true or its sender is dropped.
 async fn resolves(mut stopped: watch::Receiver<bool>) {
     let _ = stopped.wait_for(|stopped| *stopped).await;
 }

@@ -1,17 +1,17 @@
-//! A node that learns of its removal from the cluster records it at once, and may start again as a new member.
+//! Handles this node's removal from the cluster.
 
 use super::ServeError;
 use crate::data_dir::identity::{self, Identity, IdentityError};
 use crate::kubernetes;
 use crate::shell::Handle;
 use balsa_engine::status::Status;
-use balsa_log::Folder;
+use balsa_log::DiskDir;
 use tokio::sync::mpsc;
 
-/// Records a removal as soon as it is known. Resolves if this node is to start again as a new member: because it has just
-/// returned to the cluster, or because its Pod is still wanted.
+/// Waits for this node's removal, and records it in the identity file immediately. Resolves if the node should then
+/// rejoin as a new member: because it was removed while offline, or because the StatefulSet still includes its Pod.
 pub(super) async fn returned(
-    folder: &Folder,
+    folder: &DiskDir,
     told: &mut mpsc::UnboundedReceiver<bool>,
     handle: &Handle,
     kubernetes_api: Option<&kubernetes::Api>,
@@ -27,10 +27,10 @@ pub(super) async fn returned(
             return Ok(());
         }
     }
-    std::future::pending().await // the engine has ended, and has reported why
+    std::future::pending().await // The engine has stopped, and reports its error through `Fatal`.
 }
 
-fn record_removal(folder: &Folder, status: &Status) -> Result<(), IdentityError> {
+fn record_removal(folder: &DiskDir, status: &Status) -> Result<(), IdentityError> {
     let others = status.members.iter().filter(|member| Some(member.id) != status.node);
     let members = others.map(|member| (member.slot, member.peer_address.clone())).collect();
     match identity::load(folder)? {

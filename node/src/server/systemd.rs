@@ -1,7 +1,9 @@
-//! Tells systemd how this node is, if it runs as a service of `Type=notify`: that it has started once its ports are open, a
-//! line for `systemctl status`, and with `WatchdogSec` that the event loop runs, as `/livez` does.
+//! systemd integration for a service of `Type=notify`: readiness, the status line of `systemctl status`, and the
+//! watchdog.
 //!
-//! It has started before there is a leader: with the first of three machines, that would never come.
+//! The node reports readiness as soon as its ports are open. It does not wait for a leader, because starting the first
+//! node of a new cluster would then never finish. With `WatchdogSec`, it pings the watchdog while the event loop is
+//! making progress, the same check as `/livez`.
 
 use crate::service::Probe;
 use arc_swap::ArcSwap;
@@ -11,10 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// How often the status is compared with what was last told.
+/// Interval between checks for a changed status line.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reports until the result is dropped.
+/// Starts the task that notifies systemd, if the node runs under it. Dropping the returned set stops the task.
 pub(super) fn report(status: Arc<ArcSwap<Status>>, is_alive: Probe<bool>) -> JoinSet<()> {
     let mut task = JoinSet::new();
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
@@ -25,7 +27,7 @@ pub(super) fn report(status: Arc<ArcSwap<Status>>, is_alive: Probe<bool>) -> Joi
         tell(NotifyState::Ready);
         let mut told = String::new();
         loop {
-            let line = in_a_line(&status.load());
+            let line = status_line(&status.load());
             if line != told {
                 tell(NotifyState::Status(&line));
                 told = line;
@@ -39,18 +41,18 @@ pub(super) fn report(status: Arc<ArcSwap<Status>>, is_alive: Probe<bool>) -> Joi
     task
 }
 
-/// The node is stopping, which may take a while.
+/// Notifies systemd that shutdown has begun.
 pub(super) fn stopping() {
     tell(NotifyState::Stopping);
 }
 
 fn tell(what: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[what]) {
-        tracing::debug!(%error, "systemd does not listen");
+        tracing::debug!(%error, "cannot notify systemd");
     }
 }
 
-fn in_a_line(status: &Status) -> String {
+fn status_line(status: &Status) -> String {
     if let Some(what) = &status.waiting_for {
         return format!("waits for {what}");
     }
@@ -103,10 +105,10 @@ mod tests {
             members: members.clone(),
             ..Status::default()
         };
-        assert_eq!(in_a_line(&status(Some(1))), "leader; 2 of 3 voters answer");
-        assert_eq!(in_a_line(&status(Some(2))), "follows the leader at host-2:3000");
-        assert_eq!(in_a_line(&status(None)), "knows no leader");
+        assert_eq!(status_line(&status(Some(1))), "leader; 2 of 3 voters answer");
+        assert_eq!(status_line(&status(Some(2))), "follows the leader at host-2:3000");
+        assert_eq!(status_line(&status(None)), "knows no leader");
         let waits = Status { waiting_for: Some("its peers".into()), ..Status::default() };
-        assert_eq!(in_a_line(&waits), "waits for its peers");
+        assert_eq!(status_line(&waits), "waits for its peers");
     }
 }

@@ -1,8 +1,8 @@
-//! A whole node in this process.
+//! Tests that run a complete node in the test process.
 
 use super::serve;
 use crate::config::{Config, Settings};
-use crate::membership::founding::{Question, Reply};
+use crate::membership::bootstrap::{ControlRequest, ControlResponse};
 use balsa_peer::{Inbound, Inbox, NotUnderstood, PeerConfig, serve_peers};
 use balsa_raft::NodeId;
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 
-/// A founder that agrees but never begins. Notifies when it is told to begin.
+/// A fake initial member that agrees to bootstrap but rejects `Begin`. It notifies the test when `Begin` arrives.
 #[derive(Clone, Default)]
 struct Reluctant(Arc<Notify>);
 
@@ -25,11 +25,11 @@ impl Inbox for Reluctant {
     async fn removed(&self, _: NodeId) {}
     async fn control(&self, question: Bytes) -> Bytes {
         let reply = match serde_json::from_slice(&question).unwrap() {
-            Question::Hello => Reply::NoMember,
-            Question::Propose { .. } => Reply::Agreed { client_address: "b:1".into() },
-            Question::Begin { .. } => {
+            ControlRequest::Hello => ControlResponse::NoMember,
+            ControlRequest::Propose { .. } => ControlResponse::Agreed { client_address: "b:1".into() },
+            ControlRequest::Begin { .. } => {
                 self.0.notify_one();
-                Reply::Refused { why: "it does not want to".into() }
+                ControlResponse::Refused { why: "it does not want to".into() }
             }
         };
         serde_json::to_vec(&reply).unwrap().into()
@@ -39,9 +39,9 @@ impl Inbox for Reluctant {
     }
 }
 
-/// A task that kept telling a founder to begin would rewrite `identity.json` in the next life of the same process.
+/// A leftover task that kept sending `Begin` could overwrite `identity.json` after the process rejoins as a new member.
 #[tokio::test]
-async fn nothing_of_a_life_outlives_it() {
+async fn no_task_survives_shutdown() {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let listener = TcpListener::bind(any).await.unwrap();
     let initial_peers = format!("0=127.0.0.1:1,1={}", listener.local_addr().unwrap());

@@ -1,17 +1,17 @@
-//! *Apply* and *respond*: the two ways to the store's single writer.
+//! Applies committed entries to the store, and sends the replies.
 //!
-//! What needs only memory (plain PUTs, most writes), the engine's thread applies itself while nothing else is under way:
-//! that is the short way, [`ApplyLane::try_apply`]. Everything else takes the long way and waits for the apply thread,
-//! because it may read the disk. The order of entries is kept because the short way is taken only when the long one is
-//! empty. What the jobs do, and which one runs next, is in [`apply_jobs`](balsa_engine::apply_jobs).
+//! The store has a single writer, which is reached in two ways. On the fast path ([`ApplyLane::try_apply`]), the engine
+//! thread applies entries that need only memory, such as plain puts. All other work may read the disk, so it is queued
+//! for the apply thread. Entries stay in order because the fast path is used only while that thread has no pending
+//! jobs. [`apply_jobs`](balsa_engine::apply_jobs) defines the jobs and their scheduling.
 
 #[cfg(test)]
 mod tests;
 
-use super::arrival::{Live, Room};
+use super::arrival::{BufferPermit, Live};
 use super::backups::WaitingBackups;
 use super::gauges;
-use super::queue::{Queue, Queued};
+use super::queue::{Queue, QueueReceiver};
 use super::signal::Signal;
 use super::snapshot_streams::Streams;
 use crate::metrics::{Metrics, SnapshotEvent};
@@ -29,24 +29,26 @@ use std::time::Instant;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
-/// Called when a flush begins. What it returns is called once the flushed state is on disk.
+/// A callback that runs when a store flush starts. It returns the callback to run once that flush is durable.
 pub type BeginFlush = dyn Fn() -> Flushed + Send + Sync;
-/// See [`BeginFlush`].
+/// A callback that runs once a store flush is durable.
 pub type Flushed = Box<dyn FnOnce() + Send>;
 
-/// What the thread is told.
+/// A message to the apply thread.
 pub(super) enum Work {
-    /// Carry this out.
+    /// Run a job.
     Job(ApplyJob<Live>),
-    /// The same, and release the room that it takes. The store keeps some of the bytes for longer, so they cannot hold it.
-    Received(ApplyJob<Live>, Room),
-    /// Begin a backup of what is applied.
+    /// Run a job that stores a snapshot chunk, then release the chunk's buffer permit. The permit is separate from the
+    /// bytes because the store keeps some of those for longer.
+    Received(ApplyJob<Live>, BufferPermit),
+    /// Start a backup of the state applied so far.
     BeginBackup(oneshot::Sender<SnapshotSource>),
-    /// End, after what was queued before, as far as that can run.
+    /// Run the earlier jobs that are not blocked, then exit.
     Halt,
 }
 
-/// Both ways to the store's single writer. Clones share them.
+/// Access to the store's single writer, either directly (the fast path) or through the apply thread. Clones share the
+/// writer.
 #[derive(Clone)]
 pub(super) struct ApplyLane {
     sender: Queue<Work>,
@@ -54,24 +56,24 @@ pub(super) struct ApplyLane {
 }
 
 impl ApplyLane {
-    /// A lane to `writer`, and the thread's end of it.
-    pub(super) fn new(writer: Writer) -> (ApplyLane, Queued<Work>) {
+    /// Creates a lane to `writer`, and the queue receiver for the apply thread.
+    pub(super) fn new(writer: Writer) -> (ApplyLane, QueueReceiver<Work>) {
         let (sender, queued) = Queue::new();
         (ApplyLane { sender, writer: Arc::new(Mutex::new(writer)) }, queued)
     }
 
-    /// Only the long way.
+    /// Returns the apply thread's queue.
     pub(super) fn sender(&self) -> &Queue<Work> {
         &self.sender
     }
 
-    /// Queues a job for the thread.
+    /// Queues a job for the apply thread.
     pub(super) fn send(&self, job: ApplyJob<Live>) {
         self.sender.send(Work::Job(job));
     }
 
-    /// If nothing is under way, applies entries from the front as long as they need only memory, and returns what the
-    /// engine has to carry out. Leaves the rest. Never blocks.
+    /// Applies entries on the calling thread, if the apply thread is idle. Takes entries from the front of `committed`
+    /// until one needs the disk, and returns their replies and events. Never blocks.
     pub(super) fn try_apply(
         &self,
         committed: &mut VecDeque<Committed<Live>>,
@@ -85,8 +87,8 @@ impl ApplyLane {
         }))
     }
 
-    /// Runs the apply thread until it is told to halt.
-    pub(super) fn run(&self, work: &Queued<Work>) -> Result<(), String> {
+    /// Runs the apply thread's loop until it receives [`Work::Halt`].
+    pub(super) fn run(&self, work: &QueueReceiver<Work>) -> Result<(), String> {
         let (mut queue, mut rooms) = (ApplyQueue::default(), Vec::new());
         loop {
             let Ok(first) = work.recv() else { return Ok(()) };
@@ -125,13 +127,13 @@ impl ApplyLane {
             }
             work.done(done);
             if halts {
-                return Ok(()); // what was not applied is in the log
+                return Ok(()); // entries that were not applied are still in the log
             }
         }
     }
 }
 
-/// The store's single writer, and whom it tells what.
+/// The store's single writer, with the channels on which it reports its results.
 pub(super) struct Writer {
     pub(super) store: StoreWriter,
     pub(super) flushes: Sender<(FlushJob, Flushed)>,
@@ -140,7 +142,7 @@ pub(super) struct Writer {
     pub(super) hub: Arc<PeerHub>,
     pub(super) streams: Streams,
     pub(super) metrics: Arc<Metrics>,
-    /// Notified of each published state.
+    /// Signaled each time the store publishes a new state.
     pub(super) published: Arc<Signal>,
     pub(super) backups: WaitingBackups,
 }
@@ -159,27 +161,29 @@ impl Writer {
                 by_peer.entry(to).or_default().push(message::encode(&reply));
             }
             for (to, frames) in by_peer {
-                self.hub.send_requests(to, frames); // if lost, the peer's deadline or broken connection tells its client
+                // If a reply is lost, the peer fails the forwarded request when it times out or the connection breaks.
+                self.hub.send_requests(to, frames);
             }
             self.publish(started, &mut outcome);
             if let Some(event) = outcome.event {
-                let _ = self.events.send(event); // the engine is gone only when everything stops
+                let _ = self.events.send(event); // fails only during shutdown
             }
             if let Some((to, answer)) = outcome.receipt {
                 self.hub.offer_bulk(to, SnapshotFrame::Answer(answer).encode());
                 if let Some(reason) = outcome.refused {
-                    tracing::warn!(peer = %to, reason, ?answer, "a snapshot was refused, or a part of it");
+                    tracing::warn!(peer = %to, reason, ?answer, "rejected a snapshot or one of its chunks");
                 }
             }
             self.metrics.snapshot_received_bytes.inc_by(outcome.taken_bytes as u64);
-            // What the last flush did not hold needs another.
+            // A backup that is still waiting needs entries that the finished flush did not include, so flush again.
             let flushes_again = || (ends_flush && self.backups.are_waiting()).then_some(ApplyJob::FlushAll);
             next = outcome.next.or_else(flushes_again);
         }
         Ok(())
     }
 
-    /// Tells who waits for a new state, and begins the flush that is due. The job began at `started`.
+    /// Notifies waiters if `outcome` published a new state, starts a flush if one is due, and updates the metrics.
+    /// `started` is when the job began.
     fn publish(&mut self, started: Instant, outcome: &mut Outcome<Live>) {
         match outcome.published.take() {
             Some(Published::Entries(moved_places)) => {
@@ -194,7 +198,7 @@ impl Writer {
             None => {}
         }
         if let Some(job) = outcome.flush.take() {
-            let _ = self.flushes.send((job, (self.begin_flush)())); // the thread is gone only when everything stops
+            let _ = self.flushes.send((job, (self.begin_flush)())); // fails only during shutdown
         }
         self.backups.begin_durable(self.store.store());
         self.publish_stats();

@@ -1,4 +1,4 @@
-//! What the engine's thread is told in production, and how it answers.
+//! The input messages of the engine thread, and the channels for its replies.
 
 use super::write_stages::WriteTicket;
 use balsa_engine::message::PeerMessage;
@@ -10,7 +10,7 @@ use balsa_store::SnapshotSource;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-/// Answers go to channels.
+/// The production implementation of [`Tickets`], which delivers the engine's replies through oneshot channels.
 #[derive(Debug)]
 pub struct Live;
 
@@ -20,22 +20,22 @@ impl Tickets for Live {
     type Admin = oneshot::Sender<Result<AdminReply, AdminError>>;
 }
 
-/// The room that received bytes take until the store has them; released when the last holder is gone. So a sender that is
-/// faster than this node's disk is held up at its connection, and nothing piles up in between.
-pub type Room = Arc<OwnedSemaphorePermit>;
+/// A permit for received snapshot bytes that are not in the store yet, released when its last clone is dropped. The
+/// permits apply backpressure to a sender that is faster than this node's disk.
+pub type BufferPermit = Arc<OwnedSemaphorePermit>;
 
-/// What clients, peers and the process tell the engine's thread.
+/// An input to the engine thread, from a client, a peer or the node itself.
 #[derive(Debug)]
 pub enum Arrival {
-    /// For the engine.
+    /// An event to pass to the engine unchanged.
     Event(Event<Live>),
-    /// Messages of a peer, in order.
+    /// A batch of messages from one peer, in order.
     Messages(NodeId, Vec<PeerMessage>),
-    /// Frames of a snapshot's transfer.
-    Bulk(NodeId, Vec<SnapshotFrame>, Room),
-    /// Write out everything that the store has applied, then begin to read that state. The sender is dropped if the node is
-    /// stopping.
+    /// Snapshot transfer frames from one peer.
+    Bulk(NodeId, Vec<SnapshotFrame>, BufferPermit),
+    /// Flush everything that the store has applied, then send back a snapshot of it for a backup. The sender is dropped
+    /// if the node is stopping.
     Backup(oneshot::Sender<SnapshotSource>),
-    /// End all threads.
+    /// Stop the engine and its threads.
     Halt,
 }

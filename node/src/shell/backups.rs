@@ -1,28 +1,30 @@
-//! Backups that were asked for: each waits until the store has written out everything that was applied when it was asked
-//! for ([`ApplyJob::FlushAll`](balsa_engine::apply_jobs::ApplyJob::FlushAll)).
+//! Backup requests that are waiting for a store flush.
 //!
-//! Nothing waits for them: the flush that they need runs where all flushes run, while entries are still being applied.
+//! A backup starts once everything that was applied at the time of its request is durable
+//! ([`ApplyJob::FlushAll`](balsa_engine::apply_jobs::ApplyJob::FlushAll)). That flush runs on the flush thread like any
+//! other, so waiting backups never block the applying of entries.
 
 use balsa_store::{SnapshotSource, Store};
 use tokio::sync::oneshot;
 
-/// The waiting backups, with the index that each must include. Bounded by the listener that asks for them.
+/// The waiting backups, each with the log index that it must include. The API's limit on concurrent backups bounds the
+/// list.
 #[derive(Default)]
 pub(super) struct WaitingBackups(Vec<(u64, oneshot::Sender<SnapshotSource>)>);
 
 impl WaitingBackups {
-    /// Adds a backup of what is applied now.
+    /// Adds a backup that must include everything applied so far.
     pub(super) fn add(&mut self, store: &Store, answer: oneshot::Sender<SnapshotSource>) {
         self.0.push((store.applied_index(), answer));
     }
 
-    /// Whether anybody still waits.
+    /// Drops the requests of disconnected clients, and returns whether any backup is still waiting.
     pub(super) fn are_waiting(&mut self) -> bool {
-        self.0.retain(|(_, answer)| !answer.is_closed()); // a client that hung up is normal
+        self.0.retain(|(_, answer)| !answer.is_closed());
         !self.0.is_empty()
     }
 
-    /// Begins those whose state is durable.
+    /// Starts each waiting backup whose index is now durable in the store.
     pub(super) fn begin_durable(&mut self, store: &Store) {
         let durable = store.durable_index();
         for (_, answer) in self.0.extract_if(.., |(index, _)| *index <= durable) {

@@ -1,17 +1,20 @@
-//! The engine's turns on the [`EventLoop`]: collects the inputs, passes them to the engine, and carries out the effects.
-//! Nothing here ever blocks, so that no slow disk can hold up a heartbeat.
+//! The task that drives the engine on the [`EventLoop`]. Each iteration (a *turn*) collects the pending inputs, passes
+//! them to the engine, and performs the resulting effects.
+//!
+//! On a leader, this task never waits for the disk, so a slow disk cannot delay a heartbeat. The only blocking call is
+//! a follower's fast path to the log, which is used only while the disk is fast.
 
 #[cfg(test)]
 mod tests;
 
 use super::apply_thread::{ApplyLane, BeginFlush, Work, Writer};
-use super::arrival::{Arrival, Live, Room};
+use super::arrival::{Arrival, BufferPermit, Live};
 use super::backups::WaitingBackups;
 use super::event_loop::EventLoop;
 use super::flush_thread;
 use super::gauges;
 use super::log_thread::{self, LogLane};
-use super::snapshot_streams::{StreamSettings, Streams, Ways};
+use super::snapshot_streams::{StreamContext, StreamSettings, Streams};
 use super::{Fatal, Signal, ms, spawn};
 use crate::metrics::{Metrics, WriteStage};
 use arc_swap::ArcSwap;
@@ -31,62 +34,63 @@ use std::sync::{Arc, mpsc as thread_mpsc};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// The most that one turn takes from each queue.
+/// Maximum number of items that one turn takes from each input queue.
 const BATCH: usize = 1024;
 
-/// What the engine's thread is connected to.
+/// The queues and shared state that connect the engine thread to the rest of the node.
 pub struct Wiring {
-    /// Clients' requests.
+    /// The queue of client requests.
     pub requests: mpsc::Receiver<Arrival>,
-    /// What peers and the process say.
+    /// The queue of peer messages and internal events.
     pub inputs: mpsc::Receiver<Arrival>,
-    /// Where the engine's status is published.
+    /// The cell in which the engine publishes its status.
     pub status: Arc<ArcSwap<Status>>,
-    /// When the engine last took a turn, in ms since `epoch`.
+    /// Time of the engine's last turn, in milliseconds since `epoch`, for the liveness probe.
     pub turned_ms: Arc<AtomicU64>,
-    /// Told when the store was last known to be fresh, in ms since `epoch`.
+    /// Called with the time at which the store was last known to be up to date, in milliseconds since `epoch`.
     pub fresh: Box<dyn Fn(u64) + Send>,
-    /// The start of the engine's clock.
+    /// The instant at which the engine's clock is 0.
     pub epoch: Instant,
     /// Connections to peers.
     pub hub: Arc<PeerHub>,
-    /// The metrics.
+    /// The node's metrics.
     pub metrics: Arc<Metrics>,
-    /// Notified of each state that the store publishes.
+    /// Signaled each time the store publishes a new state.
     pub published: Arc<Signal>,
-    /// Told, at most once, that this node was removed, and whether it was removed while it was away.
+    /// Gets at most one message, when this node is removed from the cluster: `true` if that happened while it was
+    /// offline.
     pub removed: mpsc::UnboundedSender<bool>,
-    /// Stops the node when it cannot go on.
+    /// Reports errors that must stop the node.
     pub fatal: Fatal,
-    /// One tick of the core.
+    /// The length of a Raft tick.
     pub tick: Duration,
-    /// Where snapshot streams run.
+    /// The runtime for the tasks that send snapshots.
     pub runtime: tokio::runtime::Handle,
-    /// How snapshots are sent.
+    /// The rate limit and timeout for sending snapshots.
     pub snapshots: StreamSettings,
-    /// Called when the store is written to disk.
+    /// Called when a store flush starts.
     pub flushes: Arc<BeginFlush>,
 }
 
-/// A running engine.
+/// A handle to the running engine and its threads.
 pub struct Running {
-    /// Resolves once leadership has been handed over.
+    /// Resolves once the leadership handover during shutdown has finished.
     pub handed_over: oneshot::Receiver<()>,
     engine_ended: oneshot::Receiver<()>,
     threads: Vec<std::thread::JoinHandle<()>>,
 }
 
 impl Running {
-    /// Waits until the engine and all of its threads have ended, which happens after [`Arrival::Halt`]. Blocks.
+    /// Blocks until the engine and its threads have exited. Send [`Arrival::Halt`] first.
     pub fn join(self) {
-        let _ = self.engine_ended.blocking_recv(); // an error means that it has
+        let _ = self.engine_ended.blocking_recv(); // the engine signals its exit by dropping the sender
         for thread in self.threads {
-            let _ = thread.join(); // a panic was reported by the runtime already
+            let _ = thread.join(); // the panic hook has already reported any panic
         }
     }
 }
 
-/// Starts the engine of a booted node on its loop, and the threads beside it.
+/// Starts the engine on `event_loop`, and spawns the log, flush and apply threads.
 pub fn start(
     booted: Booted,
     config: EngineConfig,
@@ -96,20 +100,20 @@ pub fn start(
     let (flush_jobs, flush_queue) = thread_mpsc::channel();
     let (events, told) = mpsc::unbounded_channel();
     let (handed_over_sender, handed_over) = oneshot::channel();
-    let ways = Ways {
+    let context = StreamContext {
         hub: wiring.hub.clone(),
         events: events.clone(),
         metrics: wiring.metrics.clone(),
         runtime: wiring.runtime.clone(),
     };
-    let streams = Streams::new(wiring.snapshots, ways);
+    let streams = Streams::new(wiring.snapshots, context);
     let fatal = wiring.fatal.clone();
     let mut threads = Vec::new();
 
     let Booted { raft, log, apply, clock, .. } = booted;
     let engine = Engine::<Live>::new(config, raft, clock, apply.store().leader_hints());
 
-    let flush_stage = FlushStage::new(log.store_room());
+    let flush_stage = FlushStage::new(log.store_full_flag());
     let writer = log_thread::Writer::new(log, wiring.metrics.clone());
     let (log_lane, persisting) = LogLane::new(writer);
     let (log_events, log_fatal) = (events.clone(), fatal.clone());
@@ -125,10 +129,11 @@ pub fn start(
         published: wiring.published.clone(),
         backups: WaitingBackups::default(),
     });
-    // A queue without the writer, because the writer owns the other end of this thread's queue.
+    // Give the flush thread only the apply queue, not the whole lane. The lane's writer owns the sender of the flush
+    // queue, so holding it would keep the flush thread from ever exiting.
     let (done, metrics) = (apply_lane.sender().clone(), wiring.metrics.clone());
     threads.push(spawn("balsa-flush", fatal.clone(), move || {
-        balsa_background::give_way();
+        balsa_background::lower_thread_priority();
         flush_thread::run(&flush_queue, &done, flush_stage, &metrics)
     })?);
     let applying = apply_lane.clone();
@@ -148,12 +153,13 @@ pub fn start(
     };
     let driven = async move {
         let outcome = driver.run(told).await;
-        halting.send(Work::Halt); // that thread holds a sender of its own queue, and would wait forever
+        // The apply thread holds a sender of its own queue, so it exits only on an explicit `Halt`.
+        halting.send(Work::Halt);
         outcome
     };
     let engine_ended = event_loop
         .drive(Box::pin(driven))
-        .ok_or_else(|| std::io::Error::other("the event loop has an engine, or has ended"))?;
+        .ok_or_else(|| std::io::Error::other("the event loop already has an engine, or has exited"))?;
     Ok(Running { handed_over, engine_ended, threads })
 }
 
@@ -161,13 +167,14 @@ struct Driver {
     engine: Engine<Live>,
     wiring: Wiring,
     log_lane: LogLane,
-    /// The turn has only one thing to do.
+    /// Whether the current turn has exactly one input, in which case a follower may write the log on this thread.
     lone: bool,
     apply_lane: ApplyLane,
     streams: Streams,
     handed_over: Option<oneshot::Sender<()>>,
     outgoing: BTreeMap<NodeId, Vec<PeerMessage>>,
-    /// When this leader appended entries, and up to which index; bounded by how much may be uncommitted.
+    /// The last index and the append time of each uncommitted batch, for the commit latency metric. The limit on
+    /// uncommitted bytes bounds this queue.
     proposed: VecDeque<(Index, Instant)>,
 }
 
@@ -186,7 +193,8 @@ impl Driver {
                 _ = self.wiring.requests.recv_many(&mut requests, BATCH) => {}
                 _ = ticks.tick() => {}
             }
-            // One turn takes everything that is ready, for one write to the log and one message to each peer.
+            // Batch all ready inputs into one turn, so that they share one log write (group commit) and one send to
+            // each peer.
             take_more(&mut told, &mut events);
             take_more_bounded(&mut self.wiring.inputs, &mut arrivals);
             take_more_bounded(&mut self.wiring.requests, &mut requests);
@@ -201,8 +209,8 @@ impl Driver {
                 }
                 self.take(now, arrival)?;
             }
-            // A process that was stopped for a while ticks once, not for all the time that it missed: it must first hear
-            // what the others say.
+            // After a pause of the process, tick only once instead of catching up. The node must read its peers'
+            // messages before its timers expire.
             if now >= last_tick_ms + self.tick_ms() {
                 last_tick_ms = now;
                 self.engine.handle(now, Event::Tick);
@@ -266,12 +274,12 @@ impl Driver {
         now: u64,
         from: NodeId,
         frame: SnapshotFrame,
-        room: &Room,
+        room: &BufferPermit,
     ) -> Result<(), String> {
         match frame {
             SnapshotFrame::Ask { term, offer } => {
                 self.engine.handle(now, Event::SnapshotOffered { from, term, offer });
-                self.turn()?; // the store must hear of it before the chunks that follow
+                self.turn()?; // Queue the snapshot's offer for the store now, ahead of the chunks that follow it.
             }
             SnapshotFrame::Chunk { id, sequence, data } => {
                 let chunk = ApplyJob::SnapshotChunk { from, id, sequence, data };
@@ -282,7 +290,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Ends a batch of events and carries out the effects, including those that follow at once.
+    /// Finishes a batch of events, and performs the engine's effects until it produces no more.
     fn turn(&mut self) -> Result<(), String> {
         loop {
             let effects = self.engine.finish();
@@ -322,7 +330,7 @@ impl Driver {
             Effect::Apply(committed) => self.apply(committed)?,
             Effect::AnswerWrite(ticket, answer) => ticket.send(answer),
             Effect::AnswerRead(ticket, answer) => {
-                let _ = ticket.send(answer); // a client that hung up is normal
+                let _ = ticket.send(answer); // the client may have disconnected
             }
             Effect::AnswerAdmin(ticket, answer) => {
                 let _ = ticket.send(answer);
@@ -330,7 +338,7 @@ impl Driver {
             Effect::SetPeers(peers) => self.wiring.hub.set_peers(peers),
             Effect::SetRemoved(nodes) => self.wiring.hub.set_removed(nodes),
             Effect::Removed { returned } => {
-                let _ = self.wiring.removed.send(returned); // nobody listens while the process stops
+                let _ = self.wiring.removed.send(returned); // fails only during shutdown
             }
             Effect::BeginSnapshot { to } => self.apply_lane.send(ApplyJob::BeginSnapshot { to }),
             Effect::StreamSnapshot { to, term, meta } => self.streams.start(to, term, meta),
@@ -356,7 +364,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Applies here what needs no disk, and leaves the rest to the apply thread.
+    /// Applies committed entries on this thread as far as they need no disk access, and queues the rest for the apply
+    /// thread.
     fn apply(&mut self, mut committed: Vec<Committed<Live>>) -> Result<(), String> {
         self.observe_commit(&mut committed);
         let mut committed = VecDeque::from(committed);
@@ -375,7 +384,7 @@ impl Driver {
         Ok(())
     }
 
-    /// These entries are committed: measures how long that took.
+    /// Records the commit latency of newly committed entries.
     fn observe_commit(&mut self, committed: &mut [Committed<Live>]) {
         if !self.engine.raft().is_leader() {
             self.proposed.clear();
@@ -391,8 +400,8 @@ impl Driver {
         }
     }
 
-    /// Sends the messages. The engine is told which could not be queued, and tries again at its next turn if that makes
-    /// sense.
+    /// Sends the turn's outgoing messages, and reports those that could not be queued to the engine, which decides
+    /// whether to retry.
     fn send_outgoing(&mut self) {
         let now = self.now_ms();
         let outgoing = std::mem::take(&mut self.outgoing);
@@ -405,8 +414,8 @@ impl Driver {
     }
 }
 
-/// Gives each peer its messages in one piece, and as many clients' requests as there is room for. Returns what the engine
-/// must be told about those that were not taken.
+/// Queues each peer's protocol messages as one batch, and as many forwarded client requests as fit. Returns a `NotSent`
+/// event for each message that was not queued.
 fn send(
     outgoing: BTreeMap<NodeId, Vec<PeerMessage>>,
     queue: impl Fn(NodeId, Vec<Bytes>) -> bool,

@@ -1,14 +1,15 @@
-//! The node's event loop: one thread with one runtime, where the engine takes turns with the streams of its peers and, on
-//! small machines, with clients' connections.
+//! The node's event loop: a single-threaded tokio runtime that runs the engine, the peer connections and, on small
+//! machines, the client connections.
 //!
-//! What crosses no thread needs no wake-up, and wake-ups are most of what a lone write costs apart from the disk. The engine
-//! is the runtime's root future, which tokio polls before any task whenever it was woken. Clients' connections are tasks of
-//! a [`LocalSet`] in that same future: a few dozen of them get their turn, then the peers' streams and the listeners, which are
-//! tasks of the runtime, and then the engine again. So no number of connections delays a heartbeat, outgoing or incoming
-//! (hazard 45), or a connection that is to be accepted. Nothing that runs here may block.
+//! Sharing a thread avoids cross-thread wake-ups, which are the main cost of a single write apart from the disk.
+//! Nothing that runs on this thread may block.
 //!
-//! Clients take turns among themselves, whether they were woken by this thread or by one that read a disk for them
-//! ([`FairTurn`]).
+//! Scheduling gives Raft priority over clients. The engine is the runtime's root future, which tokio polls before any
+//! task whenever it is woken. Client connections are tasks of a [`LocalSet`] inside that root future. A few dozen of
+//! them run, then the runtime's own tasks (peer connections and listeners), and then the engine again. So no number of
+//! client connections can starve a heartbeat or the accept loop.
+//!
+//! [`FairTurn`] keeps the scheduling fair among clients, whichever thread wakes them.
 
 use super::Fatal;
 use std::future::Future;
@@ -21,32 +22,32 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::{LocalSet, spawn_local, unconstrained};
 
 type Driver = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
-/// A task of a client.
+/// The future that serves a client connection.
 pub type ClientTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// How many threads a runtime may have for what blocks, such as reads of the disk. Each takes about a megabyte. Those who may
-/// need many have limits of their own, so that a thread is left for the others, such as those who measure the disk.
+/// Maximum number of blocking threads per runtime, for work such as disk reads. Each takes about 1 MB. Heavy users of
+/// the pool have lower limits of their own, so that a thread is always left for tasks such as measuring disk space.
 pub const BLOCKING_THREADS_MAX: usize = 32;
 
-/// Runs tasks on the thread that give precedence to engine, peers and listeners.
+/// Spawns client tasks on the event loop, at a lower priority than the engine, peer connections and listeners.
 #[derive(Clone)]
 pub struct ClientTasks(mpsc::UnboundedSender<ClientTask>);
 
 impl ClientTasks {
-    /// Runs a task on the thread.
+    /// Spawns a client task on the event loop.
     pub fn spawn(&self, client_task: ClientTask) {
-        let _ = self.0.send(client_task); // the thread is gone only when everything stops
+        let _ = self.0.send(client_task); // fails only during shutdown
     }
 }
 
-/// The thread and its runtime. It serves listeners even before the engine runs and after it has ended. Dropping this ends all
-/// tasks.
+/// The event loop's thread and runtime. It also serves the listeners before the engine starts and after it exits.
+/// Dropping it cancels all its tasks.
 pub struct EventLoop {
     handle: Handle,
     client_tasks: ClientTasks,
     driver: Option<oneshot::Sender<Driver>>,
     driver_ended: Option<oneshot::Receiver<()>>,
-    /// Dropped to end the thread.
+    /// The thread exits when this sender is dropped.
     _alive: oneshot::Sender<()>,
 }
 
@@ -85,14 +86,14 @@ impl EventLoop {
                     fatal.report(reason);
                 }
                 drop(ended);
-                let _ = dropped.await; // an error means that it was dropped
+                let _ = dropped.await; // keep serving the listeners until the `EventLoop` is dropped
             };
             clients.block_on(&runtime, async {
                 tokio::select! {
                     biased;
                     () = driving => {}
-                    () = unconstrained(waking) => {} // at most all client tasks
-                    () = unconstrained(admitting) => {} // as many as the listeners let in
+                    () = unconstrained(waking) => {} // bounded by the number of client tasks
+                    () = unconstrained(admitting) => {} // bounded by the connection limit
                 }
             });
             drop(clients);
@@ -108,29 +109,32 @@ impl EventLoop {
         })
     }
 
-    /// Spawns tasks on this thread that wait for no client.
+    /// Returns the runtime's handle. Tasks spawned on it take priority over client tasks.
     pub fn handle(&self) -> &Handle {
         &self.handle
     }
 
-    /// Spawns tasks on this thread that come after everything else.
+    /// Returns a spawner for client tasks, which run at the lowest priority.
     pub fn client_tasks(&self) -> ClientTasks {
         self.client_tasks.clone()
     }
 
-    /// Gives the loop its engine; works once. The result resolves when the engine has ended, by an error or an answer.
+    /// Starts the engine's future on the loop, and returns a receiver that resolves when that future exits. Returns
+    /// `None` if an engine was already started or the thread has exited.
     pub(super) fn drive(&mut self, driver: Driver) -> Option<oneshot::Receiver<()>> {
         self.driver.take()?.send(driver).ok()?;
         self.driver_ended.take()
     }
 }
 
-/// A client task that always joins the end of the queue for its next turn, even if another thread wakes it. A [`LocalSet`] has a
-/// second queue for those, and takes only one from there for every thirty of its own: a write with a condition, which the
-/// apply thread answers, would wait for seconds while plain ones keep the loop busy.
+/// Wraps a client task so that a wake-up from another thread puts it in the same run queue as a local wake-up.
+///
+/// A [`LocalSet`] has a separate queue for remote wake-ups, and takes only one task from it for about every thirty
+/// local ones. Without this wrapper, a conditional write (which the apply thread completes) could wait for seconds
+/// while plain writes keep the loop busy.
 struct FairTurn {
     client_task: ClientTask,
-    /// This task's waker, and the one that the client task gets in its place.
+    /// The task's real waker, and the [`SameThreadWaker`] that is passed to the inner future instead.
     wakers: Option<(Waker, Waker)>,
     woken_elsewhere: mpsc::UnboundedSender<Waker>,
 }
@@ -163,7 +167,7 @@ impl Future for FairTurn {
     }
 }
 
-/// Wakes a client task on its own thread.
+/// A waker that forwards wake-ups from other threads to the event loop, which then wakes the task locally.
 struct SameThreadWaker {
     client_task: Waker,
     home: ThreadId,
@@ -179,7 +183,8 @@ impl Wake for SameThreadWaker {
         if thread::current().id() == self.home {
             self.client_task.wake_by_ref();
         } else {
-            let _ = self.woken_elsewhere.send(self.client_task.clone()); // the loop has ended, and its client tasks with it
+            // Fails only if the loop and its tasks are gone.
+            let _ = self.woken_elsewhere.send(self.client_task.clone());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Runs the [`FlushStage`] beside the store's writer: one flush after the other.
+//! The flush thread, which runs the [`FlushStage`] to write the store's frozen overlays to disk, one at a time.
 
 use super::apply_thread::{Flushed, Work};
 use super::queue::Queue;
@@ -9,7 +9,7 @@ use balsa_store::FlushJob;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-/// Runs flushes until the apply thread is gone.
+/// Runs flush jobs until the job queue closes. While the disk is full, retries the current flush periodically.
 pub(super) fn run(
     jobs: &Receiver<(FlushJob, Flushed)>,
     done: &Queue<Work>,
@@ -30,7 +30,8 @@ pub(super) fn run(
                     flushed = next;
                 }
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return Ok(()), // what was not flushed is in the log
+                // Entries that were not flushed are still in the log.
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
         };
         done.send(Work::Job(ApplyJob::Flushed(index)));
@@ -42,13 +43,13 @@ pub(super) fn run(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use balsa_engine::flush_stage::StoreRoom;
+    use balsa_engine::flush_stage::StoreFullFlag;
     use balsa_store::command::{self, Command, Operation, Put};
     use balsa_store::{MemoryRows, Store, StoreConfig};
     use std::sync::Arc;
     use std::sync::mpsc::channel;
 
-    /// A store that holds one key, and does not flush by itself.
+    /// Creates a store with one key that has not been flushed.
     fn store(engine: &MemoryRows) -> Store {
         let mut store = Store::open(Arc::new(engine.clone()), StoreConfig::default()).unwrap();
         let put = Put { key: "key".into(), value: "value".into(), ..Put::default() };
@@ -62,9 +63,9 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_without_room_is_told_of_waits_and_goes_on_when_there_is_room() {
+    fn a_flush_on_a_full_disk_is_reported_and_retried() {
         let (engine, room, metrics) =
-            (MemoryRows::new(), StoreRoom::default(), Arc::new(Metrics::new().unwrap()));
+            (MemoryRows::new(), StoreFullFlag::default(), Arc::new(Metrics::new().unwrap()));
         let mut store = store(&engine);
         engine.set_full(true);
         let (flushes, jobs) = channel();
@@ -95,9 +96,9 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_that_comes_while_one_waits_takes_its_place() {
+    fn a_new_flush_replaces_one_that_waits_for_space() {
         let (engine, room, metrics) =
-            (MemoryRows::new(), StoreRoom::default(), Arc::new(Metrics::new().unwrap()));
+            (MemoryRows::new(), StoreFullFlag::default(), Arc::new(Metrics::new().unwrap()));
         let (mut abandoned, mut next) = (store(&engine), store(&MemoryRows::new()));
         engine.set_full(true);
         let (flushes, jobs) = channel();
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_that_waits_for_room_keeps_nobody_from_stopping() {
+    fn a_flush_that_waits_for_space_does_not_block_shutdown() {
         let engine = MemoryRows::new();
         let mut store = store(&engine);
         engine.set_full(true);
@@ -121,7 +122,7 @@ mod tests {
         let (done, _told) = Queue::new();
         flushes.send(flush(&mut store)).unwrap();
         drop(flushes);
-        run(&jobs, &done, FlushStage::new(StoreRoom::default()), &Metrics::new().unwrap()).unwrap();
+        run(&jobs, &done, FlushStage::new(StoreFullFlag::default()), &Metrics::new().unwrap()).unwrap();
     }
 
     #[test]
@@ -132,7 +133,7 @@ mod tests {
         let (flushes, jobs) = channel();
         let (done, _told) = Queue::new();
         flushes.send(flush(&mut store)).unwrap();
-        let ended = run(&jobs, &done, FlushStage::new(StoreRoom::default()), &Metrics::new().unwrap());
+        let ended = run(&jobs, &done, FlushStage::new(StoreFullFlag::default()), &Metrics::new().unwrap());
         assert!(ended.unwrap_err().contains("a flush of the store failed"));
     }
 }

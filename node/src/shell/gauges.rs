@@ -1,4 +1,4 @@
-//! Turns the states that engine and store publish into metrics.
+//! Copies the state of the engine, the store and the peer transport to the metrics.
 
 use crate::metrics::{Metrics, RoleLabel, raise};
 use balsa_engine::apply_stage::Checkpoint;
@@ -6,12 +6,12 @@ use balsa_engine::status::{MemberStatus, Role, Status};
 use balsa_peer::{InboundStats, LaneStats, PeerStats};
 use balsa_store::{Position, Stats};
 
-/// A number as a gauge shows it.
+/// Converts a number to a gauge value, saturating at `i64::MAX`.
 pub(super) fn gauge(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// The engine's state.
+/// Updates the Raft and membership metrics from the engine's status.
 pub(super) fn set_engine(metrics: &Metrics, status: &Status) {
     metrics.set_role(match status.role {
         Role::Leader => RoleLabel::Leader,
@@ -46,18 +46,18 @@ pub(super) fn set_engine(metrics: &Metrics, status: &Status) {
     }));
 }
 
-/// Digests of the state at the newest indexes where all nodes publish theirs.
+/// Updates the state digest metrics from the latest checkpoints, which all nodes take at the same log indexes.
 pub(super) fn set_digests(metrics: &Metrics, checkpoints: &[Option<Checkpoint>]) {
     for ((index, digest), checkpoint) in metrics.digest_indexes.iter().zip(&metrics.digests).zip(checkpoints)
     {
         let Some(checkpoint) = checkpoint else { continue };
         index.set(gauge(checkpoint.index.0));
-        // A sample is a float: the bits that fit into its mantissa are enough to tell two states apart.
+        // Prometheus samples are floats, so export only 52 bits. That is enough to detect diverged states.
         digest.set(gauge(checkpoint.digest as u64 & ((1 << 52) - 1)));
     }
 }
 
-/// The store's state.
+/// Updates the store's metrics.
 pub(super) fn set_store(metrics: &Metrics, position: &Position, stats: &Stats) {
     metrics.revision.set(gauge(position.revision));
     metrics.overlay_bytes.set(gauge(stats.overlay_bytes));
@@ -69,7 +69,7 @@ pub(super) fn set_store(metrics: &Metrics, position: &Position, stats: &Stats) {
     metrics.compacted_revision.set(gauge(position.compacted));
 }
 
-/// The transport's counters. Former peers are forgotten; counters never fall.
+/// Updates the peer transport's metrics. The sums omit former peers, but the exported counters never decrease.
 pub fn set_transport(metrics: &Metrics, peers: &[PeerStats], inbound: &InboundStats) {
     let sum = |of: fn(&LaneStats) -> u64| peers.iter().map(|peer| of(&peer.message) + of(&peer.bulk)).sum();
     raise(&metrics.peer_sent_bytes, sum(|lane| lane.sent_bytes));
@@ -126,14 +126,14 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_tells_of_the_others_and_falls_silent_when_it_is_deposed() {
+    fn only_the_current_leader_exports_member_metrics() {
         let metrics = Metrics::new().unwrap();
         let all = || vec![member(1, true, true, 100), member(2, true, false, 60), member(3, false, true, 90)];
         set_engine(&metrics, &status(Role::Leader, all()));
         let lags = r#"balsa_peer_lag_entries{slot="2"} 40 balsa_peer_lag_entries{slot="3"} 10"#;
         assert_eq!(seen(&metrics), (1, 1, lags.to_string()));
 
-        // A member that left takes its lag along.
+        // The lag gauge of a removed member is reset.
         set_engine(
             &metrics,
             &status(Role::Leader, vec![member(1, true, true, 100), member(3, true, true, 100)]),

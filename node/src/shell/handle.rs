@@ -41,7 +41,7 @@ impl Handle {
         self.write_traced(command, deadline, &WriteProgress::start()).await
     }
 
-    /// Like [`Handle::write`], and records the write's stages in `progress`.
+    /// Proposes `command` and waits until it is applied, recording the time of each stage in `progress`.
     pub async fn write_traced(
         &self,
         command: &Command,
@@ -78,21 +78,21 @@ impl Handle {
         reply
     }
 
-    /// Waits until a read that starts now may be served from this node's store.
+    /// Waits until a linearizable read that starts now can be served from this node's store (ReadIndex).
     pub async fn confirm_read(&self, deadline: Instant) -> Result<(), ReadError> {
         let (ticket, reply) = oneshot::channel();
         self.send(Arrival::Event(Event::Read { ticket, deadline_ms: self.engine_ms(deadline) }))?;
         reply.await.unwrap_or(Err(Unavailable::Stopping.into()))
     }
 
-    /// Waits until everything that the store has applied by now is written out. Returns that state, which no longer changes.
+    /// Waits until everything applied so far is flushed, and returns an immutable snapshot of the store for a backup.
     pub async fn begin_backup(&self) -> Result<SnapshotSource, ReadError> {
         let (ticket, reply) = oneshot::channel();
         self.send(Arrival::Backup(ticket))?;
         reply.await.map_err(|_| Unavailable::Stopping.into())
     }
 
-    /// Changes the membership or the leader.
+    /// Requests a membership change or a leadership transfer, and waits for the result.
     pub async fn admin(&self, request: AdminRequest, deadline: Instant) -> Result<AdminReply, AdminError> {
         let (ticket, reply) = oneshot::channel();
         self.send(Arrival::Event(Event::Admin { ticket, request, deadline_ms: self.engine_ms(deadline) }))?;

@@ -1,19 +1,22 @@
-//! *Persist*: the log's single writer and the two ways to it.
+//! Persists Raft log entries and hard state.
 //!
-//! The long way is a thread, because a sync may take any amount of time: it takes all waiting jobs, writes them as one,
-//! syncs once, and tells the engine. The short way is for a follower with nothing else to do: it persists a small job in the
-//! engine's own turn ([`LogLane::try_persist`]), which saves a lone write two wake-ups. While the disk is slow, all jobs
-//! take the long way, and a leader's always do: its silence would cost an election (hazard 45).
+//! The log has a single writer, which is reached in two ways. Normally jobs are queued for the log thread, because an
+//! fsync can take arbitrarily long. The thread writes all queued jobs with one fsync (group commit) and notifies the
+//! engine.
 //!
-//! The thread is woken only after the messages to the peers have been written: on a machine with few processors, it would
-//! take one from the engine before they are, and from followers on the same machine.
+//! On the fast path ([`LogLane::try_persist`]), an otherwise idle follower persists a small job directly on the engine
+//! thread, which saves two thread wake-ups. The fast path is disabled while the disk is slow. A leader never uses it,
+//! because a stalled fsync would delay its heartbeats and trigger an election.
+//!
+//! The log thread is woken only after the messages to peers have been written. On a machine with few CPUs, it could
+//! otherwise preempt the engine before they are sent, or preempt followers on the same machine.
 
 #[cfg(test)]
 mod tests;
 
 use super::arrival::Live;
 use super::gauges::gauge;
-use super::queue::{Queue, Queued};
+use super::queue::{Queue, QueueReceiver};
 use super::{Fatal, spawn};
 use crate::metrics::Metrics;
 use balsa_engine::log_stage::{LogStage, Progress};
@@ -26,43 +29,44 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::UnboundedSender;
 
-/// How often a write that did not fit on a full disk is tried again.
+/// Interval between retries of a log write while the disk is full.
 const FULL_RETRY: Duration = Duration::from_millis(100);
-/// After this long without work, the end of the log is marked, so that later damage to it is never mistaken for a torn
-/// write.
+/// Idle time after which the end of the log is marked, so that later corruption of the last write is not mistaken for a
+/// torn write.
 const IDLE: Duration = Duration::from_millis(50);
-/// A job is small, and may take the short way, if its entries have at most this many bytes.
+/// Maximum size of a job's entries for the fast path, in bytes.
 const SMALL_BYTES: usize = 16 << 10;
-/// If the log's segments have less room than this, a job takes the long way, where the next segment is made.
-const ROOM_BYTES: u64 = 512 << 10;
-/// If a sync takes longer, the disk is slow.
+/// Minimum preallocated segment space for the fast path, in bytes. With less, jobs go to the log thread, which prepares
+/// the next segment.
+const SEGMENT_SPACE_MIN_BYTES: u64 = 512 << 10;
+/// An fsync that takes longer than this marks the disk as slow.
 const SLOW: Duration = Duration::from_millis(10);
-/// After a slow sync, the short way stays closed for this many times as long: slow syncs take no more than a hundredth of a
-/// follower's time.
-const AWAY_FACTOR: u32 = 100;
+/// After a slow fsync, the fast path is disabled for this multiple of its duration. Slow fsyncs therefore block a
+/// follower's engine for at most 1% of the time.
+const BACKOFF_FACTOR: u32 = 100;
 
-/// Work for the thread.
+/// A message to the log thread.
 pub(super) enum Work {
-    /// For the log.
+    /// Run a job on the log.
     Job(LogJob),
-    /// Nothing has taken the short way for a while: mark the end of the log.
+    /// Mark the end of the log, because the fast path has been idle since its last write.
     Settle,
 }
 
-/// Both ways to the log's writer.
+/// Access to the log's single writer, either directly (the fast path) or through the log thread.
 pub(super) struct LogLane {
     work: Queue<Work>,
-    /// Wakes the thread. One wake-up is for everything in the queue.
+    /// Wakes the log thread. One wake-up covers everything in the queue.
     wake_up: SyncSender<()>,
-    /// There is work that the thread was not woken for.
+    /// Whether work was queued since the log thread was last woken.
     needs_wake: bool,
     writer: Arc<Mutex<Writer>>,
-    /// When the short way was last taken, unless the thread has been told.
+    /// Time of the last fast-path write, if the log thread has not yet been told to mark the end of the log.
     unsettled: Option<Instant>,
 }
 
 impl LogLane {
-    /// A lane to `writer`, and the thread's end of it.
+    /// Creates a lane to `writer`, and the [`LogThread`] that serves it.
     pub(super) fn new(writer: Writer) -> (LogLane, LogThread) {
         let (work, queued) = Queue::new();
         let (wake_up, woken) = std::sync::mpsc::sync_channel(1);
@@ -71,21 +75,22 @@ impl LogLane {
         (LogLane { work, wake_up, needs_wake: false, writer, unsettled: None }, thread)
     }
 
-    /// Queues a job for the thread, which must then be woken.
+    /// Queues a job for the log thread. The caller must wake the thread afterwards.
     pub(super) fn send(&mut self, job: LogJob) {
-        self.unsettled = None; // the thread marks the end by itself
+        self.unsettled = None; // the log thread marks the end of the log when it becomes idle
         self.work.send(Work::Job(job));
         self.needs_wake = true;
     }
 
-    /// Wakes the thread if there is new work for it.
+    /// Wakes the log thread if there is new work for it.
     pub(super) fn wake(&mut self) {
         if std::mem::take(&mut self.needs_wake) {
-            let _ = self.wake_up.try_send(()); // if a wake-up is pending, the thread will see this work, too
+            let _ = self.wake_up.try_send(()); // a pending wake-up also covers this work
         }
     }
 
-    /// Like [`wake`](Self::wake), but after the tasks that are ready now, such as those that write messages to peers.
+    /// Wakes the log thread after the tasks that are currently ready have run, such as those that write messages to
+    /// peers.
     pub(super) fn wake_after_messages(&mut self) {
         if std::mem::take(&mut self.needs_wake) {
             let wake_up = self.wake_up.clone();
@@ -93,8 +98,8 @@ impl LogLane {
         }
     }
 
-    /// Persists a job here and returns its token, if that will not take long; otherwise passes it to the thread, which
-    /// reports when it is done. Blocks for one sync, on a disk that has been quick lately.
+    /// Persists a job on the calling thread and returns its token, if the fast path is available. This blocks for one
+    /// fsync. Otherwise queues the job for the log thread, which reports its completion, and returns `None`.
     pub(super) fn try_persist(&mut self, job: LogJob) -> Result<Option<PersistToken>, String> {
         let mut jobs = VecDeque::from([job]);
         let token = match self.quick_writer(&jobs[0]) {
@@ -102,27 +107,29 @@ impl LogLane {
             None => None,
         };
         match jobs.pop_front() {
-            Some(job) => self.send(job), // also if the disk is full: the thread tries again
+            Some(job) => self.send(job), // this includes a full disk, which the log thread retries
             None => self.unsettled = Some(Instant::now()),
         }
         Ok(token)
     }
 
-    /// The writer, if nothing is under way and it will finish the job soon.
+    /// Locks the writer for the fast path if the job is small, the log thread is idle, the disk has been fast, and
+    /// enough segment space is preallocated.
     fn quick_writer(&self, job: &LogJob) -> Option<MutexGuard<'_, Writer>> {
         let small = matches!(job, LogJob::Persist { reset: None, .. }) && job.bytes() <= SMALL_BYTES;
         if !small {
             return None;
         }
         let writer = self.work.pass(&self.writer)?;
-        let quick = writer.is_quick(Instant::now()) && writer.stage.ready_bytes() >= ROOM_BYTES;
+        let quick = writer.is_quick(Instant::now()) && writer.stage.ready_bytes() >= SEGMENT_SPACE_MIN_BYTES;
         quick.then_some(writer)
     }
 
-    /// Must be called now and then: lets the thread mark the end of the log once nothing has come for a while.
+    /// Tells the log thread to mark the end of the log once the fast path has been idle for a while. Call this on every
+    /// tick.
     pub(super) fn tick(&mut self) {
         if self.unsettled.take_if(|last| last.elapsed() >= IDLE).is_some() {
-            self.work.send_passable(Work::Settle);
+            self.work.send_unordered(Work::Settle);
             self.needs_wake = true;
         }
     }
@@ -136,7 +143,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// A writer of a log on a disk that has not been slow yet.
+    /// Creates a writer, which assumes that the disk is fast until it observes a slow fsync.
     pub(super) fn new(stage: LogStage, metrics: Arc<Metrics>) -> Writer {
         Writer { stage, metrics, slow_until: None }
     }
@@ -155,10 +162,10 @@ impl Writer {
         Ok(progress)
     }
 
-    /// A write and its sync, which ended at `now`, took this long.
+    /// Records the duration of a write and fsync that ended at `now`. A slow one disables the fast path for a while.
     fn note(&mut self, now: Instant, took: Duration) {
         if took > SLOW {
-            self.slow_until = self.slow_until.max(Some(now + took * AWAY_FACTOR));
+            self.slow_until = self.slow_until.max(Some(now + took * BACKOFF_FACTOR));
         }
     }
 
@@ -172,38 +179,39 @@ impl Writer {
         Ok(())
     }
 
-    /// The log's next segment, if it has to be made.
+    /// Returns the job that creates the log's next segment file, if one is needed.
     fn next_segment(&mut self) -> Result<Option<NextSegment>, String> {
         self.stage.next_segment().map_err(|error| format!("the log failed: {error}"))
     }
 }
 
-/// The thread's end of a lane.
+/// The state of the log thread: the receiving end of a [`LogLane`].
 pub(super) struct LogThread {
-    work: Queued<Work>,
+    work: QueueReceiver<Work>,
     woken: Receiver<()>,
     writer: Arc<Mutex<Writer>>,
 }
 
 impl LogThread {
-    /// Persists jobs until no more can come. The log's segments are made by threads of their own.
+    /// Persists jobs until the lane is dropped. New segment files are created on helper threads.
     pub(super) fn run(self, events: &UnboundedSender<Event<Live>>, fatal: &Fatal) -> Result<(), String> {
         let mut maker = None;
         let mut make = |next: Option<NextSegment>| {
             if let Some(next) = next {
-                // If the system refuses to start a thread, the write that needs the segment makes it.
+                // If the thread cannot be spawned, the write that needs the segment creates it.
                 maker = spawn("balsa-segment", fatal.clone(), move || next.make()).ok();
             }
         };
         if let Err(reason) = self.persist(events, &mut make) {
-            fatal.report(reason); // before the wait: the thread that makes a segment may hang on the same disk
+            // Report the error before joining the segment thread, which may hang on the same disk.
+            fatal.report(reason);
         }
         maker.map_or(Ok(()), |maker| {
             maker.join().map_err(|_| "the thread that makes a log segment panicked".to_owned())
         })
     }
 
-    /// The next piece of work, or an error if none came within this time, or none will ever come.
+    /// Waits for the next message. Fails if `wait` elapses or the lane was dropped.
     fn next(&self, wait: Option<Duration>) -> Result<Work, RecvTimeoutError> {
         loop {
             if let Ok(work) = self.work.try_recv() {
@@ -216,7 +224,7 @@ impl LogThread {
             match woken {
                 Ok(()) => {}
                 Err(RecvTimeoutError::Timeout) => return Err(RecvTimeoutError::Timeout),
-                // The lane is gone. What it queued just before is still to be done.
+                // The lane was dropped, but it may have queued work just before.
                 Err(end) => return self.work.try_recv().map_err(|_| end),
             }
         }
@@ -246,13 +254,14 @@ impl LogThread {
                     idle = true;
                     continue;
                 }
-                Err(RecvTimeoutError::Disconnected) if full => return Ok(()), // what still waits was never acknowledged
+                // The jobs that still wait for disk space were never acknowledged, so they can be dropped.
+                Err(RecvTimeoutError::Disconnected) if full => return Ok(()),
                 Err(RecvTimeoutError::Disconnected) => return writer.idle(),
             }
             idle = false;
             queue.extend(self.work.try_iter().filter_map(|work| match work {
                 Work::Job(job) => Some(job),
-                Work::Settle => None, // it will be idle soon enough
+                Work::Settle => None, // the thread marks the end anyway once it is idle
             }));
             let before = queue.len();
             let progress = writer.run(&mut queue)?;
@@ -262,16 +271,16 @@ impl LogThread {
             drop(writer);
             self.work.done(before - queue.len());
             if let Some(token) = progress.durable {
-                let _ = events.send(Event::Persisted(token)); // the engine is gone only when everything stops
+                let _ = events.send(Event::Persisted(token)); // fails only during shutdown
             }
             if progress.full != full {
                 full = progress.full;
                 if full {
                     tracing::error!(
-                        "the disk is full: this node acknowledges nothing more until there is room again, with `disk_headroom_bytes` to spare"
+                        "the disk is full: this node acknowledges no writes until more than `disk_headroom_bytes` is free"
                     );
                 } else {
-                    tracing::info!("there is room on the disk again");
+                    tracing::info!("the disk has free space again");
                 }
             }
         }

@@ -1,21 +1,20 @@
-//! The shell around the engine: threads that bring it events and carry out its effects, each with one job.
+//! The I/O shell around the sans-IO engine: the threads that feed it events and perform its effects.
 //!
-//! | thread | owns | does |
+//! | thread | owns | job |
 //! | --- | --- | --- |
-//! | `balsa-engine` | the [`EventLoop`]: [`Engine`], peers' streams | takes events in batches, carries effects out |
-//! | `balsa-log` | the log | *persist*: one fdatasync for all writes at hand |
-//! | `balsa-apply` | its turn as the store's single writer | *apply*, *respond*, where that may read the disk |
-//! | `balsa-flush` | nothing | writes frozen overlays into the embedded engine, at lower priority; waits while the disk is full |
+//! | `balsa-engine` | the [`EventLoop`], the [`Engine`] and the peer connections | handles events in batches and performs the effects |
+//! | `balsa-log` | the log's writer | persists all pending writes with one fdatasync (group commit) |
+//! | `balsa-apply` | the store's writer | applies entries that may read the disk, and sends their replies |
+//! | `balsa-flush` | nothing | writes frozen overlays to disk at low priority; waits while the disk is full |
 //!
-//! Queues: clients' requests are bounded, and refused when the queue is full; peers' messages are bounded, and a full queue
-//! pushes back on their connections. What the threads tell one another is bounded by what the engine lets out at once
-//! (uncommitted bytes, bytes handed out to apply), so those queues need no bound of their own and can never block each
-//! other.
+//! The queue of client requests is bounded, and requests are rejected when it is full. The queue of peer messages is
+//! bounded, and applies backpressure to the connections. The queues between the threads are unbounded channels, so the
+//! threads cannot deadlock on them; the engine limits their contents by limiting uncommitted and unapplied bytes.
 //!
-//! The log and the store's writer have the same kind of queue, with a short way past it (`queue.rs`). Their lanes add what differs:
-//! which jobs are small enough for the short way, and when the thread is woken.
+//! The log and apply threads use the same kind of queue (`queue.rs`), which lets the engine thread bypass an idle
+//! worker. Each has a *lane* that decides which jobs may take this fast path, and when to wake the worker.
 //!
-//! No thread survives a failure of the disk or a broken invariant: the node stops, and never guesses what was on the disk.
+//! A disk failure or a broken invariant on any thread stops the node, which never guesses what is on the disk.
 //!
 //! [`Engine`]: balsa_engine::Engine
 
@@ -34,7 +33,7 @@ mod snapshot_streams;
 mod write_stages;
 
 pub use apply_thread::{BeginFlush, Flushed};
-pub use arrival::{Arrival, Live, Room};
+pub use arrival::{Arrival, BufferPermit, Live};
 pub use engine_thread::{Running, Wiring, start};
 pub use event_loop::{BLOCKING_THREADS_MAX, ClientTask, ClientTasks, EventLoop};
 pub use gauges::set_transport;
@@ -47,7 +46,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Tells the process that the node cannot go on. The first reason wins.
+/// A channel for errors that must stop the node. Only the first error is kept.
 #[derive(Clone)]
 pub struct Fatal {
     reason: Arc<watch::Sender<Option<String>>>,
@@ -60,7 +59,7 @@ impl Default for Fatal {
 }
 
 impl Fatal {
-    /// The node cannot go on.
+    /// Logs a fatal error and tells the node to stop.
     pub fn report(&self, reason: String) {
         tracing::error!(reason, "the node stops");
         self.reason.send_if_modified(|current| {
@@ -70,7 +69,7 @@ impl Fatal {
         });
     }
 
-    /// Waits for a reason to stop, forever if none comes.
+    /// Waits until a fatal error is reported, and returns its message.
     pub async fn reported(&self) -> String {
         let mut receiver = self.reason.subscribe();
         match receiver.wait_for(Option::is_some).await {
@@ -79,13 +78,13 @@ impl Fatal {
         }
     }
 
-    /// Whether there is a reason to stop.
+    /// Returns whether a fatal error has been reported.
     pub fn is_reported(&self) -> bool {
         self.reason.borrow().is_some()
     }
 }
 
-/// Starts a named thread. If it ends with an error or a panic, that is reported as fatal.
+/// Spawns a named thread, and reports the error that `run` returns, if any, as fatal.
 fn spawn(
     name: &'static str,
     fatal: Fatal,

@@ -1,44 +1,46 @@
-//! The queue to a thread that owns a writer, and the rule for passing it.
+//! A worker thread's job queue, with a fast path that bypasses it.
 //!
-//! The engine may do a job itself, with the thread's writer, only while nothing is queued or running. So jobs keep their order.
+//! The engine thread may borrow the worker's writer and run a job itself, but only while no job is queued or running.
+//! This keeps the jobs in order.
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// The senders' end. Clones share it.
+/// The sending end of a worker's queue. Clones share the queue.
 pub(super) struct Queue<W> {
     work: Sender<W>,
-    /// How many jobs are queued or running.
+    /// Number of jobs that are queued or running.
     pending: Arc<AtomicUsize>,
 }
 
-/// The thread's end.
-pub(super) struct Queued<W> {
+/// The receiving end of a worker's queue.
+pub(super) struct QueueReceiver<W> {
     work: Receiver<W>,
     pending: Arc<AtomicUsize>,
 }
 
 impl<W> Queue<W> {
-    /// Both ends of an empty queue.
-    pub(super) fn new() -> (Queue<W>, Queued<W>) {
+    /// Creates an empty queue, and returns both ends.
+    pub(super) fn new() -> (Queue<W>, QueueReceiver<W>) {
         let ((sender, receiver), pending) = (channel(), Arc::<AtomicUsize>::default());
-        (Queue { work: sender, pending: Arc::clone(&pending) }, Queued { work: receiver, pending })
+        (Queue { work: sender, pending: Arc::clone(&pending) }, QueueReceiver { work: receiver, pending })
     }
 
-    /// Queues a job. Nothing passes it until the thread calls it [done](Queued::done).
+    /// Queues a job. The fast path stays closed until the worker reports the job as [done](QueueReceiver::done).
     pub(super) fn send(&self, job: W) {
         self.pending.fetch_add(1, Ordering::Relaxed);
-        self.send_passable(job);
+        self.send_unordered(job);
     }
 
-    /// Queues work whose order does not matter. It is no job.
-    pub(super) fn send_passable(&self, work: W) {
-        let _ = self.work.send(work); // the thread is gone only when everything stops
+    /// Queues a message that the fast path may overtake. It does not count as a pending job.
+    pub(super) fn send_unordered(&self, work: W) {
+        let _ = self.work.send(work); // fails only during shutdown
     }
 
-    /// The short way: the thread's writer, unless a job is under way. Never blocks.
+    /// Locks the worker's `writer` for the fast path. Returns `None` if a job is pending or the lock is held. Never
+    /// blocks.
     pub(super) fn pass<'a, T>(&self, writer: &'a Mutex<T>) -> Option<MutexGuard<'a, T>> {
         if self.pending.load(Ordering::Acquire) > 0 { None } else { writer.try_lock().ok() }
     }
@@ -50,14 +52,14 @@ impl<W> Clone for Queue<W> {
     }
 }
 
-impl<W> Queued<W> {
-    /// So many jobs have ended.
+impl<W> QueueReceiver<W> {
+    /// Reports that `jobs` jobs have finished. The fast path reopens when none is pending.
     pub(super) fn done(&self, jobs: usize) {
         self.pending.fetch_sub(jobs, Ordering::Release);
     }
 }
 
-impl<W> Deref for Queued<W> {
+impl<W> Deref for QueueReceiver<W> {
     type Target = Receiver<W>;
 
     fn deref(&self) -> &Receiver<W> {

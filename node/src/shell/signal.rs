@@ -1,35 +1,38 @@
-//! Announces new states of the store to those who wait for them.
+//! Wakes the tasks that are waiting for the store to change: the watch hub, lock requests, and reads of future
+//! revisions.
 
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-/// The number of signals that the places in lock queues share. With many thousands of waiting requests, a place that moves
-/// wakes only few others.
-const PLACE_SIGNALS: usize = 1_024;
+/// Number of notifiers that lock queue entries are spread over. Even with many thousands of waiting lock requests, a
+/// change to one entry wakes only a few unrelated requests.
+const LOCK_ENTRY_SIGNALS: usize = 1_024;
 
-/// Notifies those who wait. While nobody does, this costs a single load.
+/// Notifies waiters each time the store publishes a new state. Without listeners, that costs only a fence and an atomic
+/// load.
 #[derive(Debug)]
 pub struct Signal {
     waiting: AtomicUsize,
     notify: Notify,
-    /// By token.
+    /// Notifiers for lock queue entries, indexed by the entry's token modulo their number.
     places: Box<[Notify]>,
 }
 
 impl Default for Signal {
     fn default() -> Signal {
-        let places = (0..PLACE_SIGNALS).map(|_| Notify::new()).collect();
+        let places = (0..LOCK_ENTRY_SIGNALS).map(|_| Notify::new()).collect();
         Signal { waiting: AtomicUsize::new(0), notify: Notify::new(), places }
     }
 }
 
-/// Someone who waits for new states.
+/// A registration for notifications of new store states. It ends on drop.
 #[derive(Debug)]
 pub struct Listener<'a>(&'a Signal);
 
 impl Signal {
-    /// A state was published in which these places in lock queues were added, removed or became first.
+    /// Announces a new store state. `moved_places` lists the tokens of the lock queue entries that were added, were
+    /// removed or reached the front.
     pub fn published(&self, moved_places: &[u64]) {
         fence(Ordering::SeqCst); // publish the state before checking for listeners
         if self.waiting.load(Ordering::SeqCst) > 0 {
@@ -38,31 +41,33 @@ impl Signal {
         moved_places.iter().for_each(|token| self.place(*token).notify_waiters());
     }
 
-    /// A state was published that does not follow from the previous one, so any place may have moved.
+    /// Announces that a snapshot has replaced the store's state. Wakes all lock waiters, because any queue entry may
+    /// have changed.
     pub fn replaced(&self) {
         self.published(&[]);
         self.places.iter().for_each(Notify::notify_waiters);
     }
 
-    /// Returns a listener that learns of every state published from now on.
+    /// Returns a listener that is notified of every state published from now on.
     pub fn listen(&self) -> Listener<'_> {
         self.waiting.fetch_add(1, Ordering::SeqCst);
         fence(Ordering::SeqCst); // register before reading the state
         Listener(self)
     }
 
-    /// Resolves when this place moves after the call. May also resolve without that.
+    /// Returns a future that resolves when the lock queue entry `token` next changes. Spurious wake-ups are possible.
     pub fn next_move(&self, token: u64) -> Notified<'_> {
         self.place(token).notified()
     }
 
     fn place(&self, token: u64) -> &Notify {
-        &self.places[token as usize % PLACE_SIGNALS]
+        &self.places[token as usize % LOCK_ENTRY_SIGNALS]
     }
 }
 
 impl Listener<'_> {
-    /// Resolves with the next publication after the call. Look at the state after creating this and before awaiting it.
+    /// Returns a future that resolves when the next state is published. To avoid a lost wake-up, create the future,
+    /// check the state, and only then await it.
     pub fn next(&self) -> Notified<'_> {
         self.0.notify.notified()
     }
@@ -80,7 +85,7 @@ mod tests {
     use std::pin::pin;
 
     #[test]
-    fn a_place_that_moves_wakes_its_own_request_and_few_others() {
+    fn a_changed_lock_entry_wakes_its_own_request_and_few_others() {
         let signal = Signal::default();
         let woken = |tell: &dyn Fn()| {
             let waiting: Vec<_> =
@@ -94,7 +99,7 @@ mod tests {
         assert!(few.contains(&7) && few.len() <= 10, "{few:?}");
         assert_eq!(woken(&|| signal.replaced()).len(), 10_000);
         assert!(woken(&|| signal.published(&[])).is_empty());
-        // Earlier moves do not count.
+        // A change before `next_move` is called does not wake the future.
         assert!(!pin!(signal.next_move(7)).enable());
     }
 }

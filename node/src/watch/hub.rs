@@ -1,17 +1,18 @@
-//! The hub: a thread that feeds the ring for all watchers, proves that they miss nothing, and ends watches when necessary.
+//! The watch hub: a thread that copies the store's changes into a ring buffer shared by all watchers, and wakes them.
 //!
-//! It sleeps while there are no watchers. To prove progress, it regularly confirms a read for all watchers together: once a
-//! quorum has confirmed it, the store has everything that was committed before. If the read is not confirmed, this node has
-//! lost contact with the cluster. Then all watches end, and their clients continue at other nodes.
+//! The thread sleeps while there are no watchers. To send progress events, it periodically runs one ReadIndex for all
+//! watchers. Once a quorum confirms it, the store has everything that was committed before, which proves that the
+//! watchers have missed nothing. If the confirmation fails, this node has lost contact with the cluster. The hub then
+//! cancels all watches, so that their clients resume on other nodes.
 
 use crate::metrics::Metrics;
 use crate::shell::Handle;
 use crate::shell::Signal;
 use arc_swap::ArcSwap;
 use balsa_engine::request::{ReadError, Unavailable};
-use balsa_store::{PastError, Reader, View};
+use balsa_store::{HistoryError, Reader, View};
 use balsa_watch::cursor::{Cursor, Next};
-use balsa_watch::feed::{Fed, Feed};
+use balsa_watch::feed::{Feed, FeedResult};
 use balsa_watch::filter::{Filter, Interest, Interests};
 use balsa_watch::ring::Ring;
 use std::future::Future;
@@ -24,41 +25,43 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
 
-/// How long the hub pauses for each watcher: about the time to wake it and write to it.
+/// Pause between batches of changes, per watcher. It is about the time needed to wake one watcher and write to its
+/// connection.
 const PACE_PER_WATCHER: Duration = Duration::from_micros(1);
-/// Shorter pauses are skipped, because timers are not more precise.
+/// Minimum pause between batches. Shorter pauses are skipped, because tokio's timers have millisecond resolution.
 const PACE_LEAST: Duration = Duration::from_millis(1);
 
-/// Why all watches end when the hub is closed.
+/// The reason given to watchers when the hub is closed.
 pub const STOPPING: &str = "the node is stopping";
 
-/// The settings of the hub.
+/// The configuration of the watch hub.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HubConfig {
-    /// The most watchers on this node.
+    /// Maximum number of watchers on this node.
     pub watchers_max: usize,
-    /// How often progress is proven.
+    /// Interval between progress confirmations.
     pub progress_interval: Duration,
-    /// How long a quorum may take to confirm it.
+    /// Timeout of the ReadIndex request that confirms progress.
     pub progress_timeout: Duration,
 }
 
-/// What the hub tells all watchers.
+/// The state that the hub broadcasts to all watchers.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Head {
-    /// The number of the ring's newest batch, and the revision that it reaches.
+    /// The sequence number of the newest batch in the ring, and the last revision that it covers.
     pub newest: (u64, u64),
-    /// The number of proofs of progress.
+    /// Number of successful progress confirmations so far.
     pub proofs: u64,
-    /// The revision of the last proof: a watcher that has reached it had missed nothing at that time.
+    /// The revision of the last progress confirmation. A watcher that has reached it had seen every change committed at
+    /// that time.
     pub proven: u64,
-    /// How often all watches have been ended.
+    /// Number of times that the hub has cancelled all watches.
     pub endings: u64,
-    /// The reason for the last time.
+    /// The reason for the most recent cancellation of all watches.
     pub why: &'static str,
 }
 
-/// The node's watchers. Clones share the same state.
+/// The registry of a node's watchers, and the source of their events. Clones share the same state.
 #[derive(Clone)]
 pub struct Hub(Arc<Shared>);
 
@@ -78,7 +81,7 @@ struct Shared {
     is_closed: watch::Sender<bool>,
 }
 
-/// Why a watcher was refused.
+/// An error from registering a watcher.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RegisterError {
     /// There are too many watchers.
@@ -86,7 +89,7 @@ pub enum RegisterError {
         "this node has reached its limit of {watchers_max} watchers; try another node, or close some watches"
     )]
     Full {
-        /// The limit.
+        /// The configured maximum number of watchers.
         watchers_max: usize,
     },
     /// The hub is closed.
@@ -95,7 +98,7 @@ pub enum RegisterError {
 }
 
 impl Hub {
-    /// A hub without watchers. `reader` reads the store's published state.
+    /// Creates a hub without watchers, which reads the store's changes through `reader`.
     pub fn new(config: HubConfig, reader: Arc<ArcSwap<Reader>>, metrics: Arc<Metrics>) -> Hub {
         Hub(Arc::new(Shared {
             config,
@@ -112,7 +115,7 @@ impl Hub {
         }))
     }
 
-    /// Starts the thread; it ends with [`Hub::close`].
+    /// Starts the hub's thread, which runs until [`Hub::close`] is called.
     pub fn start(&self, handle: Handle) -> std::io::Result<JoinHandle<()>> {
         let shared = Arc::clone(&self.0);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
@@ -121,22 +124,24 @@ impl Hub {
             .spawn(move || runtime.block_on(shared.run(handle)))
     }
 
-    /// The signal with which the store's writer announces a new state.
+    /// Returns the signal with which the store's writer announces a new state.
     pub fn published(&self) -> &Arc<Signal> {
         &self.0.published
     }
 
-    /// The newest changes.
+    /// Returns the ring buffer of recent changes.
     pub fn ring(&self) -> &Ring {
         &self.0.ring
     }
 
-    /// The hub's state, for whoever has several registrations. It counts as changed when all watchers are to wake.
+    /// Subscribes to the hub's state, for a stream that multiplexes several watches. The receiver reports a change only
+    /// when all watchers must wake up.
     pub fn subscribe(&self) -> watch::Receiver<Head> {
         self.0.head.subscribe()
     }
 
-    /// Resolves when the head may have moved, even by changes that nobody wants. Call this before reading the head.
+    /// Returns a future that resolves when the ring next catches up with the store, even if no watcher matches the
+    /// changes. To avoid a lost wake-up, call this before reading the [`Head`].
     pub fn followed(&self) -> OwnedNotified {
         Arc::clone(&self.0.followed).notified_owned()
     }
@@ -154,7 +159,8 @@ impl Hub {
         let mut head = shared.head.subscribe();
         let endings = head.borrow_and_update().endings;
         let registration = Registration { shared, filter, interest, head, endings };
-        // Check this after reading `endings`: if the hub closes only now, the last ending is still to come.
+        // Check for closure after reading `endings`. If the hub closes after this check, its final cancellation still
+        // reaches this watcher.
         if *registration.shared.is_closed.borrow() {
             return Err(RegisterError::Closed);
         }
@@ -162,19 +168,19 @@ impl Hub {
         Ok(registration)
     }
 
-    /// Ends all watches and the thread, and refuses new watchers.
+    /// Cancels all watches, stops the hub's thread, and rejects new watchers.
     pub fn close(&self) {
         self.0.is_closed.send_replace(true);
     }
 
-    /// Resolves once it is closed, which means that the node stops.
+    /// Returns a future that resolves once the hub is closed, which happens when the node shuts down.
     pub fn closed(&self) -> impl Future<Output = ()> + use<> {
         let mut is_closed = self.0.is_closed.subscribe();
         async move { drop(is_closed.wait_for(|is_closed| *is_closed).await) }
     }
 }
 
-/// A watcher's registration. It ends when this is dropped.
+/// A watcher's registration with the hub. Dropping it unregisters the watcher.
 pub struct Registration {
     shared: Arc<Shared>,
     filter: Filter,
@@ -185,27 +191,28 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// A cursor that begins after the revision `after`.
+    /// Creates a cursor that starts after the revision `after`.
     pub fn cursor(&self, after: u64) -> Cursor {
         Cursor::new(self.filter.clone(), after, self.interest.generation)
     }
 
-    /// The hub's current state.
+    /// Returns the hub's current state, and marks it as seen.
     pub fn head(&mut self) -> Head {
         *self.head.borrow_and_update()
     }
 
-    /// The reason why this watch has ended, if it has.
+    /// Returns the reason why the hub has cancelled this watch, or `None` if it is still active.
     pub fn ended(&self, head: &Head) -> Option<&'static str> {
         (head.endings > self.endings).then_some(head.why)
     }
 
-    /// Listens for new changes from now on. Call this before [`Registration::head`].
+    /// Returns a future that resolves on the next change to the watched keys. To avoid a lost wake-up, call this before
+    /// [`Registration::head`].
     pub fn listen(&self) -> OwnedNotified {
         self.notify().notified_owned()
     }
 
-    /// What is notified of its changes, and of those for other watchers of the same keys.
+    /// Returns the notifier for changes to the watched keys, which all watchers of the same keys share.
     pub(super) fn notify(&self) -> Arc<Notify> {
         Arc::clone(&self.interest.news)
     }
@@ -219,7 +226,7 @@ impl Registration {
         }
     }
 
-    /// The next events for a cursor of this registration.
+    /// Advances `cursor`, and returns its next events from the ring.
     pub fn next(&self, cursor: &mut Cursor, head: &Head) -> Next {
         cursor.next(&self.shared.ring, head.newest)
     }
@@ -256,7 +263,7 @@ impl Shared {
         self.end_all(STOPPING);
     }
 
-    /// Serves watchers until none is left or the hub is closed. An error ends all watches.
+    /// Feeds the watchers until none is left or the hub is closed. On an error, the caller cancels all watches.
     async fn attend_to_watchers(
         &self,
         feed: &mut Feed,
@@ -284,7 +291,7 @@ impl Shared {
                     if is_due {
                         published.await;
                     }
-                    // Sleeping until a time in the past would still take up to a timer tick.
+                    // Skip the sleep if it is already due, because even an expired timer can take up to a timer tick.
                     if due > tokio::time::Instant::now() {
                         tokio::time::sleep_until(due).await;
                     }
@@ -309,48 +316,50 @@ impl Shared {
         Ok(())
     }
 
-    /// How long the hub pauses after each look at the store. Changes during the pause form a single batch. This matters
-    /// because each batch may wake all watchers, whose connections share a thread with others.
+    /// Returns the pause after each batch of changes. Changes during the pause are combined into the next batch. This
+    /// limits how often all watchers are woken, since their connections share a thread with other clients.
     fn pace(&self) -> Duration {
         let pace = PACE_PER_WATCHER * u32::try_from(self.watchers.load(Ordering::SeqCst)).unwrap_or(u32::MAX);
         if pace < PACE_LEAST { Duration::ZERO } else { pace }
     }
 
-    /// Prepares all changes that have been published.
+    /// Copies the store's newly published changes into the ring, and wakes the watchers that match them.
     fn follow(&self, feed: &mut Feed) -> Result<(), &'static str> {
-        // Read the state before the interests: a watcher that registers later begins after this state, unless it asks for
-        // history.
+        // Take the view before reading the registered interests. A watcher that registers later starts after this view,
+        // unless it asks for history, so it cannot miss a change that is skipped here.
         let view = self.view();
         loop {
             let fed = match feed.follow(&self.ring, &view, &self.interests) {
-                Ok(Fed::Nothing) => {
-                    self.interests.tell_newcomers();
+                Ok(FeedResult::Nothing) => {
+                    self.interests.notify_new_watchers();
                     self.followed.notify_waiters();
                     return Ok(());
                 }
                 Ok(fed) => fed,
                 Err(
-                    error @ (PastError::Store(_) | PastError::Compacted { .. } | PastError::Future { .. }),
+                    error @ (HistoryError::Store(_)
+                    | HistoryError::Compacted { .. }
+                    | HistoryError::Future { .. }),
                 ) => {
                     tracing::error!(%error, "cannot read the store for watchers");
                     return Err("cannot read the store");
                 }
             };
             let newest = feed.head();
-            let wake_all = feed.is_half_on() || fed == Fed::Leap;
+            let wake_all = feed.is_half_replaced() || fed == FeedResult::Leap;
             self.head.send_if_modified(|head| {
                 head.newest = newest;
                 wake_all
             });
-            if fed == Fed::News
+            if fed == FeedResult::News
                 && let Some(batch) = self.ring.get(newest.0)
             {
-                self.interests.tell(&batch);
+                self.interests.notify(&batch);
             }
         }
     }
 
-    /// Handles the result of a read that proves progress.
+    /// Handles the result of a progress confirmation. Returns an error if all watches must be cancelled.
     fn proven(&self, feed: &mut Feed, proven: Result<(), ReadError>) -> Result<(), &'static str> {
         match proven {
             Ok(()) => {
@@ -362,7 +371,8 @@ impl Shared {
                 });
                 Ok(())
             }
-            // The node is busy, which says nothing about its leader. The next interval tries again.
+            // An overloaded node may still be in contact with the leader, so keep the watches and retry at the next
+            // interval.
             Err(ReadError::Unavailable(Unavailable::Overloaded { .. })) => Ok(()),
             Err(ReadError::Unavailable(Unavailable::NoLeader)) => Err("this node has no leader"),
             Err(ReadError::NotConfirmed) => Err("this node has lost contact with the cluster"),
@@ -391,7 +401,7 @@ mod tests {
     use bytes::Bytes;
     use std::task::{Context, Poll, Waker};
 
-    /// A hub without its thread, and a store to write to.
+    /// A test fixture: a store, and a hub that the test drives by hand instead of through its thread.
     struct Rig {
         store: Store,
         hub: Hub,
@@ -428,7 +438,7 @@ mod tests {
             self.hub.0.follow(&mut self.feed).unwrap();
         }
 
-        /// Whether `done` wakes a waiting watcher.
+        /// Returns whether running `done` wakes the waiting watcher `sleeper`.
         fn wakes(&mut self, sleeper: &mut Registration, done: impl FnOnce(&mut Rig)) -> bool {
             let news = sleeper.listen();
             sleeper.head();
@@ -440,7 +450,7 @@ mod tests {
 
     #[test]
     fn changes_of_other_keys_wake_a_watcher_only_before_the_ring_leaves_it_behind() {
-        // The second value is so large that memory limits the ring, to about fifty batches.
+        // In the second case, the values are so large that the ring's memory limit caps it at about fifty batches.
         for (value, changes, seldom) in
             [(Bytes::from("1"), 10 * BATCHES_MAX, 10..=30), (vec![b'1'; 100 << 10].into(), 500, 10..=30)]
         {
@@ -487,7 +497,7 @@ mod tests {
     fn a_watcher_that_registers_while_the_hub_prepares_a_batch_is_notified_again() {
         let mut rig = Rig::new();
         let mut newcomer = rig.watch("a");
-        // Its change may not have been prepared, because nobody wanted it at that time.
+        // A new watcher is woken once, because the hub may have skipped a change to its keys just before it registered.
         assert!(rig.wakes(&mut newcomer, |rig| rig.hub.0.follow(&mut rig.feed).unwrap()));
         assert!(!rig.wakes(&mut newcomer, |rig| rig.hub.0.follow(&mut rig.feed).unwrap()));
     }

@@ -1,15 +1,18 @@
-//! Watches in a running node: the thread and the wake-ups around [`balsa_watch`], whose types are re-exported here.
+//! Watch delivery in a running node. This module adds the thread and the wake-ups to the pure logic of [`balsa_watch`],
+//! whose types it re-exports.
 //!
-//! The [`Hub`] runs the thread that feeds the ring, confirms progress and ends watches. [`Signal`](crate::shell::Signal) wakes
-//! that thread when the store publishes a new state. [`News`] tells a multiplexed stream which of its watches to poll.
+//! The [`Hub`] runs the thread that fills the ring buffer of changes, confirms progress and cancels watches.
+//! [`Signal`](crate::shell::Signal) wakes that thread when the store publishes a new state. [`News`] tells a
+//! multiplexed stream which of its watches to poll.
 //!
-//! While there are no watchers, a write costs only the load of a counter.
+//! While there are no watchers, the only cost for a write is one atomic load.
 
 pub mod hub;
 pub mod news;
 
 pub use balsa_watch::{
-    Cursor, Event, Fed, Feed, Filter, Interest, Interests, Keys, Multiplex, Next, Revision, Ring, Step, What,
+    Cursor, Event, EventKind, Feed, FeedResult, Filter, Interest, Interests, Keys, Multiplex, Next, Revision,
+    Ring, Step,
 };
 pub use hub::{Head, Hub, HubConfig, RegisterError, Registration};
 pub use news::News;

@@ -1,4 +1,5 @@
-//! The news for all watches of a stream. Watches of the same keys are woken together, so one listener serves them all.
+//! Wake-ups for a stream that multiplexes many watches. Watches of the same keys share one notifier, so the stream
+//! needs only one listener for each such group.
 
 use super::hub::Registration;
 use futures_util::stream::{self, AbortHandle, BoxStream, SelectAll, StreamExt, abortable};
@@ -6,28 +7,29 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Tells which watches may have new events.
+/// Tracks the watches of one stream, and reports which of them may have new events.
 #[derive(Default)]
 pub struct News {
-    /// By the address of what the hub notifies, which their registrations keep alive.
+    /// The groups, keyed by the address of their notifier. The registrations keep the notifier alive, so its address is
+    /// not reused.
     groups: HashMap<usize, Group>,
     group_of: HashMap<i64, usize>,
     listeners: SelectAll<BoxStream<'static, usize>>,
 }
 
-/// Watches that are woken together.
+/// Watches that share a notifier because they watch the same keys.
 struct Group {
     registrations: HashMap<i64, Registration>,
     listener: AbortHandle,
 }
 
 impl News {
-    /// Listens for a watch from now on, and keeps its registration.
+    /// Adds the watch `id`, and starts listening for changes to its keys.
     pub fn add(&mut self, id: i64, registration: Registration) {
         let notify = registration.notify();
         let address = Arc::as_ptr(&notify).addr();
         let group = self.groups.entry(address).or_insert_with(|| {
-            // Anew before anybody is woken, so that nothing is missed.
+            // Register for the next notification before yielding the current one, so that no wake-up is lost.
             let listen = |notify: Arc<Notify>| (Arc::clone(&notify).notified_owned(), notify);
             let (news, listener) =
                 abortable(stream::unfold(listen(notify), move |(news, notify)| async move {
@@ -41,7 +43,7 @@ impl News {
         self.group_of.insert(id, address);
     }
 
-    /// Ends the registration of a watch.
+    /// Removes the watch `id`, and unregisters it from the hub.
     pub fn remove(&mut self, id: i64) {
         let Some(address) = self.group_of.remove(&id) else { return };
         let Some(group) = self.groups.get_mut(&address) else { return };
@@ -52,7 +54,8 @@ impl News {
         }
     }
 
-    /// Waits for watches whose keys have changed. `None`: there are no watches. Nothing is lost if it is given up.
+    /// Waits until some watched keys change, and returns the IDs of their watches. Returns `None` if there are no
+    /// watches. Cancel-safe.
     pub async fn next(&mut self) -> Option<impl Iterator<Item = i64> + '_> {
         let address = self.listeners.next().await?;
         Some(self.groups.get(&address).into_iter().flat_map(|group| group.registrations.keys().copied()))

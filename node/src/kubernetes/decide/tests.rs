@@ -1,4 +1,4 @@
-//! Tables of StatefulSets, and which member leaves.
+//! Table-driven and property tests for the choice of the member to remove after a scale-in.
 
 use super::*;
 use balsa_engine::status::Role;
@@ -32,7 +32,7 @@ fn member(text: &str) -> MemberStatus {
     }
 }
 
-/// The view of the leader at slot `leader`.
+/// Builds the status of a leader in slot `leader`, from a space-separated list of members.
 fn status(members: &str, leader: u32) -> Status {
     Status {
         node: Some(NodeId(u64::from(leader) + 1)),
@@ -54,71 +54,75 @@ fn hand_over(slot: u32) -> Decision {
 
 #[test]
 fn which_member_leaves_next() {
-    let nobody = Decision::Nobody;
-    // members, leader's slot, replicas, what follows
+    let nobody = Decision::NoChange;
+    // Columns: members, leader's slot, replicas, expected decision.
     let table = [
-        ("0 1 2", 0, 3, nobody(Reason::AllWanted)),
-        ("0 1 2", 0, 5, nobody(Reason::AllWanted)),
+        ("0 1 2", 0, 3, nobody(NoChangeReason::AllWanted)),
+        ("0 1 2", 0, 5, nobody(NoChangeReason::AllWanted)),
         ("0 1 2 3 4", 0, 3, remove(4)),
         ("0 1 2 3", 0, 3, remove(3)),
         ("0 1 2 3 4", 2, 1, hand_over(0)),
         ("0 1 2 3 4", 0, 1, remove(4)),
-        // A leader that has to leave hands over to the member that stays and has the most complete log.
+        // A leader that was scaled in hands over to the remaining voter with the longest log.
         ("0@90 1@95 2 3 4", 4, 3, hand_over(2)),
         ("0 1@95 2@95 3 4", 4, 3, hand_over(0)),
-        ("0? 1? 2l 3 4", 4, 3, nobody(Reason::NobodyTakesOver)),
+        ("0? 1? 2l 3 4", 4, 3, nobody(NoChangeReason::NobodyTakesOver)),
         ("0? 1 2 3 4", 3, 2, hand_over(1)),
-        // Learners leave first, then voters that do not answer.
+        // Learners are removed first, then unresponsive voters.
         ("0 1 2 3l 4", 0, 3, remove(3)),
         ("0 1 2 3? 4", 0, 3, remove(3)),
         ("0 1 2 3?l 4l", 0, 3, remove(3)),
         // Slot 0 lost its volume and has only a learner, which must become a voter before the others leave.
-        ("0l 1 2", 1, 1, nobody(Reason::NoVoterStays)),
-        ("0? 0'l 1 2", 1, 1, nobody(Reason::NobodyTakesOver)),
-        // The only member is not wanted, but no other could continue.
-        ("3", 3, 3, nobody(Reason::NoVoterStays)),
-        ("0", 0, 1, nobody(Reason::AllWanted)),
-        ("", 0, 1, nobody(Reason::AllWanted)),
+        ("0l 1 2", 1, 1, nobody(NoChangeReason::NoVoterStays)),
+        ("0? 0'l 1 2", 1, 1, nobody(NoChangeReason::NobodyTakesOver)),
+        // The only member was scaled in, but removing it would leave no voter.
+        ("3", 3, 3, nobody(NoChangeReason::NoVoterStays)),
+        ("0", 0, 1, nobody(NoChangeReason::AllWanted)),
+        ("", 0, 1, nobody(NoChangeReason::AllWanted)),
     ];
     for (members, leader, replicas, expected) in table {
-        let decision = decide(&Seen::Found(set(replicas)), FORGET_TIME, &status(members, leader));
+        let decision = decide(
+            &StatefulSetLookup::Found(set(replicas)),
+            ENDPOINT_REMOVAL_DELAY,
+            &status(members, leader),
+        );
         assert_eq!(decision, expected, "{members}, led by {leader}, {replicas} wanted");
     }
 }
 
 #[test]
-fn an_unclear_answer_removes_no_member() {
+fn an_inconclusive_lookup_removes_no_member() {
     let deleted = StatefulSet { being_deleted: true, ..set(1) };
     let table = [
-        (Seen::Missing, Unsaid::Missing),
-        (Seen::Unanswered("timeout".into()), Unsaid::Unanswered("timeout".into())),
-        (Seen::Found(deleted.clone()), Unsaid::BeingDeleted),
-        (Seen::Found(StatefulSet { replicas: 0, ..deleted }), Unsaid::BeingDeleted),
-        (Seen::Found(set(0)), Unsaid::NoReplicas),
+        (StatefulSetLookup::Missing, Inconclusive::Missing),
+        (StatefulSetLookup::Unanswered("timeout".into()), Inconclusive::Unanswered("timeout".into())),
+        (StatefulSetLookup::Found(deleted.clone()), Inconclusive::BeingDeleted),
+        (StatefulSetLookup::Found(StatefulSet { replicas: 0, ..deleted }), Inconclusive::BeingDeleted),
+        (StatefulSetLookup::Found(set(0)), Inconclusive::NoReplicas),
     ];
     for (seen, unsaid) in table {
         assert_eq!(seen.wants(0), Err(unsaid.clone()), "{seen:?}");
-        let decision = decide(&seen, FORGET_TIME, &status("0 1 2 3 4", 0));
-        assert_eq!(decision, Decision::Nobody(Reason::Unsaid(unsaid)), "{seen:?}");
+        let decision = decide(&seen, ENDPOINT_REMOVAL_DELAY, &status("0 1 2 3 4", 0));
+        assert_eq!(decision, Decision::NoChange(NoChangeReason::Inconclusive(unsaid)), "{seen:?}");
     }
 }
 
 #[test]
-fn a_size_counts_only_once_it_has_stayed() {
-    let seen = Seen::Found(set(1));
-    let soon = FORGET_TIME - Duration::from_millis(1);
-    assert_eq!(decide(&seen, soon, &status("0 1 2", 0)), Decision::Nobody(Reason::JustChanged));
-    assert_eq!(decide(&seen, FORGET_TIME, &status("0 1 2", 0)), remove(2));
+fn removal_waits_for_a_stable_replica_count() {
+    let seen = StatefulSetLookup::Found(set(1));
+    let soon = ENDPOINT_REMOVAL_DELAY - Duration::from_millis(1);
+    assert_eq!(decide(&seen, soon, &status("0 1 2", 0)), Decision::NoChange(NoChangeReason::JustChanged));
+    assert_eq!(decide(&seen, ENDPOINT_REMOVAL_DELAY, &status("0 1 2", 0)), remove(2));
     assert_eq!(decide(&seen, soon, &status("0 1 2", 2)), hand_over(0), "nobody is removed by that");
 }
 
 #[test]
 fn ordinals_may_begin_above_zero() {
-    let seen = Seen::Found(StatefulSet { first_ordinal: 2, ..set(3) });
+    let seen = StatefulSetLookup::Found(StatefulSet { first_ordinal: 2, ..set(3) });
     for (slot, wanted) in [(0, false), (1, false), (2, true), (4, true), (5, false)] {
         assert_eq!(seen.wants(slot), Ok(wanted), "{slot}");
     }
-    assert_eq!(decide(&seen, FORGET_TIME, &status("1 2 3 4", 2)), remove(1));
+    assert_eq!(decide(&seen, ENDPOINT_REMOVAL_DELAY, &status("1 2 3 4", 2)), remove(1));
 }
 
 proptest! {
@@ -133,8 +137,8 @@ proptest! {
             })
             .collect();
         let status = status(&texts.join(" "), leader);
-        let seen = Seen::Found(StatefulSet { first_ordinal, ..set(replicas) });
-        match decide(&seen, FORGET_TIME, &status) {
+        let seen = StatefulSetLookup::Found(StatefulSet { first_ordinal, ..set(replicas) });
+        match decide(&seen, ENDPOINT_REMOVAL_DELAY, &status) {
             Decision::Remove { id, slot } => {
                 prop_assert_eq!(seen.wants(slot), Ok(false));
                 prop_assert_ne!(status.node, Some(id));
@@ -144,7 +148,7 @@ proptest! {
                 prop_assert_eq!(seen.wants(slot), Ok(true));
                 prop_assert_eq!(seen.wants(leader), Ok(false));
             }
-            Decision::Nobody(_) => {}
+            Decision::NoChange(_) => {}
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Recovers a member's disk: in one run, and interrupted after each step.
+//! Tests for recovery, both uninterrupted and resumed after each step.
 
 use super::*;
 use crate::config::Settings;
 use crate::data_dir::identity::Identity;
-use crate::data_dir::repair_work::under_way;
+use crate::data_dir::repair_work::unfinished_command;
 use balsa_engine::apply_stage::ApplyStage;
 use balsa_engine::directory;
 use balsa_raft::ready::SnapshotMeta;
@@ -21,8 +21,8 @@ fn config(home: &Path) -> Config {
     Config::from_settings(Settings { data: Some(home.into()), ..Settings::default() })
 }
 
-fn folder(home: &Path) -> Folder {
-    Folder { disk: Arc::new(RealDisk), path: home.into() }
+fn folder(home: &Path) -> DiskDir {
+    DiskDir { disk: Arc::new(RealDisk), path: home.into() }
 }
 
 fn put(key: &'static str) -> Bytes {
@@ -30,7 +30,7 @@ fn put(key: &'static str) -> Bytes {
     stamp(encode(&Command::of(Operation::Put(put))), STAMP_MS)
 }
 
-/// A membership with these voters, in slots by their order.
+/// Builds a membership with these voters, assigned to slots 0, 1, ... in order.
 fn membership(voters: &[u64]) -> Membership {
     let mut directory = Directory::default();
     for (slot, id) in (0..).zip(voters.iter().copied()) {
@@ -46,7 +46,8 @@ fn store(home: &Path) -> Store {
     Store::open(Arc::new(engine), config(home).store()).unwrap()
 }
 
-/// A member of a cluster of three, formerly two, whose store lags behind its log: of six entries, it holds three durably.
+/// Creates the data directory of a member whose cluster grew from two voters to three. Its log has six entries, of
+/// which the store has flushed three.
 fn member(home: &Path) {
     let mut entries = vec![Raft::bootstrap_entry(&membership(&[0xa, 0xb]))];
     let commands = ["a", "b", "c", "d"].map(|key| (EntryKind::Command, put(key)));
@@ -54,7 +55,7 @@ fn member(home: &Path) {
     for (index, (kind, data)) in (2..).zip(commands.into_iter().chain([change])) {
         entries.push(Entry { index: Index(index), term: Term(4), kind, data });
     }
-    let own = Identity::without_founding(Some(ClusterId(OLD.cluster)), NodeId(OLD.node), Some(0));
+    let own = Identity::without_bootstrap(Some(ClusterId(OLD.cluster)), NodeId(OLD.node), Some(0));
     let (folder, config) = (folder(home), config(home));
     boot::create(&folder, config.log(), OLD, entries[..1].to_vec()).unwrap();
     let (mut log, _) = Log::open(boot::log_folder(&folder), config.log(), OLD).unwrap();
@@ -69,19 +70,19 @@ fn member(home: &Path) {
     store.flush().unwrap();
 }
 
-/// A recovery of the member in `config`'s folder that was begun, and nothing more.
-fn begun(config: &Config) -> Work<'_> {
-    let work = Work(Place { config, folder: folder(&config.data), file: RECOVERY });
+/// Records the start of a recovery in the data directory of `config`, without running any step.
+fn begun(config: &Config) -> RecoveryJob<'_> {
+    let work = RecoveryJob(RepairDir { config, folder: folder(&config.data), file: RECOVERY });
     let (found, member) = work.look().unwrap();
     work.begin(&found, member, None).unwrap();
     work
 }
 
-/// Checks that the folder holds a bootable cluster of one with everything that the log held.
+/// Asserts that the data directory boots as a single-node cluster with all writes from the old log.
 fn check(home: &Path) -> Identity {
     let folder = folder(home);
     let config = config(home);
-    assert_eq!(under_way(&folder).unwrap(), None);
+    assert_eq!(unfinished_command(&folder).unwrap(), None);
     let own = identity::load(&folder).unwrap().unwrap();
     assert!(own.begun && own.node != NodeId(OLD.node) && own.cluster != Some(ClusterId(OLD.cluster)));
     assert_eq!(own.slot, Some(0));
@@ -104,14 +105,14 @@ fn check(home: &Path) -> Identity {
     for key in ["a", "b", "c", "d"] {
         assert!(view.get(key.as_bytes()).unwrap().is_some(), "{key}");
     }
-    let kept = Folder { path: home.join("recovered-000000000000000a"), ..folder };
+    let kept = DiskDir { path: home.join("recovered-000000000000000a"), ..folder };
     assert_eq!(identity::load(&kept).unwrap().map(|own| own.node), Some(NodeId(OLD.node)));
     assert!(Log::exists(&boot::log_folder(&kept)).unwrap());
     own
 }
 
 #[test]
-fn it_says_what_it_would_do_and_does_it_once() {
+fn a_dry_run_only_reports_and_a_confirmed_run_creates_the_cluster() {
     let home = tempfile::tempdir().unwrap();
     member(home.path());
     let config = config(home.path());
@@ -123,7 +124,7 @@ fn it_says_what_it_would_do_and_does_it_once() {
     assert_eq!(told.to_answer().generation, 0);
     assert_eq!(told.others, [(1, "kv-1:3300".to_owned()), (2, "kv-2:3300".to_owned())]);
     let text = told.to_string();
-    assert!(text.contains("term 4, index 6") && text.contains("Say --yes"), "{text}");
+    assert!(text.contains("term 4, index 6") && text.contains("Add --yes"), "{text}");
 
     let done = recover(&config, true, Some(0xfeed)).unwrap();
     let own = check(home.path());
@@ -134,10 +135,10 @@ fn it_says_what_it_would_do_and_does_it_once() {
     assert!(again.generation > 0 && again.voters.len() == 1, "it goes on in a later generation: {again:?}");
 }
 
-/// Hazard 23: the member stopped after a snapshot's state was installed, but before its log began anew after it. The old
-/// log's entries of other terms were overwritten in the cluster, even those beyond the snapshot.
+/// The member crashed after it installed a snapshot, but before it reset its log. Recovery must ignore the old log,
+/// even its entries beyond the snapshot, because the cluster has overwritten them in a later term.
 #[test]
-fn a_snapshot_that_was_installed_counts_and_the_log_before_it_does_not() {
+fn an_installed_snapshot_supersedes_the_old_log() {
     for index in [4, 9] {
         let home = tempfile::tempdir().unwrap();
         member(home.path());
@@ -164,7 +165,7 @@ fn a_snapshot_that_was_installed_counts_and_the_log_before_it_does_not() {
 }
 
 #[test]
-fn a_recovery_that_was_cut_off_can_be_set_aside_and_the_folder_is_to_join() {
+fn an_interrupted_recovery_can_be_set_aside() {
     for cut in 0..5 {
         let home = tempfile::tempdir().unwrap();
         member(home.path());
@@ -175,16 +176,23 @@ fn a_recovery_that_was_cut_off_can_be_set_aside_and_the_folder_is_to_join() {
             work.take_step(&begun).unwrap();
         }
         assert!(crate::repair::set_aside(home.path(), true).unwrap().is_some());
-        assert_eq!(under_way(&work.0.folder).unwrap(), None, "after {cut} steps");
-        assert!(identity::load(&work.0.folder).unwrap().is_some_and(|own| own.is_to_join()));
+        assert_eq!(unfinished_command(&work.0.folder).unwrap(), None, "after {cut} steps");
+        assert!(identity::load(&work.0.folder).unwrap().is_some_and(|own| own.is_joining()));
         assert!(!work.0.has_log().unwrap() && !home.path().join("state").exists(), "after {cut} steps");
         assert!(matches!(recover(&config, false, None), Err(RepairError::Nothing(_))));
     }
 }
 
 #[test]
-fn cut_off_after_any_step_the_next_run_ends_it_under_the_same_identity() {
-    let steps = [Step::ApplyLog, Step::Leap, Step::MoveLog, Step::MakeLog, Step::Rename, Step::End];
+fn resumes_after_any_step_with_the_same_identity() {
+    let steps = [
+        RecoveryStep::ApplyLog,
+        RecoveryStep::Leap,
+        RecoveryStep::MoveLog,
+        RecoveryStep::MakeLog,
+        RecoveryStep::Rename,
+        RecoveryStep::End,
+    ];
     for cut in 0..steps.len() {
         let home = tempfile::tempdir().unwrap();
         member(home.path());
@@ -195,7 +203,10 @@ fn cut_off_after_any_step_the_next_run_ends_it_under_the_same_identity() {
             assert_eq!(work.take_step(&begun).unwrap(), *step);
         }
         let begun = work.begun().unwrap().unwrap();
-        assert!(under_way(&work.0.folder).unwrap().is_some(), "no node may start on it after {cut} steps");
+        assert!(
+            unfinished_command(&work.0.folder).unwrap().is_some(),
+            "no node may start on it after {cut} steps"
+        );
         let told = recover(&config, false, None).unwrap_err();
         assert!(told.to_string().contains("has not finished"), "{told}");
         assert!(
@@ -209,13 +220,13 @@ fn cut_off_after_any_step_the_next_run_ends_it_under_the_same_identity() {
 }
 
 #[test]
-fn what_must_not_be_recovered_is_refused() {
+fn unrecoverable_directories_are_rejected() {
     let home = tempfile::tempdir().unwrap();
     let refusal = |home: &Path| recover(&config(home), true, None).unwrap_err().to_string();
     assert!(refusal(home.path()).contains("no identity"));
     member(home.path());
     {
-        let _node = FolderLock::try_take(home.path()).unwrap();
+        let _node = DataDirLock::try_take(home.path()).unwrap();
         assert!(refusal(home.path()).contains("stop the node first"));
     }
     let own = identity::load(&folder(home.path())).unwrap().unwrap();
@@ -234,7 +245,7 @@ fn what_must_not_be_recovered_is_refused() {
 }
 
 #[test]
-fn a_state_that_must_not_leap_again_is_refused() {
+fn a_store_near_the_index_limit_has_no_successor() {
     let mut store = Store::open(Arc::new(MemoryRows::new()), StoreConfig::default()).unwrap();
     store.apply(1, &put("a")).unwrap();
     let to = Succession { applied_index: (1 << 53) - 2, revision: 1 << 52 };

@@ -1,4 +1,4 @@
-//! Restores a backup: in one run, interrupted after each step, and refused if something is wrong with it.
+//! Tests for restoring a backup: uninterrupted, resumed after each step, and with invalid backups.
 
 use super::*;
 use crate::config::Settings;
@@ -17,7 +17,7 @@ fn config(home: &Path) -> Config {
     Config::from_settings(Settings { data: Some(home.join("data")), slot: Some(2), ..Settings::default() })
 }
 
-/// A store with some keys, and one reply that is kept.
+/// Creates a flushed store with five keys.
 fn store() -> Store {
     let mut store = Store::open(Arc::new(MemoryRows::new()), StoreConfig::default()).unwrap();
     for (index, key) in (1..).zip(["a", "b", "c", "d", "e"]) {
@@ -55,7 +55,7 @@ fn backup(store: &Store, header: &Header) -> Vec<u8> {
     bytes
 }
 
-/// A folder for a test, with a good backup in it.
+/// Creates a temporary directory that contains a valid backup file.
 fn home() -> (tempfile::TempDir, std::path::PathBuf) {
     let home = tempfile::tempdir().unwrap();
     let store = store();
@@ -64,11 +64,11 @@ fn home() -> (tempfile::TempDir, std::path::PathBuf) {
     (home, file)
 }
 
-/// Checks that the folder holds a bootable cluster of one with the backup's state.
+/// Asserts that the data directory boots as a single-node cluster with the backup's state.
 fn check(home: &Path, done: &Restoration) {
     let config = config(home);
-    let folder = Folder { disk: Arc::new(RealDisk), path: config.data.clone() };
-    assert_eq!(under_way(&folder).unwrap(), None);
+    let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
+    assert_eq!(unfinished_command(&folder).unwrap(), None);
     let own = identity::load(&folder).unwrap().unwrap();
     assert_eq!(done.new, Some((own.cluster.unwrap(), own.node)));
     assert!(own.begun && own.slot == Some(2) && own.cluster != Some(ClusterId(7)));
@@ -98,12 +98,12 @@ fn check(home: &Path, done: &Restoration) {
 }
 
 #[test]
-fn it_says_what_it_would_do_and_does_it_once() {
+fn a_dry_run_only_reports_and_a_confirmed_run_creates_the_cluster() {
     let (home, file) = home();
     let config = config(home.path());
     let told = restore(&config, &file, Tokens::Kept, false).unwrap();
     assert_eq!((told.new, told.backup.keys), (None, 5));
-    assert!(told.to_string().contains("Say --yes"), "{told}");
+    assert!(told.to_string().contains("Add --yes"), "{told}");
     assert!(!config.data.exists(), "nothing was done");
     let done = restore(&config, &file, Tokens::Kept, true).unwrap();
     check(home.path(), &done);
@@ -112,23 +112,24 @@ fn it_says_what_it_would_do_and_does_it_once() {
 }
 
 #[test]
-fn cut_off_after_any_step_the_next_run_ends_it_under_the_same_identity() {
-    let steps = [Step::Install, Step::Leap, Step::MakeLog, Step::Name, Step::End];
+fn resumes_after_any_step_with_the_same_identity() {
+    let steps =
+        [RestoreStep::Install, RestoreStep::Leap, RestoreStep::MakeLog, RestoreStep::Name, RestoreStep::End];
     for cut in 0..steps.len() {
         let (home, file) = home();
         let config = config(home.path());
-        let folder = Folder { disk: Arc::new(RealDisk), path: config.data.clone() };
+        let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
         std::fs::create_dir(&config.data).unwrap();
-        let work = Work { place: Place { config: &config, folder, file: RESTORE }, file: &file };
+        let work = RestoreJob { dir: RepairDir { config: &config, folder, file: RESTORE }, file: &file };
         let backup = restore(&config, &file, Tokens::Kept, false).unwrap().backup;
         work.begin(&backup, Succession::of(backup.index, backup.revision, now_ms()).unwrap(), Tokens::Kept)
             .unwrap();
         for step in &steps[..cut] {
-            let begun = work.place.begun::<Begun>().unwrap().unwrap();
+            let begun = work.dir.begun::<RestoreRecord>().unwrap().unwrap();
             assert_eq!(work.take_step(&begun).unwrap(), *step);
         }
-        let begun = work.place.begun::<Begun>().unwrap().unwrap();
-        assert_eq!(under_way(&work.place.folder).unwrap(), Some("restore"), "after {cut} steps");
+        let begun = work.dir.begun::<RestoreRecord>().unwrap().unwrap();
+        assert_eq!(unfinished_command(&work.dir.folder).unwrap(), Some("restore"), "after {cut} steps");
         assert!(
             restore(&config, &file, Tokens::Kept, false)
                 .unwrap_err()
@@ -142,12 +143,12 @@ fn cut_off_after_any_step_the_next_run_ends_it_under_the_same_identity() {
 }
 
 #[test]
-fn another_backup_does_not_end_what_was_begun() {
+fn an_interrupted_restore_rejects_a_different_backup() {
     let (home, file) = home();
     let config = config(home.path());
-    let folder = Folder { disk: Arc::new(RealDisk), path: config.data.clone() };
+    let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
     std::fs::create_dir(&config.data).unwrap();
-    let work = Work { place: Place { config: &config, folder, file: RESTORE }, file: &file };
+    let work = RestoreJob { dir: RepairDir { config: &config, folder, file: RESTORE }, file: &file };
     let backup = restore(&config, &file, Tokens::Kept, false).unwrap().backup;
     let other = Header { node: "b".into(), ..backup.clone() };
     work.begin(&other, Succession::of(backup.index, backup.revision, now_ms()).unwrap(), Tokens::Kept)
@@ -157,7 +158,7 @@ fn another_backup_does_not_end_what_was_begun() {
 }
 
 #[test]
-fn what_is_damaged_or_cut_is_refused_and_touches_nothing() {
+fn a_corrupt_or_truncated_backup_changes_nothing() {
     let (home, file) = home();
     let config = config(home.path());
     let good = std::fs::read(&file).unwrap();
@@ -181,7 +182,7 @@ fn what_is_damaged_or_cut_is_refused_and_touches_nothing() {
 }
 
 #[test]
-fn what_this_build_does_not_reach_or_does_not_fit_is_refused() {
+fn a_backup_that_is_too_new_or_inconsistent_is_rejected() {
     let (home, file) = home();
     let (store, config) = (store(), config(home.path()));
     let header = header(&store);
@@ -194,7 +195,7 @@ fn what_this_build_does_not_reach_or_does_not_fit_is_refused() {
         let error = restore(&config, &file, Tokens::Kept, true).unwrap_err().to_string();
         assert!(error.contains(word), "{error}");
     }
-    // Framed correctly, but without the state's last chunk.
+    // This backup has valid framing, but lacks the last chunk of the state.
     let (mut writer, mut bytes) = Writer::begin(&header);
     let chunk = store.begin_snapshot().next_chunk(CHUNK_BYTES).unwrap().unwrap();
     bytes.extend_from_slice(&writer.chunk(&chunk));
@@ -209,7 +210,7 @@ fn what_this_build_does_not_reach_or_does_not_fit_is_refused() {
 }
 
 #[test]
-fn tokens_come_back_only_if_they_are_wanted() {
+fn tokens_are_restored_unless_dropped() {
     let mut store = store();
     for (index, (id, name)) in (6..).zip([("1", "web"), ("2", "ci")]) {
         let token = AddToken { id: id.into(), name: name.into(), digest: Bytes::from("d"), ttl_ms: 0 };
@@ -231,8 +232,8 @@ fn tokens_come_back_only_if_they_are_wanted() {
 }
 
 #[test]
-fn of_many_owners_of_tokens_only_the_first_are_named() {
+fn a_long_list_of_token_owners_is_truncated() {
     let names: Vec<String> = (0..10_000).map(|number| format!("web-{number}")).collect();
-    assert_eq!(in_brief(&names[..16]), names[..16]);
-    assert_eq!(in_brief(&names)[15..], ["web-15", "9984 others"]);
+    assert_eq!(truncate_names(&names[..16]), names[..16]);
+    assert_eq!(truncate_names(&names)[15..], ["web-15", "9984 others"]);
 }

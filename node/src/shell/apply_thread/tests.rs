@@ -1,10 +1,10 @@
-//! The two ways to the store's writer: which one is taken, and that it always comes to an end.
+//! Tests for the apply lane: when the fast path is used, backups and snapshots, and that the thread always exits.
 
-use super::super::snapshot_streams::{StreamSettings, Ways};
+use super::super::snapshot_streams::{StreamContext, StreamSettings};
 use super::*;
 use balsa_engine::apply_stage::ApplyStage;
 use balsa_engine::snapshot_frame::Offer;
-use balsa_log::{Folder, SimDisk};
+use balsa_log::{DiskDir, SimDisk};
 use balsa_peer::{Inbound, Inbox, LocalIdentity, NotUnderstood, PeerConfig};
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Entry, EntryKind, Index, Term};
@@ -34,7 +34,7 @@ impl Inbox for Nobody {
 
 struct Lane {
     lane: ApplyLane,
-    jobs: Option<Queued<Work>>,
+    jobs: Option<QueueReceiver<Work>>,
     flushes: Receiver<(FlushJob, Flushed)>,
     events: UnboundedReceiver<Event<Live>>,
     metrics: Arc<Metrics>,
@@ -42,12 +42,12 @@ struct Lane {
     _runtime: tokio::runtime::Runtime,
 }
 
-/// A lane to an empty store that flushes after `overlay_bytes`.
+/// Creates a lane to an empty store that flushes its overlay at `overlay_bytes`.
 fn lane(overlay_bytes: usize) -> Lane {
     lane_with_headroom(overlay_bytes, 0)
 }
 
-/// Like [`lane`], on a disk that must keep `headroom_bytes` free.
+/// Creates a lane to an empty store on a disk that must keep `headroom_bytes` free.
 fn lane_with_headroom(overlay_bytes: usize, headroom_bytes: u64) -> Lane {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let metrics = Arc::new(Metrics::new().unwrap());
@@ -56,19 +56,20 @@ fn lane_with_headroom(overlay_bytes: usize, headroom_bytes: u64) -> Lane {
     let local = LocalIdentity { cluster: 1, node: NodeId(1), incarnation: 1 };
     let (config, handle) = (PeerConfig::default(), runtime.handle().clone());
     let hub = Arc::new(PeerHub::start(config, local, Nobody, Inbound::default(), handle.clone()));
-    let ways = Ways { hub: hub.clone(), events: events.clone(), metrics: metrics.clone(), runtime: handle };
-    let settings = StreamSettings { bytes_per_second: 1, patience: Duration::from_secs(1), first_id: 1 };
+    let context =
+        StreamContext { hub: hub.clone(), events: events.clone(), metrics: metrics.clone(), runtime: handle };
+    let settings = StreamSettings { bytes_per_second: 1, timeout: Duration::from_secs(1), first_id: 1 };
     let config = StoreConfig { overlay_bytes, ..StoreConfig::default() };
     let engine = MemoryRows::new();
     let store = Store::open(Arc::new(engine.clone()), config).unwrap();
-    let folder = Folder { disk: Arc::new(SimDisk::new()), path: "data".into() };
+    let folder = DiskDir { disk: Arc::new(SimDisk::new()), path: "data".into() };
     let (lane, jobs) = ApplyLane::new(Writer {
         store: StoreWriter::new(ApplyStage::new(store, folder, headroom_bytes)),
         flushes: flush_jobs,
         begin_flush: Arc::new(|| Box::new(|| ())),
         events,
         hub,
-        streams: Streams::new(settings, ways),
+        streams: Streams::new(settings, context),
         metrics: metrics.clone(),
         published: Arc::default(),
         backups: WaitingBackups::default(),
@@ -76,7 +77,7 @@ fn lane_with_headroom(overlay_bytes: usize, headroom_bytes: u64) -> Lane {
     Lane { lane, jobs: Some(jobs), flushes, events: told, metrics, engine, _runtime: runtime }
 }
 
-/// A plain PUT of its own key.
+/// Returns one committed entry at `index`, which puts the key `key-INDEX`.
 fn put(index: u64) -> VecDeque<Committed<Live>> {
     let put = Put { key: Bytes::from(format!("key-{index}")), value: "v".into(), ..Put::default() };
     let data = command::encode(&Command::of(Operation::Put(put)));
@@ -85,7 +86,7 @@ fn put(index: u64) -> VecDeque<Committed<Live>> {
 }
 
 #[test]
-fn the_short_way_is_taken_only_when_the_long_one_is_empty() {
+fn the_fast_path_is_used_only_while_the_thread_is_idle() {
     let mut lane = lane(1 << 20);
     let (lane, jobs) = (&lane.lane, lane.jobs.take().unwrap());
     assert!(lane.try_apply(&mut put(1)).unwrap().is_some());
@@ -100,16 +101,17 @@ fn the_short_way_is_taken_only_when_the_long_one_is_empty() {
 }
 
 #[test]
-fn what_is_applied_by_the_short_way_shows_in_the_figures() {
+fn the_fast_path_updates_the_metrics() {
     let lane = lane(1 << 20);
     lane.lane.try_apply(&mut put(1)).unwrap().unwrap();
     assert_eq!(lane.metrics.revision.get(), 1);
     assert!(lane.metrics.overlay_bytes.get() > 0);
 }
 
-/// If a flush fails, its end is never reported. The node stops then, and its threads must stop, too.
+/// A failed flush never reports completion. The node then stops, and the apply thread must not keep waiting for the
+/// flush.
 #[test]
-fn a_halt_is_heard_while_a_flush_never_ends() {
+fn halt_works_while_a_flush_is_stuck() {
     let mut lane = lane(1);
     lane.lane.try_apply(&mut put(1)).unwrap().unwrap();
     assert!(lane.flushes.try_recv().is_ok(), "the overlay is full");
@@ -125,9 +127,9 @@ fn a_halt_is_heard_while_a_flush_never_ends() {
     assert!(lane.events.try_recv().is_err(), "nothing was applied");
 }
 
-/// A flush may have no room until the files are gone that a compaction has replaced.
+/// A flush may be waiting for disk space that is freed only when the files replaced by a compaction are released.
 #[test]
-fn replaced_files_are_let_go_while_both_overlays_are_full() {
+fn replaced_files_are_released_while_both_overlays_are_full() {
     let mut lane = lane(1);
     for index in 1..=2 {
         lane.lane.try_apply(&mut put(index)).unwrap().unwrap();
@@ -143,15 +145,16 @@ fn replaced_files_are_let_go_while_both_overlays_are_full() {
 
 const SENDER: NodeId = NodeId(2);
 
-/// An offer of the state at index 1.
+/// Returns a job that starts receiving a snapshot at index 1.
 fn offer() -> ApplyJob<Live> {
     let meta = SnapshotMeta { index: Index(1), term: Term(1), membership: Arc::default() };
     ApplyJob::ReceiveSnapshot { from: SENDER, offer: Offer { id: 1, ask: 1, meta } }
 }
 
-/// Leases end by it: a node that leads next must not start it anew.
+/// Leases expire by cluster time, so a node that becomes leader after installing a snapshot must continue from the
+/// snapshot's time.
 #[test]
-fn an_installed_snapshot_tells_cluster_time() {
+fn an_installed_snapshot_reports_its_cluster_time() {
     let mut store = Store::open(Arc::new(MemoryRows::new()), StoreConfig::default()).unwrap();
     store.apply(1, &command::stamp(put(1)[0].entry.data.clone(), 5_000)).unwrap();
     store.flush().unwrap();
@@ -178,30 +181,30 @@ fn a_disk_without_headroom_receives_no_snapshot() {
     }
 }
 
-/// Watches, clients that wait for a lock, and reads of future revisions.
+/// The waiters are watches, lock requests, and reads of future revisions.
 #[test]
-fn who_waits_hears_of_what_is_applied_either_way() {
+fn both_apply_paths_wake_waiters() {
     let mut lane = lane(1 << 20);
     let published = lane.lane.writer.lock().unwrap().published.clone();
     let listener = published.listen();
     let mut next = std::pin::pin!(listener.next());
     lane.lane.try_apply(&mut put(1)).unwrap().unwrap();
-    assert!(next.as_mut().enable(), "the short way");
+    assert!(next.as_mut().enable(), "the fast path");
     let mut next = std::pin::pin!(listener.next());
     lane.lane.send(ApplyJob::Apply(put(2)));
     lane.lane.sender().send(Work::Halt);
     lane.lane.run(&lane.jobs.take().unwrap()).unwrap();
-    assert!(next.as_mut().enable(), "the long way");
+    assert!(next.as_mut().enable(), "the apply thread");
 }
 
 impl Lane {
-    /// Carries out everything that was sent.
-    fn run(&self, jobs: &Queued<Work>) {
+    /// Runs all queued jobs on the calling thread.
+    fn run(&self, jobs: &QueueReceiver<Work>) {
         self.lane.sender().send(Work::Halt);
         self.lane.run(jobs).unwrap();
     }
 
-    /// Asks for a backup.
+    /// Queues a backup request, and returns the receiver of its snapshot.
     fn back_up(&self) -> oneshot::Receiver<SnapshotSource> {
         let (answer, begun) = oneshot::channel();
         self.lane.sender().send(Work::BeginBackup(answer));
@@ -210,7 +213,7 @@ impl Lane {
 }
 
 #[test]
-fn a_backup_begins_once_what_it_is_to_hold_is_durable() {
+fn a_backup_starts_once_its_entries_are_durable() {
     let mut lane = lane(1 << 20);
     let jobs = lane.jobs.take().unwrap();
     lane.lane.send(ApplyJob::Apply(put(1)));
@@ -233,7 +236,7 @@ fn a_backup_begins_once_what_it_is_to_hold_is_durable() {
 }
 
 #[test]
-fn what_is_durable_already_begins_at_once_and_who_hung_up_causes_nothing() {
+fn a_durable_or_cancelled_backup_causes_no_flush() {
     let mut lane = lane(1 << 20);
     let jobs = lane.jobs.take().unwrap();
     let mut begun = lane.back_up();

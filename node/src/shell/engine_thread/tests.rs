@@ -1,9 +1,9 @@
-//! What the engine is told about its own messages.
+//! Tests that unsent peer messages are reported to the engine.
 
 use super::*;
 
 #[test]
-fn the_engine_is_told_of_each_message_that_never_left() {
+fn each_unsent_message_is_reported_to_the_engine() {
     let message = |id| PeerMessage::ReadIndex { id, term: balsa_raft::Term(1) };
     let request = |id| PeerMessage::Forward { id, command: Bytes::new() };
     let (away, there) = (NodeId(2), NodeId(3));

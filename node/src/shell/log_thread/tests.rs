@@ -1,26 +1,26 @@
-//! The two ways to the log's writer: which one is taken, and that what was persisted is there.
+//! Tests for the log lane: when the fast path is used, and that acknowledged writes are durable.
 
 use super::*;
 use balsa_log::files::sim::{Fault, OpKind};
-use balsa_log::{Folder, Log, LogConfig, LogIdentity, LogStart, SimDisk};
+use balsa_log::{DiskDir, Log, LogConfig, LogIdentity, LogStart, SimDisk};
 use balsa_raft::{Entry, EntryKind, HardState, Index, Term};
 use bytes::Bytes;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use tokio::sync::mpsc::unbounded_channel;
 
-fn folder(disk: &SimDisk) -> Folder {
-    Folder { disk: Arc::new(disk.clone()), path: "data".into() }
+fn folder(disk: &SimDisk) -> DiskDir {
+    DiskDir { disk: Arc::new(disk.clone()), path: "data".into() }
 }
 
 const IDENTITY: LogIdentity = LogIdentity { cluster: 1, node: 1 };
 
-/// A lane to an empty log.
+/// Creates a lane to an empty log.
 fn lane(disk: &SimDisk) -> (LogLane, LogThread) {
     lane_with_headroom(disk, 0)
 }
 
-/// Like [`lane`], on a disk that must keep `headroom_bytes` free.
+/// Creates a lane to an empty log on a disk that must keep `headroom_bytes` free.
 fn lane_with_headroom(disk: &SimDisk, headroom_bytes: u64) -> (LogLane, LogThread) {
     let start = LogStart { index: Index(0), term: Term(0), membership: Bytes::new() };
     let log =
@@ -35,13 +35,13 @@ fn append(index: u64, bytes: usize) -> LogJob {
     LogJob::Persist { token: PersistToken(index), hard_state: None, reset: None, entries: vec![entry] }
 }
 
-/// A new term without entries, which needs no room.
+/// Returns a job that persists only a new term, which is allowed even on a full disk.
 fn vote(token: u64) -> LogJob {
     let hard_state = Some(HardState { term: Term(token), vote: None });
     LogJob::Persist { token: PersistToken(token), hard_state, reset: None, entries: Vec::new() }
 }
 
-/// Runs the thread to its end. Returns the writes that it reported as durable.
+/// Drops the lane and runs the log thread until it exits. Returns the tokens that it reported as durable.
 fn run_out(lane: LogLane, thread: LogThread) -> Vec<PersistToken> {
     drop(lane);
     let (events, mut told) = unbounded_channel();
@@ -55,24 +55,25 @@ fn run_out(lane: LogLane, thread: LogThread) -> Vec<PersistToken> {
         .collect()
 }
 
-/// The last index in the log after a loss of power.
+/// Simulates a power failure, reopens the log, and returns its last index.
 fn last_after_power_loss(disk: &SimDisk) -> Index {
     disk.power_loss(&mut || 0);
     Log::open(folder(disk), LogConfig::default(), IDENTITY).unwrap().0.last_index()
 }
 
 #[test]
-fn what_went_the_short_way_is_there_after_a_loss_of_power() {
+fn fast_path_writes_survive_a_power_failure() {
     let disk = SimDisk::new();
     let (mut lane, thread) = lane(&disk);
     assert_eq!(lane.try_persist(append(1, 100)), Ok(Some(PersistToken(1))));
-    thread.writer.lock().unwrap().slow_until = None; // a sync counts as slow if this thread was preempted during it
+    // Reset the slow-disk state: the fsync looks slow if this test's thread was preempted during it.
+    thread.writer.lock().unwrap().slow_until = None;
     assert_eq!(lane.try_persist(append(2, 100)), Ok(Some(PersistToken(2))));
     assert_eq!(last_after_power_loss(&disk), Index(2));
 }
 
 #[test]
-fn the_short_way_is_taken_only_when_the_long_one_is_empty() {
+fn the_fast_path_is_used_only_while_the_thread_is_idle() {
     let disk = SimDisk::new();
     let (mut lane, thread) = lane(&disk);
     assert_eq!(lane.try_persist(append(1, SMALL_BYTES + 1)), Ok(None), "it is large");
@@ -82,7 +83,7 @@ fn the_short_way_is_taken_only_when_the_long_one_is_empty() {
 }
 
 #[test]
-fn one_slow_sync_closes_the_short_way_for_a_while() {
+fn one_slow_sync_disables_the_fast_path_for_a_while() {
     let (mut lane, thread) = lane(&SimDisk::new());
     let now = Instant::now();
     let mut writer = thread.writer.lock().unwrap();
@@ -99,25 +100,26 @@ fn one_slow_sync_closes_the_short_way_for_a_while() {
 }
 
 #[test]
-fn what_finds_no_room_waits_for_the_thread() {
+fn a_write_to_a_full_disk_is_queued_for_the_thread() {
     let (mut lane, thread) = lane_with_headroom(&SimDisk::new(), u64::MAX);
     assert_eq!(lane.try_persist(append(1, 100)), Ok(None));
     assert_eq!(lane.try_persist(append(2, 100)), Ok(None), "nothing overtakes it");
     assert_eq!(run_out(lane, thread), [], "and nothing is acknowledged");
 }
 
-/// A leader that went on would commit what it cannot apply, and would not hand over (hazard 43).
+/// A leader that kept appending would commit entries that it cannot apply, and would not hand over leadership.
 #[test]
-fn entries_wait_while_the_store_has_no_room() {
+fn entries_wait_while_the_store_is_out_of_space() {
     let (mut lane, thread) = lane(&SimDisk::new());
-    thread.writer.lock().unwrap().stage.store_room().set(true);
+    thread.writer.lock().unwrap().stage.store_full_flag().set(true);
     assert_eq!(lane.try_persist(append(1, 100)), Ok(None));
     assert_eq!(run_out(lane, thread), [], "nothing is acknowledged");
 }
 
-/// A write that is reported as persisted vouches for all before it.
+/// Reporting a write as persisted implies that all earlier writes are too, so no write may overtake one that waits for
+/// disk space.
 #[test]
-fn the_short_way_stays_closed_while_something_waits_for_room() {
+fn the_fast_path_stays_closed_while_a_write_waits_for_space() {
     let (mut lane, thread) = lane_with_headroom(&SimDisk::new(), u64::MAX);
     lane.send(vote(1));
     lane.send(append(2, 100));
@@ -130,7 +132,7 @@ fn the_short_way_stays_closed_while_something_waits_for_room() {
 }
 
 #[test]
-fn once_nothing_more_came_damage_to_the_last_write_is_not_taken_for_a_torn_one() {
+fn corruption_after_an_idle_period_is_not_treated_as_a_torn_write() {
     let disk = SimDisk::new();
     let (mut lane, thread) = lane(&disk);
     lane.try_persist(append(1, 100)).unwrap();
@@ -145,7 +147,7 @@ fn once_nothing_more_came_damage_to_the_last_write_is_not_taken_for_a_torn_one()
 }
 
 #[test]
-fn the_thread_hears_once_that_nothing_more_came() {
+fn an_idle_fast_path_notifies_the_thread_once() {
     let (mut lane, thread) = lane(&SimDisk::new());
     lane.tick();
     assert!(thread.work.try_recv().is_err(), "there is nothing to mark");
@@ -164,7 +166,8 @@ fn the_thread_hears_once_that_nothing_more_came() {
     assert!(thread.work.try_recv().is_err(), "once");
 }
 
-/// Otherwise the write that fills a segment waits for the next one, for as long as writing its zeros takes.
+/// Without preallocation, the write that fills a segment would have to wait until the next segment is filled with
+/// zeros.
 #[test]
 fn the_next_segment_is_made_while_writes_come_without_a_pause() {
     let disk = SimDisk::new();
@@ -191,7 +194,7 @@ fn the_next_segment_is_made_while_writes_come_without_a_pause() {
     running.join().unwrap().unwrap();
 }
 
-/// The log itself would notice it only when it needs the segment.
+/// The log would otherwise notice the failed fsync only when it first needs the segment.
 #[test]
 fn a_segment_whose_sync_fails_stops_the_node_at_once() {
     let disk = SimDisk::new();

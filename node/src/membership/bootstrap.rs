@@ -1,19 +1,23 @@
-//! How blank disks become a cluster: the lowest slot proposes, everyone records the proposal, then the first membership is
-//! appended.
+//! The cluster bootstrap protocol, with which nodes that have empty data directories form a new cluster.
 //!
-//! Pure: decides questions and answers of a founding by what a disk has recorded. The shell transmits them, and calls
-//! [`crate::data_dir::identity::save`] before it sends an answer whose [`Answer::record`] says so.
+//! Bootstrap works like a two-phase commit. The initial member with the lowest slot proposes a cluster ID and node IDs,
+//! every initial member records the proposal and agrees, and then each creates its log with the initial membership.
 //!
-//! Rules:
-//! - The proposer records the cluster's and nodes' IDs before it asks anybody. It proposes only after it has reached every
-//!   peer and none is a member of a cluster: a peer that agrees gives up what it agreed to before, which may have begun
-//!   elsewhere.
-//! - A blank peer records both before it agrees; the proposer's log begins only when all have agreed.
-//! - A peer that agreed may agree to another proposal as long as nothing has begun: it has no log and has never voted, so
-//!   the identity that it gives up was never used. A peer that has begun (it has a log) never agrees: whoever asks it has
-//!   lost a disk and must join instead (hazard 20).
+//! This module is pure: it computes responses from the node's stored identity. The caller sends the messages, and must
+//! save [`ControlAction::record`] with [`crate::data_dir::identity::save`] before it sends the response.
+//!
+//! Invariants:
+//! - The proposer records the IDs before it sends the proposal. It proposes only after it has reached every peer and
+//!   none is a cluster member, because a peer that agrees discards its previous agreement, and that cluster may have
+//!   started on other nodes.
+//! - A peer records the cluster ID and its node ID before it agrees. The proposer creates its log only after all peers
+//!   have agreed.
+//! - A peer without a log may agree to a newer proposal: it has never voted, so the identity that it discards was never
+//!   used.
+//! - A peer with a log never agrees to another proposal. The proposer must have lost its disk, and has to join the
+//!   existing cluster instead of creating a second one.
 
-use crate::data_dir::identity::{Founder, Identity};
+use crate::data_dir::identity::{Identity, InitialMember};
 use crate::service::FIRST_ENTRIES;
 use balsa_engine::directory::{Directory, Member};
 use balsa_engine::status::ClusterId;
@@ -26,120 +30,120 @@ use balsa_wire::cluster::ACCESS_LEVEL;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What a founder asks at a peer's control call.
+/// A control request, sent to a peer during cluster discovery or bootstrap.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Question {
-    /// "Are you a member of a cluster?" Asked before anything is proposed, and by nodes that wait: a blank disk must join a
-    /// living cluster, not found another.
+pub enum ControlRequest {
+    /// Queries whether the peer is a cluster member. This request precedes any proposal, because a new node must join a
+    /// running cluster instead of bootstrapping another.
     Hello,
-    /// "Do you agree to found this cluster?"
+    /// Proposes a new cluster to the peer.
     Propose {
-        /// The cluster.
+        /// The ID of the proposed cluster.
         #[serde(with = "crate::data_dir::identity::hex_id")]
         cluster: u64,
-        /// All founders, the proposer among them.
-        founders: Vec<Founder>,
-        /// The slot that is asked.
+        /// All initial members, including the proposer.
+        founders: Vec<InitialMember>,
+        /// The slot that the proposer expects the recipient to have.
         slot: u32,
     },
-    /// "All have agreed: begin."
+    /// Tells the peer that all initial members have agreed, so it must create its log.
     Begin {
-        /// The cluster.
+        /// The ID of the new cluster.
         #[serde(with = "crate::data_dir::identity::hex_id")]
         cluster: u64,
-        /// The founders' client addresses by slot, which the first membership has in addition to the proposal. Empty if the
-        /// proposer has restarted since: then its log has them, and the others learn them from the leader.
+        /// The initial members' client addresses by slot, needed to build the initial membership entry. Empty if the
+        /// proposer has restarted in the meantime; the peer then gets that entry from the leader.
         #[serde(default)]
         clients: BTreeMap<u32, String>,
-        /// Callers without a name may do nothing in the new cluster.
+        /// Whether the new cluster starts with authentication enabled, so that anonymous clients have no permissions.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         closed: bool,
     },
 }
 
-/// What founders agree on beside their IDs.
+/// The initial state of a new cluster, from which every initial member builds the same first log entries.
 #[derive(Clone, PartialEq, Debug)]
-pub struct First {
-    /// The first membership.
+pub struct InitialState {
+    /// The initial Raft membership.
     pub membership: Membership,
-    /// See [`Question::Begin::closed`].
+    /// Whether the cluster starts with authentication enabled.
     pub closed: bool,
 }
 
-/// What a peer answers.
+/// The response to a [`ControlRequest`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Reply {
-    /// It is not a member of any cluster that it knows to have begun.
+pub enum ControlResponse {
+    /// The peer is not a member of any cluster.
     NoMember,
-    /// It has recorded the proposal and waits to be told to begin.
+    /// The peer has recorded the proposal and is waiting for `Begin`.
     Agreed {
-        /// Its client address.
+        /// The peer's client address.
         client_address: String,
     },
-    /// It has begun.
+    /// The peer has created its log for the proposed cluster.
     Begun,
-    /// It is a member of a cluster already: the asker must join that one.
+    /// The peer is already a cluster member, so the sender must join that cluster.
     Member {
-        /// The cluster.
+        /// The ID of the peer's cluster.
         #[serde(with = "crate::data_dir::identity::hex_id")]
         cluster: u64,
-        /// The client address of this member.
+        /// The peer's client address, to which the sender can send its join request.
         client_address: String,
     },
-    /// It refuses.
+    /// The peer rejects the request.
     Refused {
-        /// Why, for people to read.
+        /// A human-readable reason.
         why: String,
     },
 }
 
-/// A peer's answer, and what it must do before it sends that.
+/// The response to a control request, and the disk writes that must complete before it is sent.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Answer {
-    /// What to say.
-    pub reply: Reply,
-    /// Record this first.
+pub struct ControlAction {
+    /// The response to send.
+    pub reply: ControlResponse,
+    /// An identity to save before sending the response.
     pub record: Option<Identity>,
-    /// Create the log and start the engine first.
+    /// Whether to create the log before sending the response, and then start as a member.
     pub begin: bool,
 }
 
-/// What a founder's log begins with, once it is told to begin.
-pub fn first_of(identity: &Identity, question: &Question) -> Option<First> {
+/// Returns the cluster's initial state if `question` is a `Begin` request that includes the client addresses.
+pub fn initial_state(identity: &Identity, question: &ControlRequest) -> Option<InitialState> {
     match question {
-        Question::Begin { clients, closed, .. } if !clients.is_empty() => {
-            Some(First { membership: first_membership(&identity.founders, clients), closed: *closed })
+        ControlRequest::Begin { clients, closed, .. } if !clients.is_empty() => {
+            Some(InitialState { membership: first_membership(&identity.founders, clients), closed: *closed })
         }
         _ => None,
     }
 }
 
-/// What a peer knows about itself when it is asked.
+/// The state of the node that receives a control request.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Asked<'a> {
-    /// Its identity, if it has one.
+pub struct LocalState<'a> {
+    /// The node's stored identity, if any.
     pub identity: Option<&'a Identity>,
-    /// It has a log: it may have voted.
+    /// Whether the node has a log, and so may have voted.
     pub has_log: bool,
-    /// Its slot, according to its own settings.
+    /// The node's slot, according to its own settings.
     pub slot: u32,
-    /// Its client address.
+    /// The node's client address.
     pub client_address: &'a str,
 }
 
-/// A proposal for blank founders, with ids from `mint` (never 0).
+/// Creates a bootstrap proposal for `peers`, as the proposer's identity. `mint` must generate nonzero IDs.
 pub fn propose(slot: u32, peers: &BTreeMap<u32, String>, mut mint: impl FnMut() -> u64) -> Identity {
     let cluster = ClusterId(mint());
-    let founder = |(slot, address): (&u32, &String)| Founder {
+    let founder = |(slot, address): (&u32, &String)| InitialMember {
         slot: *slot,
         node: mint(),
         peer_address: address.clone(),
     };
-    let founders: Vec<Founder> = peers.iter().map(founder).collect();
+    let founders: Vec<InitialMember> = peers.iter().map(founder).collect();
     let own = founders.iter().find(|founder| founder.slot == slot).map_or(0, |founder| founder.node);
-    assert!(own != 0, "slot {slot} proposes a founding that it is not part of: {founders:?}");
+    assert!(own != 0, "slot {slot} proposes a cluster that does not include it: {founders:?}");
     Identity {
         cluster: Some(cluster),
         node: NodeId(own),
@@ -153,8 +157,8 @@ pub fn propose(slot: u32, peers: &BTreeMap<u32, String>, mut mint: impl FnMut() 
     }
 }
 
-/// Adapts a recorded proposal to the current settings: as long as there is only a proposal, nothing has begun. The same
-/// slots keep their IDs, wherever they are; other slots make another cluster.
+/// Updates a stored proposal to match the current settings, which is safe because the proposer has no log yet. If the
+/// set of slots is unchanged, the IDs are kept and only the addresses change. Otherwise this creates a new proposal.
 pub fn propose_again(
     recorded: Identity,
     slot: u32,
@@ -165,59 +169,59 @@ pub fn propose_again(
         return propose(slot, peers, mint);
     }
     let founders = recorded.founders.into_iter().zip(peers.values());
-    let founders = founders.map(|(founder, address)| Founder { peer_address: address.clone(), ..founder });
+    let founders =
+        founders.map(|(founder, address)| InitialMember { peer_address: address.clone(), ..founder });
     Identity { founders: founders.collect(), ..recorded }
 }
 
-/// A peer's answer to a question.
-pub fn answer(asked: &Asked<'_>, question: &Question) -> Answer {
-    let only = |reply| Answer { reply, record: None, begin: false };
+/// Decides how a node in the state `asked` responds to a control request.
+pub fn answer(asked: &LocalState<'_>, question: &ControlRequest) -> ControlAction {
+    let only = |reply| ControlAction { reply, record: None, begin: false };
     if asked.identity.is_some_and(|identity| identity.removed) {
         let why = "this node was removed from its cluster: ask another".to_string();
-        return only(Reply::Refused { why });
+        return only(ControlResponse::Refused { why });
     }
     if let (Some(identity), true) = (asked.identity, asked.has_log) {
         let cluster = identity.cluster.map_or(0, |cluster| cluster.0);
         let same = match question {
-            Question::Hello => false,
-            Question::Propose { cluster: proposed, .. } | Question::Begin { cluster: proposed, .. } => {
-                *proposed == cluster
-            }
+            ControlRequest::Hello => false,
+            ControlRequest::Propose { cluster: proposed, .. }
+            | ControlRequest::Begin { cluster: proposed, .. } => *proposed == cluster,
         };
         return only(if same {
-            Reply::Begun
+            ControlResponse::Begun
         } else {
-            Reply::Member { cluster, client_address: asked.client_address.to_string() }
+            ControlResponse::Member { cluster, client_address: asked.client_address.to_string() }
         });
     }
     match question {
-        Question::Hello => only(Reply::NoMember),
-        Question::Propose { cluster, founders, slot } => {
-            let agreed = Reply::Agreed { client_address: asked.client_address.to_string() };
+        ControlRequest::Hello => only(ControlResponse::NoMember),
+        ControlRequest::Propose { cluster, founders, slot } => {
+            let agreed = ControlResponse::Agreed { client_address: asked.client_address.to_string() };
             if *slot != asked.slot {
                 let why = format!(
                     "slot {slot} was asked, but this node is slot {}: check its settings",
                     asked.slot
                 );
-                return only(Reply::Refused { why });
+                return only(ControlResponse::Refused { why });
             }
             if let Some(identity) = asked.identity {
                 if identity.proposer {
                     let why =
-                        "this node proposes a founding itself, but only the lowest slot may".to_string();
-                    return only(Reply::Refused { why });
+                        "this node is itself proposing a bootstrap, but only the lowest slot may".to_string();
+                    return only(ControlResponse::Refused { why });
                 }
                 if identity.founders.is_empty() {
                     let why = "this node is about to join a cluster".to_string();
-                    return only(Reply::Refused { why });
+                    return only(ControlResponse::Refused { why });
                 }
                 if identity.cluster == Some(ClusterId(*cluster)) && identity.founders == *founders {
                     return only(agreed);
                 }
             }
             let Some(own) = founders.iter().find(|founder| founder.slot == asked.slot) else {
-                let why = format!("slot {} is not among the founders", asked.slot);
-                return only(Reply::Refused { why });
+                let why = format!("slot {} is not an initial member", asked.slot);
+                return only(ControlResponse::Refused { why });
             };
             let record = Identity {
                 cluster: Some(ClusterId(*cluster)),
@@ -230,39 +234,46 @@ pub fn answer(asked: &Asked<'_>, question: &Question) -> Answer {
                 removed: false,
                 members: Vec::new(),
             };
-            Answer { reply: agreed, record: Some(record), begin: false }
+            ControlAction { reply: agreed, record: Some(record), begin: false }
         }
-        Question::Begin { cluster, .. } => match asked.identity {
+        ControlRequest::Begin { cluster, .. } => match asked.identity {
             Some(identity) if identity.cluster == Some(ClusterId(*cluster)) => {
                 let record = Identity { founded: true, ..identity.clone() };
-                Answer { reply: Reply::Begun, record: Some(record), begin: true }
+                ControlAction { reply: ControlResponse::Begun, record: Some(record), begin: true }
             }
-            _ => only(Reply::Refused { why: "this node has not agreed to that cluster".to_string() }),
+            _ => {
+                only(ControlResponse::Refused { why: "this node has not agreed to that cluster".to_string() })
+            }
         },
     }
 }
 
-/// What a disk without a log does when a peer says that it is a member of `cluster`.
+/// The action that a node without a log takes when it discovers a running cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Beside {
-    /// It agreed to found this very cluster, which has begun, so everyone had agreed: it begins, too.
+pub enum ExistingClusterAction {
+    /// Create the log as an initial member. This node agreed to bootstrap that cluster and only missed the `Begin`
+    /// request.
     Begin,
-    /// It has no part in that cluster yet: it joins under a new identity. If it already has an identity, that was never
-    /// used.
+    /// Join the cluster under a new identity, because this node is not one of its initial members.
     Join,
 }
 
-/// See [`Beside`].
-pub fn beside(identity: Option<&Identity>, cluster: ClusterId) -> Beside {
+/// Decides what a node with this stored identity and no log does when it discovers that `cluster` is running.
+pub fn on_existing_cluster(identity: Option<&Identity>, cluster: ClusterId) -> ExistingClusterAction {
     match identity {
-        Some(own) if own.cluster == Some(cluster) && !own.founders.is_empty() && !own.begun => Beside::Begin,
-        _ => Beside::Join,
+        Some(own) if own.cluster == Some(cluster) && !own.founders.is_empty() && !own.begun => {
+            ExistingClusterAction::Begin
+        }
+        _ => ExistingClusterAction::Join,
     }
 }
 
-/// The entries with which the log of every founder begins: the first membership, and in a cluster with a key also what callers
-/// without a name may do. There are always `FIRST_ENTRIES` then, so that a node with a key knows when it knows that.
-pub fn first_entries(first: &First, has_key: bool) -> Vec<Entry> {
+/// Returns the entries that every initial member's log starts with.
+///
+/// The first entry is the initial membership. A cluster with a key has two more, which either enable authentication or
+/// do nothing. Their number is fixed (`FIRST_ENTRIES`), so that a node can tell from its applied index whether it knows
+/// the initial access rules.
+pub fn first_entries(first: &InitialState, has_key: bool) -> Vec<Entry> {
     let membership = Raft::bootstrap_entry(&first.membership);
     let entry = |operation| command::encode(&Command::of(operation));
     let closing = || {
@@ -285,8 +296,8 @@ pub fn first_entries(first: &First, has_key: bool) -> Vec<Entry> {
     entries
 }
 
-/// The first membership: all founders vote.
-pub fn first_membership(founders: &[Founder], client_addresses: &BTreeMap<u32, String>) -> Membership {
+/// Builds the initial Raft membership, in which all initial members are voters.
+pub fn first_membership(founders: &[InitialMember], client_addresses: &BTreeMap<u32, String>) -> Membership {
     let mut directory = Directory::default();
     for founder in founders {
         directory.put(Member {
@@ -317,25 +328,30 @@ mod tests {
         })
     }
 
-    fn question(proposal: &Identity, slot: u32) -> Question {
+    fn question(proposal: &Identity, slot: u32) -> ControlRequest {
         let cluster = proposal.cluster.map_or(0, |cluster| cluster.0);
-        Question::Propose { cluster, founders: proposal.founders.clone(), slot }
+        ControlRequest::Propose { cluster, founders: proposal.founders.clone(), slot }
     }
 
-    fn begin(proposal: &Identity) -> Question {
-        Question::Begin {
+    fn begin(proposal: &Identity) -> ControlRequest {
+        ControlRequest::Begin {
             cluster: proposal.cluster.map_or(0, |cluster| cluster.0),
             clients: BTreeMap::new(),
             closed: false,
         }
     }
 
-    fn ask(identity: Option<&Identity>, has_log: bool, slot: u32, question: &Question) -> Answer {
-        answer(&Asked { identity, has_log, slot, client_address: "node-1:3000" }, question)
+    fn ask(
+        identity: Option<&Identity>,
+        has_log: bool,
+        slot: u32,
+        question: &ControlRequest,
+    ) -> ControlAction {
+        answer(&LocalState { identity, has_log, slot, client_address: "node-1:3000" }, question)
     }
 
-    fn agreed() -> Reply {
-        Reply::Agreed { client_address: "node-1:3000".into() }
+    fn agreed() -> ControlResponse {
+        ControlResponse::Agreed { client_address: "node-1:3000".into() }
     }
 
     #[test]
@@ -353,21 +369,24 @@ mod tests {
         assert_eq!((again.reply, again.record), (agreed(), None), "asked again, it agrees again");
 
         let begun = ask(Some(&recorded), false, 1, &begin(&proposal));
-        assert_eq!(begun.reply, Reply::Begun);
+        assert_eq!(begun.reply, ControlResponse::Begun);
         assert!(begun.begin, "the log is made before this answer leaves");
         let begun_again = ask(begun.record.as_ref(), true, 1, &begin(&proposal));
-        assert_eq!((begun_again.reply, begun_again.begin), (Reply::Begun, false));
+        assert_eq!((begun_again.reply, begun_again.begin), (ControlResponse::Begun, false));
     }
 
     #[test]
-    fn an_agreement_that_never_began_gives_way_to_another_proposal() {
+    fn a_new_proposal_replaces_one_that_never_started() {
         let (lost, next) = (proposal(100), proposal(200));
         let recorded = ask(None, false, 1, &question(&lost, 1)).record.unwrap();
         let agreement = ask(Some(&recorded), false, 1, &question(&next, 1));
         assert_eq!(agreement.reply, agreed());
         assert_eq!(agreement.record.unwrap().cluster, next.cluster);
         let stale = ask(Some(&recorded), false, 1, &begin(&next));
-        assert!(matches!(stale.reply, Reply::Refused { .. }), "it has not recorded that proposal: {stale:?}");
+        assert!(
+            matches!(stale.reply, ControlResponse::Refused { .. }),
+            "it has not recorded that proposal: {stale:?}"
+        );
     }
 
     #[test]
@@ -392,40 +411,43 @@ mod tests {
     }
 
     #[test]
-    fn a_member_never_founds_again() {
+    fn a_member_never_bootstraps_again() {
         let (first, second) = (proposal(100), proposal(200));
         let member = ask(None, false, 1, &question(&first, 1)).record.unwrap();
         for asked in [question(&second, 1), begin(&second)] {
             let answer = ask(Some(&member), true, 1, &asked);
             let cluster = first.cluster.unwrap().0;
-            assert_eq!(answer.reply, Reply::Member { cluster, client_address: "node-1:3000".into() });
+            assert_eq!(
+                answer.reply,
+                ControlResponse::Member { cluster, client_address: "node-1:3000".into() }
+            );
             assert_eq!((answer.record, answer.begin), (None, false));
         }
     }
 
     #[test]
-    fn a_blank_disk_beside_a_living_cluster_joins_it_and_a_founder_that_missed_the_word_begins() {
+    fn a_new_node_joins_a_running_cluster_unless_it_is_an_initial_member() {
         let proposal = proposal(100);
         let cluster = proposal.cluster.unwrap();
         let agreed = ask(None, false, 1, &question(&proposal, 1)).record.unwrap();
-        assert_eq!(ask(None, false, 1, &Question::Hello).reply, Reply::NoMember);
-        assert_eq!(ask(Some(&agreed), false, 1, &Question::Hello).reply, Reply::NoMember);
-        let member = Reply::Member { cluster: cluster.0, client_address: "node-1:3000".into() };
-        assert_eq!(ask(Some(&agreed), true, 1, &Question::Hello).reply, member);
+        assert_eq!(ask(None, false, 1, &ControlRequest::Hello).reply, ControlResponse::NoMember);
+        assert_eq!(ask(Some(&agreed), false, 1, &ControlRequest::Hello).reply, ControlResponse::NoMember);
+        let member = ControlResponse::Member { cluster: cluster.0, client_address: "node-1:3000".into() };
+        assert_eq!(ask(Some(&agreed), true, 1, &ControlRequest::Hello).reply, member);
 
-        assert_eq!(beside(None, cluster), Beside::Join);
-        assert_eq!(beside(Some(&agreed), cluster), Beside::Begin);
-        assert_eq!(beside(Some(&agreed), ClusterId(cluster.0 + 1)), Beside::Join);
+        assert_eq!(on_existing_cluster(None, cluster), ExistingClusterAction::Join);
+        assert_eq!(on_existing_cluster(Some(&agreed), cluster), ExistingClusterAction::Begin);
+        assert_eq!(on_existing_cluster(Some(&agreed), ClusterId(cluster.0 + 1)), ExistingClusterAction::Join);
         let used = Identity { begun: true, ..agreed };
         assert_eq!(
-            beside(Some(&used), cluster),
-            Beside::Join,
+            on_existing_cluster(Some(&used), cluster),
+            ExistingClusterAction::Join,
             "an identity that may have voted is never taken up"
         );
     }
 
     #[test]
-    fn what_does_not_fit_is_refused_with_a_reason() {
+    fn invalid_requests_are_rejected_with_a_reason() {
         let proposal = proposal(100);
         let joining = Identity { founders: Vec::new(), ..proposal.clone() };
         let cases = [
@@ -437,19 +459,19 @@ mod tests {
             ),
             (ask(None, false, 1, &begin(&proposal)), "has not agreed"),
             (
-                ask(Some(&Identity { removed: true, ..proposal.clone() }), true, 0, &Question::Hello),
+                ask(Some(&Identity { removed: true, ..proposal.clone() }), true, 0, &ControlRequest::Hello),
                 "was removed from its cluster",
             ),
         ];
         for (answer, expected) in cases {
-            let Reply::Refused { why } = &answer.reply else { panic!("{expected}: {answer:?}") };
+            let ControlResponse::Refused { why } = &answer.reply else { panic!("{expected}: {answer:?}") };
             assert!(why.contains(expected), "{why}");
             assert_eq!((answer.record, answer.begin), (None, false));
         }
     }
 
     #[test]
-    fn the_first_membership_has_all_founders_as_voters_with_their_addresses() {
+    fn all_initial_members_are_voters_with_their_addresses() {
         let proposal = proposal(100);
         let clients = BTreeMap::from([(2, "node-2:3000".to_string())]);
         let membership = first_membership(&proposal.founders, &clients);

@@ -1,0 +1,254 @@
+//! The network and disk I/O of cluster bootstrap. The protocol's rules are in [`bootstrap`].
+
+use super::blank::BlankNode;
+use super::bootstrap::{
+    self, ControlAction, ControlRequest, ControlResponse, ExistingClusterAction, InitialState, LocalState,
+};
+use super::bootstrap_mark::BootstrapMark;
+use super::control::{CONTROL_TIMEOUT, ControlCall, RunningCluster, ask, encode, hello, parse_request};
+use super::member::{Member, MemberError, MembershipSettings, member_of};
+use crate::data_dir::identity::{Identity, random_id};
+use balsa_engine::status::ClusterId;
+use balsa_wire::cluster::ACCESS_LEVEL;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// Delay before retrying a control request to an unreachable initial member.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Delay before retrying a rejected control request. It is longer because an operator may have to fix a setting.
+const REFUSED_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The result of an initial member's attempt to bootstrap a cluster.
+pub(super) enum BootstrapOutcome {
+    /// The new cluster has started, with this node as a member.
+    Started(Member),
+    /// A cluster is already running, so this node must join it instead.
+    ClusterExists(RunningCluster),
+    /// The Kubernetes bootstrap marker names an earlier cluster. Contains a description of what the node now waits for.
+    AlreadyBootstrapped(String),
+}
+
+/// Bootstraps a cluster together with the other initial members, unless a cluster already exists.
+pub(super) async fn run_bootstrap(
+    blank: &mut BlankNode<'_>,
+    slot: u32,
+    calls: &mut mpsc::Receiver<ControlCall>,
+) -> Result<BootstrapOutcome, MemberError> {
+    let (settings, waiting) = (blank.settings, blank.waiting);
+    let mark = settings.kubernetes.as_ref().map(|api| BootstrapMark { api, waiting });
+    if let Some(mark) = &mark {
+        let proposed = blank.identity.as_ref().and_then(|identity| identity.cluster);
+        let named = tokio::select! {
+            named = mark.names_another(proposed) => named,
+            // Joining a running cluster does not need the marker. The code below discovers that cluster again.
+            _ = blank.find_running_cluster() => None,
+        };
+        if let Some(what) = named {
+            return Ok(BootstrapOutcome::AlreadyBootstrapped(what));
+        }
+    }
+    if settings.initial_peers.keys().next() == Some(&slot) {
+        propose(blank, slot, mark).await
+    } else {
+        wait_for_proposal(blank, slot, calls).await
+    }
+}
+
+/// Runs the proposer's side of bootstrap, on the lowest slot. Starts the cluster once all initial members have agreed,
+/// unless a running cluster is discovered first.
+async fn propose(
+    blank: &mut BlankNode<'_>,
+    slot: u32,
+    mark: Option<BootstrapMark<'_>>,
+) -> Result<BootstrapOutcome, MemberError> {
+    let MembershipSettings { closed, feature_level, .. } = blank.settings;
+    if *closed && *feature_level < ACCESS_LEVEL {
+        return Err(MemberError::Settings(format!(
+            "feature_level is {feature_level}, but a new cluster with authentication enabled needs {ACCESS_LEVEL}: raise it"
+        )));
+    }
+    // On Kubernetes there is no need to wait for members of an earlier cluster, because the bootstrap marker records it.
+    let wait = if mark.is_some() { Duration::ZERO } else { blank.settings.bootstrap_wait };
+    let listened = tokio::time::sleep(wait);
+    let peers = &blank.settings.initial_peers;
+    let proposal = match blank.identity.take() {
+        Some(recorded) => bootstrap::propose_again(recorded, slot, peers, random_id),
+        None => bootstrap::propose(slot, peers, random_id),
+    };
+    blank.record(proposal.clone())?;
+    let agreeing = async {
+        let clients = ask_to_agree(blank, slot, &proposal).await?;
+        blank.waiting.wait_for("members of an existing cluster to connect, if there are any".to_string());
+        listened.await;
+        if blank.callers.borrow().is_some() {
+            // Leave time to check whether the node that last tried to connect is a cluster member.
+            tokio::time::sleep(CONTROL_TIMEOUT).await;
+        }
+        Ok(clients)
+    };
+    let agreed = tokio::select! {
+        agreed = agreeing => agreed,
+        running = blank.find_running_cluster() => Err(running),
+    };
+    let clients = match agreed {
+        Ok(clients) => clients,
+        Err(running) => return Ok(BootstrapOutcome::ClusterExists(running)),
+    };
+    let cluster = proposal.cluster.unwrap_or(ClusterId(0));
+    if let Some(mark) = mark
+        && let Some(what) = mark.leave(cluster).await
+    {
+        return Ok(BootstrapOutcome::AlreadyBootstrapped(what));
+    }
+    let membership = bootstrap::first_membership(&proposal.founders, &clients);
+    blank.begin(&proposal, Some(&InitialState { membership, closed: blank.settings.closed }))?;
+    tracing::info!(%cluster, founders = clients.len(), "all initial members agreed; starting the cluster");
+    let member = member_of(&proposal, blank.settings)?;
+    Ok(BootstrapOutcome::Started(Member { clients, ..member }))
+}
+
+/// Sends the proposal to the other initial members until all have agreed, and returns their client addresses by slot.
+/// Returns an error if one of them already belongs to a running cluster.
+async fn ask_to_agree(
+    blank: &BlankNode<'_>,
+    slot: u32,
+    proposal: &Identity,
+) -> Result<BTreeMap<u32, String>, RunningCluster> {
+    for (peer, address) in blank.peers_except(Some(slot)) {
+        loop {
+            blank
+                .waiting
+                .wait_for(format!("slot {peer} ({address}) to say whether it is a member of a cluster"));
+            match hello(&address, blank.settings.tls.as_ref()).await {
+                Ok(ControlResponse::NoMember) => break,
+                Ok(ControlResponse::Member { cluster, client_address }) => {
+                    return Err(RunningCluster { cluster: ClusterId(cluster), client_address });
+                }
+                Ok(other) => tracing::warn!(slot = peer, answer = ?other, "unexpected response from a peer"),
+                Err(error) => tracing::debug!(slot = peer, error = error.to_string(), "cannot reach a peer"),
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+    let mut clients = BTreeMap::from([(slot, blank.settings.client_address.clone())]);
+    while let Some(founder) = proposal.founders.iter().find(|founder| !clients.contains_key(&founder.slot)) {
+        let (slot, address) = (founder.slot, &founder.peer_address);
+        blank.waiting.wait_for(format!("slot {slot} ({address}) to agree to bootstrap the cluster"));
+        let cluster = proposal.cluster.map_or(0, |cluster| cluster.0);
+        let question = ControlRequest::Propose { cluster, founders: proposal.founders.clone(), slot };
+        match ask(address, blank.settings.tls.as_ref(), &question).await {
+            Ok(ControlResponse::Agreed { client_address }) => {
+                clients.insert(slot, client_address);
+            }
+            Ok(ControlResponse::Member { cluster, client_address }) => {
+                return Err(RunningCluster { cluster: ClusterId(cluster), client_address });
+            }
+            Ok(other) => {
+                tracing::warn!(slot, answer = ?other, "a peer rejected the bootstrap proposal");
+                tokio::time::sleep(REFUSED_INTERVAL).await;
+            }
+            Err(error) => {
+                tracing::debug!(slot, error = error.to_string(), "cannot reach a peer");
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+    Ok(clients)
+}
+
+/// Runs a non-proposer's side of bootstrap: responds to the proposer until it sends `Begin`, or until a peer turns out
+/// to be a cluster member already.
+async fn wait_for_proposal(
+    blank: &mut BlankNode<'_>,
+    slot: u32,
+    calls: &mut mpsc::Receiver<ControlCall>,
+) -> Result<BootstrapOutcome, MemberError> {
+    let waiting = blank.waiting;
+    waiting
+        .wait_for("the lowest slot to start the bootstrap, or a peer that is already a member".to_string());
+    let mut running = std::pin::pin!(blank.find_running_cluster());
+    loop {
+        let call = tokio::select! {
+            call = calls.recv() => call,
+            running = &mut running => {
+                let action = bootstrap::on_existing_cluster(blank.identity.as_ref(), running.cluster);
+                let (ExistingClusterAction::Begin, Some(own)) = (action, blank.identity.clone()) else {
+                    return Ok(BootstrapOutcome::ClusterExists(running));
+                };
+                tracing::info!(cluster = %running.cluster, "the cluster has already started; starting as one of its initial members");
+                blank.begin(&own, None)?;
+                return member_of(&own, blank.settings).map(BootstrapOutcome::Started);
+            }
+        };
+        let Some((question, reply_to)) = call else { return Err(MemberError::Stopped) };
+        let question = match parse_request(&question) {
+            Ok(question) => question,
+            Err(refusal) => {
+                let _ = reply_to.send(encode(&refusal));
+                continue;
+            }
+        };
+        let client_address = &blank.settings.client_address;
+        let asked = LocalState { identity: blank.identity.as_ref(), has_log: false, slot, client_address };
+        let ControlAction { reply, record, begin } = bootstrap::answer(&asked, &question);
+        if let Some(record) = record {
+            blank.record(record)?;
+            waiting.wait_for("the other initial members to agree".to_string());
+        }
+        let begun = blank.identity.clone().filter(|_| begin);
+        if let Some(own) = &begun {
+            blank.begin(own, bootstrap::initial_state(own, &question).as_ref())?;
+        }
+        let _ = reply_to.send(encode(&reply));
+        if let Some(own) = begun {
+            return member_of(&own, blank.settings).map(BootstrapOutcome::Started);
+        }
+    }
+}
+
+/// Returns the response to a control request, for a node that is already a member.
+pub(crate) fn respond_as_member(
+    identity: &Identity,
+    slot: u32,
+    client_address: &str,
+    question: &Bytes,
+) -> Bytes {
+    let asked = LocalState { identity: Some(identity), has_log: true, slot, client_address };
+    let reply = parse_request(question).map(|question| bootstrap::answer(&asked, &question).reply);
+    encode(&reply.unwrap_or_else(|refusal| refusal))
+}
+
+/// Sends `Begin` to each of the other initial members, and retries until all have started.
+pub(crate) async fn tell_to_begin(
+    cluster: ClusterId,
+    founders: Vec<(u32, String)>,
+    clients: BTreeMap<u32, String>,
+    settings: &MembershipSettings,
+) {
+    let begin = ControlRequest::Begin { cluster: cluster.0, clients, closed: settings.closed };
+    for (slot, address) in founders {
+        let mut told = false;
+        loop {
+            match ask(&address, settings.tls.as_ref(), &begin).await {
+                // `Member` means that the node is in a cluster already, for example because it lost its disk and joined
+                // one.
+                Ok(ControlResponse::Begun | ControlResponse::Member { .. }) => break,
+                Ok(other) if !std::mem::replace(&mut told, true) => {
+                    tracing::warn!(slot, address, answer = ?other, "an initial member rejected the request to start");
+                }
+                Ok(_) => tokio::time::sleep(REFUSED_INTERVAL).await,
+                Err(error) => {
+                    tracing::debug!(
+                        slot,
+                        address,
+                        error = error.to_string(),
+                        "cannot reach an initial member"
+                    )
+                }
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
