@@ -1,29 +1,28 @@
-//! Changes of membership and leader: requested by operators and by nodes that join, decided by the leader.
+//! Membership changes and leadership transfers. Operators and joining nodes request them, and the leader decides.
 //!
-//! Changes that would lose the quorum are refused ([`safety`](super::safety)). A node that joins comes in as a learner, and
-//! the leader makes it a voter once it has caught up. If it takes the slot of another member, that member leaves in the same
-//! joint change, and only while it is silent: a member that answers is never driven out. A leader that is to be removed
-//! hands over first, and the next leader removes it.
+//! The leader rejects changes that would lose the quorum ([`safety`](super::safety)). A new node joins as a learner,
+//! and is promoted once it has caught up. If it takes over another member's slot, that member is removed in the same
+//! joint consensus change, and only if it is silent: a responsive member is never displaced. A leader that is asked to
+//! remove itself first transfers leadership, and its successor makes the change.
 //!
-//! One change at a time: a request that comes while another is under way waits for its turn until its deadline. Except for a
-//! transfer, a request that is made twice has the same effect as one, so requests that were lost with a connection are sent
-//! again.
+//! Only one change runs at a time; other requests wait until their deadline. All requests except transfers are
+//! idempotent, so they are sent again after a connection breaks.
 
 use super::directory::Member;
 use super::event::{Effect, Tickets};
 use super::health::Impairment;
 use super::message::{AdminResult, PeerMessage};
-use super::request::{AdminError, AdminReply, AdminRequest, MemberSeat, Unavailable};
-use super::safety::{Unsafe, may_promote, may_remove};
-use super::to_leader::{Appended, Asked, Fate};
-use super::{Engine, Link};
+use super::request::{AdminError, AdminReply, AdminRequest, MemberSummary, Unavailable};
+use super::safety::{UnsafeChange, may_promote, may_remove};
+use super::to_leader::{EntryOutcome, ForwardedRequests, PendingEntries};
+use super::{Engine, LeaderRoute};
 use balsa_raft::membership::Change;
 use balsa_raft::{Entry, Index, MembershipError, NodeId, Term};
 use std::collections::VecDeque;
 
-/// Who asked.
-enum Asker<T: Tickets> {
-    /// `failure`: as in [`Ask`].
+/// The source of an administrative request, which receives the response.
+enum Requester<T: Tickets> {
+    /// A caller on this node. `failure` is the error to report if the request times out while waiting for a retry.
     Local {
         ticket: T::Admin,
         deadline_ms: u64,
@@ -35,19 +34,19 @@ enum Asker<T: Tickets> {
     },
 }
 
-/// A request from this node's own listeners that waits for a leader or for its turn, or was forwarded.
-struct Ask<T: Tickets> {
+/// An administrative request from a local caller that is queued or has been forwarded to the leader.
+struct LocalRequest<T: Tickets> {
     ticket: T::Admin,
     request: AdminRequest,
     deadline_ms: u64,
-    /// Not to be tried before this time.
+    /// The earliest time of the next attempt.
     after_ms: u64,
-    /// The answer if it is never tried again.
+    /// The error to report if the deadline passes before the next attempt.
     failure: AdminError,
 }
 
-impl<T: Tickets> Ask<T> {
-    fn put_off(mut self, until_ms: u64, failure: AdminError) -> Ask<T> {
+impl<T: Tickets> LocalRequest<T> {
+    fn defer(mut self, until_ms: u64, failure: AdminError) -> LocalRequest<T> {
         self.after_ms = until_ms;
         if !matches!(self.failure, AdminError::Unknown { .. }) {
             self.failure = failure;
@@ -56,35 +55,36 @@ impl<T: Tickets> Ask<T> {
     }
 }
 
-/// All requests in progress.
-pub(super) struct Admins<T: Tickets> {
-    waiting: VecDeque<Ask<T>>,
-    forwarded: Asked<Ask<T>>,
-    /// Appended as membership entries by this leader.
-    appended: Appended<Asker<T>>,
-    /// Wait until another node leads: only for that, or to be sent to the new leader.
-    transferring: Vec<(Asker<T>, Option<AdminRequest>)>,
+/// The pending administrative requests, grouped by state.
+pub(super) struct AdminRequests<T: Tickets> {
+    waiting: VecDeque<LocalRequest<T>>,
+    forwarded: ForwardedRequests<LocalRequest<T>>,
+    /// Requests whose membership entry this leader has appended but not yet committed.
+    appended: PendingEntries<Requester<T>>,
+    /// Requests that are waiting for a leadership transfer. `Some` holds a request to submit to the new leader
+    /// afterwards.
+    transferring: Vec<(Requester<T>, Option<AdminRequest>)>,
 }
 
-/// How many requests of this kind may be under way at once.
+/// The maximum number of pending administrative requests.
 const MAX_ADMIN_REQUESTS: usize = 64;
 
-/// A member that is at most this many entries behind the leader's commit index holds nearly all.
+/// A member counts as caught up if it is at most this many entries behind the leader's commit index.
 const NEARLY_ALL_ENTRIES: u64 = 256;
 
-/// How long a request that met another change waits before it is tried again, in ms.
+/// The delay before retrying a request that ran into another membership change, in ms.
 const BUSY_RETRY_MS: u64 = 50;
 
-/// What a leader had committed one to two election timeouts ago. A member that holds this keeps up with the writes, however
-/// many there are (Ongaro's thesis, section 4.2.1).
+/// The leader's commit index of one to two election timeouts ago. A member that has reached it is keeping up with the
+/// write load, however heavy that is (Raft thesis 4.2.1).
 #[derive(Default)]
-pub(super) struct CommittedBefore {
-    /// The newer index, and when it was noted.
+pub(super) struct CatchUpTarget {
+    /// The time and commit index of the most recent sample.
     newer: Option<(u64, Index)>,
     older: Option<Index>,
 }
 
-impl CommittedBefore {
+impl CatchUpTarget {
     fn note(&mut self, now_ms: u64, interval_ms: u64, committed: Index) {
         match self.newer {
             Some((at_ms, _)) if now_ms < at_ms + interval_ms => {}
@@ -96,37 +96,37 @@ impl CommittedBefore {
     }
 }
 
-/// The immediate result of a request.
-enum Outcome {
+/// The leader's immediate decision on an administrative request.
+enum Decision {
     Done,
     Appended(Term, Index),
     Transferring,
-    /// To be sent to the next leader.
+    /// The leader is transferring leadership so that its successor can execute the request.
     HandingOver,
-    Not(AdminResult),
+    Rejected(AdminResult),
 }
 
-impl<T: Tickets> Admins<T> {
-    /// No requests; `last_id` as in [`Asked::new`].
-    pub(super) fn new(last_id: u64) -> Admins<T> {
-        Admins {
+impl<T: Tickets> AdminRequests<T> {
+    /// Creates an empty set of requests. IDs of forwarded requests start above `last_id`.
+    pub(super) fn new(last_id: u64) -> AdminRequests<T> {
+        AdminRequests {
             waiting: VecDeque::new(),
-            forwarded: Asked::new(last_id),
-            appended: Appended::new(),
+            forwarded: ForwardedRequests::new(last_id),
+            appended: PendingEntries::new(),
             transferring: Vec::new(),
         }
     }
 }
 
 impl<T: Tickets> Engine<T> {
-    /// An operator's request arrives at this node.
+    /// Admits an administrative request from a local caller, or rejects it if too many are pending.
     pub(super) fn handle_admin(&mut self, ticket: T::Admin, request: AdminRequest, deadline_ms: u64) {
         let under_way = self.admins.waiting.len() + self.admins.forwarded.len() + self.admins.appended.len();
         if under_way >= MAX_ADMIN_REQUESTS {
-            let error = Unavailable::Overloaded { what: "membership requests under way" }.into();
+            let error = Unavailable::Overloaded { what: "too many pending membership requests" }.into();
             return self.effects.push(Effect::AnswerAdmin(ticket, Err(error)));
         }
-        self.place_admin(Ask {
+        self.dispatch_admin(LocalRequest {
             ticket,
             request,
             deadline_ms,
@@ -135,70 +135,71 @@ impl<T: Tickets> Engine<T> {
         });
     }
 
-    /// Tries the waiting requests again.
-    pub(super) fn place_waiting_admins(&mut self) {
-        if self.link_to_leader() == Link::None {
+    /// Retries the waiting administrative requests that are due, if a leader is reachable.
+    pub(super) fn dispatch_waiting_admins(&mut self) {
+        if self.route_to_leader() == LeaderRoute::None {
             return;
         }
-        for ask in std::mem::take(&mut self.admins.waiting) {
-            if ask.after_ms <= self.now_ms {
-                self.place_admin(ask);
+        for pending in std::mem::take(&mut self.admins.waiting) {
+            if pending.after_ms <= self.now_ms {
+                self.dispatch_admin(pending);
             } else {
-                self.admins.waiting.push_back(ask);
+                self.admins.waiting.push_back(pending);
             }
         }
     }
 
-    fn place_admin(&mut self, ask: Ask<T>) {
-        match self.link_to_leader() {
-            Link::None => self.admins.waiting.push_back(ask),
-            Link::Here => {
-                let Ask { ticket, request, deadline_ms, failure, .. } = ask;
-                self.decide(Asker::Local { ticket, deadline_ms, failure }, request);
+    fn dispatch_admin(&mut self, pending: LocalRequest<T>) {
+        match self.route_to_leader() {
+            LeaderRoute::None => self.admins.waiting.push_back(pending),
+            LeaderRoute::Here => {
+                let LocalRequest { ticket, request, deadline_ms, failure, .. } = pending;
+                self.decide(Requester::Local { ticket, deadline_ms, failure }, request);
             }
-            Link::Peer(leader) => {
+            LeaderRoute::Peer(leader) => {
                 let id = self.admins.forwarded.take_id();
-                let message = PeerMessage::Admin { id, request: ask.request.clone() };
-                self.admins.forwarded.insert(id, leader, ask);
+                let message = PeerMessage::Admin { id, request: pending.request.clone() };
+                self.admins.forwarded.insert(id, leader, pending);
                 self.effects.push(Effect::Send { to: leader, message });
             }
         }
     }
 
-    /// A peer passes a request on.
+    /// Handles an administrative request that a follower forwarded.
     pub(super) fn handle_peer_admin(&mut self, from: NodeId, id: u64, request: AdminRequest) {
-        self.decide(Asker::Peer { node: from, id }, request);
+        self.decide(Requester::Peer { node: from, id }, request);
     }
 
-    /// The leader says what became of a request.
+    /// Completes or requeues a forwarded administrative request according to the leader's response.
     pub(super) fn handle_admin_reply(&mut self, from: NodeId, id: u64, result: AdminResult) {
-        let Some(ask) = self.admins.forwarded.answered(from, id) else { return };
+        let Some(pending) = self.admins.forwarded.answered(from, id) else { return };
         let later_ms = self.now_ms + BUSY_RETRY_MS;
         match result {
             AdminResult::NotLeader => {
-                self.admins.waiting.push_back(ask.put_off(later_ms, Unavailable::NoLeader.into()));
+                self.admins.waiting.push_back(pending.defer(later_ms, Unavailable::NoLeader.into()));
             }
-            AdminResult::Busy => self.admins.waiting.push_back(ask.put_off(later_ms, AdminError::Busy)),
-            other => self.effects.push(Effect::AnswerAdmin(ask.ticket, to_answer(other))),
+            AdminResult::Busy => self.admins.waiting.push_back(pending.defer(later_ms, AdminError::Busy)),
+            other => self.effects.push(Effect::AnswerAdmin(pending.ticket, to_answer(other))),
         }
     }
 
-    /// The connection to a peer broke.
+    /// Retries the administrative requests that were forwarded over a connection that broke. Leadership transfers are
+    /// not idempotent, so they fail with an unknown outcome.
     pub(super) fn admins_broken(&mut self, peer: NodeId) {
         let why = "the connection to the leader broke after the request was sent";
-        for ask in self.admins.forwarded.take_if(|leader, _| leader == peer) {
-            match ask.request {
+        for pending in self.admins.forwarded.take_if(|leader, _| leader == peer) {
+            match pending.request {
                 AdminRequest::TransferLeadership { .. } => {
-                    self.effects.push(Effect::AnswerAdmin(ask.ticket, Err(AdminError::Unknown { why })));
+                    self.effects.push(Effect::AnswerAdmin(pending.ticket, Err(AdminError::Unknown { why })));
                 }
-                _ => self.admins.waiting.push_back(ask.put_off(0, AdminError::Unknown { why })),
+                _ => self.admins.waiting.push_back(pending.defer(0, AdminError::Unknown { why })),
             }
         }
     }
 
-    /// Answers requests that wait for a leader: this node will never have one. A request to remove this node has been
-    /// fulfilled.
-    pub(super) fn refuse_admins_as_removed(&mut self, ask: &str) {
+    /// Fails the waiting administrative requests, because this node has been removed from the cluster. A request to
+    /// remove this node succeeds instead.
+    pub(super) fn reject_admins_as_removed(&mut self, ask: &str) {
         for waiting in std::mem::take(&mut self.admins.waiting) {
             let removed = waiting.request == AdminRequest::Remove { id: self.config.id };
             let answer = if removed {
@@ -213,15 +214,16 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// As leader: carries out a request, or says why not.
-    fn decide(&mut self, asker: Asker<T>, request: AdminRequest) {
+    /// Executes or rejects an administrative request. Only the leader can execute one.
+    fn decide(&mut self, requester: Requester<T>, request: AdminRequest) {
         if !self.raft.is_leader() {
-            return self.answer_admin(asker, AdminResult::NotLeader);
+            return self.answer_admin(requester, AdminResult::NotLeader);
         }
-        // A change that is not committed may be taken back, so no decision is based on it, and it is not reported as done.
+        // An uncommitted membership change may still be rolled back, so nothing is decided or reported as done until it
+        // commits.
         let changes = !matches!(request, AdminRequest::TransferLeadership { .. });
         let outcome = match request.clone() {
-            _ if changes && self.raft.is_changing_membership() => Outcome::Not(AdminResult::Busy),
+            _ if changes && self.raft.is_changing_membership() => Decision::Rejected(AdminResult::Busy),
             AdminRequest::AddMember { id, slot, peer_address, client_address } => {
                 self.add_member(id, slot, peer_address, client_address)
             }
@@ -229,23 +231,23 @@ impl<T: Tickets> Engine<T> {
             AdminRequest::Remove { id } => self.remove_member(id),
             AdminRequest::TransferLeadership { to } => self.transfer(to),
         };
-        match (outcome, asker) {
-            (Outcome::Done, asker) => self.answer_done(asker),
-            (Outcome::Appended(term, index), asker) => {
-                self.admins.appended.insert(term, index, asker);
+        match (outcome, requester) {
+            (Decision::Done, requester) => self.answer_done(requester),
+            (Decision::Appended(term, index), requester) => {
+                self.admins.appended.insert(term, index, requester);
             }
-            (Outcome::Transferring, asker) => self.admins.transferring.push((asker, None)),
-            (Outcome::HandingOver, asker) => self.admins.transferring.push((asker, Some(request))),
-            (Outcome::Not(AdminResult::Busy), asker) => self.answer_busy(asker, request),
-            (Outcome::Not(result), asker) => self.answer_admin(asker, result),
+            (Decision::Transferring, requester) => self.admins.transferring.push((requester, None)),
+            (Decision::HandingOver, requester) => self.admins.transferring.push((requester, Some(request))),
+            (Decision::Rejected(AdminResult::Busy), requester) => self.answer_busy(requester, request),
+            (Decision::Rejected(result), requester) => self.answer_admin(requester, result),
         }
     }
 
-    fn add_member(&mut self, id: NodeId, slot: Option<u32>, peer: String, client: String) -> Outcome {
+    fn add_member(&mut self, id: NodeId, slot: Option<u32>, peer: String, client: String) -> Decision {
         let mut directory = self.directory.clone();
         if let Some(member) = directory.get(id) {
             if member.peer_address == peer && member.client_address == client {
-                return Outcome::Done;
+                return Decision::Done;
             }
             let moved = Member { peer_address: peer, client_address: client, ..member.clone() };
             directory.put(moved);
@@ -256,7 +258,7 @@ impl<T: Tickets> Engine<T> {
                 "{id} was removed from this cluster, and identities are never reused: restart the node, and it \
                  joins under a new one"
             );
-            return Outcome::Not(AdminResult::Refused(why));
+            return Decision::Rejected(AdminResult::Refused(why));
         }
         let slot = slot.unwrap_or_else(|| directory.free_slot());
         let holders: Vec<NodeId> =
@@ -265,10 +267,10 @@ impl<T: Tickets> Engine<T> {
             let why = format!(
                 "slot {slot} is held by {living}, which was heard from recently: use another slot, or remove that member first"
             );
-            return Outcome::Not(AdminResult::Refused(why));
+            return Decision::Rejected(AdminResult::Refused(why));
         }
-        // Learners that fell silent before they took over the slot make way at once; a voter leaves when its replacement
-        // takes over.
+        // Silent learners in the slot are removed immediately. A silent voter is removed only when its replacement is
+        // promoted.
         let mut changes = vec![Change::AddLearner(id)];
         for silent in holders.iter().filter(|holder| !self.raft.membership().is_voter(**holder)) {
             changes.push(Change::Remove(*silent));
@@ -278,50 +280,53 @@ impl<T: Tickets> Engine<T> {
         self.change(&changes, directory)
     }
 
-    /// Remembers what is committed now, for [`Engine::is_fit`].
+    /// Samples the commit index that [`Engine::is_fit`] compares members against.
     pub(super) fn note_committed(&mut self) {
-        match self.raft.is_leader() {
-            true => {
-                self.committed_before.note(self.now_ms, self.config.alive_ms / 2, self.raft.commit_index());
-            }
-            false => self.committed_before = CommittedBefore::default(),
+        if self.raft.is_leader() {
+            self.catch_up_target.note(self.now_ms, self.config.alive_ms / 2, self.raft.commit_index());
+        } else {
+            self.catch_up_target = CatchUpTarget::default();
         }
     }
 
-    /// As leader: whether a member could be part of a quorum now.
+    /// As leader, returns whether a member could take part in a quorum now: it responds, has caught up, and has no
+    /// disabling impairment.
     pub(super) fn is_fit(&self, id: NodeId) -> bool {
         let keeps_up = |peer: balsa_raft::PeerStatus| {
             peer.matched.0 + NEARLY_ALL_ENTRIES >= self.raft.commit_index().0
-                || self.committed_before.older.is_some_and(|index| peer.matched >= index)
+                || self.catch_up_target.older.is_some_and(|index| peer.matched >= index)
         };
         if self.impairment(id).is_some_and(Impairment::is_disabling) {
             return false;
         }
         id == self.config.id
-            || (self.is_alive(id) && self.raft.answers(id) && self.raft.peer_status(id).is_some_and(keeps_up))
+            || (self.is_alive(id)
+                && self.raft.is_peer_responsive(id)
+                && self.raft.peer_status(id).is_some_and(keeps_up))
     }
 
-    /// As leader: refuses a request because of the state of other members. A leader that is too new to know that state tries
-    /// again.
-    fn refused_for_others(&self, reason: &Unsafe) -> Outcome {
-        Outcome::Not(match self.others_had_their_time() {
-            true => AdminResult::Refused(reason.to_string()),
-            false => AdminResult::Busy,
+    /// Rejects a change as unsafe because of the state of other members. A newly elected leader does not know that
+    /// state yet, and has the request retried instead.
+    fn reject_unsafe_change(&self, reason: &UnsafeChange) -> Decision {
+        Decision::Rejected(if self.has_led_long_enough() {
+            AdminResult::Refused(reason.to_string())
+        } else {
+            AdminResult::Busy
         })
     }
 
-    fn promote(&mut self, id: NodeId) -> Outcome {
+    fn promote(&mut self, id: NodeId) -> Decision {
         let membership = self.raft.membership();
         if membership.voters.contains(&id) {
-            return Outcome::Done;
+            return Decision::Done;
         }
         if !membership.learners.contains(&id) {
-            return Outcome::Not(AdminResult::NoSuchMember(id));
+            return Decision::Rejected(AdminResult::NoSuchMember(id));
         }
         let old = self.directory.replaced_by(id).map(|m| NodeId(m.id));
-        let judged = may_promote(&membership.voters, id, old, |id| self.is_fit(id), |id| self.is_silent(id));
-        if let Err(reason) = judged {
-            return self.refused_for_others(&reason);
+        let checked = may_promote(&membership.voters, id, old, |id| self.is_fit(id), |id| self.is_silent(id));
+        if let Err(reason) = checked {
+            return self.reject_unsafe_change(&reason);
         }
         let mut directory = self.directory.clone();
         let mut changes = vec![Change::AddVoter(id)];
@@ -335,21 +340,22 @@ impl<T: Tickets> Engine<T> {
         self.change(&changes, directory)
     }
 
-    fn remove_member(&mut self, id: NodeId) -> Outcome {
+    fn remove_member(&mut self, id: NodeId) -> Decision {
         let membership = self.raft.membership();
         if !membership.is_member(id) {
-            return match self.directory.was_removed(id) {
-                true => Outcome::Done,
-                false => Outcome::Not(AdminResult::NoSuchMember(id)),
+            return if self.directory.was_removed(id) {
+                Decision::Done
+            } else {
+                Decision::Rejected(AdminResult::NoSuchMember(id))
             };
         }
         if let Err(reason) = may_remove(&membership.voters, id, |id| self.is_fit(id)) {
-            return self.refused_for_others(&reason);
+            return self.reject_unsafe_change(&reason);
         }
         if id == self.config.id {
             return match self.raft.transfer_leadership(None) {
-                Ok(_) => Outcome::HandingOver,
-                Err(error) => Outcome::Not(AdminResult::Refused(error.to_string())),
+                Ok(_) => Decision::HandingOver,
+                Err(error) => Decision::Rejected(AdminResult::Refused(error.to_string())),
             };
         }
         let mut directory = self.directory.clone();
@@ -357,31 +363,33 @@ impl<T: Tickets> Engine<T> {
         self.change(&[Change::Remove(id)], directory)
     }
 
-    fn change(&mut self, changes: &[Change], directory: super::directory::Directory) -> Outcome {
+    fn change(&mut self, changes: &[Change], directory: super::directory::Directory) -> Decision {
         match self.raft.propose_membership(changes, directory.to_context()) {
-            Ok((term, index)) => Outcome::Appended(term, index),
-            Err(MembershipError::NotLeader { .. }) => Outcome::Not(AdminResult::NotLeader),
-            Err(MembershipError::Busy | MembershipError::Transferring) => Outcome::Not(AdminResult::Busy),
-            Err(other) => Outcome::Not(AdminResult::Refused(other.to_string())),
+            Ok((term, index)) => Decision::Appended(term, index),
+            Err(MembershipError::NotLeader { .. }) => Decision::Rejected(AdminResult::NotLeader),
+            Err(MembershipError::Busy | MembershipError::Transferring) => {
+                Decision::Rejected(AdminResult::Busy)
+            }
+            Err(other) => Decision::Rejected(AdminResult::Refused(other.to_string())),
         }
     }
 
-    fn transfer(&mut self, to: Option<NodeId>) -> Outcome {
+    fn transfer(&mut self, to: Option<NodeId>) -> Decision {
         if to == Some(self.config.id) {
-            return Outcome::Done;
+            return Decision::Done;
         }
         match self.raft.transfer_leadership(to) {
-            Ok(_) => Outcome::Transferring,
-            Err(error) => Outcome::Not(AdminResult::Refused(error.to_string())),
+            Ok(_) => Decision::Transferring,
+            Err(error) => Decision::Rejected(AdminResult::Refused(error.to_string())),
         }
     }
 
-    /// As leader: makes learners that have caught up voters, one at a time.
+    /// As leader, promotes one learner that has caught up.
     pub(super) fn maybe_promote(&mut self) {
         if !self.raft.is_leader() || self.raft.is_changing_membership() {
             return;
         }
-        // Replacements for members that are gone come first: they do not make the quorum larger.
+        // Promote replacements for lost members first, because they do not increase the quorum size.
         let mut candidates: Vec<(bool, NodeId)> = (self.directory.members.iter())
             .filter(|member| member.promote)
             .map(|member| NodeId(member.id))
@@ -389,97 +397,99 @@ impl<T: Tickets> Engine<T> {
             .collect();
         candidates.sort_unstable();
         for (_, id) in candidates {
-            if matches!(self.promote(id), Outcome::Appended(..)) {
+            if matches!(self.promote(id), Decision::Appended(..)) {
                 break;
             }
         }
     }
 
-    /// An entry is committed: answers the requests that wait for it as a membership.
+    /// Responds to the membership requests whose outcome is decided by the commit of `entry`.
     pub(super) fn membership_committed(&mut self, entry: &Entry) {
-        while let Some((fate, asker)) = self.admins.appended.take_settled(entry) {
+        while let Some((fate, requester)) = self.admins.appended.take_settled(entry) {
             match fate {
-                Fate::Committed => self.answer_done(asker),
-                Fate::Overwritten | Fate::Unseen => self.answer_admin(asker, AdminResult::Unknown),
+                EntryOutcome::Committed => self.answer_done(requester),
+                EntryOutcome::Overwritten | EntryOutcome::Unseen => {
+                    self.answer_admin(requester, AdminResult::Unknown)
+                }
             }
         }
     }
 
-    /// Another node may lead now.
+    /// Completes or resubmits the requests that were waiting for this node to stop leading.
     pub(super) fn transfers_ended(&mut self) {
         if self.raft.is_leader() || self.admins.transferring.is_empty() {
             return;
         }
-        for (asker, request) in std::mem::take(&mut self.admins.transferring) {
-            match (request, asker) {
-                // The leader may have stepped down by itself: that is not a transfer until another node has taken over.
-                (None, asker) if self.raft.leader().is_none() => {
-                    self.admins.transferring.push((asker, None));
+        for (requester, request) in std::mem::take(&mut self.admins.transferring) {
+            match (request, requester) {
+                // Stepping down is not enough: a transfer has succeeded only once another node leads.
+                (None, requester) if self.raft.leader().is_none() => {
+                    self.admins.transferring.push((requester, None));
                 }
-                (None, asker) => self.answer_done(asker),
-                (Some(request), Asker::Local { ticket, deadline_ms, failure }) => {
-                    let ask = Ask { ticket, request, deadline_ms, after_ms: 0, failure };
-                    self.admins.waiting.push_back(ask.put_off(0, Unavailable::NoLeader.into()));
+                (None, requester) => self.answer_done(requester),
+                (Some(request), Requester::Local { ticket, deadline_ms, failure }) => {
+                    let pending = LocalRequest { ticket, request, deadline_ms, after_ms: 0, failure };
+                    self.admins.waiting.push_back(pending.defer(0, Unavailable::NoLeader.into()));
                 }
-                (Some(_), asker) => self.answer_admin(asker, AdminResult::NotLeader),
+                (Some(_), requester) => self.answer_admin(requester, AdminResult::NotLeader),
             }
         }
     }
 
-    /// Answers requests whose deadline has passed.
+    /// Fails the administrative requests whose deadline has passed, and handles leadership transfers that timed out.
     pub(super) fn expire_admins(&mut self) {
         let now = self.now_ms;
-        for ask in std::mem::take(&mut self.admins.waiting) {
-            if ask.deadline_ms <= now {
-                self.effects.push(Effect::AnswerAdmin(ask.ticket, Err(ask.failure)));
+        for pending in std::mem::take(&mut self.admins.waiting) {
+            if pending.deadline_ms <= now {
+                self.effects.push(Effect::AnswerAdmin(pending.ticket, Err(pending.failure)));
             } else {
-                self.admins.waiting.push_back(ask);
+                self.admins.waiting.push_back(pending);
             }
         }
-        for ask in self.admins.forwarded.take_if(|_, ask| ask.deadline_ms <= now) {
+        for pending in self.admins.forwarded.take_if(|_, pending| pending.deadline_ms <= now) {
             let error = AdminError::Unknown { why: "the leader did not answer in time" };
-            self.effects.push(Effect::AnswerAdmin(ask.ticket, Err(error)));
+            self.effects.push(Effect::AnswerAdmin(pending.ticket, Err(error)));
         }
-        let is_late =
-            |asker: &Asker<T>| matches!(asker, Asker::Local { deadline_ms, .. } if *deadline_ms <= now);
+        let is_late = |requester: &Requester<T>| matches!(requester, Requester::Local { deadline_ms, .. } if *deadline_ms <= now);
         let mut late = self.admins.appended.take_if(is_late);
-        let handing_over = self.admins.transferring.extract_if(.., |(asker, _)| is_late(asker));
-        late.extend(handing_over.map(|(asker, _)| asker));
-        for asker in late {
-            self.answer_admin(asker, AdminResult::Unknown);
+        let handing_over = self.admins.transferring.extract_if(.., |(requester, _)| is_late(requester));
+        late.extend(handing_over.map(|(requester, _)| requester));
+        for requester in late {
+            self.answer_admin(requester, AdminResult::Unknown);
         }
         if !self.raft.is_transferring() && self.raft.is_leader() {
-            for (asker, request) in std::mem::take(&mut self.admins.transferring) {
+            for (requester, request) in std::mem::take(&mut self.admins.transferring) {
                 match request {
-                    Some(request) => self.answer_busy(asker, request),
+                    Some(request) => self.answer_busy(requester, request),
                     None => {
                         let why = "the other node did not take over within an election timeout".to_string();
-                        self.answer_admin(asker, AdminResult::Refused(why));
+                        self.answer_admin(requester, AdminResult::Refused(why));
                     }
                 }
             }
         }
     }
 
-    /// Another change is under way: a request from this node's own listeners waits, and other nodes send theirs again.
-    fn answer_busy(&mut self, asker: Asker<T>, request: AdminRequest) {
-        match asker {
-            Asker::Local { ticket, deadline_ms, failure } => {
-                let ask = Ask { ticket, request, deadline_ms, after_ms: 0, failure };
-                self.admins.waiting.push_back(ask.put_off(self.now_ms + BUSY_RETRY_MS, AdminError::Busy));
+    /// Defers a request while another membership change is in progress. A local request is queued, and a peer is told
+    /// to retry.
+    fn answer_busy(&mut self, requester: Requester<T>, request: AdminRequest) {
+        match requester {
+            Requester::Local { ticket, deadline_ms, failure } => {
+                let pending = LocalRequest { ticket, request, deadline_ms, after_ms: 0, failure };
+                self.admins.waiting.push_back(pending.defer(self.now_ms + BUSY_RETRY_MS, AdminError::Busy));
             }
-            asker @ Asker::Peer { .. } => self.answer_admin(asker, AdminResult::Busy),
+            requester @ Requester::Peer { .. } => self.answer_admin(requester, AdminResult::Busy),
         }
     }
 
-    fn answer_done(&mut self, asker: Asker<T>) {
+    fn answer_done(&mut self, requester: Requester<T>) {
         let reply = self.admin_reply();
-        self.answer_admin(asker, AdminResult::Done(reply));
+        self.answer_admin(requester, AdminResult::Done(reply));
     }
 
     fn admin_reply(&self) -> AdminReply {
         let voters = &self.raft.membership().voters;
-        let seat = |member: &Member| MemberSeat {
+        let seat = |member: &Member| MemberSummary {
             id: NodeId(member.id),
             slot: member.slot,
             peer_address: member.peer_address.clone(),
@@ -490,10 +500,12 @@ impl<T: Tickets> Engine<T> {
         AdminReply { members, cluster: self.config.cluster }
     }
 
-    fn answer_admin(&mut self, asker: Asker<T>, result: AdminResult) {
-        match asker {
-            Asker::Local { ticket, .. } => self.effects.push(Effect::AnswerAdmin(ticket, to_answer(result))),
-            Asker::Peer { node, id } => {
+    fn answer_admin(&mut self, requester: Requester<T>, result: AdminResult) {
+        match requester {
+            Requester::Local { ticket, .. } => {
+                self.effects.push(Effect::AnswerAdmin(ticket, to_answer(result)))
+            }
+            Requester::Peer { node, id } => {
                 self.effects.push(Effect::Send { to: node, message: PeerMessage::AdminReply { id, result } });
             }
         }

@@ -1,14 +1,15 @@
-//! The jobs of the store's single writer: which one runs next, what it does, and what follows from it.
+//! Jobs for the store's single writer: their scheduling order, their execution and their results.
 //!
-//! Whoever runs a node only says *when* a job runs, and carries out what follows: threads in production, planned events in
-//! the simulator. So the order in which entries, flushes and snapshots meet exists once, and the simulator tests it.
+//! The driver only decides when a job runs, and delivers its results: with threads in production, and with scheduled
+//! events in the simulator. The ordering between applying entries, flushes and snapshots is therefore implemented once,
+//! and the simulator tests it.
 
 use super::apply_stage::{Applied, ApplyStage, InstallError};
 use super::event::{Committed, Event, Tickets};
 use super::message::PeerMessage;
 use super::request::WriteError;
 use super::snapshot_frame::{Answer, Offer};
-use super::snapshot_receive::{Incoming, Taken};
+use super::snapshot_receive::{ChunkOutcome, IncomingSnapshot};
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Index, NodeId};
 use balsa_store::command::Reply;
@@ -16,63 +17,64 @@ use balsa_store::{ApplyError, FlushJob, StagedSnapshot, Store, StoreError};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// How often the store is told to remove what can no longer be read, even if little is written. If much is written, it does
-/// so by itself. In ms.
+/// The interval between garbage collection sweeps of the store, in ms. Sweeps matter under light load; under heavy
+/// load, regular flushes collect the garbage.
 pub const SWEEP_INTERVAL_MS: u64 = 5_000;
-/// How often the store is told to stop reading files that the engine has replaced, so that they can be removed. In ms.
+/// The interval at which the store renews its read view, so that data files replaced by compaction can be deleted, in
+/// ms.
 pub const RENEWAL_INTERVAL_MS: u64 = 500;
 
-/// Work for the store's single writer.
+/// A job for the store's single writer.
 pub enum ApplyJob<T: Tickets> {
-    /// Apply these, and answer those who wait for them.
+    /// Apply these committed entries, and respond to their callers.
     Apply(VecDeque<Committed<T>>),
-    /// A flush ended: the state up to here is durable.
+    /// Record that a flush has made the store durable up to this index.
     Flushed(u64),
-    /// Begin to remove what can no longer be read, if there is anything.
+    /// Start a flush that deletes unreachable data, if there is any.
     Sweep,
-    /// Stop reading files that the engine has replaced, if there are any.
+    /// Renew the store's read view, so that data files replaced by compaction can be deleted.
     RenewView,
-    /// Make durable what is applied now, for a backup, unless a flush is under way.
+    /// Flush all applied state for a backup, unless a flush is already running.
     FlushAll,
-    /// Begin a snapshot for a peer, unless one is on its way there.
+    /// Open a snapshot for a peer, unless one is already being sent to it.
     BeginSnapshot {
-        /// The peer.
+        /// The peer that needs the snapshot.
         to: NodeId,
     },
-    /// Begin to receive a snapshot, in place of any other, or continue with it.
+    /// Start or resume receiving a snapshot. A new transfer replaces any other.
     ReceiveSnapshot {
-        /// The sender.
+        /// The snapshot's sender.
         from: NodeId,
-        /// What it offers.
+        /// The transfer ID and the snapshot's metadata.
         offer: Offer,
     },
-    /// A chunk of a snapshot.
+    /// Add a chunk to the snapshot that is being received.
     SnapshotChunk {
-        /// The sender.
+        /// The snapshot's sender.
         from: NodeId,
-        /// The transfer.
+        /// The transfer ID.
         id: u64,
-        /// The chunk's number.
+        /// The chunk's sequence number, starting at 0.
         sequence: u32,
-        /// Its bytes.
+        /// The chunk's contents.
         data: Bytes,
     },
-    /// Put a snapshot in place that was received completely.
+    /// Install a snapshot that has been received completely.
     Install {
-        /// The sender.
+        /// The snapshot's sender.
         from: NodeId,
-        /// The transfer.
+        /// The transfer ID.
         id: u64,
-        /// The state.
+        /// The received state, staged on disk.
         staged: StagedSnapshot,
-        /// Its place in the log.
+        /// The snapshot's index, term and membership.
         meta: SnapshotMeta,
     },
 }
 
-/// The jobs that wait for the writer. Bounded by what the engine hands out.
+/// The queue of jobs for the store's writer. Its length is bounded by the amount of work that the engine hands out.
 pub struct ApplyQueue<T: Tickets> {
-    /// What ends a flush, or makes room for one.
+    /// Jobs that complete a flush or free disk space for one. They run before all others.
     urgent: VecDeque<ApplyJob<T>>,
     others: VecDeque<ApplyJob<T>>,
 }
@@ -84,57 +86,57 @@ impl<T: Tickets> Default for ApplyQueue<T> {
 }
 
 impl<T: Tickets> ApplyQueue<T> {
-    /// Adds a job.
+    /// Queues a job.
     pub fn push(&mut self, job: ApplyJob<T>) {
         match job {
-            // A flush may be waiting for the room that replaced files take.
+            // Renewing the view is urgent because a flush may be waiting for the disk space that replaced files occupy.
             ApplyJob::Flushed(_) | ApplyJob::RenewView => self.urgent.push_back(job),
             job => self.others.push_back(job),
         }
     }
 
-    /// Whether no job waits.
+    /// Returns whether the queue is empty.
     pub fn is_empty(&self) -> bool {
         self.urgent.is_empty() && self.others.is_empty()
     }
 
-    /// The next job that can run. While both overlays are full, entries wait for the end of a flush, and everything that
-    /// came after them waits, too.
+    /// Returns the next job that can run. While both of the store's overlays (memtables) are full, entries wait for a
+    /// flush to finish, and so do the non-urgent jobs behind them.
     pub fn next(&mut self, store: &Store) -> Option<ApplyJob<T>> {
         let waits = matches!(self.others.front(), Some(ApplyJob::Apply(_))) && store.must_wait();
         self.urgent.pop_front().or_else(|| if waits { None } else { self.others.pop_front() })
     }
 }
 
-/// What follows from a job, to be carried out in the order of the fields.
+/// The results of an [`ApplyJob`]. The driver must handle the fields in the order in which they are declared.
 pub struct Outcome<T: Tickets> {
-    /// Answers for this node's clients.
+    /// Responses for this node's clients.
     pub answers: Vec<(T::Write, Result<Reply, WriteError>)>,
-    /// Answers for clients of peers.
+    /// Responses for writes that peers forwarded.
     pub messages: Vec<(NodeId, PeerMessage)>,
-    /// Readers see another state.
+    /// Set if the job published a new state to readers.
     pub published: Option<Published>,
-    /// Write this to disk, beside the writer. A new flush replaces one that still waits for room: a snapshot has replaced
-    /// the state that it was of.
+    /// A flush to run in the background. It replaces any flush that is still waiting for disk space, because a snapshot
+    /// has superseded that flush's state.
     pub flush: Option<FlushJob>,
-    /// For the engine.
+    /// An event to deliver to the engine.
     pub event: Option<Event<T>>,
-    /// For the sender of a snapshot. If it is lost, the sender asks again.
+    /// A response for a snapshot's sender. It may be lost, in which case the sender repeats its offer.
     pub receipt: Option<(NodeId, Answer)>,
-    /// Why something of a snapshot was refused.
+    /// The reason why a snapshot offer or chunk was rejected.
     pub refused: Option<String>,
-    /// How much of a snapshot was taken, in bytes.
+    /// The number of snapshot bytes that were accepted.
     pub taken_bytes: usize,
-    /// To be run before any other job.
+    /// A follow-up job that must run before any other.
     pub next: Option<ApplyJob<T>>,
 }
 
-/// What readers see.
+/// The kind of change that a job made visible to readers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Published {
-    /// More entries are applied. See [`Store::take_moved_places`].
+    /// Entries were applied. Holds the lock requests whose state changed; see [`Store::take_changed_lock_requests`].
     Entries(Vec<u64>),
-    /// The state was replaced by a snapshot's.
+    /// A snapshot replaced the whole state.
     Snapshot,
 }
 
@@ -154,52 +156,52 @@ impl<T: Tickets> Default for Outcome<T> {
     }
 }
 
-/// Why the node must stop.
+/// A fatal error from an [`ApplyJob`]. The node must stop.
 #[derive(Debug, thiserror::Error)]
 pub enum JobError {
-    /// An entry cannot be applied.
+    /// An entry could not be applied.
     #[error("apply failed: {0}")]
     Apply(#[from] ApplyError),
-    /// The end of a flush cannot be taken in.
+    /// The store could not switch to the result of a finished flush.
     #[error("a flush of the store failed: {0}")]
     Flushed(#[source] StoreError),
-    /// The store cannot stage a snapshot.
+    /// The store could not start staging a snapshot.
     #[error("cannot receive a snapshot: {0}")]
     Receive(#[source] StoreError),
-    /// The store cannot take a snapshot's state.
+    /// The store could not install a snapshot.
     #[error("cannot install a snapshot: {0}")]
     Install(#[from] InstallError),
 }
 
-/// The store's single writer.
+/// The store's single writer, which executes [`ApplyJob`]s.
 pub struct StoreWriter {
     stage: ApplyStage,
-    incoming: Incoming,
+    incoming: IncomingSnapshot,
 }
 
 impl StoreWriter {
-    /// A writer on this stage.
+    /// Creates a writer that owns the apply stage.
     pub fn new(stage: ApplyStage) -> StoreWriter {
-        StoreWriter { stage, incoming: Incoming::default() }
+        StoreWriter { stage, incoming: IncomingSnapshot::default() }
     }
 
-    /// The stage.
+    /// Returns the apply stage.
     pub fn stage(&self) -> &ApplyStage {
         &self.stage
     }
 
-    /// The store.
+    /// Returns the store.
     pub fn store(&self) -> &Store {
         self.stage.store()
     }
 
-    /// Whether a snapshot is being received.
+    /// Returns whether a snapshot is being received.
     pub fn is_receiving(&self) -> bool {
         self.incoming.is_under_way()
     }
 
-    /// Applies entries from the front as long as they need only memory, and leaves the rest. Only for when no job waits or
-    /// runs. `None`: there is something to do first. Never blocks.
+    /// Applies entries from the front of `committed` until one might need a disk read. Never blocks. Call this only
+    /// while no job is queued or running. Returns `None` if the store is waiting for a flush or receiving a snapshot.
     pub fn apply_in_memory<T: Tickets>(
         &mut self,
         committed: &mut VecDeque<Committed<T>>,
@@ -211,8 +213,8 @@ impl StoreWriter {
         Ok(Some(self.applied(applied)))
     }
 
-    /// Carries out a job. `begin_snapshot` begins a snapshot of the store for a peer, unless one is on its way there, and
-    /// returns its index. After an error, the node must stop.
+    /// Executes a job. The callback `begin_snapshot` must open a snapshot for the peer, or reuse the one being sent to
+    /// it, and return the snapshot's index. After an error, the node must stop.
     pub fn carry_out<T: Tickets>(
         &mut self,
         job: ApplyJob<T>,
@@ -252,19 +254,19 @@ impl StoreWriter {
                 let id = offer.id;
                 match self.incoming.begin(self.stage.store(), from, offer) {
                     Ok(answer) => Ok(Outcome { receipt: Some((from, answer)), ..Outcome::default() }),
-                    Err(error) if error.is_no_room() => Ok(self.refuse(from, id, error.to_string())),
+                    Err(error) if error.is_disk_full() => Ok(self.refuse(from, id, error.to_string())),
                     Err(error) => Err(JobError::Receive(error)),
                 }
             }
             ApplyJob::SnapshotChunk { from, id, sequence, data } => {
                 let taken_bytes = data.len();
                 Ok(match self.incoming.take(from, id, sequence, &data) {
-                    Taken::Added => Outcome { taken_bytes, ..Outcome::default() },
-                    Taken::Ignored => Outcome::default(),
-                    Taken::Not(answer, why) => {
+                    ChunkOutcome::Added => Outcome { taken_bytes, ..Outcome::default() },
+                    ChunkOutcome::Ignored => Outcome::default(),
+                    ChunkOutcome::Rejected(answer, why) => {
                         Outcome { receipt: Some((from, answer)), refused: Some(why), ..Outcome::default() }
                     }
-                    Taken::Whole(staged, meta) => {
+                    ChunkOutcome::Complete(staged, meta) => {
                         let next = Some(ApplyJob::Install { from, id, staged, meta });
                         Outcome { taken_bytes, next, ..Outcome::default() }
                     }
@@ -302,7 +304,7 @@ impl StoreWriter {
         Outcome { receipt, refused: Some(why), ..Outcome::default() }
     }
 
-    /// Begins a flush if one is due.
+    /// Starts a flush if one is due.
     fn flushing<T: Tickets>(&mut self) -> Outcome<T> {
         Outcome { flush: self.stage.store_mut().maybe_rotate(), ..Outcome::default() }
     }

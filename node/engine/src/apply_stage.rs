@@ -1,13 +1,14 @@
-//! *Apply* and *respond*: applies committed entries to the store, in order, and says who gets which reply.
+//! The apply stage: applies committed entries to the store in order, and pairs each result with the caller that is
+//! waiting for it.
 //!
-//! The only writer of the store. It knows nothing about terms or votes. Snapshots are installed here, too, so that this can
-//! never race an apply (hazard 25).
+//! This stage is the store's only writer, and knows nothing about terms or votes. It also installs snapshots, so that
+//! an installation can never race with applying entries.
 
 use super::event::{Committed, Origin, Tickets};
 use super::message::{ForwardResult, PeerMessage};
 use super::request::WriteError;
 use super::snapshot_frame::{FrameError, decode_meta, encode_meta};
-use balsa_log::{Folder, durable_file};
+use balsa_log::{DiskDir, durable_file};
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{EntryKind, Index, NodeId};
 use balsa_store::command::Reply;
@@ -15,52 +16,52 @@ use balsa_store::{ApplyError, LeaderHints, StagedSnapshot, Store, StoreError};
 use std::collections::VecDeque;
 use std::io;
 
-/// The place in the log of the snapshot that was last installed (or was about to be), in the data directory.
+/// The file in the data directory that records the log position of the last snapshot whose installation was started.
 const INSTALLING: &str = "installing.snapshot";
-/// The place of the one before it.
+/// The file that records the log position of the previously installed snapshot.
 const PREVIOUS: &str = "previous.snapshot";
-/// What an installation leaves in the data directory.
+/// The names of the files that installing a snapshot leaves in the data directory.
 pub const INSTALLATION_RECORDS: [&str; 2] = [PREVIOUS, INSTALLING];
 
-/// At multiples of these indexes, all nodes publish the digest of their state, so that anybody can compare them (hazard 33).
-/// The digest is a chain: states that once diverged differ at every later index.
+/// The index intervals at which every node publishes a digest of its state, so that replicas can be compared. The
+/// digest is a hash chain: states that have diverged once differ at every later index.
 ///
-/// With few writes, the short interval shows a difference soon. With many, nodes pass its multiples so fast that somebody
-/// who looks at one node after the other never sees them at the same index: that is what the long intervals are for.
+/// Under light load, the short interval reveals a divergence quickly. Under heavy load, nodes pass its multiples too
+/// fast for an observer to see them at the same index, which is why there are longer intervals too.
 pub const DIGEST_INTERVALS: [u64; 4] = [1 << 8, 1 << 16, 1 << 20, 1 << 24];
 
 /// The digest of the state at a multiple of one of [`DIGEST_INTERVALS`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Checkpoint {
-    /// The index in the log.
+    /// The log index at which the digest was taken.
     pub index: Index,
-    /// The digest there.
+    /// The digest of the state after applying that index.
     pub digest: u128,
 }
 
-/// The store and its single writer.
+/// Owns the store, and applies entries and snapshots to it.
 pub struct ApplyStage {
     store: Store,
     checkpoints: [Option<Checkpoint>; DIGEST_INTERVALS.len()],
-    folder: Folder,
+    folder: DiskDir,
     headroom_bytes: u64,
 }
 
-/// Why a snapshot was not installed. The node must stop.
+/// An error from installing a snapshot. The node must stop.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallError {
-    /// Its place could not be recorded.
+    /// The file that records the snapshot's log position could not be written.
     #[error("{0} cannot be written: {1}")]
     Io(&'static str, #[source] io::Error),
-    /// The place of the last one cannot be read.
+    /// The record of the previously installed snapshot could not be read.
     #[error(transparent)]
     Last(#[from] InstallingError),
-    /// The store failed.
+    /// The store failed to install the snapshot.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
-/// How far applying may go.
+/// Whether applying an entry may read from disk, or must use memory only.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reach {
     Memory,
@@ -70,42 +71,42 @@ enum Reach {
 /// The result of applying a batch.
 #[derive(Debug)]
 pub struct Applied<T: Tickets> {
-    /// Answers for this node's clients.
+    /// Responses for this node's clients.
     pub answers: Vec<(T::Write, Result<Reply, WriteError>)>,
-    /// Answers for clients of peers.
+    /// Responses for writes that peers forwarded.
     pub messages: Vec<(NodeId, PeerMessage)>,
-    /// Applied up to here.
+    /// The index of the last applied entry.
     pub index: Index,
-    /// What that tells a leader.
+    /// The store's hints about maintenance that a leader should propose.
     pub hints: LeaderHints,
-    /// See [`Store::take_moved_places`].
+    /// The lock requests whose state changed; see [`Store::take_changed_lock_requests`].
     pub moved_places: Vec<u64>,
 }
 
 impl ApplyStage {
-    /// A stage over an open store; `folder` is the data directory. Snapshots are received only while the disk has more than
-    /// `headroom_bytes` left: the rest is for what must go on.
-    pub fn new(store: Store, folder: Folder, headroom_bytes: u64) -> ApplyStage {
+    /// Creates a stage for an open store in the data directory `folder`. Snapshots are received only while more than
+    /// `headroom_bytes` are free, so that they cannot use up the space that the log and flushes need.
+    pub fn new(store: Store, folder: DiskDir, headroom_bytes: u64) -> ApplyStage {
         ApplyStage { store, checkpoints: Default::default(), folder, headroom_bytes }
     }
 
-    /// Whether the disk has room for more of a snapshot.
+    /// Returns whether the disk has enough free space to receive more snapshot data.
     pub fn has_room(&self) -> bool {
         self.folder.disk.free_bytes(&self.folder.path).is_ok_and(|free| free > self.headroom_bytes)
     }
 
-    /// The newest digests to compare with those of other nodes: one for each of [`DIGEST_INTERVALS`] that was passed since
-    /// the start.
+    /// Returns the newest state digest for each of the [`DIGEST_INTERVALS`], or `None` for an interval that has not
+    /// been reached since startup.
     pub fn checkpoints(&self) -> &[Option<Checkpoint>; DIGEST_INTERVALS.len()] {
         &self.checkpoints
     }
 
-    /// The store.
+    /// Returns the store.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// The store, for flushing, snapshots and installing.
+    /// Returns the store mutably, for flushes and snapshots.
     pub fn store_mut(&mut self) -> &mut Store {
         &mut self.store
     }
@@ -118,8 +119,8 @@ impl ApplyStage {
         self.apply_from(&mut committed, Reach::Disk)
     }
 
-    /// Like [`ApplyStage::apply`], up to the first entry for which the disk may have to be read; the rest stays in
-    /// `committed`.
+    /// Applies entries like [`ApplyStage::apply`], but stops at the first one that might need a disk read. The
+    /// remaining entries stay in `committed`.
     pub fn apply_in_memory<T: Tickets>(
         &mut self,
         committed: &mut VecDeque<Committed<T>>,
@@ -136,7 +137,8 @@ impl ApplyStage {
         let mut messages = Vec::new();
         while let Some(Committed { entry, origin }) = committed.pop_front() {
             if entry.index.0 <= self.store.applied_index() {
-                // A snapshot that was installed meanwhile includes its effect; its reply is not known here.
+                // A snapshot that was installed in the meantime already covers this entry, so its result is not known
+                // here.
                 match origin {
                     Some(Origin::Local(ticket)) => {
                         let error = WriteError::Unknown {
@@ -181,23 +183,25 @@ impl ApplyStage {
         }
         self.store.publish();
         let index = Index(self.store.applied_index());
-        let moved_places = self.store.take_moved_places();
+        let moved_places = self.store.take_changed_lock_requests();
         Ok(Applied { answers, messages, index, hints: self.store.leader_hints(), moved_places })
     }
 
     fn maybe_note_digest(&mut self, index: Index) {
         for (interval, checkpoint) in DIGEST_INTERVALS.iter().zip(&mut self.checkpoints) {
             if !index.0.is_multiple_of(*interval) {
-                break; // each is a multiple of those before it
+                break; // each interval is a multiple of the shorter ones
             }
             *checkpoint = Some(Checkpoint { index, digest: self.store.position().digest });
         }
     }
 
-    /// Durably replaces the store's state with a snapshot's. Returns whether it did: a snapshot at or below what is applied
-    /// is dropped (hazard 21). Its place in the log is recorded first: if the node crashes before the log begins anew after
-    /// it, the next start makes up for that (hazard 23). The previous record is kept, because its log may still be about to
-    /// begin anew, and this snapshot may never be installed.
+    /// Durably replaces the store's state with a snapshot. Returns `false`, and drops the snapshot, if it is not ahead
+    /// of the applied index.
+    ///
+    /// The snapshot's log position is recorded first, so that startup can reset the log if the node crashes between
+    /// installing the state and resetting the log. The previous record is kept too: its log reset may still be pending,
+    /// and this installation may fail.
     pub fn install(&mut self, meta: &SnapshotMeta, staged: StagedSnapshot) -> Result<bool, InstallError> {
         if meta.index.0 <= self.store.applied_index() {
             return Ok(false);
@@ -210,36 +214,36 @@ impl ApplyStage {
         Ok(true)
     }
 
-    fn record(&self, name: &'static str, place: &SnapshotMeta) -> Result<(), InstallError> {
-        durable_file::write(&self.folder, name, &encode_meta(place))
+    fn record(&self, name: &'static str, snapshot: &SnapshotMeta) -> Result<(), InstallError> {
+        durable_file::write(&self.folder, name, &encode_meta(snapshot))
             .map_err(|error| InstallError::Io(name, error))
     }
 }
 
-/// The place in the log of the newest snapshot that was installed in a store which has applied entries up to `applied`.
+/// Returns the metadata of the newest recorded snapshot that was really installed, given the store's `applied` index.
 pub(super) fn newest_installed(
-    folder: &Folder,
+    folder: &DiskDir,
     applied: Index,
 ) -> Result<Option<SnapshotMeta>, InstallingError> {
     let mut newest: Option<SnapshotMeta> = None;
     for name in INSTALLATION_RECORDS {
         let read = durable_file::read(folder, name).map_err(|error| InstallingError::Io(name, error))?;
         let Some(bytes) = read else { continue };
-        let place = decode_meta(&bytes.into()).map_err(|error| InstallingError::Damaged(name, error))?;
-        if place.index <= applied && newest.as_ref().is_none_or(|newest| newest.index < place.index) {
-            newest = Some(place);
+        let snapshot = decode_meta(&bytes.into()).map_err(|error| InstallingError::Damaged(name, error))?;
+        if snapshot.index <= applied && newest.as_ref().is_none_or(|newest| newest.index < snapshot.index) {
+            newest = Some(snapshot);
         }
     }
     Ok(newest)
 }
 
-/// Why the record of an installation cannot be read.
+/// An error from reading the record of a snapshot installation.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallingError {
-    /// The disk failed.
+    /// The record could not be read from disk.
     #[error("{0} cannot be read: {1}")]
     Io(&'static str, #[source] io::Error),
-    /// The record is not what was written.
+    /// The record could not be decoded.
     #[error("{0} is damaged: {1}")]
     Damaged(&'static str, #[source] FrameError),
 }

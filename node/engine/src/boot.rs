@@ -1,13 +1,15 @@
-//! From a disk to a running node: opens store and log, checks that they fit together, and makes the engine and the stages.
+//! Startup and crash recovery: opens the store and the log, checks that they are consistent, and builds the Raft core
+//! and the stages.
 //!
-//! Founding and joining prepare the disk ([`create`]); after that, every start is the same ([`open`]).
+//! Bootstrapping or joining a cluster initializes the data directory once ([`create`]). After that, every start takes
+//! the same path ([`open`]).
 
 use super::apply_stage::{ApplyStage, InstallingError, newest_installed};
 use super::clock::ClusterClock;
 use super::log_stage::LogStage;
 use super::snapshot_frame::{FrameError, to_meta};
 use super::{EngineConfig, log_start};
-use balsa_log::{Folder, Log, LogConfig, LogError, LogIdentity, OpenError, Recovered};
+use balsa_log::{DiskDir, Log, LogConfig, LogError, LogIdentity, OpenError, Recovered};
 use balsa_raft::membership::Membership;
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Entry, EntryKind, HardState, Index, Raft, Restored, Term};
@@ -15,92 +17,97 @@ use balsa_store::row_store::RowStore;
 use balsa_store::{Store, StoreConfig, StoreError, command};
 use std::sync::Arc;
 
-/// What to do about a data directory that has lost something; this follows the description of the problem.
-pub const GIVE_UP: &str = ". If a majority of the other members is healthy, give up this node's data: run `balsa-node set-aside \
-                           --data DIR --yes` and start the node again; it then joins anew (on Kubernetes: delete its \
+/// Recovery instructions for a data directory that has lost data, to be appended to the description of the problem.
+pub const DATA_LOSS_ADVICE: &str = ". If a majority of the other members is healthy, discard this node's data: run `balsa-node set-aside \
+                           --data DIR --yes` and start the node again; it then rejoins as a new member (on Kubernetes: delete its \
                            PersistentVolumeClaim and its Pod). Otherwise delete nothing, and restore a backup into \
-                           another folder. Never put back an older copy of the folder: it lacks what this node has \
-                           acknowledged since";
+                           another directory. Never put back an older copy of the data directory: it lacks writes that this \
+    node has acknowledged since";
 
 fn what_to_do(error: &OpenError) -> &'static str {
-    if matches!(error, OpenError::Damaged { .. }) { GIVE_UP } else { "" }
+    if matches!(error, OpenError::Damaged { .. }) { DATA_LOSS_ADVICE } else { "" }
 }
 
-/// Why a disk cannot become a running node. Each message says what to do.
+/// The reason why a node cannot start from its data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
-    /// The log refused.
+    /// The log could not be opened.
     #[error("the log cannot be opened: {}{}", .0, what_to_do(.0))]
     Log(#[from] OpenError),
     /// The log could not be written.
     #[error("the log cannot be written: {0}")]
     LogWrite(#[from] LogError),
-    /// The store refused.
-    #[error("the store cannot be opened: {}{}", .0, GIVE_UP)]
+    /// The store could not be opened.
+    #[error("the store cannot be opened: {}{}", .0, DATA_LOSS_ADVICE)]
     Store(#[from] StoreError),
-    /// The store lost state that the log no longer holds.
+    /// The store is missing state whose entries the log has already released.
     #[error(
         "the store ends at index {store}, but the log begins only after {log}: state is missing{}",
-        GIVE_UP
+        DATA_LOSS_ADVICE
     )]
     StateMissing {
         /// The store's applied index.
         store: Index,
-        /// The log's start.
+        /// The last index that the log has released.
         log: Index,
     },
-    /// The log lost entries that the store has applied.
-    #[error("the store has applied index {store}, but the log ends at {log}: entries are missing{}", GIVE_UP)]
+    /// The log is missing entries that the store has already applied.
+    #[error(
+        "the store has applied index {store}, but the log ends at {log}: entries are missing{}",
+        DATA_LOSS_ADVICE
+    )]
     LogMissing {
         /// The store's applied index.
         store: Index,
         /// The log's last index.
         log: Index,
     },
-    /// A membership on disk cannot be read.
+    /// A membership stored on disk could not be decoded.
     #[error("a membership on disk cannot be read: {0}")]
     Membership(#[from] FrameError),
-    /// What a snapshot's installation left cannot be read.
+    /// The record of a snapshot installation could not be read.
     #[error(transparent)]
     Installing(#[from] InstallingError),
-    /// The core refused what was restored.
-    #[error("log and store do not fit together: {0}")]
+    /// The Raft core rejected the recovered state as inconsistent.
+    #[error("the log and the store are inconsistent: {0}")]
     Restore(#[from] balsa_raft::RestoreError),
 }
 
-/// What booting needs besides the disk.
+/// The settings of all components that [`open`] creates.
 #[derive(Clone)]
 pub struct BootConfig {
     /// The engine's settings.
     pub engine: EngineConfig,
-    /// The core's settings.
+    /// The Raft core's settings.
     pub raft: balsa_raft::Config,
     /// The log's settings.
     pub log: LogConfig,
     /// The store's settings.
     pub store: StoreConfig,
-    /// See [`LogStage::new`], in bytes.
+    /// The disk headroom, in bytes. Snapshots are not received below it, and the log stops accepting entries at half of
+    /// it.
     pub disk_headroom_bytes: u64,
 }
 
-/// A node, ready to run.
+/// The recovered components of a node.
 pub struct Booted {
-    /// The core.
+    /// The Raft core, restored from the log.
     pub raft: Raft,
-    /// *Persist*.
+    /// The stage that persists entries.
     pub log: LogStage,
-    /// *Apply*.
+    /// The stage that applies entries to the store.
     pub apply: ApplyStage,
-    /// Cluster time, according to log and store.
+    /// The cluster time recovered from the log and the store.
     pub clock: ClusterClock,
-    /// The size of the unfinished write that a crash left at the log's end, in bytes.
+    /// The size of the torn write that a crash left at the end of the log, in bytes.
     pub torn_tail_bytes: u64,
 }
 
-/// Creates the log of a node that founds or joins a cluster. Founders' logs begin with the first membership
-/// ([`Raft::bootstrap_entry`]); all others begin empty, and get it from the leader.
+/// Creates the log of a node that bootstraps or joins a cluster. An initial member's log starts with the first
+/// membership entry ([`Raft::bootstrap_entry`]). Any other node starts with an empty log, and learns the membership
+/// from the leader.
 pub fn create(
-    folder: &Folder,
+    folder: &DiskDir,
     config: LogConfig,
     identity: LogIdentity,
     entries: Vec<Entry>,
@@ -119,12 +126,12 @@ pub fn create(
     Ok(())
 }
 
-/// Opens a disk that [`create`] prepared.
-pub fn open(folder: &Folder, state: Arc<dyn RowStore>, config: &BootConfig) -> Result<Booted, BootError> {
+/// Recovers a node from a data directory that [`create`] initialized.
+pub fn open(folder: &DiskDir, state: Arc<dyn RowStore>, config: &BootConfig) -> Result<Booted, BootError> {
     let (mut log, mut recovered) = Log::open(log_folder(folder), config.log.clone(), identity(config))?;
     let store = Store::open(state, config.store.clone())?;
     let applied = Index(store.applied_index());
-    if begin_behind_installed(folder, applied, &mut recovered)? {
+    if reset_log_to_installed_snapshot(folder, applied, &mut recovered)? {
         log.append(&balsa_log::LogWrite {
             hard_state: Some(recovered.hard_state),
             entries: &[],
@@ -152,25 +159,26 @@ pub fn open(folder: &Folder, state: Arc<dyn RowStore>, config: &BootConfig) -> R
     })
 }
 
-/// If a snapshot's state was installed, but the node stopped before the log began anew after it (hazard 23), makes
-/// `recovered` begin there. Returns whether it did; the log on disk is still the old one then. Fails if the store lacks
-/// something that the log has released.
-pub fn begin_behind_installed(
-    folder: &Folder,
+/// Completes a snapshot installation that a crash interrupted between installing the state and resetting the log.
+///
+/// Returns whether `recovered` was reset to start after the snapshot. If so, the log on disk still has to be reset.
+/// Fails if the store is missing state that the log has already released.
+pub fn reset_log_to_installed_snapshot(
+    folder: &DiskDir,
     applied: Index,
     recovered: &mut Recovered,
 ) -> Result<bool, BootError> {
     let start = recovered.start.index;
-    let is_new = |place: &SnapshotMeta| {
-        let is_place = |entry: &Entry| (entry.index, entry.term) == (place.index, place.term);
-        place.index > start && !recovered.entries.iter().any(is_place)
+    let is_new = |snapshot: &SnapshotMeta| {
+        let is_last_included = |entry: &Entry| (entry.index, entry.term) == (snapshot.index, snapshot.term);
+        snapshot.index > start && !recovered.entries.iter().any(is_last_included)
     };
     match newest_installed(folder, applied)?.filter(is_new) {
-        Some(place) => {
-            if place.term > recovered.hard_state.term {
-                recovered.hard_state = HardState { term: place.term, vote: None };
+        Some(snapshot) => {
+            if snapshot.term > recovered.hard_state.term {
+                recovered.hard_state = HardState { term: snapshot.term, vote: None };
             }
-            recovered.start = log_start(&place);
+            recovered.start = log_start(&snapshot);
             recovered.entries.clear();
             Ok(true)
         }
@@ -179,9 +187,9 @@ pub fn begin_behind_installed(
     }
 }
 
-/// Where the log lives within the data directory.
-pub fn log_folder(folder: &Folder) -> Folder {
-    Folder { disk: folder.disk.clone(), path: folder.path.join("log") }
+/// Returns the log's directory inside the data directory.
+pub fn log_folder(folder: &DiskDir) -> DiskDir {
+    DiskDir { disk: folder.disk.clone(), path: folder.path.join("log") }
 }
 
 fn identity(config: &BootConfig) -> LogIdentity {
@@ -193,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_reads_of_a_damaged_log_is_told_what_to_do_and_of_another_nodes_log_is_not() {
+    fn only_a_damaged_log_gets_data_loss_advice() {
         let damaged =
             OpenError::Damaged { file: "log/1".into(), offset: 7, why: "a record's checksum".into() };
         let said = BootError::from(damaged).to_string();

@@ -1,54 +1,54 @@
-//! Cluster time: milliseconds since founding, stamped on every command by the leader.
+//! Cluster time: the milliseconds since bootstrap, which the leader stamps on every command.
 //!
-//! It advances only by the leader's monotonic clock, continues from the newest stamp in the log, and stands still while
-//! there is no leader. It never runs backwards in the log.
+//! Cluster time advances only with the leader's monotonic clock. A new leader continues from the newest timestamp in
+//! its log, so cluster time pauses while there is no leader, and never decreases along the log.
 //!
-//! Entries that are not committed may be replaced by others, and their stamps with them: a leader that was cut off, or
-//! stopped for a minute, has stamped time that the cluster never had.
+//! When uncommitted entries are overwritten, their timestamps are discarded too. A leader that was partitioned or
+//! paused may have stamped times that the rest of the cluster never reached.
 
 use balsa_raft::Index;
 use std::collections::VecDeque;
 
-/// The clock of one node.
+/// One node's view of cluster time.
 #[derive(Debug)]
 pub struct ClusterClock {
-    /// The stamps in the log by index, ascending, each newer than the one before. Never empty: the first one is of what is
-    /// committed, or of the start.
+    /// Log indexes with their timestamps, both strictly increasing. Never empty: the first element comes from committed
+    /// state or from startup.
     logged: VecDeque<(Index, u64)>,
-    /// This node's monotonic time when the last stamp was seen.
+    /// The local monotonic time at which the newest timestamp was logged.
     seen_ms: u64,
     leading: Option<Leading>,
 }
 
-/// A leader's time.
+/// The state with which a leader advances cluster time.
 #[derive(Debug)]
 struct Leading {
-    /// This node's monotonic time, and cluster time, when leadership began.
+    /// The local monotonic time at which this node became leader. `base_ms` is the cluster time at that moment.
     since_ms: u64,
     base_ms: u64,
-    /// The newest stamp given.
+    /// The newest timestamp issued.
     newest_ms: u64,
 }
 
 impl ClusterClock {
-    /// The clock of a node whose store has applied entries up to `applied`, and has this time.
+    /// Creates a clock from the store's applied index and the cluster time at that index.
     pub fn new(applied: Index, time_ms: u64) -> ClusterClock {
         ClusterClock { logged: [(applied, time_ms)].into(), seen_ms: 0, leading: None }
     }
 
-    /// The newest stamp in the log, from which the next leader continues.
+    /// Returns the newest timestamp in the log, from which a new leader continues.
     pub fn logged_ms(&self) -> u64 {
         self.logged.back().map_or(0, |(_, stamp_ms)| *stamp_ms)
     }
 
-    /// The log's entries from this index on were replaced.
+    /// Discards the timestamps of overwritten entries, from `index` onwards.
     pub fn replaced_from(&mut self, index: Index) {
         while self.logged.len() > 1 && self.logged.back().is_some_and(|(at, _)| *at >= index) {
             self.logged.pop_back();
         }
     }
 
-    /// The log got another entry, with this stamp.
+    /// Records the timestamp of an appended entry.
     pub fn logged(&mut self, now_ms: u64, index: Index, stamp_ms: u64) {
         if stamp_ms > self.logged_ms() {
             self.logged.push_back((index, stamp_ms));
@@ -56,20 +56,20 @@ impl ClusterClock {
         }
     }
 
-    /// Everything up to this index is committed, and stays.
+    /// Drops the timestamps that no rollback can return to, now that the log is committed up to `index`.
     pub fn committed(&mut self, index: Index) {
         while self.logged.get(1).is_some_and(|(at, _)| *at <= index) {
             self.logged.pop_front();
         }
     }
 
-    /// The log begins anew after a snapshot, whose state has this time.
-    pub fn begins_anew(&mut self, now_ms: u64, index: Index, time_ms: u64) {
+    /// Resets the clock to the index and cluster time of an installed snapshot.
+    pub fn reset_to_snapshot(&mut self, now_ms: u64, index: Index, time_ms: u64) {
         self.logged = [(index, time_ms)].into();
         self.seen_ms = now_ms;
     }
 
-    /// Roughly the current cluster time, for people: as a leader has it, or would have it if it had not been deposed.
+    /// Estimates the current cluster time, for display. A follower extrapolates from the newest timestamp in its log.
     pub fn estimate(&self, now_ms: u64) -> u64 {
         match &self.leading {
             Some(leading) => leading.at(now_ms),
@@ -77,20 +77,20 @@ impl ClusterClock {
         }
     }
 
-    /// This node leads from now on.
+    /// Starts advancing cluster time, because this node has become leader.
     pub fn start_leading(&mut self, now_ms: u64) {
         let base_ms = self.logged_ms();
         self.leading = Some(Leading { since_ms: now_ms, base_ms, newest_ms: base_ms });
     }
 
-    /// This node does not lead.
+    /// Stops advancing cluster time, because this node is not the leader.
     pub fn stop_leading(&mut self) {
         self.leading = None;
     }
 
-    /// The stamp for a command proposed now.
+    /// Returns the timestamp for a command that is proposed now.
     pub fn stamp(&mut self, now_ms: u64) -> u64 {
-        // The stamps of entries after a snapshot may become known only after leadership has begun.
+        // Timestamps of entries after a snapshot may be recorded only after this node has become leader.
         let logged_ms = self.logged_ms();
         match &mut self.leading {
             Some(leading) => {
@@ -101,14 +101,15 @@ impl ClusterClock {
         }
     }
 
-    /// How much cluster time is not in the log yet, in ms: it is lost if this leader is.
+    /// Returns how far cluster time is ahead of the newest timestamp in the log, in ms. That time is lost if the leader
+    /// fails.
     pub fn unlogged_ms(&mut self, now_ms: u64) -> u64 {
         self.stamp(now_ms).saturating_sub(self.logged_ms())
     }
 }
 
 impl Leading {
-    /// Cluster time, which does not run backwards even if this node's clock does.
+    /// Returns the cluster time at local time `now_ms`. It never decreases, even if the local clock does.
     fn at(&self, now_ms: u64) -> u64 {
         self.newest_ms.max(self.base_ms + now_ms.saturating_sub(self.since_ms))
     }
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn time_that_was_stamped_on_what_gave_way_has_never_been() {
+    fn timestamps_of_overwritten_entries_are_discarded() {
         let mut clock = ClusterClock::new(Index(1), 1_000);
         clock.start_leading(0);
         for (index, now_ms) in [(2, 100), (3, 200), (4, 60_000)] {
@@ -160,7 +161,7 @@ mod tests {
         clock.logged(70_100, Index(3), 1_300);
         assert_eq!(clock.stamp(70_110), 1_300, "it never runs backwards in the log");
         clock.stop_leading();
-        clock.begins_anew(80_000, Index(9), 1_050);
+        clock.reset_to_snapshot(80_000, Index(9), 1_050);
         assert_eq!(clock.logged_ms(), 1_050);
         assert_eq!(clock.estimate(80_010), 1_060);
     }

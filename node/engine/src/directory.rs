@@ -1,85 +1,86 @@
-//! The members as people and sockets know them: slots and addresses, recorded and replicated with the membership.
+//! The member directory: each member's slot and addresses, replicated together with the Raft membership.
 //!
-//! The core carries it as opaque bytes ([`balsa_raft::membership::Membership::context`]), so that a membership and the
-//! addresses that belong to it can never disagree.
+//! The core carries the directory as opaque bytes ([`balsa_raft::membership::Membership::context`]), so a membership
+//! and its addresses can never disagree.
 
 use balsa_raft::NodeId;
 use bytes::Bytes;
 use prost::Message;
 
-/// One member.
+/// A member's entry in the directory.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Member {
-    /// Its identity.
+    /// The member's node ID.
     #[prost(fixed64, tag = "1")]
     pub id: u64,
-    /// Its slot: the stable name under which it is found and replaced.
+    /// The member's slot: a stable number under which it is discovered, and which its replacement takes over.
     #[prost(uint32, tag = "2")]
     pub slot: u32,
-    /// Where peers reach it, `host:port`.
+    /// The member's address for peers, `host:port`.
     #[prost(string, tag = "3")]
     pub peer_address: String,
-    /// Where clients reach it, `host:port`: a hint.
+    /// The member's address for clients, `host:port`. Only a hint, since a client's network may differ.
     #[prost(string, tag = "4")]
     pub client_address: String,
-    /// The leader makes it a voter once it has caught up.
+    /// Whether the leader should promote this learner once it has caught up.
     #[prost(bool, tag = "5")]
     pub promote: bool,
 }
 
-/// How many removed identities are remembered; beyond that, the oldest is forgotten. If the disk of a forgotten one returns,
-/// it is told nothing: it stays as it is, not ready, until somebody moves its data away.
+/// The maximum number of removed node IDs that are remembered; the oldest is dropped first. A node whose ID has been
+/// dropped is not told of its removal if it returns, and stays not ready until an operator moves its data away.
 pub const REMOVED_MAX: usize = 1024;
 
-/// All members, sorted by slot, then id. A slot has two members only while one replaces the other.
+/// All members, sorted by slot and then by ID. A slot has two members only while one is replacing the other.
 ///
-/// Removed identities are recorded, too. So any member can tell a returning disk for certain that it was removed, and an
-/// identity is never used again (hazard 19). Not being on the list of members proves nothing: that list may be old.
+/// The directory also records removed node IDs, so that any member can tell a returning node that it was removed, and
+/// an ID is never reused. Absence from the member list alone does not prove removal, because the list may be out of
+/// date.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Directory {
-    /// The members.
+    /// The current voters and learners.
     #[prost(message, repeated, tag = "1")]
     pub members: Vec<Member>,
-    /// The identities that were removed, in that order. At most [`REMOVED_MAX`]; disjoint from the members.
+    /// The IDs of removed members, oldest first. Holds at most [`REMOVED_MAX`], and never a current member.
     #[prost(fixed64, repeated, tag = "2")]
     pub removed: Vec<u64>,
 }
 
 impl Directory {
-    /// Decodes a membership's context; an empty one is an empty directory.
+    /// Decodes the directory from a membership's context. An empty context gives an empty directory.
     pub fn from_context(context: &Bytes) -> Result<Directory, prost::DecodeError> {
         Directory::decode(context.clone())
     }
 
-    /// Encodes it as a membership's context.
+    /// Encodes the directory as a membership's context.
     pub fn to_context(&self) -> Bytes {
         self.encode_to_vec().into()
     }
 
-    /// The member with this identity.
+    /// Returns the member with this ID.
     pub fn get(&self, id: NodeId) -> Option<&Member> {
         self.members.iter().find(|m| m.id == id.0)
     }
 
-    /// Another member at the slot of `id`, which `id` is to replace.
+    /// Returns the other member in the slot of `id`, which `id` is going to replace.
     pub fn replaced_by(&self, id: NodeId) -> Option<&Member> {
         let slot = self.get(id)?.slot;
         self.members.iter().find(|m| m.slot == slot && m.id != id.0)
     }
 
-    /// The lowest free slot.
+    /// Returns the lowest unused slot.
     pub fn free_slot(&self) -> u32 {
         (0..).find(|slot| self.members.iter().all(|m| m.slot != *slot)).unwrap_or(u32::MAX)
     }
 
-    /// Adds a member, or replaces the one with the same identity.
+    /// Adds a member, or updates the member with the same ID.
     pub fn put(&mut self, member: Member) {
         self.members.retain(|m| m.id != member.id);
         self.members.push(member);
         self.members.sort_by_key(|m| (m.slot, m.id));
     }
 
-    /// Removes a member for good.
+    /// Removes a member permanently, and records its ID as removed.
     pub fn remove(&mut self, id: NodeId) {
         if self.get(id).is_none() {
             return;
@@ -90,7 +91,7 @@ impl Directory {
         self.removed.drain(..forgotten);
     }
 
-    /// Whether it was a member and no longer is.
+    /// Returns whether this ID is recorded as a removed member.
     pub fn was_removed(&self, id: NodeId) -> bool {
         self.removed.contains(&id.0)
     }
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_removed_is_remembered_up_to_a_bound_and_strangers_are_not() {
+    fn removed_members_are_remembered_up_to_a_limit() {
         let mut directory = Directory::default();
         directory.remove(NodeId(7));
         assert!(!directory.was_removed(NodeId(7)), "it never was a member");

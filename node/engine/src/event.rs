@@ -1,5 +1,5 @@
-//! What goes into the engine and what comes out. The engine itself does no I/O: the shell (tokio, threads, files) or the
-//! simulator brings events and carries out the effects.
+//! The engine's inputs ([`Event`]) and outputs ([`Effect`]). The engine does no I/O itself: the shell (tokio, threads
+//! and files) or the simulator delivers the events and executes the effects.
 
 use super::message::PeerMessage;
 use super::request::{AdminError, AdminReply, AdminRequest, ReadError, WriteError};
@@ -12,219 +12,223 @@ use balsa_store::command::Reply;
 use bytes::Bytes;
 use std::fmt;
 
-/// How the shell knows whom to answer: channels in production, numbers in the simulator.
+/// The handle types that route a response back to its caller: channels in production, numbers in the simulator. The
+/// engine treats them as opaque.
 pub trait Tickets: 'static {
-    /// Whoever waits for a write.
+    /// Identifies the caller of a write.
     type Write: Send;
-    /// Whoever waits for a read to be confirmed.
+    /// Identifies the caller of a linearizable read.
     type Read: Send;
-    /// Whoever waits for a change of membership or leader.
+    /// Identifies the caller of a membership change or leadership transfer.
     type Admin: Send;
 }
 
-/// An input. Each one comes with the time, in milliseconds of this process's monotonic clock.
+/// An input to the engine. The driver passes each event with the current time, in ms on the process's monotonic clock.
 #[derive(Debug)]
 pub enum Event<T: Tickets> {
-    /// `tick_ms` have passed.
+    /// The tick interval (`tick_ms`) has elapsed.
     Tick,
-    /// A client's write.
+    /// A client has requested a write.
     Write {
-        /// Whom to answer.
+        /// Identifies the caller in the write's response.
         ticket: T::Write,
-        /// The command, time not stamped.
+        /// The encoded command, not yet stamped with cluster time.
         command: Bytes,
-        /// Proposing it twice is harmless (it carries a request ID).
+        /// Whether the command carries a request ID, which makes it safe to propose twice.
         repeatable: bool,
-        /// Answer by then, in ms of the engine's clock.
+        /// The write's deadline, in ms on the engine's clock.
         deadline_ms: u64,
     },
-    /// A client's read.
+    /// A client has requested a linearizable read.
     Read {
-        /// Whom to answer.
+        /// Identifies the caller in the read's response.
         ticket: T::Read,
-        /// Answer by then.
+        /// The read's deadline, in ms on the engine's clock.
         deadline_ms: u64,
     },
-    /// An operator's request.
+    /// An operator has requested a membership change or leadership transfer.
     Admin {
-        /// Whom to answer.
+        /// Identifies the caller in the response.
         ticket: T::Admin,
-        /// What is asked.
+        /// The requested change.
         request: AdminRequest,
-        /// Answer by then.
+        /// The request's deadline, in ms on the engine's clock.
         deadline_ms: u64,
     },
-    /// A message from a peer.
+    /// A message has arrived from a peer.
     Message {
-        /// The peer, as its connection has proved.
+        /// The sender, as identified by the connection's handshake.
         from: NodeId,
-        /// The message.
+        /// The decoded message.
         message: PeerMessage,
     },
-    /// This node's stream to the peer is open.
+    /// This node's outbound stream to the peer has opened.
     Connected(NodeId),
-    /// It broke.
+    /// This node's outbound stream to the peer has closed.
     Disconnected(NodeId),
-    /// A member refuses this node's stream because the committed membership there says that this node was removed.
+    /// A member has rejected this node's stream, because its committed membership records this node as removed.
     ToldRemoved {
-        /// The member.
+        /// The member that rejected the stream.
         by: NodeId,
     },
-    /// A message could not be queued for its receiver: it certainly did not leave.
+    /// A message could not be queued for sending, so the peer definitely did not receive it.
     NotSent {
-        /// The receiver.
+        /// The intended recipient.
         to: NodeId,
-        /// What was to be sent.
+        /// The unsent message.
         message: PeerMessage,
     },
-    /// The log has made this write, and all before it, durable.
+    /// The log write with this token, and every earlier one, is durable.
     Persisted(PersistToken),
-    /// The store has applied up to here, and readers see it.
+    /// The store has applied more entries, and readers can see their results.
     Applied {
-        /// The last entry applied.
+        /// The index of the last applied entry.
         index: Index,
-        /// What that tells a leader.
+        /// The store's hints about maintenance that a leader should propose, such as lease expiry and compaction.
         hints: LeaderHints,
     },
-    /// The store's state up to here is durable: the log is no longer needed for it.
+    /// The store is durable up to this index, so recovery no longer needs the log up to there.
     Flushed(Index),
-    /// A snapshot for a peer was begun; it holds the state at this index.
+    /// The store has opened a snapshot to send to a peer.
     SnapshotBegun {
-        /// The peer.
+        /// The peer that will receive the snapshot.
         to: NodeId,
-        /// The state's index.
+        /// The index of the last entry included in the snapshot.
         index: Index,
     },
-    /// The transfer to a peer ended.
+    /// An outgoing snapshot transfer has finished or failed.
     SnapshotSent {
-        /// The peer.
+        /// The snapshot's recipient.
         to: NodeId,
         /// The snapshot's index, or `None` if the transfer failed.
         index: Option<Index>,
     },
-    /// A peer wants to send a snapshot.
+    /// A peer has offered to send this node a snapshot.
     SnapshotOffered {
-        /// The peer.
+        /// The snapshot's sender.
         from: NodeId,
-        /// Its term.
+        /// The sender's term.
         term: Term,
-        /// What it offers.
+        /// The transfer ID and the snapshot's metadata.
         offer: Offer,
     },
-    /// A snapshot was received completely, and its state is in the store, durably.
+    /// A received snapshot has been durably installed in the store.
     SnapshotInstalled {
-        /// What it is.
+        /// The snapshot's index, term and membership.
         meta: SnapshotMeta,
-        /// The cluster time of its state, in ms.
+        /// The cluster time in the snapshot, in ms.
         time_ms: u64,
-        /// What the state tells a leader.
+        /// The store's maintenance hints for the installed state.
         hints: LeaderHints,
     },
-    /// How much room there is.
+    /// The driver has measured disk usage.
     Space(Space),
     /// A synced test write to the disk has ended, or is still in progress.
     DiskProbed {
-        /// Its duration so far, in ms; `u64::MAX` if it failed.
+        /// The probe's duration so far, in ms, or `u64::MAX` if it failed.
         took_ms: u64,
     },
-    /// Hand over leadership and stop.
+    /// The node is shutting down, and should transfer leadership if it is the leader.
     Stop,
 }
 
-/// An output. Outputs are carried out in order.
+/// An output of the engine. The driver must execute effects in order.
 #[derive(Debug)]
 pub enum Effect<T: Tickets> {
-    /// Send to a peer. May be lost.
+    /// Send a message to a peer. Delivery is not guaranteed.
     Send {
-        /// The receiver.
+        /// The recipient.
         to: NodeId,
-        /// The message.
+        /// The message to send.
         message: PeerMessage,
     },
-    /// Write to the log.
+    /// Pass a job to the log stage.
     Log(LogJob),
-    /// Apply these entries, which are contiguous, to the store, then answer those who wait for them.
+    /// Apply these contiguous committed entries to the store, then respond to the callers that are waiting for them.
     Apply(Vec<Committed<T>>),
-    /// Answer a write.
+    /// Respond to a write.
     AnswerWrite(T::Write, Result<Reply, WriteError>),
-    /// Answer a read: the store may be read now, or may not.
+    /// Respond to a read. `Ok` means that reading the local store is now linearizable.
     AnswerRead(T::Read, Result<(), ReadError>),
-    /// Answer an operator.
+    /// Respond to a membership change or leadership transfer.
     AnswerAdmin(T::Admin, Result<AdminReply, AdminError>),
-    /// Keep connections to these peers and to no others. Each has an address, `host:port`, or several to try, separated by
-    /// commas.
+    /// Keep connections to exactly these peers. Each address is `host:port`, or a comma-separated list of them to try
+    /// in order.
     SetPeers(Vec<(NodeId, String)>),
-    /// Refuse the streams of these nodes, and tell them that they were removed: that is committed.
+    /// Reject streams from these nodes, telling them that they were removed. Their removal is committed.
     SetRemoved(Vec<NodeId>),
-    /// This node was removed from the cluster, for certain. Record this before the identity could be used again.
+    /// This node's removal from the cluster is committed. The driver must record that before the node ID could be used
+    /// again.
     Removed {
-        /// It was removed before this process heard from a leader: its disk returns to a cluster that went on without it.
+        /// Whether the node learned of its removal before this process had seen a leader, which means that it was
+        /// removed while offline.
         returned: bool,
     },
-    /// Begin a snapshot of the store for a peer, or continue with the one that is on its way there.
+    /// Open a snapshot of the store for a peer, or resume the transfer that is already in progress.
     BeginSnapshot {
-        /// The peer.
+        /// The peer that needs the snapshot.
         to: NodeId,
     },
-    /// Stream the snapshot that was begun.
+    /// Start sending the snapshot that [`Event::SnapshotBegun`] reported.
     StreamSnapshot {
-        /// The peer.
+        /// The snapshot's recipient.
         to: NodeId,
-        /// This node's term.
+        /// This node's current term.
         term: Term,
-        /// What the snapshot is.
+        /// The snapshot's index, term and membership.
         meta: SnapshotMeta,
     },
-    /// The snapshot that was begun is no longer needed, whether it is on its way or not.
+    /// Release the snapshot for a peer, and cancel its transfer if that has started.
     DropSnapshot {
-        /// The peer.
+        /// The peer for which the snapshot was opened.
         to: NodeId,
     },
-    /// Answer the offer of a snapshot. If it is accepted, begin to receive it or continue, install its state, and report
+    /// Respond to a snapshot offer. If it is accepted, start or resume the transfer, install the snapshot, and report
     /// [`Event::SnapshotInstalled`].
     AnswerOffer {
-        /// The peer.
+        /// The peer that made the offer.
         from: NodeId,
-        /// What it offered.
+        /// The transfer ID and the snapshot's metadata.
         offer: Offer,
-        /// Whether to accept it.
+        /// The engine's decision on the offer.
         decision: OfferDecision,
     },
-    /// Another node leads (or none does): the shell may drain and stop.
+    /// The leadership transfer for a shutdown has finished, timed out or was not needed. The driver may now drain and
+    /// stop.
     HandedOver,
 }
 
-/// What becomes of an offer.
+/// The engine's decision on a snapshot offer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OfferDecision {
-    /// Take it.
+    /// Receive the snapshot.
     Accept,
-    /// This node holds as much already: tell the sender that it is done.
+    /// This node has already committed the snapshot's entries. Tell the sender that the transfer is complete.
     Held,
-    /// Its sender does not lead.
+    /// Reject the snapshot, because its sender is not the current leader.
     Refuse,
 }
 
-/// Work for the log, in order.
+/// A job for the log stage. Jobs run in order.
 #[derive(Debug, Clone)]
 pub enum LogJob {
-    /// Append; durable when [`Event::Persisted`] says so.
+    /// Append to the log. [`Event::Persisted`] reports when the write is durable.
     Persist {
-        /// Identifies the write.
+        /// Identifies this write in [`Event::Persisted`].
         token: PersistToken,
         /// Term and vote, if they changed.
         hard_state: Option<HardState>,
-        /// The log begins anew after a snapshot.
+        /// If set, discard the log and restart it after an installed snapshot.
         reset: Option<LogStart>,
-        /// Entries to append. They replace what the log holds from the first one's index on.
+        /// The entries to append. They replace any existing entries from the first one's index onwards.
         entries: Vec<Entry>,
     },
-    /// The prefix up to here is no longer needed.
+    /// Release the log up to this position, because those entries are no longer needed.
     Release(LogStart),
 }
 
 impl LogJob {
-    /// How many entries it appends.
+    /// Returns the number of entries that the job appends.
     pub fn entries(&self) -> usize {
         match self {
             LogJob::Persist { entries, .. } => entries.len(),
@@ -232,7 +236,7 @@ impl LogJob {
         }
     }
 
-    /// The size of the entries that it appends, in bytes.
+    /// Returns the total size of the entries that the job appends, in bytes.
     pub fn bytes(&self) -> usize {
         match self {
             LogJob::Persist { entries, .. } => entries.iter().map(Entry::size_bytes).sum(),
@@ -241,11 +245,11 @@ impl LogJob {
     }
 }
 
-/// A committed entry.
+/// A committed entry, with the caller that is waiting for its result.
 pub struct Committed<T: Tickets> {
-    /// The entry.
+    /// The log entry to apply.
     pub entry: Entry,
-    /// Who waits for it.
+    /// The caller to respond to, if this node proposed the entry for one.
     pub origin: Option<Origin<T>>,
 }
 
@@ -260,14 +264,14 @@ where
     }
 }
 
-/// Who waits for an entry.
+/// The source of a proposed write, which receives its result.
 #[derive(Debug)]
 pub enum Origin<T: Tickets> {
     /// A client of this node.
     Local(T::Write),
-    /// A client of a peer, which forwarded its write.
+    /// A client of a peer that forwarded the write.
     Peer {
-        /// The peer.
+        /// The peer that forwarded the write.
         node: NodeId,
         /// The peer's ID for the request.
         id: u64,

@@ -1,44 +1,45 @@
-//! The end of leases and of waits for locks: as leader, proposes it when cluster time has come.
+//! Expiry of leases and lock waits. The leader proposes an `Expire` command when cluster time reaches the next
+//! deadline.
 //!
-//! After each batch, the store says what is due ([`balsa_store::LeaderHints`]). What really ends is decided when the entry
-//! is applied, by the time stamped on it and by the keepalives that precede it in the log. So a deposed leader does no harm:
-//! either its entry is not committed, or it precedes everything that the next leader takes. The next leader's time continues
-//! from the newest stamp in its log, so a lease keeps what was left of it. To keep that stamp recent, a leader without
-//! writes proposes the same entry now and then, as long as there is anything to end.
+//! The store reports that deadline after each batch ([`balsa_store::LeaderHints`]). What actually expires is decided
+//! when the entry is applied, from its timestamp and the keepalives that precede it in the log. A deposed leader is
+//! therefore harmless: its entry either does not commit, or precedes everything that the next leader accepts. The next
+//! leader continues from the newest timestamp in its log, so a lease keeps its remaining time. To keep that timestamp
+//! recent, an idle leader proposes the command periodically while anything can expire.
 //!
-//! Nothing ends early. It may end late by a tick, a commit, and whatever ends before it: [`SLICE`] leases and keys a tick,
-//! which is 12,800 a second with the default tick. So most of the time is left for writes, however many leases end at once.
-//! A change of leader adds the time without a leader, and at most [`UNLOGGED_MS`] of the time before.
+//! Nothing expires early. Expiry can be late by a tick, a commit and any backlog. Each tick expires at most
+//! [`EXPIRE_BATCH`] leases and keys, or 12,800 per second by default, so mass expiry leaves most of the capacity for
+//! writes. A leader change adds the time without a leader, plus at most [`UNLOGGED_MS`].
 
 use super::Engine;
 use super::event::Tickets;
 use balsa_raft::Index;
 use balsa_store::command::{Expire, Operation};
 
-/// How many leases one entry ends, and how many keys it deletes with them.
-const SLICE: u32 = 128;
+/// The maximum number of leases that one entry expires, and of keys that it deletes with them.
+const EXPIRE_BATCH: u32 = 128;
 
-/// How much cluster time may be missing in the log while there is something to end, in ms.
+/// How far cluster time may run ahead of the log's newest timestamp while anything can expire, in ms.
 const UNLOGGED_MS: u64 = 1_000;
 
-/// The proposed entry that ends what is due; one at a time.
+/// Tracks the pending `Expire` proposal. There is at most one.
 #[derive(Debug, Default)]
 pub(super) struct Expiry {
     proposed: Option<Index>,
 }
 
 impl<T: Tickets> Engine<T> {
-    /// The store has applied more.
+    /// Clears the pending `Expire` proposal once the store has applied its index.
     pub(super) fn note_expired(&mut self) {
         self.expiry.proposed = self.expiry.proposed.filter(|proposed| *proposed > self.applied);
     }
 
-    /// The term or the leader has changed: what was proposed may be lost.
+    /// Clears the pending `Expire` proposal after a change of term or leader, which may have discarded it.
     pub(super) fn forget_expiry(&mut self) {
         self.expiry.proposed = None;
     }
 
-    /// As leader: proposes to end what is due, or only to record the time in the log.
+    /// As leader, proposes an `Expire` command if a deadline has passed or the log's newest timestamp is too old.
     pub(super) fn maybe_expire(&mut self) {
         if !self.raft.is_leader() || self.expiry.proposed.is_some() {
             return;
@@ -46,7 +47,7 @@ impl<T: Tickets> Engine<T> {
         let Some(due_ms) = self.leader_hints().due_ms else { return };
         let now_ms = self.now_ms;
         if self.clock.stamp(now_ms) >= due_ms || self.clock.unlogged_ms(now_ms) >= UNLOGGED_MS {
-            self.expiry.proposed = self.propose_own(Operation::Expire(Expire { limit: SLICE }));
+            self.expiry.proposed = self.propose_own(Operation::Expire(Expire { limit: EXPIRE_BATCH }));
         }
     }
 }

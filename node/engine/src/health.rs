@@ -29,7 +29,7 @@ const GRACE_MS: u64 = 5_000;
 #[derive(Debug, Default)]
 pub(super) struct Health {
     syncs: SyncTimes,
-    /// This node's report, as last sent.
+    /// The report that this node last sent to its peers.
     own: SelfReport,
     /// The latest report of each other member or connected node.
     reports: BTreeMap<NodeId, SelfReport>,
@@ -53,7 +53,7 @@ struct LeaderView {
     answered_ms: BTreeMap<NodeId, u64>,
     /// Since when each voter has been partitioned from another.
     partitioned_since_ms: BTreeMap<NodeId, u64>,
-    /// The log ended at this index at least [`GRACE_MS`] ago.
+    /// The leader's last index as of at least [`GRACE_MS`] ago. A member that has not reached it is behind.
     overdue: Index,
     /// The next value of `overdue`, and when it takes effect.
     next_overdue: Index,
@@ -104,12 +104,12 @@ impl Health {
         &self.own
     }
 
-    /// Forgets the reports of all nodes except these.
+    /// Drops the health reports of all nodes except `others`.
     pub(super) fn keep(&mut self, others: &BTreeSet<NodeId>) {
         self.reports.retain(|id, _| others.contains(id));
     }
 
-    /// Forgets the observations that are only valid for one leadership.
+    /// Drops the observations that this node made as leader.
     pub(super) fn leader_changed(&mut self) {
         self.leading = None;
     }
@@ -156,7 +156,7 @@ impl<T: Tickets> Engine<T> {
             && answered_ms.is_none_or(|at_ms| at_ms + self.config.alive_ms >= self.now_ms)
     }
 
-    /// Returns the worst known impairment of a member. Only the leader knows of faults other than those of disks.
+    /// Returns the worst known impairment of a member. Followers know only about disk faults.
     pub(super) fn impairment(&self, id: NodeId) -> Option<Impairment> {
         let disk = self.disk_fault(id);
         let Some(view) = &self.health.leading else { return disk };
@@ -184,7 +184,7 @@ impl<T: Tickets> Engine<T> {
     }
 
     fn own_disk_fault(&self) -> Option<Impairment> {
-        // The log takes entries until half of the headroom is left.
+        // The log accepts entries until free space falls to half of the headroom.
         let reserve = self.config.disk_headroom_bytes / 2;
         let is_stalled = self.health.syncs.median_reaches(self.config.stalled_sync_ms);
         if self.free_bytes(self.config.id).is_some_and(|free| free <= reserve)
@@ -208,7 +208,7 @@ impl<T: Tickets> Engine<T> {
         let others = self.other_members();
         view.answered_ms.retain(|id, _| others.contains(id));
         for id in others {
-            if self.raft.answers(id) || !view.answered_ms.contains_key(&id) {
+            if self.raft.is_peer_responsive(id) || !view.answered_ms.contains_key(&id) {
                 view.answered_ms.insert(id, now_ms);
             }
         }
@@ -219,7 +219,7 @@ impl<T: Tickets> Engine<T> {
             let is_candidate = id != self.config.id
                 && self.raft.membership().is_voter(id)
                 && self.is_alive(id)
-                && self.raft.answers(id)
+                && self.raft.is_peer_responsive(id)
                 && !self.disk_fault(id).is_some_and(Impairment::is_disabling)
                 && !self.is_behind(&view, id);
             if !is_candidate {

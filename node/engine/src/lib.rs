@@ -1,20 +1,25 @@
-//! The node as one deterministic state machine: [`Event`]s in, [`Effect`]s out.
+//! The engine: a whole node as one deterministic state machine that turns [`Event`]s into [`Effect`]s.
 //!
-//! The engine owns the consensus core, the writes and reads in progress, the directory of members and the cluster's clock.
-//! It knows no sockets, files, threads or clocks: the shell (`node/src/shell`) and the simulator bring it events and carry
-//! out its effects, so that both run the very same node. Two stages do its slow work, each in order and just as
-//! deterministic: [`log_stage`] (*persist*) and [`apply_stage`] (*apply*, *respond*), whose jobs are in [`apply_jobs`].
-//! Off the way of a write, [`flush_stage`] writes to disk what was applied.
+//! The [`Engine`] owns the Raft core, the pending writes and reads, the member directory and the cluster clock. It does
+//! no I/O and reads no clock. A driver, either the shell (`node/src/shell`) or the simulator, feeds it events and
+//! executes its effects, so production and simulation run the same code. Disk work happens in three stages that are
+//! just as deterministic: [`log_stage`] persists entries, [`apply_stage`] applies them (scheduled by [`apply_jobs`]),
+//! and [`flush_stage`] writes applied state to disk in the background.
 //!
-//! The way of a write: [`Event::Write`] → *propose* and *append* (`writes`) → [`Effect::Log`] and [`Effect::Send`] side
-//! by side → [`Event::Persisted`] and the peers' answers → *commit* → [`Effect::Apply`] → *respond*. A read asks only "may
-//! I?" (`reads`); values are read elsewhere, from the store's published state.
+//! A write arrives as [`Event::Write`] and is proposed. [`Effect::Log`] and [`Effect::Send`] persist and replicate its
+//! entry in parallel. Once [`Event::Persisted`] and the peers' acknowledgements form a quorum, [`Effect::Apply`]
+//! applies the entry and responds. For a linearizable read, the engine only runs ReadIndex (Raft thesis 6.4); the
+//! caller then reads from the store.
 //!
-//! Events are handled in batches: any number of [`Engine::handle`], then one [`Engine::finish`], which collects what the
-//! core made of them. So everything that the core has to say to one peer leaves in one message.
+//! Events are batched: the driver calls [`Engine::handle`] any number of times, then [`Engine::finish`] once to collect
+//! the effects. This lets the core combine a batch's entries into one message per peer.
 //!
-//! Invariants: each ticket is answered exactly once; what a message promises is durable before it leaves
-//! ([`Engine::finish`] keeps it behind its [`PersistToken`]); `applied <= commit`.
+//! Invariants:
+//! - Every ticket gets exactly one response.
+//! - A vote or acknowledgement is sent only after the log write behind it is durable ([`PersistToken`]).
+//! - The applied index never exceeds the commit index.
+//!
+//! `docs/internals/engine.md` is a guided tour with a reading order.
 
 mod admin;
 pub mod apply_jobs;
@@ -46,7 +51,7 @@ mod writes;
 
 pub use event::{Committed, Effect, Event, LogJob, OfferDecision, Origin, Tickets};
 
-use crate::admin::{Admins, CommittedBefore};
+use crate::admin::{AdminRequests, CatchUpTarget};
 use crate::clock::ClusterClock;
 use crate::directory::Directory;
 use crate::expiry::Expiry;
@@ -55,7 +60,7 @@ use crate::levels::Levels;
 use crate::members::Members;
 use crate::message::PeerMessage;
 use crate::reads::Reads;
-use crate::snapshots::SnapshotsOut;
+use crate::snapshots::OutgoingSnapshots;
 use crate::status::{ClusterId, Phase, Role, Status};
 use crate::storage::Storage;
 use crate::writes::Writes;
@@ -70,63 +75,65 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// The engine's settings.
 #[derive(Clone, Debug)]
 pub struct EngineConfig {
-    /// This node.
+    /// This node's ID.
     pub id: NodeId,
-    /// Its cluster.
+    /// The ID of the cluster that this node belongs to.
     pub cluster: ClusterId,
-    /// Its slot.
+    /// This node's slot, the stable member number that a replacement node takes over.
     pub slot: u32,
-    /// Grows with every start of the process. IDs of requests between nodes begin at a multiple of it, so that an answer to
-    /// an earlier process is never mistaken for one to this process.
+    /// A counter that increases with every process start. Request IDs between nodes start at a multiple of it, so that
+    /// a response meant for an earlier process is not matched to a request of this one.
     pub incarnation: u64,
-    /// Where peers reach this node, as configured now: the membership may have an older address.
+    /// This node's configured peer address. The membership may still record an older one.
     pub peer_address: String,
-    /// Addresses of peers by slot that override what the membership records (names are resolved at every dial).
+    /// Configured peer addresses by slot, tried before those in the membership. Names are resolved on every dial.
     pub fixed_addresses: BTreeMap<u32, String>,
-    /// The feature level that this node supports: all that its build knows, or less, so that one can still go back to an
-    /// older build.
+    /// The highest feature level that this node supports. Operators may set it below the build's maximum to keep a
+    /// rollback to an older build possible.
     pub feature_level: u32,
-    /// Writes in progress at once; further ones are refused.
+    /// The maximum number of pending writes. Further writes are rejected as overloaded.
     pub max_writes: usize,
-    /// Reads in progress at once; further ones are refused.
+    /// The maximum number of pending reads. Further reads are rejected as overloaded.
     pub max_reads: usize,
-    /// How long a read waits for the leader's answer before it is asked again, in ms.
+    /// How long a follower waits for a ReadIndex response before it repeats the request, in ms.
     pub read_retry_ms: u64,
-    /// How long the leader remembers for whom it proposed a forwarded write, in ms.
+    /// How long the leader remembers which peer forwarded a write that has not committed yet, in ms.
     pub forwarded_ttl_ms: u64,
-    /// How many ticks there are between two checks of the deadlines.
+    /// The number of ticks between checks for expired deadlines.
     pub deadline_ticks: u64,
-    /// The log keeps about this much from before the store's newest durable state, in bytes, for followers that lag.
+    /// The log size below which no entries are released, in bytes, so that lagging followers can catch up without a
+    /// snapshot.
     pub log_margin_bytes: usize,
-    /// While the leader's log is smaller than this, it keeps what living followers still need, in bytes.
+    /// The log size up to which a leader retains entries that live followers still need, in bytes.
     pub log_hold_bytes: usize,
-    /// A disk with less free space than this is low, in bytes.
+    /// The free space below which a disk counts as low, in bytes.
     pub disk_headroom_bytes: u64,
-    /// What the store may take on the disk before writes that need room are refused, in bytes; 0: no limit.
+    /// The store size on disk at which writes that need space are rejected, in bytes. 0 means no quota.
     pub quota_bytes: u64,
-    /// Outgoing snapshots at once; further peers wait.
+    /// The maximum number of concurrent outgoing snapshots. Further peers wait.
     pub max_snapshots: usize,
-    /// A peer that was heard from within this time counts as alive, in ms.
+    /// A peer counts as alive for this long after its last message, in ms.
     pub alive_ms: u64,
     /// A disk whose syncs take this long counts as stalled, in ms. At most half of the longest election timeout, because an
     /// election waits for two syncs in a row.
     pub stalled_sync_ms: u64,
-    /// How long a leader that stops waits for another to take over, in ms.
+    /// How long a leader that is shutting down waits for its leadership transfer, in ms.
     pub handover_ms: u64,
 }
 
-/// How this node reaches the leader.
+/// The route from this node to the current leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Link {
-    /// It leads.
+enum LeaderRoute {
+    /// This node is the leader.
     Here,
-    /// Over an open connection.
+    /// This peer is the leader, and the connection to it is open.
     Peer(NodeId),
-    /// Not at all.
+    /// No leader is known or connected.
     None,
 }
 
-/// The node; see the module.
+/// A node's deterministic state machine. Feed it events with [`Engine::handle`], and collect effects with
+/// [`Engine::finish`].
 pub struct Engine<T: Tickets> {
     config: EngineConfig,
     raft: Raft,
@@ -135,56 +142,58 @@ pub struct Engine<T: Tickets> {
     now_ms: u64,
     ticks: u64,
     applied: Index,
-    /// What a leader had committed when this node first heard from it, and the leader's term: this node has caught up once
-    /// that is applied. Never changes after that.
+    /// A leader's term, and its commit index when this node first heard from it. The node has caught up once it has
+    /// applied that index, and the value never changes afterwards.
     catch_up_to: Option<(Term, Index)>,
-    /// The highest index that any leader has said to be committed; `raft.commit_index() <= told_commit` while this node
-    /// lags, but not always (a leader is told nothing).
-    told_commit: Index,
-    /// The term of the leader that last said so: before a leader's first append, nothing is known about what it has
-    /// committed.
-    told_in: Term,
-    /// When this node last knew that its store held all that was committed, in ms of `now_ms`.
+    /// The highest commit index that any leader has announced. It is ahead of the core's commit index while this node
+    /// lags, but can be behind it on a leader, which receives no announcements.
+    leader_commit: Index,
+    /// The term of the last leader that announced its commit index. A new leader's commit index is unknown until its
+    /// first append.
+    leader_commit_term: Term,
+    /// The last time at which the store was known to contain every committed entry, on the `now_ms` clock.
     fresh_ms: u64,
-    /// Open connections.
+    /// The peers to which this node has an open connection.
     connected: BTreeSet<NodeId>,
-    /// Those of them that were not heard from since: another process may be there now, which has not said yet what it runs.
-    unheard: BTreeSet<NodeId>,
-    /// What this node knows about the others, and whether it is still a member.
+    /// Connected peers that have sent nothing since they connected. Such a peer may have restarted with a different
+    /// build.
+    awaiting_first_message: BTreeSet<NodeId>,
+    /// The state of the other members, and whether this node has been removed.
     members: Members,
     levels: Levels,
     storage: Storage,
     health: Health,
     expiry: Expiry,
-    /// Messages that wait for a write to the log, in order.
-    behind_disk: VecDeque<(PersistToken, Vec<balsa_raft::message::Message>)>,
+    /// Raft messages that may be sent only after the log write with this token is durable, oldest first.
+    awaiting_persist: VecDeque<(PersistToken, Vec<balsa_raft::message::Message>)>,
     writes: Writes<T>,
     reads: Reads<T>,
-    admins: Admins<T>,
-    committed_before: CommittedBefore,
-    snapshots_out: SnapshotsOut,
-    /// The flush before the newest one: the log may be released up to there.
+    admins: AdminRequests<T>,
+    catch_up_target: CatchUpTarget,
+    snapshots_out: OutgoingSnapshots,
+    /// The index of the store's second-newest flush. The log may be released up to this index.
     flushed_before: Index,
-    /// The entry that is to compact the store's history; one at a time.
+    /// The index of the pending proposal to compact the store's history. There is at most one.
     compacting: Option<Index>,
     leader_changes: u64,
-    /// The term that was on disk at the start.
+    /// The term that was recovered from disk at startup.
     first_term: Term,
-    /// The last leader known, and its term.
+    /// The most recent known leader, with its term.
     last_leader: Option<(Term, NodeId)>,
     stopping: Option<Stopping>,
     effects: Vec<Effect<T>>,
     status_changed: bool,
 }
 
-/// Shutting down.
+/// The state of a graceful shutdown.
 struct Stopping {
     deadline_ms: u64,
     handed_over: bool,
 }
 
 impl<T: Tickets> Engine<T> {
-    /// An engine around a core; `clock` has cluster time according to log and store, `hints` are the store's.
+    /// Creates an engine around a restored Raft core. `clock` is the cluster time recovered from the log and the store,
+    /// and `hints` come from the store's applied state.
     pub fn new(config: EngineConfig, raft: Raft, clock: ClusterClock, hints: LeaderHints) -> Engine<T> {
         let last_id = config.incarnation << 12;
         let (applied, first_term) = (raft.applied_index(), raft.term());
@@ -197,22 +206,22 @@ impl<T: Tickets> Engine<T> {
             ticks: 0,
             applied,
             catch_up_to: None,
-            told_commit: Index::ZERO,
-            told_in: Term(0),
+            leader_commit: Index::ZERO,
+            leader_commit_term: Term(0),
             fresh_ms: 0,
             connected: BTreeSet::new(),
-            unheard: BTreeSet::new(),
+            awaiting_first_message: BTreeSet::new(),
             members: Members::default(),
             levels: Levels::new(hints),
             storage: Storage::default(),
             health: Health::default(),
             expiry: Expiry::default(),
-            behind_disk: VecDeque::new(),
+            awaiting_persist: VecDeque::new(),
             writes: Writes::new(last_id),
             reads: Reads::new(last_id),
-            admins: Admins::new(last_id),
-            committed_before: CommittedBefore::default(),
-            snapshots_out: SnapshotsOut::default(),
+            admins: AdminRequests::new(last_id),
+            catch_up_target: CatchUpTarget::default(),
+            snapshots_out: OutgoingSnapshots::default(),
             flushed_before: Index::ZERO,
             compacting: None,
             leader_changes: 0,
@@ -226,7 +235,7 @@ impl<T: Tickets> Engine<T> {
         engine
     }
 
-    /// Takes an event; its effects come with the next [`Engine::finish`].
+    /// Handles one event. The next [`Engine::finish`] returns its effects.
     pub fn handle(&mut self, now_ms: u64, event: Event<T>) {
         self.now_ms = self.now_ms.max(now_ms);
         match event {
@@ -239,16 +248,16 @@ impl<T: Tickets> Engine<T> {
             Event::Message { from, message } => self.handle_message(from, message),
             Event::Connected(peer) => {
                 self.connected.insert(peer);
-                self.unheard.insert(peer);
+                self.awaiting_first_message.insert(peer);
                 self.introduce_to(peer);
                 self.raft.handle_connection_restored(peer);
                 if self.last_leader.is_none() && self.raft.term() == self.first_term {
                     let connected = &self.connected;
-                    self.raft.maybe_hasten_first_election(|id| connected.contains(&id));
+                    self.raft.maybe_start_first_election(|id| connected.contains(&id));
                 }
             }
             Event::Disconnected(peer) => {
-                self.unheard.remove(&peer);
+                self.awaiting_first_message.remove(&peer);
                 if self.connected.remove(&peer) {
                     self.forwards_broken(peer);
                     self.reads_broken(peer);
@@ -273,40 +282,40 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Ends a batch of events: collects what the core made of them, and returns all effects, in order.
+    /// Ends a batch of events, and returns the batch's effects in the order in which they must be executed.
     pub fn finish(&mut self) -> Vec<Effect<T>> {
-        self.place_waiting();
-        self.place_waiting_admins();
-        self.ask_reads();
+        self.dispatch_waiting_writes();
+        self.dispatch_waiting_admins();
+        self.request_read_index();
         let ready = self.raft.take_ready();
         if !ready.is_empty() {
             self.carry_out(ready);
         }
         self.maybe_settle_membership();
         self.maybe_hand_over();
-        self.effects.drain(..).collect() // keeps the room for the next batch
+        self.effects.drain(..).collect() // keeps the allocation for the next batch
     }
 
     fn tick(&mut self) {
         self.ticks += 1;
         if !self.is_removed() {
-            self.raft.tick(); // a removed node asks for no votes
+            self.raft.tick(); // a removed node must not campaign
         }
         self.maybe_expire();
         if self.ticks.is_multiple_of(self.config.deadline_ticks) {
-            self.ask_whether_fresh();
+            self.confirm_leadership();
             self.expire_writes();
             self.expire_reads();
             self.expire_admins();
             self.expire_leaving();
             self.review_health();
-            self.tell_standing();
+            self.broadcast_progress();
             self.note_committed();
             self.forget_snapshots_done();
             self.maybe_promote();
             self.maybe_raise_level();
-            self.maybe_leave_to_roomier();
-            self.status_changed = true; // indexes and lag move all the time
+            self.maybe_transfer_for_disk_space();
+            self.status_changed = true; // indexes and lag change constantly
         }
     }
 
@@ -315,10 +324,11 @@ impl<T: Tickets> Engine<T> {
         match message {
             PeerMessage::Raft(message) => {
                 if message.from != from || message.to != self.config.id {
-                    return; // not the sender that the connection has proved
+                    return; // the message's addressing does not match the connection
                 }
                 let sender_term = message.term;
-                // A heartbeat's commit index is limited to what this node is known to hold; an append has the full one.
+                // Only an append carries the leader's true commit index. A heartbeat caps it at this node's match
+                // index.
                 let told = match &message.body {
                     Body::Append { commit, .. } => Some(*commit),
                     _ => None,
@@ -336,7 +346,7 @@ impl<T: Tickets> Engine<T> {
                 self.note_disk(from, is_low_on_disk, free_bytes);
                 self.note_report(from, report);
             }
-            PeerMessage::Standing { members } => self.handle_standing(from, members),
+            PeerMessage::Standing { members } => self.handle_progress(from, members),
             PeerMessage::Forward { id, command } => self.handle_forward(from, id, command),
             PeerMessage::ForwardReply { id, result } => self.handle_forward_reply(from, id, result),
             PeerMessage::ReadIndex { id, term } => self.handle_read_index(from, id, term),
@@ -346,20 +356,22 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// The leader is alive; `told`: the index that it says is committed, even if that is far beyond what this node holds.
+    /// Records a message from the leader. `told` is the commit index that it announced, which may be far beyond this
+    /// node's log.
     fn heard_from_leader(&mut self, told: Option<Index>) {
         if let Some(told) = told {
-            self.told_commit = self.told_commit.max(told);
-            self.told_in = self.raft.term();
+            self.leader_commit = self.leader_commit.max(told);
+            self.leader_commit_term = self.raft.term();
             self.catch_up_with(told);
         }
-        let has_all = self.applied >= self.told_commit.max(self.raft.commit_index());
-        if self.is_caught_up() && has_all && self.told_in == self.raft.term() {
+        let has_all = self.applied >= self.leader_commit.max(self.raft.commit_index());
+        if self.is_caught_up() && has_all && self.leader_commit_term == self.raft.term() {
             self.fresh_ms = self.now_ms;
         }
     }
 
-    /// Until it has caught up, a node aims at the index that the newest leader named first.
+    /// Sets the index that this node must apply to count as caught up: the first commit index that the newest leader
+    /// announces. Does nothing once the node has caught up.
     fn catch_up_with(&mut self, index: Index) {
         let term = self.raft.term();
         if !self.is_caught_up() && self.catch_up_to.is_none_or(|(of, _)| of != term) {
@@ -376,23 +388,23 @@ impl<T: Tickets> Engine<T> {
         match message {
             PeerMessage::Raft(_) => self.raft.handle_unreachable(to),
             PeerMessage::Forward { id, .. } => self.handle_forward_not_sent(id),
-            // Reads are asked again anyway; if a reply is lost, the asker's deadline passes.
+            // Read requests are retried on a timer. If a response is lost, the requesting node times out.
             _ => {}
         }
     }
 
     fn handle_persisted(&mut self, token: PersistToken) {
-        while self.behind_disk.front().is_some_and(|(behind, _)| *behind <= token) {
-            let (_, messages) = self.behind_disk.pop_front().unwrap_or_default();
+        while self.awaiting_persist.front().is_some_and(|(behind, _)| *behind <= token) {
+            let (_, messages) = self.awaiting_persist.pop_front().unwrap_or_default();
             self.send_all(messages);
         }
         self.raft.handle_persisted(token);
-        self.health.persist_ended(self.now_ms, !self.behind_disk.is_empty());
+        self.health.persist_ended(self.now_ms, !self.awaiting_persist.is_empty());
     }
 
     fn handle_applied(&mut self, index: Index, hints: LeaderHints) {
         if index < self.applied {
-            return; // later entries were applied in this engine's turn meanwhile, and their hints are newer
+            return; // a late event: later entries were already applied inline, and their hints are newer
         }
         self.applied = index;
         self.note_hints(hints);
@@ -407,8 +419,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// As leader: proposes to forget history up to `revision`. Returns `false` if it cannot now, because one compaction is
-    /// under way.
+    /// As leader, proposes to compact the store's history up to `revision`. Returns `false` if this node is not the
+    /// leader or a compaction is already pending.
     fn compact(&mut self, revision: u64) -> bool {
         let may = self.compacting.is_none() && self.raft.is_leader();
         if may {
@@ -417,14 +429,15 @@ impl<T: Tickets> Engine<T> {
         may
     }
 
-    /// The store is durable up to `index`. The log is released one flush late, only while it is larger than the margin that
-    /// followers may need, and only up to what living followers still need. If the disk is low, its room matters more.
+    /// Releases log entries after the store has become durable up to `index`. Normally the release lags one flush
+    /// behind, and happens only if the log exceeds the margin kept for slow followers. On a low disk, neither delay
+    /// applies. Entries that live followers still need are retained.
     fn handle_flushed(&mut self, index: Index) {
         let is_low = self.is_low_on_disk(self.config.id);
         if is_low || self.log_bytes() > self.config.log_margin_bytes {
             let flushed = if is_low { index } else { self.flushed_before };
             let to = flushed.min(self.raft.applied_index());
-            let to = self.needed_of_log().map_or(to, |needed| to.min(needed));
+            let to = self.log_release_limit().map_or(to, |needed| to.min(needed));
             if let Some(meta) =
                 self.raft.snapshot_meta_at(to).filter(|meta| meta.index >= self.raft.first_index())
             {
@@ -443,7 +456,7 @@ impl<T: Tickets> Engine<T> {
         self.stopping =
             Some(Stopping { deadline_ms: self.now_ms + self.config.handover_ms, handed_over: false });
         if self.raft.is_leader() {
-            let _ = self.raft.transfer_leadership(None); // alone, or nobody is fit: the deadline ends the wait
+            let _ = self.raft.transfer_leadership(None); // without a suitable successor, the deadline ends the wait
         }
     }
 
@@ -461,7 +474,7 @@ impl<T: Tickets> Engine<T> {
     }
 
     fn carry_out(&mut self, ready: Ready) {
-        if let Some(why) = ready.resigned {
+        if let Some(why) = ready.stepped_down {
             tracing::warn!(node = %self.config.id, reason = %why, "this node stops leading");
         }
         if ready.role_changed {
@@ -502,12 +515,12 @@ impl<T: Tickets> Engine<T> {
         self.members.leader_changed(self.raft.is_leader().then_some(self.now_ms));
         if self.raft.is_leader() {
             self.clock.start_leading(self.now_ms);
-            self.begin_relief_anew();
+            self.postpone_emergency_compaction();
             self.catch_up_with(self.raft.last_index());
         } else {
             self.clock.stop_leading();
         }
-        self.give_up_snapshots();
+        self.cancel_unneeded_snapshots();
         self.transfers_ended();
         self.leader_may_be_introduced();
         tracing::info!(
@@ -539,7 +552,7 @@ impl<T: Tickets> Engine<T> {
         }
         let reset = snapshot.as_ref().map(log_start);
         self.effects.push(Effect::Log(LogJob::Persist { token, hard_state, reset, entries }));
-        self.behind_disk.push_back((token, then_send));
+        self.awaiting_persist.push_back((token, then_send));
     }
 
     fn apply(&mut self, entries: Vec<Entry>) {
@@ -553,12 +566,12 @@ impl<T: Tickets> Engine<T> {
         self.effects.push(Effect::Apply(committed));
     }
 
-    fn link_to_leader(&self) -> Link {
+    fn route_to_leader(&self) -> LeaderRoute {
         match self.raft.leader() {
-            _ if self.is_removed() => Link::None,
-            Some(leader) if leader == self.config.id => Link::Here,
-            Some(leader) if self.connected.contains(&leader) => Link::Peer(leader),
-            _ => Link::None,
+            _ if self.is_removed() => LeaderRoute::None,
+            Some(leader) if leader == self.config.id => LeaderRoute::Here,
+            Some(leader) if self.connected.contains(&leader) => LeaderRoute::Peer(leader),
+            _ => LeaderRoute::None,
         }
     }
 
@@ -574,22 +587,23 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// The core, to look at.
+    /// Returns the Raft core, for inspection.
     pub fn raft(&self) -> &Raft {
         &self.raft
     }
 
-    /// When this node last knew that its store held everything that was committed, in ms of the engine's clock.
+    /// Returns the last time at which the store was known to contain every committed entry, in ms on the engine's
+    /// clock.
     pub fn fresh_ms(&self) -> u64 {
         self.fresh_ms
     }
 
-    /// The status to publish, if it has changed since it was last taken.
+    /// Returns the status if it has changed since the last call.
     pub fn take_status(&mut self) -> Option<Status> {
         std::mem::take(&mut self.status_changed).then(|| self.status())
     }
 
-    /// The current status.
+    /// Returns the current status.
     pub fn status(&self) -> Status {
         Status {
             cluster: Some(self.config.cluster),
@@ -619,7 +633,7 @@ impl<T: Tickets> Engine<T> {
     }
 }
 
-/// A snapshot's place, as the log records it.
+/// Converts snapshot metadata to the record that marks the start of the log after that snapshot.
 pub fn log_start(meta: &SnapshotMeta) -> LogStart {
     LogStart { index: meta.index, term: meta.term, membership: meta.membership.encode() }
 }

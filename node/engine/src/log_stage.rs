@@ -1,58 +1,65 @@
-//! *Persist*: carries out the engine's [`LogJob`]s on the log, in order, with one fdatasync for all that are waiting.
+//! The log stage: executes the engine's [`LogJob`]s in order, with one `fdatasync` for all queued jobs (group commit).
 //!
-//! A full disk is not a failure: the write waits, and nothing is acknowledged meanwhile. A leader in that state steps down
-//! (its own append is not durable within an election timeout). Writing goes on as soon as there is room (hazard 43).
+//! A full disk is not fatal. The write waits, nothing is acknowledged meanwhile, and writing resumes as soon as space
+//! is available. A leader in that state steps down, because its own append is not durable within an election timeout.
 
 use super::event::LogJob;
-use super::flush_stage::StoreRoom;
+use super::flush_stage::StoreFullFlag;
 use balsa_log::{Log, LogError, LogWrite, NextSegment};
 use balsa_raft::ready::PersistToken;
 use std::collections::VecDeque;
 
-/// How much is appended before the free disk space is checked again: a check costs a system call, and the headroom is far
+/// The number of bytes appended between checks of free disk space. A check costs a system call, and the headroom is far
 /// larger.
-const LOOK_EACH_BYTES: usize = 64 << 10;
+const SPACE_CHECK_INTERVAL_BYTES: usize = 64 << 10;
 
-/// How far [`LogStage::run`] got.
+/// The result of one call to [`LogStage::run`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Progress {
-    /// The newest write that is durable now.
+    /// The token of the newest write that this call made durable.
     pub durable: Option<PersistToken>,
-    /// The disk is full: the jobs that are left must be tried again.
+    /// Whether the disk is full, in which case the remaining jobs must be retried.
     pub full: bool,
 }
 
-/// The log and what was last made durable.
+/// Owns the log, and executes [`LogJob`]s on it.
 pub struct LogStage {
     log: Log,
     headroom_bytes: u64,
-    store_room: StoreRoom,
-    /// How much may be appended before the next check of the free disk space.
-    unseen_bytes: usize,
-    /// There was no room for the next segment: it is tried again only when there is time.
-    is_cramped: bool,
+    store_full_flag: StoreFullFlag,
+    /// The number of bytes that may be appended before free disk space is checked again.
+    bytes_until_space_check: usize,
+    /// Set when the disk had no space to preallocate the next segment. Preallocation is retried once the log is idle.
+    is_preallocation_paused: bool,
 }
 
 impl LogStage {
-    /// A stage over an open log. Entries are taken only while the disk has more than `headroom_bytes` left: the
-    /// rest is for what must go on (the store's flushes, and votes, unless entries wait before them).
+    /// Creates a stage for an open log. Entries are appended only while more than `headroom_bytes` are free. The
+    /// headroom is reserved for store flushes and for votes, although a vote still waits behind entries that were
+    /// queued before it.
     pub fn new(log: Log, headroom_bytes: u64) -> LogStage {
-        LogStage { log, headroom_bytes, store_room: StoreRoom::default(), unseen_bytes: 0, is_cramped: false }
+        LogStage {
+            log,
+            headroom_bytes,
+            store_full_flag: StoreFullFlag::default(),
+            bytes_until_space_check: 0,
+            is_preallocation_paused: false,
+        }
     }
 
-    /// Where the store says that it waits for room on the disk. Meanwhile no entries are taken, because applied entries
-    /// that are only in memory would have no bound. They wait as they do when the log itself has no room.
-    pub fn store_room(&self) -> StoreRoom {
-        self.store_room.clone()
+    /// Returns the flag with which the flush stage reports that it is waiting for disk space. While the flag is set,
+    /// the log accepts no entries, because applied state that cannot be flushed would grow in memory without bound.
+    pub fn store_full_flag(&self) -> StoreFullFlag {
+        self.store_full_flag.clone()
     }
 
-    /// Carries out jobs in order, and removes those that are done from `jobs`. What is left did not fit on a full disk: it
-    /// must be tried again, and nothing after it is lost or overtakes it. After an error the node must stop.
+    /// Executes jobs in order, and removes the completed ones from `jobs`. Jobs that remain did not fit on the disk,
+    /// and must be retried; later writes never overtake them. After an error, the node must stop.
     pub fn run(&mut self, jobs: &mut VecDeque<LogJob>) -> Result<Progress, LogError> {
         let mut durable = None;
         let mut full = false;
         let has_room =
-            !self.store_room.is_full() && self.has_headroom(jobs.iter().map(LogJob::bytes).sum())?;
+            !self.store_full_flag.is_full() && self.has_headroom(jobs.iter().map(LogJob::bytes).sum())?;
         while let Some(job) = jobs.front() {
             if job.entries() > 0 && !has_room {
                 full = true;
@@ -77,15 +84,15 @@ impl LogStage {
         Ok(Progress { durable, full })
     }
 
-    /// Whether the disk has room for this many bytes of entries above the headroom.
+    /// Returns whether `bytes` of entries may be appended, which requires more free disk space than the headroom.
     fn has_headroom(&mut self, bytes: usize) -> Result<bool, LogError> {
-        if bytes > self.unseen_bytes {
+        if bytes > self.bytes_until_space_check {
             if self.log.free_bytes()? <= self.headroom_bytes {
                 return Ok(false);
             }
-            self.unseen_bytes = bytes.max(LOOK_EACH_BYTES);
+            self.bytes_until_space_check = bytes.max(SPACE_CHECK_INTERVAL_BYTES);
         }
-        self.unseen_bytes -= bytes;
+        self.bytes_until_space_check -= bytes;
         Ok(true)
     }
 
@@ -102,8 +109,8 @@ impl LogStage {
         }
     }
 
-    /// Releases that wait behind a write that does not fit may be what makes it fit. They concern entries that have long
-    /// been durable, so they may go first.
+    /// Runs the queued release jobs ahead of a write that does not fit, since they may free the space that it needs.
+    /// Reordering is safe because they only affect entries that have long been durable.
     fn make_room(&mut self, jobs: &mut VecDeque<LogJob>) -> Result<(), LogError> {
         let mut left = VecDeque::with_capacity(jobs.len());
         for job in jobs.drain(..) {
@@ -116,32 +123,33 @@ impl LogStage {
         Ok(())
     }
 
-    /// Nothing has come for a while: marks the end of what is durable.
+    /// Marks the end of the log's durable data. The driver calls this when no job has arrived for a while.
     pub fn idle(&mut self) -> Result<(), LogError> {
-        self.is_cramped = false;
+        self.is_preallocation_paused = false;
         self.log.mark()
     }
 
-    /// The log's next segment, if it has to be made; best beside the next writes, so that none of them waits for it.
+    /// Returns the task of preallocating the next log segment, if one is needed. Run it concurrently with writes so
+    /// that none of them waits for it.
     pub fn next_segment(&mut self) -> Result<Option<NextSegment>, LogError> {
-        if self.is_cramped {
+        if self.is_preallocation_paused {
             return Ok(None);
         }
         match self.log.next_segment() {
             Err(LogError::Full { .. }) => {
-                self.is_cramped = true; // the reserve is enough for now; the next write will tell
+                self.is_preallocation_paused = true; // the next write reports a full disk if it does not fit
                 Ok(None)
             }
             next => next,
         }
     }
 
-    /// How much can be written before the log needs a new segment, in bytes.
+    /// Returns how many bytes can be written before the log needs a new segment.
     pub fn ready_bytes(&self) -> u64 {
         self.log.ready_bytes()
     }
 
-    /// The log's size on disk, in bytes.
+    /// Returns the log's size on disk, in bytes.
     pub fn size_bytes(&self) -> u64 {
         self.log.size_bytes()
     }

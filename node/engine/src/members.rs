@@ -1,95 +1,99 @@
-//! What this node knows about the other members, which nodes it keeps connections to, and whether it is still a member
-//! itself.
+//! Tracking of the other members: their liveness and addresses, the set of peers to connect to, and this node's own
+//! removal.
 //!
-//! The removal of a node has three stages: it is appended (the node may still be needed, and is served), committed (the node
-//! is told, and soon disconnected), and over. A removed node that has not seen the entry learns it when its next stream is
-//! refused. Removal is never concluded from silence, from elections that fail, or from a list of members, which may be old:
-//! only from the replicated record of removed nodes, once that is committed ([`Directory::removed`]).
+//! Removing a node takes three steps. While the entry is only appended, the node may still be needed and stays
+//! connected. Once the entry commits, the node is told. After a grace period, it is disconnected. A node that missed
+//! the entry learns of its removal when a member rejects its next stream.
+//!
+//! A node never infers its removal from silence, failed elections or a member list that may be out of date. It trusts
+//! only the committed record of removed nodes ([`Directory::removed`]).
 
 use super::Engine;
 use super::directory::{self, Directory};
 use super::event::{Effect, Tickets};
 use super::health::Impairment;
-use super::message::{BUILD, Build, MemberStanding, PeerMessage};
+use super::message::{BUILD, Build, MemberProgress, PeerMessage};
 use super::status::MemberStatus;
 use balsa_raft::{Index, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many nodes may have introduced themselves at addresses that this node's membership does not have; beyond that, only
-/// members and the leader are remembered.
+/// The maximum number of remembered self-reported addresses that differ from the membership. At the limit, only those
+/// of members and the leader are kept.
 const MAX_INTRODUCED: usize = 16;
-/// How long a connection is kept to a node that asked for a vote and is not a member here, in ms: long enough to connect,
-/// and for its next request.
-const ASKS_MS: u64 = 10_000;
-/// For how many nodes that are not members their builds are remembered.
+/// How long to stay connected to a candidate that is not in this node's membership, in ms. Long enough to connect and
+/// receive its next vote request.
+const CANDIDATE_TTL_MS: u64 = 10_000;
+/// The limit on remembered build versions, beyond which only those of members are added.
 const BUILDS_MAX: usize = 64;
-/// How long a leader and a node whose removal has committed stay connected, in ms: to tell the node, and to answer what it
-/// has forwarded.
-const FAREWELL_MS: u64 = 2_000;
-/// How often a leader tells the others what it knows about each, in ms.
-const STANDING_INTERVAL_MS: u64 = 500;
-/// How long the leader's word about the others is believed, in ms.
-const STANDING_TTL_MS: u64 = 3_000;
+/// How long the leader and a removed node stay connected after the removal commits, in ms. In that time the node learns
+/// of the commit, and gets responses to the requests that it forwarded.
+const REMOVAL_GRACE_MS: u64 = 2_000;
+/// The interval at which the leader broadcasts each member's progress and health, in ms.
+const PROGRESS_INTERVAL_MS: u64 = 500;
+/// How long a follower trusts the leader's last broadcast of member progress, in ms.
+const PROGRESS_TTL_MS: u64 = 3_000;
 
-/// What is known about the others, and about this node's own membership.
+/// This node's observations of other nodes, and the state of its own membership.
 #[derive(Debug, Default)]
 pub(super) struct Members {
-    /// When each was last heard from, in ms of the engine's clock.
+    /// The time of the last message from each node, in ms on the engine's clock.
     heard_ms: BTreeMap<NodeId, u64>,
-    /// Since when each has been in this node's membership. Bounded by that.
+    /// The time at which each member first appeared in this node's membership.
     known_since_ms: BTreeMap<NodeId, u64>,
-    /// What each runs, as it said itself. Bounded by the membership and [`BUILDS_MAX`].
+    /// The build that each node reported. Bounded by the membership and [`BUILDS_MAX`].
     builds: BTreeMap<NodeId, Build>,
-    /// Nodes that this node's membership does not list, or lists at another address. At most [`MAX_INTRODUCED`].
+    /// Nodes whose self-reported address is not in this node's membership. Bounded by [`MAX_INTRODUCED`].
     introduced: BTreeMap<NodeId, Introduced>,
     /// Former members that are still connected.
     leaving: BTreeMap<NodeId, Leaving>,
-    /// The last committed membership entry that was handled.
+    /// The index of the last committed membership entry that has been processed.
     settled: Index,
-    /// Since when this node has led.
+    /// The time at which this node became leader, if it is the leader.
     leading_since_ms: Option<u64>,
-    /// What the leader said about the others, and when.
-    standing: Option<(NodeId, u64, Vec<MemberStanding>)>,
-    told_standing_ms: u64,
+    /// The last broadcast of member progress: its sender, time of arrival and contents.
+    standing: Option<(NodeId, u64, Vec<MemberProgress>)>,
+    progress_sent_ms: u64,
     removal: Option<Removal>,
 }
 
-/// A node that introduced itself at an address that this node's membership does not have. While it leads or asks for votes,
-/// it is a peer there all the same, because this node's membership may be the older one, like that of a snapshot: a leader
-/// that gets no answer cannot send the newer one, and without this node's vote there may be no leader.
+/// A node that reported an address which this node's membership does not contain.
+///
+/// While that node is the leader or a candidate, it is dialled at the reported address, because the local membership
+/// may be out of date. A leader that gets no responses could never replicate the newer membership, and a candidate may
+/// need this node's vote.
 #[derive(Debug)]
 struct Introduced {
-    /// Its address, as it said itself.
+    /// The peer address that the node reported.
     address: String,
-    /// It asked for a vote, and counts as a candidate until then.
-    asks_until_ms: Option<u64>,
+    /// Set after a vote request: the time until which the node is treated as a candidate.
+    candidate_until_ms: Option<u64>,
 }
 
 #[derive(Debug)]
 struct Leaving {
     address: String,
-    /// Its removal has committed, and it is disconnected at this time.
+    /// The time at which to disconnect the former member. Set once its removal has committed.
     until_ms: Option<u64>,
 }
 
-/// This node was removed.
+/// The state of this node after its removal from the cluster.
 #[derive(Debug)]
 pub(super) struct Removal {
-    /// When its connections end; `None`: they have ended.
-    farewell_ms: Option<u64>,
-    /// See [`Effect::Removed`].
+    /// The time at which to close all peer connections, or `None` if they are already closed.
+    disconnect_at_ms: Option<u64>,
+    /// Whether the node was removed while it was offline; see [`Effect::Removed`].
     returned: bool,
-    /// Client addresses of members.
+    /// The client addresses of the remaining members.
     ask: String,
 }
 
 impl Removal {
-    /// Whom to ask instead of this node.
+    /// Returns the addresses that clients should use instead of this node.
     pub(super) fn ask(&self) -> &str {
         &self.ask
     }
 
-    /// What people should know.
+    /// Returns what the removed node is waiting for. The text is a noun phrase for [`Status::waiting_for`](super::status::Status::waiting_for).
     pub(super) fn advice(&self) -> &'static str {
         match self.returned {
             true => "its data to be set aside: this node was removed from the cluster while it was away",
@@ -102,7 +106,7 @@ impl Removal {
 }
 
 impl Members {
-    /// This node has led since then, or does not lead.
+    /// Records when this node became leader, or `None` if it is not the leader.
     pub(super) fn leader_changed(&mut self, leading_since_ms: Option<u64>) {
         if leading_since_ms.is_none() || self.leading_since_ms.is_none() {
             self.leading_since_ms = leading_since_ms;
@@ -111,7 +115,8 @@ impl Members {
 }
 
 impl<T: Tickets> Engine<T> {
-    /// The effective membership has changed: an entry was appended, or taken back.
+    /// Updates the directory, the per-member state and the peer connections after a membership entry was appended or
+    /// rolled back.
     pub(super) fn membership_changed(&mut self) {
         self.status_changed = true;
         let membership = self.raft.membership();
@@ -133,7 +138,7 @@ impl<T: Tickets> Engine<T> {
         }
         members.leaving.retain(|id, _| self.directory.get(*id).is_none());
         members.heard_ms.retain(|id, _| ids.contains(id));
-        // A connected node says only once what it runs, and may be about to become a member.
+        // Keep the state of connected non-members too: they report their build only once, and may be about to join.
         let known: BTreeSet<NodeId> = ids.union(&self.connected).copied().collect();
         members.builds.retain(|id, _| known.contains(id));
         self.storage.keep(&known);
@@ -145,22 +150,23 @@ impl<T: Tickets> Engine<T> {
         for id in ids {
             members.known_since_ms.entry(id).or_insert(now);
         }
-        self.give_up_snapshots();
-        self.judge_storage();
+        self.cancel_unneeded_snapshots();
+        self.update_storage_full();
         self.set_peers();
     }
 
-    /// Handles a membership that has committed: nodes that left, possibly this one, are told and soon disconnected.
+    /// Processes a newly committed membership: notifies removed nodes, possibly including this one, and schedules their
+    /// disconnection.
     pub(super) fn maybe_settle_membership(&mut self) {
         if self.is_removed() {
-            return self.refuse_as_removed();
+            return self.reject_all_as_removed();
         }
         let at = self.raft.membership_index();
         if self.raft.is_changing_membership() || at <= self.members.settled {
             return;
         }
         self.members.settled = at;
-        let until_ms = self.now_ms + if self.raft.is_leader() { FAREWELL_MS } else { 0 };
+        let until_ms = self.now_ms + if self.raft.is_leader() { REMOVAL_GRACE_MS } else { 0 };
         for leaving in self.members.leaving.values_mut() {
             leaving.until_ms.get_or_insert(until_ms);
         }
@@ -170,24 +176,24 @@ impl<T: Tickets> Engine<T> {
         self.effects.push(Effect::SetRemoved(removed));
         self.expire_leaving();
         if self.directory.was_removed(self.config.id) && !self.raft.membership().is_member(self.config.id) {
-            self.become_removed(Some(self.now_ms + FAREWELL_MS));
+            self.become_removed(Some(self.now_ms + REMOVAL_GRACE_MS));
         }
     }
 
-    /// A member refused this node's stream because it was removed.
+    /// Marks this node as removed, because a member rejected its stream for that reason.
     pub(super) fn handle_told_removed(&mut self, by: NodeId) {
         if !self.is_removed() {
-            tracing::info!(node = %self.config.id, %by, "a member says that this node was removed");
+            tracing::info!(node = %self.config.id, %by, "a member reports that this node was removed");
             self.become_removed(None);
         }
     }
 
-    fn become_removed(&mut self, farewell_ms: Option<u64>) {
+    fn become_removed(&mut self, disconnect_at_ms: Option<u64>) {
         let others = self.directory.members.iter().filter(|member| member.id != self.config.id.0);
         let ask: Vec<&str> = others.map(|member| member.client_address.as_str()).collect();
         let returned = self.last_leader.is_none();
         let ask = if ask.is_empty() { "another member".to_string() } else { ask.join(", ") };
-        let removal = Removal { farewell_ms, returned, ask };
+        let removal = Removal { disconnect_at_ms, returned, ask };
         tracing::warn!(
             node = %self.config.id, term = %self.raft.term(), returned, ask = removal.ask,
             "this node was removed from the cluster"
@@ -195,21 +201,21 @@ impl<T: Tickets> Engine<T> {
         self.members.removal = Some(removal);
         self.status_changed = true;
         self.effects.push(Effect::Removed { returned });
-        if farewell_ms.is_none() {
+        if disconnect_at_ms.is_none() {
             self.effects.push(Effect::SetPeers(Vec::new()));
         }
-        self.refuse_as_removed();
+        self.reject_all_as_removed();
     }
 
-    /// Answers everything that waits for a leader: this node will never have one.
-    fn refuse_as_removed(&mut self) {
+    /// Fails all requests that are waiting for a leader, because this node has been removed from the cluster.
+    fn reject_all_as_removed(&mut self) {
         let Some(ask) = self.removal().map(|removal| removal.ask().to_string()) else { return };
-        self.refuse_writes_as_removed(&ask);
-        self.refuse_reads_as_removed(&ask);
-        self.refuse_admins_as_removed(&ask);
+        self.reject_writes_as_removed(&ask);
+        self.reject_reads_as_removed(&ask);
+        self.reject_admins_as_removed(&ask);
     }
 
-    /// Whether this node was removed from the cluster, for certain.
+    /// Returns whether this node's removal from the cluster is known to be committed.
     pub(super) fn is_removed(&self) -> bool {
         self.members.removal.is_some()
     }
@@ -218,11 +224,11 @@ impl<T: Tickets> Engine<T> {
         self.members.removal.as_ref()
     }
 
-    /// Ends connections whose time is up.
+    /// Closes connections to removed members and unlisted candidates once their grace period has passed.
     pub(super) fn expire_leaving(&mut self) {
         let now = self.now_ms;
         if let Some(removal) = &mut self.members.removal
-            && removal.farewell_ms.take_if(|until| *until <= now).is_some()
+            && removal.disconnect_at_ms.take_if(|until| *until <= now).is_some()
         {
             self.effects.push(Effect::SetPeers(Vec::new()));
         }
@@ -230,7 +236,7 @@ impl<T: Tickets> Engine<T> {
         self.members.leaving.retain(|_, leaving| leaving.until_ms.is_none_or(|until| until > now));
         let mut is_over = self.members.leaving.len() < before;
         for introduced in self.members.introduced.values_mut() {
-            is_over |= introduced.asks_until_ms.take_if(|until| *until <= now).is_some();
+            is_over |= introduced.candidate_until_ms.take_if(|until| *until <= now).is_some();
         }
         if is_over {
             self.set_peers();
@@ -243,16 +249,16 @@ impl<T: Tickets> Engine<T> {
         known
     }
 
-    /// Peers are the members that this node knows, those that are leaving, the leader, and candidates, because this node's
-    /// membership may be out of date.
+    /// Tells the driver which peers to connect to: the members, recently removed members, the leader and any
+    /// candidates. The last two may be missing from an outdated membership.
     fn set_peers(&mut self) {
         if self.is_removed() {
-            return; // unchanged, until the farewell is over
+            return; // keep the current peers until the grace period ends
         }
         let wanted = |(id, introduced): &(&NodeId, &Introduced)| {
             self.directory.get(**id).is_some()
                 || self.raft.leader() == Some(**id)
-                || introduced.asks_until_ms.is_some()
+                || introduced.candidate_until_ms.is_some()
         };
         let introduced = self.members.introduced.iter().filter(wanted);
         let mut introduced: BTreeMap<NodeId, String> =
@@ -267,13 +273,14 @@ impl<T: Tickets> Engine<T> {
             peers.push((*id, leaving.address.clone()));
         }
         peers.extend(introduced);
-        // A disk that does not know its membership yet keeps the peers that it was given.
+        // A new node that has not received a membership yet keeps its initial peers.
         if !self.raft.membership().voters.is_empty() || !peers.is_empty() {
             self.effects.push(Effect::SetPeers(peers));
         }
     }
 
-    /// There may be another leader, which may be known only by its own introduction.
+    /// Recomputes the peers after a leader change, because the new leader may be known only by its self-reported
+    /// address.
     pub(super) fn leader_may_be_introduced(&mut self) {
         if !self.members.introduced.is_empty() {
             self.set_peers();
@@ -300,7 +307,7 @@ impl<T: Tickets> Engine<T> {
     pub(super) fn handle_introduction(&mut self, from: NodeId, peer_address: String, build: Build) {
         let is_member = self.other_members().contains(&from);
         if is_member || self.members.builds.len() < BUILDS_MAX {
-            self.members.builds.insert(from, build); // a blank node knows no members yet
+            self.members.builds.insert(from, build); // a node with an empty log knows no members yet
         }
         if peer_address.is_empty() || self.directory.was_removed(from) {
             return;
@@ -309,31 +316,33 @@ impl<T: Tickets> Engine<T> {
             if self.members.introduced.remove(&from).is_some() {
                 self.set_peers();
             }
-            return; // the membership has the same address
+            return; // the reported address matches the membership
         }
         if self.members.introduced.len() >= MAX_INTRODUCED {
             let (leader, directory) = (self.raft.leader(), &self.directory);
             self.members.introduced.retain(|id, _| Some(*id) == leader || directory.get(*id).is_some());
         }
-        let asks_until_ms = self.members.introduced.get(&from).and_then(|known| known.asks_until_ms);
-        self.members.introduced.insert(from, Introduced { address: peer_address, asks_until_ms });
-        if is_member || self.raft.leader() == Some(from) || asks_until_ms.is_some() {
+        let candidate_until_ms =
+            self.members.introduced.get(&from).and_then(|known| known.candidate_until_ms);
+        self.members.introduced.insert(from, Introduced { address: peer_address, candidate_until_ms });
+        if is_member || self.raft.leader() == Some(from) || candidate_until_ms.is_some() {
             self.set_peers();
         }
     }
 
-    /// A node asks for a vote. If this node's membership does not list it, it needs a connection for the answer.
+    /// Handles a vote request from a node that reported an unlisted address, by connecting to it so that the vote can
+    /// be sent.
     pub(super) fn heard_candidate(&mut self, from: NodeId) {
-        let until_ms = self.now_ms + ASKS_MS;
+        let until_ms = self.now_ms + CANDIDATE_TTL_MS;
         let Some(introduced) = self.members.introduced.get_mut(&from) else { return };
-        if introduced.asks_until_ms.replace(until_ms).is_none() {
+        if introduced.candidate_until_ms.replace(until_ms).is_none() {
             self.set_peers();
         }
     }
 
-    /// Where to look for a member: at the address that the settings have for its slot, at the one that it gives itself, and
-    /// at the one in the membership. The settings are out of date if the slot has a new holder; the membership is, if the
-    /// member has moved.
+    /// Returns the addresses at which to dial a member, separated by commas: the one configured for its slot, the one
+    /// that it reported, and the one in the membership. The configuration is stale if the slot has changed hands, and
+    /// the membership is stale if the member has moved.
     fn address_of(&self, id: NodeId, introduced: Option<String>) -> Option<String> {
         let member = self.directory.get(id);
         let fixed = member.and_then(|member| self.config.fixed_addresses.get(&member.slot));
@@ -349,38 +358,38 @@ impl<T: Tickets> Engine<T> {
 
     pub(super) fn heard_from(&mut self, id: NodeId) {
         self.members.heard_ms.insert(id, self.now_ms);
-        self.unheard.remove(&id);
+        self.awaiting_first_message.remove(&id);
     }
 
-    /// What another node runs, as it last said.
-    pub(super) fn told_build(&self, id: NodeId) -> Option<&Build> {
+    /// Returns the build that another node last reported.
+    pub(super) fn reported_build(&self, id: NodeId) -> Option<&Build> {
         self.members.builds.get(&id)
     }
 
-    /// As leader: whether a member was heard from since this node leads.
+    /// As leader, returns whether a member has sent a message since this node was elected.
     pub(super) fn was_heard_while_leading(&self, id: NodeId) -> bool {
         let heard_ms = self.members.heard_ms.get(&id);
         heard_ms.zip(self.members.leading_since_ms).is_some_and(|(heard_ms, since_ms)| *heard_ms >= since_ms)
     }
 
-    /// Whether a member was heard from recently. This node itself is alive.
+    /// Returns whether a member has sent a message recently. Always true for this node.
     pub(super) fn is_alive(&self, id: NodeId) -> bool {
         let lately = |heard_ms: &u64| heard_ms + self.config.alive_ms >= self.now_ms;
         id == self.config.id || self.members.heard_ms.get(&id).is_some_and(lately)
     }
 
-    /// As leader: whether the others have had time to report. A leader that has just been elected has heard nothing from
-    /// them, and that says nothing about them.
-    pub(super) fn others_had_their_time(&self) -> bool {
+    /// Returns whether this node has been leader long enough to have heard from every live member. Before that, a
+    /// member's silence means nothing.
+    pub(super) fn has_led_long_enough(&self) -> bool {
         self.members.leading_since_ms.is_some_and(|since_ms| self.is_long_ago(since_ms))
             || self.other_members().is_empty()
     }
 
-    /// As leader: whether a member has had time to report, and was not heard from.
+    /// As leader, returns whether a member has sent nothing recently although it has had enough time to.
     pub(super) fn is_silent(&self, id: NodeId) -> bool {
         let known_since_ms = self.members.known_since_ms.get(&id);
         !self.is_alive(id)
-            && self.others_had_their_time()
+            && self.has_led_long_enough()
             && known_since_ms.is_none_or(|since_ms| self.is_long_ago(*since_ms))
     }
 
@@ -388,14 +397,15 @@ impl<T: Tickets> Engine<T> {
         since_ms + self.config.alive_ms < self.now_ms
     }
 
-    /// As leader: tells the others what it knows about each, so that any node can say how the cluster is.
-    pub(super) fn tell_standing(&mut self) {
-        if !self.raft.is_leader() || self.now_ms < self.members.told_standing_ms + STANDING_INTERVAL_MS {
+    /// As leader, periodically broadcasts each member's progress and health, so that any node can report the cluster's
+    /// status.
+    pub(super) fn broadcast_progress(&mut self) {
+        if !self.raft.is_leader() || self.now_ms < self.members.progress_sent_ms + PROGRESS_INTERVAL_MS {
             return;
         }
-        self.members.told_standing_ms = self.now_ms;
-        let standing = |member: &directory::Member| self.observed_standing(NodeId(member.id));
-        let members: Vec<MemberStanding> = self.directory.members.iter().map(standing).collect();
+        self.members.progress_sent_ms = self.now_ms;
+        let standing = |member: &directory::Member| self.observed_progress(NodeId(member.id));
+        let members: Vec<MemberProgress> = self.directory.members.iter().map(standing).collect();
         for to in self.other_members() {
             if self.connected.contains(&to) {
                 let message = PeerMessage::Standing { members: members.clone() };
@@ -404,8 +414,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// As leader: returns the state of a member.
-    fn observed_standing(&self, id: NodeId) -> MemberStanding {
+    /// As leader, returns a member's replication progress and health.
+    fn observed_progress(&self, id: NodeId) -> MemberProgress {
         let matched = if id == self.config.id {
             self.raft.last_index()
         } else {
@@ -414,35 +424,36 @@ impl<T: Tickets> Engine<T> {
         let is_responsive = self.is_responsive(id);
         let impairment = self.impairment(id).filter(|_| is_responsive);
         let alive = is_responsive && !impairment.is_some_and(Impairment::is_disabling);
-        MemberStanding { id, matched, alive, impairment }
+        MemberProgress { id, matched, alive, impairment }
     }
 
-    /// What the leader knows about each member.
-    pub(super) fn handle_standing(&mut self, from: NodeId, members: Vec<MemberStanding>) {
+    /// Stores a broadcast of member progress if it comes from the current leader.
+    pub(super) fn handle_progress(&mut self, from: NodeId, members: Vec<MemberProgress>) {
         if self.raft.leader() == Some(from) {
             self.members.standing = Some((from, self.now_ms, members));
         }
     }
 
-    /// What the leader recently said about a member.
-    fn told_standing(&self, id: NodeId) -> Option<&MemberStanding> {
+    /// Returns a member's progress from the current leader's last broadcast, unless that is too old.
+    fn reported_progress(&self, id: NodeId) -> Option<&MemberProgress> {
         let (by, at_ms, members) = self.members.standing.as_ref()?;
-        if self.raft.leader() != Some(*by) || at_ms + STANDING_TTL_MS < self.now_ms {
+        if self.raft.leader() != Some(*by) || at_ms + PROGRESS_TTL_MS < self.now_ms {
             return None;
         }
         members.iter().find(|standing| standing.id == id)
     }
 
-    /// A member as this node knows it.
+    /// Returns a member's status as this node sees it.
     pub(super) fn member_status(&self, member: &directory::Member) -> MemberStatus {
         let id = NodeId(member.id);
         let own = id == self.config.id;
         let standing = if self.raft.is_leader() {
-            Some(self.observed_standing(id))
+            Some(self.observed_progress(id))
         } else {
-            self.told_standing(id).copied()
+            self.reported_progress(id).copied()
         };
-        // A leader of an older build ignores the members' reports, and without a leader they are all there is.
+        // Fall back to the member's own report: there may be no leader, or a leader of an older build that ignores
+        // reports.
         let reported = || self.impairment(id).filter(|_| own || standing.is_none_or(|it| it.alive));
         let impairment = standing.and_then(|it| it.impairment).or_else(reported);
         let is_disabled = impairment.is_some_and(Impairment::is_disabling);
@@ -458,7 +469,7 @@ impl<T: Tickets> Engine<T> {
             active: if is_disabled { Some(false) } else { standing.map(|it| it.alive) },
             impairment,
             version: build.map(|build| build.version.clone()),
-            feature_level: self.told_level(id),
+            feature_level: self.reported_level(id),
             is_low_on_disk: self.is_low_on_disk(id),
             heard_ms_ago: match own {
                 true => Some(0),

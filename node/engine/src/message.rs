@@ -1,13 +1,13 @@
-//! What engines say to one another, and how it is encoded.
+//! Messages between engines, and their encoding.
 //!
-//! The consensus messages of [`balsa_raft`] travel as they are, beside the messages by which followers pass requests on to
-//! the leader. A frame is a protobuf message. If its kind is unknown to this build, [`decode`] refuses it, and the stream
-//! that carried it is closed: it is never skipped. So a new kind may be sent only to nodes that have said that they know it
+//! Besides the Raft messages of [`balsa_raft`], nodes exchange forwarded requests and status reports. Each frame is one
+//! protobuf message. [`decode`] fails on a message kind that this build does not know, and the stream is then closed; a
+//! message is never skipped. A new kind may therefore be sent only to nodes that have reported support for it
 //! ([`Build::feature_level`]).
 
 mod wire;
 
-use super::request::{AdminReply, AdminRequest, MemberSeat};
+use super::request::{AdminReply, AdminRequest, MemberSummary};
 use super::status::{ClusterId, Impairment, SelfReport};
 use balsa_raft::message::{Body, Message};
 use balsa_raft::{Entry, EntryKind, Index, NodeId, Term};
@@ -20,143 +20,148 @@ use std::sync::LazyLock;
 /// A message between two engines.
 #[derive(Clone, PartialEq, Debug)]
 pub enum PeerMessage {
-    /// Consensus.
+    /// A Raft protocol message.
     Raft(Message),
-    /// A follower asks the leader to propose a command.
+    /// A write that a follower forwards to the leader.
     Forward {
-        /// Identifies the request between these two nodes.
+        /// The follower's ID for the request, which the response repeats.
         id: u64,
-        /// The command, time not stamped.
+        /// The encoded command, not yet stamped with cluster time.
         command: Bytes,
     },
-    /// The outcome of a forwarded command.
+    /// The leader's response to a forwarded write.
     ForwardReply {
-        /// Which request.
+        /// The ID of the forwarded request.
         id: u64,
-        /// Its outcome.
+        /// The write's outcome.
         result: ForwardResult,
     },
-    /// A follower asks the leader to confirm a read.
+    /// A follower's ReadIndex request for a batch of linearizable reads.
     ReadIndex {
-        /// Identifies the batch of reads.
+        /// The follower's ID for the batch of reads.
         id: u64,
-        /// The follower's term, in which it accepts this leader; 0 from builds that do not tell.
+        /// The term in which the follower recognizes this leader. Older builds send 0.
         term: Term,
     },
-    /// The index that a confirmed read must see, or `None`: not the leader, ask again.
+    /// The response to a ReadIndex request.
     ReadIndexReply {
-        /// Which batch.
+        /// The ID of the batch of reads.
         id: u64,
-        /// The commit index when the request arrived.
+        /// The index that the follower must apply before it reads. `None` means that leadership was not confirmed, and
+        /// the follower should retry.
         index: Option<Index>,
     },
-    /// A follower passes an operator's request on.
+    /// An administrative request that a follower forwards to the leader.
     Admin {
-        /// Identifies the request between these two nodes.
+        /// The follower's ID for the request, which the response repeats.
         id: u64,
-        /// What is asked.
+        /// The requested change.
         request: AdminRequest,
     },
-    /// Where the sender can be found, and what it runs: the first message on each of its connections. Without it, a node
-    /// that is far behind may know only members that are gone, and could not answer the leader.
+    /// The first message on each connection: the sender's address, build and disk state. Without the address, a node
+    /// that is far behind might know only former members, and could not respond to the leader.
     Introduce {
-        /// `host:port`, for peers; empty if the sender does not know it yet.
+        /// The sender's peer address, `host:port`, or empty if the sender does not know it yet.
         peer_address: String,
-        /// What it runs.
+        /// The sender's version and feature level.
         build: Build,
-        /// Its disk is nearly full. Sent again whenever that changes.
+        /// Whether the sender's disk is nearly full. The message is sent again when this changes.
         is_low_on_disk: bool,
-        /// How much room its disk has; 0: it did not say. Sent again from time to time.
+        /// The free space on the sender's disk, or 0 if not measured. The message is sent again periodically to update
+        /// this.
         free_bytes: u64,
-        /// Its faults. Sent again whenever they change. Older builds neither send nor read this.
+        /// The sender's faults. The message is sent again when they change. Older builds neither send nor read this
+        /// field.
         report: SelfReport,
     },
-    /// What the leader knows about each member.
+    /// The leader's periodic broadcast of each member's progress and health.
     Standing {
-        /// The members, itself among them.
-        members: Vec<MemberStanding>,
+        /// One element for each member, including the leader.
+        members: Vec<MemberProgress>,
     },
-    /// The outcome of a forwarded operator's request.
+    /// The leader's response to a forwarded administrative request.
     AdminReply {
-        /// Which request.
+        /// The ID of the forwarded request.
         id: u64,
-        /// Its outcome.
+        /// The request's outcome.
         result: AdminResult,
     },
 }
 
 impl PeerMessage {
-    /// Whether it carries a client's write or the result of one: those may be large, and many.
+    /// Returns whether this is a forwarded write or its response. Those can be large and numerous, so the transport
+    /// queues them separately.
     pub fn is_request(&self) -> bool {
         matches!(self, PeerMessage::Forward { .. } | PeerMessage::ForwardReply { .. })
     }
 }
 
-/// What a node runs.
+/// The software version and feature level of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Build {
-    /// Its software version.
+    /// The Balsa version.
     pub version: String,
-    /// The highest feature level that it understands; 0: it did not say.
+    /// The highest feature level that the node supports, or 0 if it did not report one.
     pub feature_level: u32,
 }
 
-/// What this node runs.
+/// The version and feature level of this binary.
 pub static BUILD: LazyLock<Build> =
     LazyLock::new(|| Build { version: env!("CARGO_PKG_VERSION").to_string(), feature_level: FEATURE_LEVEL });
 
-/// What a leader knows about a member.
+/// A member's replication progress and health, as observed by the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct MemberStanding {
-    /// The member.
+pub struct MemberProgress {
+    /// The member's node ID.
     pub id: NodeId,
-    /// The last entry that it is known to hold durably.
+    /// The highest index that the member is known to have stored durably.
     pub matched: Index,
-    /// It has responded recently, and has no disabling impairment.
+    /// Whether the member has responded recently and has no disabling impairment.
     pub alive: bool,
-    /// Its fault, if it responds. Older builds neither send nor read this.
+    /// The member's fault, if it is responsive and has one. Older builds neither send nor read this field.
     pub impairment: Option<Impairment>,
 }
 
 /// The outcome of a forwarded write.
 #[derive(Clone, PartialEq, Debug)]
 pub enum ForwardResult {
-    /// Applied, with this reply.
+    /// The write was applied, with this reply.
     Applied(Reply),
-    /// Not applied: the receiver does not lead, or its entry was overwritten. Safe to ask again.
+    /// Not applied, and safe to retry: the receiver is not the leader, the feature level is still too low, or the entry
+    /// was overwritten.
     Refused,
-    /// Not applied: the leader's queues are full.
+    /// Not applied, because the leader is overloaded.
     Overloaded,
-    /// Not applied: it needs disk space, and there is none; why.
+    /// Not applied, because the cluster lacks disk space. The string gives the details.
     StorageFull(String),
-    /// It may or may not have been applied.
+    /// The write may or may not have been applied.
     Unknown,
 }
 
-/// The outcome of a forwarded operator's request.
+/// The outcome of a forwarded administrative request.
 #[derive(Clone, PartialEq, Debug)]
 pub enum AdminResult {
-    /// Done.
+    /// The change was made.
     Done(AdminReply),
-    /// The receiver does not lead: ask another node.
+    /// The receiver is not the leader.
     NotLeader,
-    /// It cannot be done, and why.
+    /// The leader rejected the request for the given reason.
     Refused(String),
-    /// No such member.
+    /// The cluster has no member with this ID.
     NoSuchMember(NodeId),
-    /// Another change is under way.
+    /// Another membership change is in progress.
     Busy,
-    /// It may or may not have been done.
+    /// The change may or may not have been made.
     Unknown,
 }
 
-/// Bytes that are not a message this build understands.
+/// An error from decoding a peer message.
 #[derive(Debug, thiserror::Error)]
 pub enum MessageError {
-    /// Not a frame of ours.
+    /// The bytes are not a valid protobuf frame.
     #[error("malformed peer message: {0}")]
     Malformed(#[from] prost::DecodeError),
-    /// From a newer build, or damaged.
+    /// The message kind is unknown: the sender runs a newer build, or the message is corrupt.
     #[error("peer message of an unknown kind: this build is too old for the sender")]
     UnknownKind,
 }
@@ -166,7 +171,7 @@ pub fn encode(message: &PeerMessage) -> Bytes {
     wire::Frame { kind: Some(to_wire(message)) }.encode_to_vec().into()
 }
 
-/// Decodes a message; payloads share the memory of `bytes`.
+/// Decodes a message. Its payloads point into `bytes` without copying.
 pub fn decode(bytes: Bytes) -> Result<PeerMessage, MessageError> {
     from_wire(wire::Frame::decode(bytes)?.kind.ok_or(MessageError::UnknownKind)?)
 }
@@ -201,7 +206,7 @@ fn to_wire(message: &PeerMessage) -> wire::Kind {
         PeerMessage::Standing { members } => wire::Kind::Standing(wire::Standing {
             members: members
                 .iter()
-                .map(|m| wire::MemberStanding {
+                .map(|m| wire::MemberProgress {
                     id: m.id.0,
                     matched: m.matched.0,
                     alive: m.alive,
@@ -278,7 +283,7 @@ fn from_wire(kind: wire::Kind) -> Result<PeerMessage, MessageError> {
         },
         wire::Kind::Standing(m) => PeerMessage::Standing {
             members: (m.members.into_iter())
-                .map(|m| MemberStanding {
+                .map(|m| MemberProgress {
                     id: NodeId(m.id),
                     matched: Index(m.matched),
                     alive: m.alive,
@@ -300,7 +305,7 @@ fn from_wire(kind: wire::Kind) -> Result<PeerMessage, MessageError> {
                     members: done
                         .members
                         .into_iter()
-                        .map(|member| MemberSeat {
+                        .map(|member| MemberSummary {
                             id: NodeId(member.id),
                             slot: member.slot,
                             peer_address: member.peer_address,
@@ -341,35 +346,35 @@ fn impairment_from_wire(code: u32) -> Option<Impairment> {
     }
 }
 
-fn admin_to_wire(request: &AdminRequest) -> wire::AdminAsk {
+fn admin_to_wire(request: &AdminRequest) -> wire::AdminAction {
     match request {
         AdminRequest::AddMember { id, slot, peer_address, client_address } => {
-            wire::AdminAsk::AddMember(wire::AddMember {
+            wire::AdminAction::AddMember(wire::AddMember {
                 id: id.0,
                 slot: *slot,
                 peer_address: peer_address.clone(),
                 client_address: client_address.clone(),
             })
         }
-        AdminRequest::Promote { id } => wire::AdminAsk::Promote(id.0),
-        AdminRequest::Remove { id } => wire::AdminAsk::Remove(id.0),
+        AdminRequest::Promote { id } => wire::AdminAction::Promote(id.0),
+        AdminRequest::Remove { id } => wire::AdminAction::Remove(id.0),
         AdminRequest::TransferLeadership { to } => {
-            wire::AdminAsk::TransferLeadership(wire::Transfer { to: to.map(|id| id.0) })
+            wire::AdminAction::TransferLeadership(wire::Transfer { to: to.map(|id| id.0) })
         }
     }
 }
 
-fn admin_from_wire(request: wire::AdminAsk) -> AdminRequest {
+fn admin_from_wire(request: wire::AdminAction) -> AdminRequest {
     match request {
-        wire::AdminAsk::AddMember(m) => AdminRequest::AddMember {
+        wire::AdminAction::AddMember(m) => AdminRequest::AddMember {
             id: NodeId(m.id),
             slot: m.slot,
             peer_address: m.peer_address,
             client_address: m.client_address,
         },
-        wire::AdminAsk::Promote(id) => AdminRequest::Promote { id: NodeId(id) },
-        wire::AdminAsk::Remove(id) => AdminRequest::Remove { id: NodeId(id) },
-        wire::AdminAsk::TransferLeadership(m) => AdminRequest::TransferLeadership { to: m.to.map(NodeId) },
+        wire::AdminAction::Promote(id) => AdminRequest::Promote { id: NodeId(id) },
+        wire::AdminAction::Remove(id) => AdminRequest::Remove { id: NodeId(id) },
+        wire::AdminAction::TransferLeadership(m) => AdminRequest::TransferLeadership { to: m.to.map(NodeId) },
     }
 }
 

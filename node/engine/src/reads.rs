@@ -1,49 +1,51 @@
-//! Reads in progress: this node asks the leader "may I?" once for a whole batch, and releases each read when its own store
-//! has applied the index in the answer.
+//! Linearizable reads using ReadIndex (Raft thesis 6.4).
+//!
+//! A node sends the leader one request for a whole batch of reads. The leader confirms with a quorum that it still
+//! leads, and returns its commit index. The node releases the reads once its own store has applied that index.
 
 use super::event::{Effect, Tickets};
 use super::message::PeerMessage;
 use super::request::{ReadError, Unavailable};
-use super::to_leader::Asked;
-use super::{Engine, Link};
+use super::to_leader::ForwardedRequests;
+use super::{Engine, LeaderRoute};
 use balsa_raft::ready::{ReadConfirmed, ReadId};
 use balsa_raft::{Index, NodeId, Term};
 use std::collections::BTreeMap;
 
-/// One client's read.
+/// A pending read from a local client.
 struct Read<T: Tickets> {
     ticket: T::Read,
     deadline_ms: u64,
 }
 
-/// Reads that share one question to the leader, which may be this node.
+/// Reads that share one ReadIndex request to the leader, which may be this node.
 struct Batch<T: Tickets> {
     reads: Vec<Read<T>>,
     asked_ms: u64,
 }
 
-/// All reads on their way.
+/// The pending reads, grouped by state.
 pub(super) struct Reads<T: Tickets> {
-    /// The leader was not asked about them yet.
+    /// Reads for which no ReadIndex request has been sent yet.
     arrived: Vec<Read<T>>,
-    /// The leader was asked about them.
-    asked: Asked<Batch<T>>,
-    /// Confirmed, but the store has not applied the index yet.
+    /// Batches that are waiting for a ReadIndex response.
+    asked: ForwardedRequests<Batch<T>>,
+    /// Confirmed reads, keyed by the index that the store must apply before they are released.
     confirmed: BTreeMap<Index, Vec<Read<T>>>,
-    /// Reads of peers: the peer, and its ID for the batch.
+    /// ReadIndex requests from followers, by local read ID: the follower and its own request ID.
     of_peers: BTreeMap<u64, (NodeId, u64)>,
-    /// As leader: the question whether it still leads, and when it was asked.
+    /// The ID and start time of the leader's pending check that it still leads.
     freshness: Option<(u64, u64)>,
-    /// Reads in all three places.
+    /// The total number of reads in `arrived`, `asked` and `confirmed`.
     count: usize,
 }
 
 impl<T: Tickets> Reads<T> {
-    /// No reads; `last_id` as in [`Asked::new`].
+    /// Creates an empty set of reads. ReadIndex request IDs start above `last_id`.
     pub(super) fn new(last_id: u64) -> Reads<T> {
         Reads {
             arrived: Vec::new(),
-            asked: Asked::new(last_id),
+            asked: ForwardedRequests::new(last_id),
             confirmed: BTreeMap::new(),
             of_peers: BTreeMap::new(),
             freshness: None,
@@ -53,31 +55,31 @@ impl<T: Tickets> Reads<T> {
 }
 
 impl<T: Tickets> Engine<T> {
-    /// A client's read arrives.
+    /// Admits a read from a local client, or rejects it if too many are pending.
     pub(super) fn handle_read(&mut self, ticket: T::Read, deadline_ms: u64) {
         if self.reads.count >= self.config.max_reads {
-            let error = Unavailable::Overloaded { what: "reads under way" }.into();
+            let error = Unavailable::Overloaded { what: "too many pending reads" }.into();
             return self.effects.push(Effect::AnswerRead(ticket, Err(error)));
         }
         self.reads.count += 1;
         self.reads.arrived.push(Read { ticket, deadline_ms });
     }
 
-    /// Asks the leader about all reads that have arrived since the last time.
-    pub(super) fn ask_reads(&mut self) {
+    /// Sends one ReadIndex request for all reads that have arrived since the previous request.
+    pub(super) fn request_read_index(&mut self) {
         if self.reads.arrived.is_empty() {
             return;
         }
-        let link = self.link_to_leader();
-        if link == Link::None {
+        let link = self.route_to_leader();
+        if link == LeaderRoute::None {
             return;
         }
         let id = self.reads.asked.take_id();
         let leader = match link {
-            // What the core refuses now is asked again at the next turn.
-            Link::Here if self.raft.read(ReadId(id)).is_ok() => self.config.id,
-            Link::Here | Link::None => return,
-            Link::Peer(leader) => {
+            // If the core rejects the read now, it is retried after the next batch of events.
+            LeaderRoute::Here if self.raft.read(ReadId(id)).is_ok() => self.config.id,
+            LeaderRoute::Here | LeaderRoute::None => return,
+            LeaderRoute::Peer(leader) => {
                 let message = PeerMessage::ReadIndex { id, term: self.raft.term() };
                 self.effects.push(Effect::Send { to: leader, message });
                 leader
@@ -87,9 +89,9 @@ impl<T: Tickets> Engine<T> {
         self.reads.asked.insert(id, leader, Batch { reads, asked_ms: self.now_ms });
     }
 
-    /// As leader: asks a quorum, to know how old its own state may be. A leader that was stopped for a while, or is cut off,
-    /// may have been replaced without knowing it: its own word alone is worth nothing.
-    pub(super) fn ask_whether_fresh(&mut self) {
+    /// As leader, confirms leadership with a quorum in order to bound the staleness of the local state. A leader that
+    /// was paused or partitioned may have been replaced without knowing it.
+    pub(super) fn confirm_leadership(&mut self) {
         if self.reads.freshness.is_some() || !self.raft.is_leader() {
             return;
         }
@@ -99,10 +101,10 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// A follower asks for a batch of its reads.
+    /// Handles a follower's ReadIndex request.
     pub(super) fn handle_read_index(&mut self, from: NodeId, peer_id: u64, term: Term) {
         let id = self.reads.asked.take_id();
-        match self.raft.read_of_peer(ReadId(id), from, term) {
+        match self.raft.read_for_follower(ReadId(id), from, term) {
             Ok(()) => {
                 self.reads.of_peers.insert(id, (from, peer_id));
             }
@@ -113,7 +115,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// The leader's answer for a batch.
+    /// Handles the leader's ReadIndex response. Without an index, the batch's reads are retried.
     pub(super) fn handle_read_index_reply(&mut self, from: NodeId, id: u64, index: Option<Index>) {
         let Some(batch) = self.reads.asked.answered(from, id) else { return };
         match index {
@@ -122,7 +124,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// The core confirmed a read of this node or of a peer.
+    /// Completes a ReadIndex request that the core has confirmed: a leadership check, a follower's request or a local
+    /// batch.
     pub(super) fn read_confirmed(&mut self, confirmed: ReadConfirmed) {
         if let Some((_, asked_ms)) = self.reads.freshness.take_if(|(id, _)| *id == confirmed.id.0) {
             if confirmed.index <= self.applied {
@@ -136,7 +139,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// The core will not confirm this read.
+    /// Handles a ReadIndex request that the core has dropped, so that its reads are retried.
     pub(super) fn read_dropped(&mut self, id: ReadId) {
         if self.reads.freshness.take_if(|(asked, _)| *asked == id.0).is_some() {
             return;
@@ -159,7 +162,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// The store has applied more.
+    /// Releases the confirmed reads whose index the store has now applied.
     pub(super) fn release_applied_reads(&mut self) {
         while let Some(first) = self.reads.confirmed.first_entry() {
             if *first.key() > self.applied {
@@ -171,15 +174,15 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// The connection to a peer broke, in one direction or the other: what that peer was asked is asked again.
+    /// Retries the ReadIndex requests that were sent to a peer whose connection broke.
     pub(super) fn reads_broken(&mut self, peer: NodeId) {
-        self.ask_again(|leader, _| leader == peer);
+        self.retry_batches(|leader, _| leader == peer);
     }
 
-    /// Refuses reads whose deadline has passed, and asks again if no answer came.
+    /// Fails the reads whose deadline has passed, and retries ReadIndex requests that got no response.
     pub(super) fn expire_reads(&mut self) {
         let (now, retry_ms, own) = (self.now_ms, self.config.read_retry_ms, self.config.id);
-        self.ask_again(|leader, batch| leader != own && batch.asked_ms + retry_ms <= now);
+        self.retry_batches(|leader, batch| leader != own && batch.asked_ms + retry_ms <= now);
         let late = |read: &Read<T>| read.deadline_ms <= now;
         let no_leader = self.raft.leader().is_none();
         let mut refused: Vec<Read<T>> = self.reads.arrived.extract_if(.., |read| late(read)).collect();
@@ -196,8 +199,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Answers reads that wait for a leader: this node will never have one.
-    pub(super) fn refuse_reads_as_removed(&mut self, ask: &str) {
+    /// Fails the reads that are waiting for a leader, because this node has been removed from the cluster.
+    pub(super) fn reject_reads_as_removed(&mut self, ask: &str) {
         let refused = std::mem::take(&mut self.reads.arrived);
         self.reads.count -= refused.len();
         for read in refused {
@@ -206,7 +209,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    fn ask_again(&mut self, which: impl FnMut(NodeId, &Batch<T>) -> bool) {
+    fn retry_batches(&mut self, which: impl FnMut(NodeId, &Batch<T>) -> bool) {
         let batches = self.reads.asked.take_if(which);
         self.reads.arrived.extend(batches.into_iter().flat_map(|batch| batch.reads));
     }

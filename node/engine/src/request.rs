@@ -1,64 +1,64 @@
-//! What clients and operators ask of a node, and why they may be refused.
+//! Administrative requests, and the errors with which writes, reads and administrative requests fail.
 
 use crate::status::ClusterId;
 use balsa_raft::NodeId;
 
-/// What an operator (or a joining node) can ask of a cluster.
+/// A membership change or leadership transfer, requested by an operator or a joining node.
 #[derive(Clone, PartialEq, Debug)]
 pub enum AdminRequest {
     /// Add a new node as a learner, which the leader promotes once it has caught up.
     AddMember {
-        /// Its identity, created on its disk.
+        /// The new node's ID, which it generated and stored on its disk.
         id: NodeId,
-        /// Its slot; `None`: the lowest free one.
+        /// The slot to take, or `None` for the lowest free one.
         slot: Option<u32>,
-        /// Where peers reach it.
+        /// The new node's address for peers.
         peer_address: String,
-        /// Where clients reach it.
+        /// The new node's address for clients.
         client_address: String,
     },
-    /// Make a learner a voter now.
+    /// Promote a learner to a voter.
     Promote {
-        /// Which.
+        /// The learner to promote.
         id: NodeId,
     },
     /// Remove a member.
     Remove {
-        /// Which.
+        /// The member to remove.
         id: NodeId,
     },
-    /// Hand over leadership; `None`: to the most up-to-date voter.
+    /// Transfer leadership to another voter.
     TransferLeadership {
-        /// To whom.
+        /// The new leader, or `None` for the most up-to-date voter.
         to: Option<NodeId>,
     },
 }
 
-/// The answer to an [`AdminRequest`]; the new state is in the status of the leader.
+/// The response to a successful [`AdminRequest`].
 #[derive(Clone, PartialEq, Debug)]
 pub struct AdminReply {
-    /// The membership that resulted.
-    pub members: Vec<MemberSeat>,
-    /// The cluster.
+    /// The members after the change.
+    pub members: Vec<MemberSummary>,
+    /// The cluster's ID.
     pub cluster: ClusterId,
 }
 
 /// A member in an [`AdminReply`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MemberSeat {
-    /// The member.
+pub struct MemberSummary {
+    /// The member's node ID.
     pub id: NodeId,
-    /// Its slot.
+    /// The member's slot.
     pub slot: u32,
-    /// Where peers reach it.
+    /// The member's address for peers.
     pub peer_address: String,
-    /// Where clients reach it.
+    /// The member's address for clients.
     pub client_address: String,
-    /// It votes.
+    /// Whether the member is a voter rather than a learner.
     pub is_voter: bool,
 }
 
-/// Why a request of any kind found no leader that took it. Nothing was changed.
+/// The reason why no leader accepted a request. The request had no effect.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Unavailable {
     /// No leader was found before the deadline.
@@ -67,83 +67,83 @@ pub enum Unavailable {
     /// A queue is full.
     #[error("overloaded: {what}")]
     Overloaded {
-        /// Which limit was reached.
+        /// The name of the limit that was reached.
         what: &'static str,
     },
     /// This node is stopping.
     #[error("the node is stopping")]
     Stopping,
     /// This node was removed from the cluster.
-    #[error("this node was removed from the cluster; ask {ask}")]
+    #[error("this node was removed from the cluster; use {ask} instead")]
     Removed {
-        /// Client addresses of members.
+        /// The client addresses of the remaining members, for the caller to try instead.
         ask: String,
     },
 }
 
-/// Why a write was not answered with a reply.
+/// The reason why a write failed. Only [`WriteError::Unknown`] leaves open whether it was applied.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WriteError {
-    /// Not applied.
+    /// No leader accepted the write, so it was not applied.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
-    /// The cluster's feature level does not allow it yet. Not applied.
+    /// The write needs a higher feature level than the cluster has, so it was not applied.
     #[error("this needs feature level {needed}, but the cluster is at {level}: {held_by}")]
     FeatureLevel {
-        /// The level that it needs.
+        /// The feature level that the write needs.
         needed: u32,
-        /// The cluster's level.
+        /// The cluster's current feature level.
         level: u32,
-        /// Which members hold it back.
+        /// A description of the members that prevent the level from being raised.
         held_by: String,
     },
-    /// It needs disk space, and there is none. Not applied.
+    /// The write needs disk space that the cluster lacks, so it was not applied.
     #[error("not enough disk space: {why}")]
     StorageFull {
-        /// Whose disk is full, or what the quota is.
+        /// A description of the full disks or the exceeded quota.
         why: String,
     },
-    /// The entry was overwritten by another leader's. Not applied.
-    #[error("the write was overwritten by another leader's")]
+    /// A later leader overwrote the write's entry, so it was not applied.
+    #[error("the write was overwritten by a later leader")]
     Overwritten,
-    /// It may or may not have been applied.
+    /// The write may or may not have been applied.
     #[error("the outcome is unknown: {why}")]
     Unknown {
-        /// What broke.
+        /// The failure that left the write's outcome unknown.
         why: &'static str,
     },
 }
 
-/// Why a read was not confirmed.
+/// The reason why a linearizable read failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReadError {
-    /// No leader was asked.
+    /// No leader accepted the read.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
-    /// A leader was asked, but no quorum confirmed it in time.
+    /// A leader is known, but the read was not confirmed and applied before its deadline.
     #[error("not confirmed by a quorum in time")]
     NotConfirmed,
 }
 
-/// Why an [`AdminRequest`] failed.
+/// The reason why an [`AdminRequest`] failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AdminError {
-    /// Nothing was changed.
+    /// No leader accepted the request, so nothing changed.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
-    /// It cannot be done, and why. Nothing was changed.
+    /// The leader rejected the request for the given reason. Nothing changed.
     #[error("{0}")]
     Refused(String),
-    /// No such member.
+    /// The cluster has no member with this ID.
     #[error("no member {0}")]
     NoSuchMember(NodeId),
-    /// Another change is under way; ask again.
-    #[error("another membership change is under way")]
+    /// Another membership change is in progress. The request can be retried.
+    #[error("another membership change is in progress")]
     Busy,
-    /// It may or may not have been done.
+    /// The change may or may not have been made.
     #[error("the outcome is unknown: {why}")]
     Unknown {
-        /// What broke.
+        /// The failure that left the change's outcome unknown.
         why: &'static str,
     },
 }

@@ -1,83 +1,83 @@
-//! Which changes of membership leave a cluster that can go on: rules over sets, nothing else.
+//! Safety checks for membership changes, as pure functions over sets of nodes.
 //!
-//! A change needs the quorum that it leads to, because its own entry commits there (Raft thesis 4.1, 4.3), and so does
-//! everything after it. So a change is made only if a majority of the resulting voters is *fit*: they respond, hold
-//! nearly all of the log, and can acknowledge more ([`health`](super::health)). A voter that responds but lags
-//! would hold up every write until it has caught up.
+//! A membership entry, and every entry after it, must commit under the new membership (Raft thesis 4.1, 4.3). A change
+//! is therefore allowed only if a majority of the resulting voters is *fit*: responsive, caught up, and able to
+//! acknowledge more entries ([`health`](super::health)). A voter that responds but lags would block all writes until it
+//! had caught up.
 //!
-//! This module does not know who is fit, nor whether a change is allowed at the moment (one at a time, none before an entry
-//! of the leader's own term): the latter is up to the core.
+//! The caller determines which members are fit. The Raft core enforces the timing rules: one change at a time, and none
+//! before the leader has committed an entry in its own term.
 
 use balsa_raft::NodeId;
 use balsa_raft::quorum::majority_size;
 use std::collections::BTreeSet;
 
-/// Why a change would cost the quorum, or cannot be made.
+/// The reason why a membership change is unsafe.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Unsafe {
+pub enum UnsafeChange {
     /// No voter would be left.
     #[error("the last voter cannot be removed")]
     LastVoter,
-    /// Too few of the resulting voters are fit.
+    /// Too few of the resulting voters are responsive and caught up to form a quorum.
     #[error(
         "the cluster would lose its quorum: of the {voters} voters after this change, only {fit} answer and are up to \
          date, but {quorum} are needed; bring voters back or remove silent ones first"
     )]
     NoQuorum {
-        /// How many voters there would be.
+        /// The number of voters after the change.
         voters: usize,
-        /// How many of them are fit.
+        /// The number of those voters that are responsive and caught up.
         fit: usize,
-        /// How many must be fit.
+        /// The quorum size after the change.
         quorum: usize,
     },
-    /// It is not fit to vote.
+    /// The learner is unresponsive or has not caught up.
     #[error(
         "{0} does not answer, or has not caught up: it becomes a voter automatically once it has caught up"
     )]
     NotFit(NodeId),
-    /// It would replace a living member.
+    /// The learner would take over the slot of a member that is still alive.
     #[error("{new} cannot take the slot of {old}, which was heard from recently")]
     ReplacesLiving {
-        /// The new member.
+        /// The learner to be promoted.
         new: NodeId,
-        /// The member that it would replace.
+        /// The member that holds the slot.
         old: NodeId,
     },
 }
 
-/// Whether `id` may be removed from these voters. Removing a member that does not vote is always safe.
+/// Checks that `id` can be removed without losing the quorum. Removing a learner is always safe.
 pub fn may_remove(
     voters: &BTreeSet<NodeId>,
     id: NodeId,
     is_fit: impl Fn(NodeId) -> bool,
-) -> Result<(), Unsafe> {
+) -> Result<(), UnsafeChange> {
     if !voters.contains(&id) {
         return Ok(());
     }
     let rest: BTreeSet<NodeId> = voters.iter().copied().filter(|voter| *voter != id).collect();
     if rest.is_empty() {
-        return Err(Unsafe::LastVoter);
+        return Err(UnsafeChange::LastVoter);
     }
     keeps_quorum(&rest, is_fit)
 }
 
-/// Whether a learner may become a voter, in place of `replaced` or in addition to all others. `is_silent`: it was not heard
-/// from for so long that it may be given up.
+/// Checks that the learner `id` can be promoted, replacing the member `replaced` if one is given. `is_silent` tells
+/// whether a member has been unresponsive for long enough to be replaced.
 pub fn may_promote(
     voters: &BTreeSet<NodeId>,
     id: NodeId,
     replaced: Option<NodeId>,
     is_fit: impl Fn(NodeId) -> bool,
     is_silent: impl Fn(NodeId) -> bool,
-) -> Result<(), Unsafe> {
+) -> Result<(), UnsafeChange> {
     if !is_fit(id) {
-        return Err(Unsafe::NotFit(id));
+        return Err(UnsafeChange::NotFit(id));
     }
     if let Some(old) = replaced.filter(|old| !is_silent(*old)) {
-        return Err(Unsafe::ReplacesLiving { new: id, old });
+        return Err(UnsafeChange::ReplacesLiving { new: id, old });
     }
-    // A replacement goes through a joint phase, in which the current voters decide, too.
+    // Replacing a voter uses joint consensus, which also needs a quorum of the current voters.
     if replaced.is_some_and(|old| voters.contains(&old)) {
         keeps_quorum(voters, &is_fit)?;
     }
@@ -87,10 +87,10 @@ pub fn may_promote(
     keeps_quorum(&next, is_fit)
 }
 
-fn keeps_quorum(voters: &BTreeSet<NodeId>, is_fit: impl Fn(NodeId) -> bool) -> Result<(), Unsafe> {
+fn keeps_quorum(voters: &BTreeSet<NodeId>, is_fit: impl Fn(NodeId) -> bool) -> Result<(), UnsafeChange> {
     let fit = voters.iter().filter(|voter| is_fit(**voter)).count();
     let (voters, quorum) = (voters.len(), majority_size(voters.len()));
-    if fit < quorum { Err(Unsafe::NoQuorum { voters, fit, quorum }) } else { Ok(()) }
+    if fit < quorum { Err(UnsafeChange::NoQuorum { voters, fit, quorum }) } else { Ok(()) }
 }
 
 #[cfg(test)]
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    type Row<W> = (&'static [u64], &'static [u64], W, Result<(), Unsafe>);
+    type Row<W> = (&'static [u64], &'static [u64], W, Result<(), UnsafeChange>);
 
     fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
         ids.iter().copied().map(NodeId).collect()
@@ -106,10 +106,10 @@ mod tests {
 
     #[test]
     fn removals() {
-        let no_quorum = |voters, fit, quorum| Err(Unsafe::NoQuorum { voters, fit, quorum });
-        // voters, which of them are fit, which one goes
+        let no_quorum = |voters, fit, quorum| Err(UnsafeChange::NoQuorum { voters, fit, quorum });
+        // Columns: voters, fit voters, the member to remove, expected result.
         let table: [Row<u64>; 9] = [
-            (&[1], &[1], 1, Err(Unsafe::LastVoter)),
+            (&[1], &[1], 1, Err(UnsafeChange::LastVoter)),
             (&[1, 2], &[1], 2, Ok(())),
             (&[1, 2], &[1], 1, no_quorum(1, 0, 1)),
             (&[1, 2, 3], &[1, 2, 3], 3, Ok(())),
@@ -129,16 +129,26 @@ mod tests {
     #[test]
     fn promotions() {
         let silent = |id: NodeId| id == NodeId(3);
-        // voters, fit among all, the slot's old holder
+        // Columns: voters, fit members, the slot's current holder, expected result.
         let table: [Row<Option<u64>>; 8] = [
             (&[1], &[1, 9], None, Ok(())),
-            (&[1], &[1], None, Err(Unsafe::NotFit(NodeId(9)))),
+            (&[1], &[1], None, Err(UnsafeChange::NotFit(NodeId(9)))),
             (&[1, 2, 3], &[1, 2, 9], None, Ok(())),
             (&[1, 2, 3], &[1, 2, 9], Some(3), Ok(())),
-            (&[1, 2, 3], &[1, 2, 9], Some(2), Err(Unsafe::ReplacesLiving { new: NodeId(9), old: NodeId(2) })),
-            (&[1, 2, 3], &[1, 9], Some(3), Err(Unsafe::NoQuorum { voters: 3, fit: 1, quorum: 2 })),
+            (
+                &[1, 2, 3],
+                &[1, 2, 9],
+                Some(2),
+                Err(UnsafeChange::ReplacesLiving { new: NodeId(9), old: NodeId(2) }),
+            ),
+            (&[1, 2, 3], &[1, 9], Some(3), Err(UnsafeChange::NoQuorum { voters: 3, fit: 1, quorum: 2 })),
             (&[1, 2, 3, 4], &[1, 2, 9], None, Ok(())),
-            (&[1, 2, 3, 4, 5], &[1, 2, 9], None, Err(Unsafe::NoQuorum { voters: 6, fit: 3, quorum: 4 })),
+            (
+                &[1, 2, 3, 4, 5],
+                &[1, 2, 9],
+                None,
+                Err(UnsafeChange::NoQuorum { voters: 6, fit: 3, quorum: 4 }),
+            ),
         ];
         for (voters, fit, old, expected) in table {
             let fit = nodes(fit);
@@ -150,7 +160,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_allowed_leaves_a_fit_majority(
+        fn allowed_changes_leave_a_fit_majority(
             voters in proptest::collection::btree_set((1u64..8).prop_map(NodeId), 1..7),
             fit in proptest::collection::btree_set((1u64..10).prop_map(NodeId), 0..9),
             which in 1u64..10,

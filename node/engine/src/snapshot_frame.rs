@@ -1,16 +1,16 @@
-//! The frames of a snapshot's transfer, on the bulk streams: the sender asks how far the receiver got, and sends the store's
-//! own self-checking chunks; the receiver says from which chunk on it wants them.
+//! The frames of the resumable snapshot transfer protocol, which runs on the bulk streams.
 //!
 //! ```text
-//! sender    Ask ──────────────▶ receiver     what is offered, and: how far did you get?
-//!           ◀────────────── Wanted           from this chunk on
-//!           Chunk Chunk … ────▶              in order
-//!           ◀────────────── Wanted           one was damaged or missing: go back
-//!           ◀────────────── Installed        its state is in place (or was there already)
-//!           ◀────────────── Refused          this is not wanted, or no longer
+//! sender    Ask ──────────────▶ receiver     offers a snapshot, and requests the receiver's position
+//!           ◀────────────── Wanted           send from this chunk onwards
+//!           Chunk Chunk … ────▶              checksummed chunks, in order
+//!           ◀────────────── Wanted           a chunk was corrupt or missing: rewind to it
+//!           ◀────────────── Installed        the snapshot, or a later state, is installed
+//!           ◀────────────── Refused          the receiver rejects the snapshot
 //! ```
-//! After a break, the sender asks again. Each transfer has an `id`: the same one means the same bytes, chunk for chunk, so
-//! that the receiver continues with what it has.
+//!
+//! After a connection breaks, the sender repeats `Ask`. A transfer's `id` identifies its exact sequence of chunks, so
+//! the receiver can keep those that it already has.
 
 use balsa_log::LogStart;
 use balsa_raft::membership::Membership;
@@ -20,71 +20,71 @@ use bytes::Bytes;
 use prost::Message;
 use std::sync::Arc;
 
-/// What a sender offers, and which of its questions this is.
+/// A sender's offer of a snapshot. The sender repeats it to learn the receiver's position.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Offer {
-    /// Identifies the stream of chunks; no sender ever uses it again for another.
+    /// The transfer ID. A sender never reuses it for a different sequence of chunks.
     pub id: u64,
-    /// Grows with each question about the same transfer; comes back with the answer.
+    /// The sequence number of this offer within the transfer, which the response repeats.
     pub ask: u32,
-    /// What the snapshot is.
+    /// The snapshot's index, term and membership.
     pub meta: SnapshotMeta,
 }
 
-/// One frame.
+/// A frame of the snapshot transfer protocol.
 #[derive(Clone, PartialEq, Debug)]
 pub enum SnapshotFrame {
-    /// A snapshot is offered: how far did the receiver get?
+    /// Offers a snapshot, and requests the number of the next chunk that the receiver needs.
     Ask {
         /// The sender's term.
         term: Term,
-        /// What is offered.
+        /// The transfer ID and the snapshot's metadata.
         offer: Offer,
     },
-    /// A chunk.
+    /// A piece of the snapshot's data.
     Chunk {
-        /// Which transfer.
+        /// The transfer ID.
         id: u64,
-        /// From 0.
+        /// The chunk's sequence number, starting at 0.
         sequence: u32,
-        /// As the store made it.
+        /// The chunk as encoded by the store, including its checksum.
         data: Bytes,
     },
-    /// The receiver's answer.
+    /// The receiver's response.
     Answer(Answer),
 }
 
-/// What a receiver says.
+/// A snapshot receiver's response to an offer or a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// Send from this chunk on.
+    /// Requests the chunks from `sequence` onwards.
     Wanted {
-        /// Which transfer.
+        /// The transfer ID.
         id: u64,
-        /// The newest question that the receiver has heard.
+        /// The sequence number of the newest offer that the receiver has seen.
         ask: u32,
-        /// The chunk, from 0.
+        /// The number of the next chunk that the receiver needs, starting at 0.
         sequence: u32,
     },
-    /// The snapshot's state, or a later one, is in place.
+    /// The receiver has installed the snapshot, or already has a later state.
     Installed {
-        /// Which transfer.
+        /// The transfer ID.
         id: u64,
     },
-    /// It is not wanted, or cannot be taken.
+    /// The receiver does not want the snapshot, or cannot store it.
     Refused {
-        /// Which transfer.
+        /// The transfer ID.
         id: u64,
     },
 }
 
-/// Bytes that are not a frame.
+/// An error from decoding a snapshot frame or snapshot metadata.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed snapshot frame: {0}")]
 pub struct FrameError(String);
 
 impl SnapshotFrame {
-    /// Encodes it.
+    /// Encodes the frame.
     pub fn encode(&self) -> Bytes {
         let kind = match self {
             SnapshotFrame::Ask { term, offer } => wire::Kind::Ask(wire::Ask {
@@ -105,7 +105,7 @@ impl SnapshotFrame {
         wire::Frame { kind: Some(kind) }.encode_to_vec().into()
     }
 
-    /// Decodes it; a chunk's data shares the memory of `bytes`.
+    /// Decodes a frame. A chunk's data points into `bytes` without copying.
     pub fn decode(bytes: Bytes) -> Result<SnapshotFrame, FrameError> {
         let frame = wire::Frame::decode(bytes).map_err(|error| FrameError(error.to_string()))?;
         match frame.kind {
@@ -130,18 +130,18 @@ impl SnapshotFrame {
     }
 }
 
-/// Encodes a snapshot's place in the log, which the store keeps beside a state that it has installed.
+/// Encodes snapshot metadata for the record that an installation leaves in the data directory.
 pub fn encode_meta(meta: &SnapshotMeta) -> Bytes {
     to_wire(&super::log_start(meta)).encode_to_vec().into()
 }
 
-/// The reverse of [`encode_meta`].
+/// Decodes snapshot metadata that [`encode_meta`] produced.
 pub fn decode_meta(bytes: &Bytes) -> Result<SnapshotMeta, FrameError> {
     let start = wire::Start::decode(bytes.clone()).map_err(|error| FrameError(error.to_string()))?;
     to_meta(&from_wire(start))
 }
 
-/// A log's start, read as a snapshot's place.
+/// Converts the log's start record to snapshot metadata.
 pub fn to_meta(start: &LogStart) -> Result<SnapshotMeta, FrameError> {
     let membership = Membership::decode(&start.membership).map_err(|error| FrameError(error.to_string()))?;
     Ok(SnapshotMeta { index: start.index, term: start.term, membership: Arc::new(membership) })
@@ -155,7 +155,7 @@ fn from_wire(start: wire::Start) -> LogStart {
     LogStart { index: Index(start.index), term: Term(start.term), membership: start.membership }
 }
 
-/// The encoding. Tags 1 and 2 were those of an older transfer that could not go on after a break.
+/// The protobuf encoding. Frame tags 1 and 2 belonged to an older, non-resumable protocol, and must not be reused.
 mod wire {
     use bytes::Bytes;
 
@@ -223,7 +223,7 @@ mod tests {
     use balsa_raft::NodeId;
 
     #[test]
-    fn frames_come_back_as_they_were_and_others_are_refused() {
+    fn frames_round_trip_and_invalid_ones_are_rejected() {
         let membership = Membership { voters: [NodeId(3)].into(), ..Membership::default() };
         let meta = SnapshotMeta { index: Index(7), term: Term(2), membership: Arc::new(membership) };
         assert_eq!(decode_meta(&encode_meta(&meta)).unwrap(), meta);

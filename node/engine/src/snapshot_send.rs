@@ -1,11 +1,12 @@
-//! A snapshot on its way out: what its sender says next, and what the receiver's answers mean.
+//! The sending side of a snapshot transfer, as a state machine without I/O.
 //!
-//! Pure: others decide how frames travel, how fast, and how long to wait for a receiver that does not answer. The source
-//! survives any number of broken connections, and goes back to whichever chunk the receiver wants, so that the receiver
-//! never gets again what it already has.
+//! The driver decides how frames travel, at what rate, and when an unresponsive receiver times out. The snapshot stays
+//! open across broken connections and rewinds to whichever chunk the receiver needs, so chunks that have arrived are
+//! not sent again.
 //!
-//! Invariants: after a stop, chunks are sent only once the receiver has answered a question that was asked since; a receiver
-//! that wants the same chunk again and again, without a break, ends the transfer.
+//! Invariants:
+//! - After an interruption, chunks are sent only once the receiver has responded to an offer made since then.
+//! - The transfer fails if the receiver keeps requesting the same chunk on an unbroken connection.
 
 use super::snapshot_frame::{Answer, Offer, SnapshotFrame};
 use balsa_raft::ready::SnapshotMeta;
@@ -13,59 +14,59 @@ use balsa_raft::{Index, Term};
 use balsa_store::{SnapshotSource, StoreError};
 use std::time::Duration;
 
-/// How often in a row a receiver may want the same chunk, because it arrives damaged each time.
+/// The number of consecutive repeated requests for one chunk at which the transfer fails.
 const SAME_CHUNK_MAX: u32 = 8;
-/// How long to wait for an answer before the receiver is asked again.
+/// How long to wait for a response before repeating the offer.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
-/// How soon it is asked again while there is no connection to it.
+/// The interval between offers while the receiver is not connected.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A snapshot that is being sent.
-pub struct Outgoing {
+pub struct OutgoingSnapshot {
     id: u64,
     source: SnapshotSource,
     term: Term,
     meta: Option<SnapshotMeta>,
     ask: u32,
-    /// The first question whose answer says where the receiver is now. Several may be open: an answer that takes longer than
-    /// the pause between two questions still counts.
+    /// The sequence number of the oldest offer whose response is still valid. Several offers may be outstanding, so
+    /// that a response which takes longer than the offer interval still counts.
     open_from: u32,
     phase: Phase,
-    /// The chunk that was wanted last.
+    /// The chunk that the receiver requested last.
     wanted: Option<u32>,
-    /// How often in a row it was wanted again, without a break.
+    /// The number of consecutive repeated requests for that chunk on an unbroken connection.
     again: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
-    /// The receiver has not said yet how far it got.
+    /// The sender is waiting for the receiver to report its position.
     Asking,
     Streaming,
-    /// Everything has been sent.
+    /// All chunks have been sent.
     Sent,
 }
 
-/// What an answer means.
+/// The effect of a receiver's response on an outgoing snapshot transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Heard {
-    /// Continue with the chunk that the receiver wants.
-    GoOn {
-        /// This is after a break, and the receiver has kept what it had.
+pub enum SendOutcome {
+    /// The transfer continues with the chunk that the receiver requested.
+    Continue {
+        /// Whether an interrupted transfer resumes with chunks that the receiver kept.
         resumed: bool,
     },
-    /// Nothing new.
+    /// The response was stale or belonged to another transfer.
     Nothing,
-    /// The receiver has the state.
+    /// The receiver has installed the snapshot.
     Installed,
-    /// The transfer has failed, and why.
-    Over(&'static str),
+    /// The transfer failed for the given reason.
+    Failed(&'static str),
 }
 
-impl Outgoing {
-    /// A snapshot that was just begun; no other has this `id`.
-    pub fn new(id: u64, source: SnapshotSource) -> Outgoing {
-        Outgoing {
+impl OutgoingSnapshot {
+    /// Creates a transfer for a newly opened snapshot. `id` must be unique.
+    pub fn new(id: u64, source: SnapshotSource) -> OutgoingSnapshot {
+        OutgoingSnapshot {
             id,
             source,
             term: Term(0),
@@ -78,26 +79,27 @@ impl Outgoing {
         }
     }
 
-    /// The index of the state.
+    /// Returns the index of the last entry included in the snapshot.
     pub fn index(&self) -> Index {
         Index(self.source.index())
     }
 
-    /// The snapshot is to be sent, in this term.
+    /// Starts or restarts the transfer in `term`, beginning with an offer.
     pub fn start(&mut self, term: Term, meta: SnapshotMeta) {
-        assert_eq!(meta.index, self.index(), "a snapshot is sent as another");
+        assert_eq!(meta.index, self.index(), "the metadata does not match the snapshot");
         self.term = term;
         self.meta = Some(meta);
         self.broken();
     }
 
-    /// The next frame for the receiver: a chunk of about `bytes_max` bytes, or the question how far it got. `None` before
-    /// [`Outgoing::start`].
+    /// Returns the next frame to send: a chunk of about `bytes_max` bytes, or an offer. Returns `None` before
+    /// [`OutgoingSnapshot::start`].
     pub fn next_frame(&mut self, bytes_max: usize) -> Result<Option<SnapshotFrame>, StoreError> {
         Ok(self.next_chunk(bytes_max)?.or_else(|| self.ask()))
     }
 
-    /// The connection took the last frame, or it did not. Returns how long to wait for an answer before the next one.
+    /// Records whether the connection accepted the last frame. Returns how long to wait for a response before sending
+    /// the next one.
     pub fn sent(&mut self, was_taken: bool) -> Duration {
         match (was_taken, self.phase) {
             (true, Phase::Streaming) => Duration::ZERO,
@@ -110,20 +112,21 @@ impl Outgoing {
         }
     }
 
-    /// Frames may have been lost: the receiver must be asked again how far it got.
+    /// Pauses the transfer until the receiver reports its position again, because frames may have been lost.
     pub(super) fn broken(&mut self) {
         self.phase = Phase::Asking;
         self.open_from = self.ask + 1;
     }
 
-    /// Asks how far the receiver got; `None` before [`Outgoing::start`].
+    /// Returns a new offer, which requests the receiver's position. Returns `None` before [`OutgoingSnapshot::start`].
     pub(super) fn ask(&mut self) -> Option<SnapshotFrame> {
         let meta = self.meta.clone()?;
         self.ask += 1;
         Some(SnapshotFrame::Ask { term: self.term, offer: Offer { id: self.id, ask: self.ask, meta } })
     }
 
-    /// The next chunk, of about `bytes_max` bytes; `None` if none is to be sent now.
+    /// Returns the next chunk of about `bytes_max` bytes, or `None` if the transfer is paused or all chunks have been
+    /// sent.
     pub(super) fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<SnapshotFrame>, StoreError> {
         if self.phase != Phase::Streaming {
             return Ok(None);
@@ -136,31 +139,35 @@ impl Outgoing {
         Ok(Some(SnapshotFrame::Chunk { id: self.id, sequence, data }))
     }
 
-    /// The receiver answered.
-    pub fn handle(&mut self, answer: Answer) -> Result<Heard, StoreError> {
+    /// Handles a response from the receiver.
+    pub fn handle(&mut self, answer: Answer) -> Result<SendOutcome, StoreError> {
         match answer {
             Answer::Wanted { id, ask, sequence }
                 if id == self.id && (self.open_from..=self.ask).contains(&ask) =>
             {
                 if sequence > self.source.next_sequence() {
-                    return Ok(Heard::Over("the receiver wants a chunk that does not exist"));
+                    return Ok(SendOutcome::Failed("the receiver requested a chunk that does not exist"));
                 }
                 let asked = self.phase == Phase::Asking;
-                // If a break lost the chunk, that does not mean that the chunk is bad.
+                // A chunk that was lost with a connection does not count as corrupt.
                 self.again = if asked || self.wanted != Some(sequence) { 0 } else { self.again + 1 };
                 self.wanted = Some(sequence);
                 if self.again >= SAME_CHUNK_MAX {
-                    return Ok(Heard::Over("the receiver wants the same chunk again and again"));
+                    return Ok(SendOutcome::Failed("the receiver requested the same chunk too many times"));
                 }
                 let resumed = sequence > 0 && (asked || sequence < self.source.next_sequence());
                 self.source.resume_at(sequence)?;
                 self.phase = Phase::Streaming;
                 self.open_from = self.ask;
-                Ok(Heard::GoOn { resumed })
+                Ok(SendOutcome::Continue { resumed })
             }
-            Answer::Installed { id } if id == self.id => Ok(Heard::Installed),
-            Answer::Refused { id } if id == self.id => Ok(Heard::Over("the receiver refused it")),
-            Answer::Wanted { .. } | Answer::Installed { .. } | Answer::Refused { .. } => Ok(Heard::Nothing),
+            Answer::Installed { id } if id == self.id => Ok(SendOutcome::Installed),
+            Answer::Refused { id } if id == self.id => {
+                Ok(SendOutcome::Failed("the receiver rejected the snapshot"))
+            }
+            Answer::Wanted { .. } | Answer::Installed { .. } | Answer::Refused { .. } => {
+                Ok(SendOutcome::Nothing)
+            }
         }
     }
 }

@@ -1,11 +1,11 @@
-//! What the engine decides about snapshots: when to begin one, whether to take one, and what happens to the log. The data
-//! itself streams past the engine, from store to store.
+//! Snapshot policy: when to send or accept a snapshot, and how much log to retain for it. The snapshot's data bypasses
+//! the engine, and streams from store to store.
 //!
-//! A peer that gets a snapshot continues from the log after it, so that must still be there: otherwise the peer would need
-//! another snapshot, and so on forever (hazard 27). So the log keeps what living peers still need
-//! ([`Engine::needed_of_log`]), up to [`super::EngineConfig::log_hold_bytes`]. Beyond that it is released anyway, because
-//! memory must stay bounded. To avoid that, writes are slowed down while a peer catches up by a snapshot
-//! ([`Engine::gives_way_to_snapshots`]).
+//! A peer that installs a snapshot then needs the entries that follow it. If those were already released, it would need
+//! another snapshot, possibly forever. The leader therefore retains the entries that live peers need
+//! ([`Engine::log_release_limit`]), up to [`super::EngineConfig::log_hold_bytes`]. Beyond that limit it releases them
+//! anyway, to bound memory. To avoid reaching the limit, it throttles writes while a peer catches up from a snapshot
+//! ([`Engine::is_throttled_for_snapshots`]).
 
 use super::Engine;
 use super::event::{Effect, OfferDecision, Tickets};
@@ -15,49 +15,50 @@ use balsa_raft::{Index, NodeId, PeerState, SnapshotDecision, SnapshotOutcome, Te
 use balsa_store::LeaderHints;
 use std::collections::BTreeMap;
 
-/// Once the log has taken half of what it may hold, writes are limited to a rate at which the rest would last this long, in
-/// seconds. The rate falls as the rest shrinks.
-const REST_LASTS_S: usize = 30;
-/// But it never falls below the rate that fills all that the log may hold in this time, in seconds: in the end, writes come
-/// first.
-const ALL_LASTS_MAX_S: usize = 1_024;
-/// Writes may be this far ahead of that rate, in microseconds.
+/// Once the log reaches half of its retention limit, writes are throttled to the rate that would fill the remainder in
+/// this many seconds. The rate falls as the remainder shrinks.
+const REMAINING_LOG_FILL_S: usize = 30;
+/// The throttled write rate never falls below the rate that fills the whole retention limit in this many seconds,
+/// because writes ultimately have priority over a lagging peer.
+const WHOLE_LOG_FILL_MAX_S: usize = 1_024;
+/// The burst that writes may use above the throttled rate, in microseconds' worth of that rate.
 const BURST_US: u64 = 100_000;
 
-/// Outgoing snapshots, by peer; empty unless this node leads.
+/// The outgoing snapshots, by peer. Empty unless this node is the leader.
 #[derive(Debug, Default)]
-pub(super) struct SnapshotsOut {
-    by_peer: BTreeMap<NodeId, Out>,
-    /// Until when the accepted writes use up the limited rate, in microseconds.
+pub(super) struct OutgoingSnapshots {
+    by_peer: BTreeMap<NodeId, SnapshotState>,
+    /// The time until which the accepted writes have used up the throttled rate, in microseconds.
     paced_until_us: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Out {
-    /// Known once the snapshot was begun. The peer will continue from the log after it.
+struct SnapshotState {
+    /// The snapshot's index, known once the store has opened it. The peer will need the entries after this index.
     index: Option<Index>,
-    /// All of it has arrived; the peer's confirmation may still be on its way, and so may the log after the snapshot.
+    /// Whether the transfer is complete. The peer may still be confirming the snapshot or catching up from the log.
     arrived: bool,
 }
 
-impl SnapshotsOut {
+impl OutgoingSnapshots {
     fn under_way(&self) -> usize {
         self.by_peer.values().filter(|out| !out.arrived).count()
     }
 }
 
 impl<T: Tickets> Engine<T> {
-    /// The core wants to send a snapshot. One beyond the limit has to wait: the core asks again when it hears from the peer.
+    /// Starts a snapshot that the core has requested for a peer. If too many are in progress, the request fails, and
+    /// the core repeats it when it next hears from the peer.
     pub(super) fn begin_snapshot(&mut self, to: NodeId) {
         if self.snapshots_out.under_way() >= self.config.max_snapshots {
             self.raft.handle_snapshot_sent(to, SnapshotOutcome::Failed);
             return;
         }
-        self.snapshots_out.by_peer.insert(to, Out { index: None, arrived: false });
+        self.snapshots_out.by_peer.insert(to, SnapshotState { index: None, arrived: false });
         self.effects.push(Effect::BeginSnapshot { to });
     }
 
-    /// The store has begun a snapshot at `index` for this peer.
+    /// Starts streaming a snapshot that the store has opened at `index`, or drops it if it can no longer be used.
     pub(super) fn handle_snapshot_begun(&mut self, to: NodeId, index: Index) {
         match (self.raft.snapshot_meta_at(index), self.snapshots_out.by_peer.get_mut(&to)) {
             (Some(meta), Some(out)) if self.raft.is_leader() => {
@@ -73,7 +74,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// The transfer ended.
+    /// Reports a finished snapshot transfer to the core. `index` is `None` if the transfer failed.
     pub(super) fn handle_snapshot_sent(&mut self, to: NodeId, index: Option<Index>) {
         match index {
             Some(index) => {
@@ -89,9 +90,9 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Gives up snapshots that nobody needs any more: this node no longer leads (a receiver goes on with its snapshot until
-    /// the next leader offers its own), or the peer was removed.
-    pub(super) fn give_up_snapshots(&mut self) {
+    /// Cancels the snapshots for removed peers, and forgets all snapshots if this node is no longer the leader. In that
+    /// case, a receiver continues its transfer until the next leader offers a snapshot.
+    pub(super) fn cancel_unneeded_snapshots(&mut self) {
         if !self.raft.is_leader() {
             self.snapshots_out.by_peer.clear();
             return;
@@ -102,9 +103,9 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Up to where the log can be released without making a living peer ask for a snapshot, or for another one; `None`: the
-    /// peers set no limit.
-    pub(super) fn needed_of_log(&self) -> Option<Index> {
+    /// Returns the highest index up to which the log can be released without forcing a live peer to fetch a snapshot,
+    /// or `None` if the peers impose no limit.
+    pub(super) fn log_release_limit(&self) -> Option<Index> {
         if self.log_bytes() > self.config.log_hold_bytes || !self.raft.is_leader() {
             return None;
         }
@@ -117,9 +118,9 @@ impl<T: Tickets> Engine<T> {
         needed.filter(|index| *index > Index::ZERO).min()
     }
 
-    /// Forgets snapshots whose peers go on without them: they have caught up from the log after the snapshot, or are away.
+    /// Stops tracking completed snapshots whose peer has caught up from the log or has gone silent.
     pub(super) fn forget_snapshots_done(&mut self) {
-        let is_done = |(id, out): (&NodeId, &Out)| {
+        let is_done = |(id, out): (&NodeId, &SnapshotState)| {
             let goes_on = |peer: balsa_raft::PeerStatus| {
                 peer.state != PeerState::Snapshot && (self.is_fit(*id) || !self.is_alive(*id))
             };
@@ -131,15 +132,15 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Whether a client's write of `bytes` bytes is refused for now, because otherwise the log after a snapshot would be
-    /// released before the snapshot's receiver gets there.
-    pub(super) fn gives_way_to_snapshots(&mut self, bytes: usize) -> bool {
+    /// Returns whether a write of `bytes` bytes must be rejected for now (backpressure), so that the log is not
+    /// released before a snapshot's receiver has caught up.
+    pub(super) fn is_throttled_for_snapshots(&mut self, bytes: usize) -> bool {
         let hold = self.config.log_hold_bytes;
         let left = hold.saturating_sub(self.log_bytes());
         if left == 0 || left > hold / 2 || !self.snapshots_out.by_peer.keys().any(|id| self.is_alive(*id)) {
             return false;
         }
-        let per_second = (left / REST_LASTS_S).max(hold / ALL_LASTS_MAX_S).max(1) as u64;
+        let per_second = (left / REMAINING_LOG_FILL_S).max(hold / WHOLE_LOG_FILL_MAX_S).max(1) as u64;
         let now_us = self.now_ms * 1_000;
         let from_us = self.snapshots_out.paced_until_us.max(now_us);
         if from_us > now_us + BURST_US {
@@ -149,9 +150,9 @@ impl<T: Tickets> Engine<T> {
         false
     }
 
-    /// A leader offers a snapshot.
+    /// Lets the core decide on a snapshot that a peer offers.
     pub(super) fn handle_snapshot_offered(&mut self, from: NodeId, term: Term, offer: Offer) {
-        self.told_commit = self.told_commit.max(offer.meta.index);
+        self.leader_commit = self.leader_commit.max(offer.meta.index);
         let decision = match self.raft.offer_snapshot(from, term, &offer.meta) {
             SnapshotDecision::Wanted => OfferDecision::Accept,
             SnapshotDecision::Stale if offer.meta.index <= self.raft.commit_index() => OfferDecision::Held,
@@ -160,12 +161,12 @@ impl<T: Tickets> Engine<T> {
         self.effects.push(Effect::AnswerOffer { from, offer, decision });
     }
 
-    /// The store now holds a snapshot's state, durably: the log begins anew after it.
+    /// Resets the log and the engine's state after the store has durably installed a snapshot.
     pub(super) fn handle_snapshot_installed(&mut self, meta: SnapshotMeta, time_ms: u64, hints: LeaderHints) {
         let index = meta.index;
         if self.raft.install_snapshot(meta) {
-            // The commands that carried the stamps up to there will never be seen here.
-            self.clock.begins_anew(self.now_ms, index, time_ms);
+            // This node will never see the timestamps of the entries that the snapshot covers.
+            self.clock.reset_to_snapshot(self.now_ms, index, time_ms);
             self.applied = self.applied.max(index);
             self.note_hints(hints);
             self.note_expired();

@@ -1,11 +1,11 @@
-//! What the engine publishes about itself: read by listeners, metrics and tests, written only by the engine.
+//! The status that the engine publishes for the listeners, metrics and tests. Only the engine writes it.
 
 use balsa_raft::{Index, NodeId, Term};
 use balsa_store::FIRST_LEVEL;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// A cluster's identity, created at founding. Never 0.
+/// A cluster's ID, generated at bootstrap. Never 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);
 
@@ -21,111 +21,113 @@ impl fmt::Debug for ClusterId {
     }
 }
 
-/// The stage of a node's life.
+/// The lifecycle phase of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
-    /// A blank disk that waits to found a cluster with its peers.
+    /// The node has no data, and is waiting for its peers in order to bootstrap a cluster.
     Founding,
-    /// A blank disk that asks a running cluster to add it.
+    /// The node has no data, and is requesting to join a running cluster.
     Joining,
-    /// A member (or a learner) of a cluster.
+    /// The node is a voter or learner in a cluster.
     Running,
-    /// The node was removed from the cluster while it ran: it serves nothing, and joins anew when it is started again.
+    /// The node has been removed from the cluster. It serves no requests, and joins under a new ID after a restart.
     Removed,
-    /// It hands over, drains and stops.
+    /// The node is transferring leadership, draining requests and shutting down.
     Stopping,
 }
 
-/// A node's role.
+/// A node's Raft role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// Follows, votes.
+    /// A voter that replicates the leader's log.
     Follower,
-    /// Asks for votes (or for pre-votes).
+    /// A voter that is requesting votes or pre-votes.
     Candidate,
-    /// Leads.
+    /// The voter that accepts writes and replicates them.
     Leader,
-    /// Replicates, does not vote.
+    /// A member that replicates the log but does not vote.
     Learner,
 }
 
-/// A member, as the cluster's membership records it, and what this node knows of its state.
+/// A member's directory entry, combined with this node's observations of it.
 #[derive(Clone, PartialEq, Debug)]
 pub struct MemberStatus {
-    /// Its identity.
+    /// The member's node ID.
     pub id: NodeId,
-    /// Its slot: the stable name under which it is replaced.
+    /// The member's slot: a stable number that its replacement takes over.
     pub slot: u32,
-    /// Where peers reach it (`host:port`).
+    /// The member's address for peers, `host:port`.
     pub peer_address: String,
-    /// Where clients reach it (`host:port`): a hint.
+    /// The member's address for clients, `host:port`. Only a hint, since a client's network may differ.
     pub client_address: String,
-    /// Votes.
+    /// Whether the member is a voter rather than a learner.
     pub voter: bool,
-    /// The leader makes it a voter once it has caught up.
+    /// Whether the leader will promote this learner once it has caught up.
     pub promote: bool,
-    /// The last index that it is known to hold durably, as the leader knows or recently said.
+    /// The highest index that the member has stored durably, according to the leader. `None` without a recent report
+    /// from a leader.
     pub match_index: Option<Index>,
-    /// Whether it responds to the leader and has no disabling impairment, as the leader knows or recently said.
+    /// Whether the member responds to the leader and has no disabling impairment, or `None` if that is unknown.
     pub active: Option<bool>,
-    /// Its fault, if it has one and is not known to be silent.
+    /// The member's fault, if it has one and is not known to be unresponsive.
     pub impairment: Option<Impairment>,
-    /// The software version that it last reported, if any.
+    /// The software version that the member last reported.
     pub version: Option<String>,
-    /// The feature level that it supports, as it last reported.
+    /// The highest feature level that the member last reported supporting.
     pub feature_level: Option<u32>,
-    /// Its disk is nearly full, as it last reported.
+    /// Whether the member last reported that its disk is nearly full.
     pub is_low_on_disk: bool,
-    /// How long ago this node itself heard from it, in ms; `None`: not since its own start.
+    /// The time since this node last received a message from the member, in ms. `None` if there has been none since
+    /// startup.
     pub heard_ms_ago: Option<u64>,
-    /// The free space on its disk in bytes, as it last reported.
+    /// The free disk space that the member last reported, in bytes.
     pub free_bytes: Option<u64>,
 }
 
-/// The engine's state at one moment.
+/// A point-in-time view of the engine's state.
 #[derive(Clone, Debug)]
 pub struct Status {
-    /// The cluster; `None` before founding or joining.
+    /// The cluster's ID, or `None` before this node has bootstrapped or joined one.
     pub cluster: Option<ClusterId>,
-    /// This node; `None` before founding or joining.
+    /// This node's ID, or `None` before it has bootstrapped or joined a cluster.
     pub node: Option<NodeId>,
     /// This node's slot.
     pub slot: u32,
-    /// The stage of its life.
+    /// This node's lifecycle phase.
     pub phase: Phase,
-    /// What the node waits for, if it waits, for people to read.
+    /// A human-readable description of what this node is waiting for, if anything.
     pub waiting_for: Option<String>,
-    /// Its role.
+    /// This node's Raft role.
     pub role: Role,
-    /// Its term.
+    /// This node's current term.
     pub term: Term,
-    /// The leader it knows.
+    /// The current leader, if known.
     pub leader: Option<NodeId>,
-    /// The oldest entry still in the log.
+    /// The index of the oldest entry that the log retains.
     pub first_index: Index,
-    /// The newest entry in the log.
+    /// The index of the newest entry in the log.
     pub last_index: Index,
-    /// Committed up to here.
+    /// The highest index that this node knows to be committed.
     pub commit_index: Index,
-    /// Applied up to here.
+    /// The highest index that this node's store has applied.
     pub applied_index: Index,
-    /// This node has applied what was committed when it first heard from its leader after its start.
+    /// Whether this node has applied every entry that was committed when it first heard from a leader after startup.
     pub caught_up: bool,
-    /// The cluster's feature level, as far as this node has applied.
+    /// The cluster's feature level as of this node's applied index.
     pub feature_level: u32,
-    /// Cluster time in ms: the leader's own, or an estimate of it.
+    /// The cluster time in ms: exact on the leader, and estimated on other nodes.
     pub cluster_time_ms: u64,
-    /// Why writes that need room are refused, if they are.
+    /// The reason why writes that need disk space are being rejected, if they are.
     pub storage_full: Option<String>,
-    /// The size of this node's store on disk; `None`: not measured yet.
+    /// The size of this node's store on disk, or `None` if it has not been measured yet.
     pub store_bytes: Option<u64>,
-    /// The members, by slot.
+    /// The members, sorted by slot.
     pub members: Vec<MemberStatus>,
-    /// Leader changes seen since start.
+    /// The number of leader changes that this node has seen since startup.
     pub leader_changes: u64,
 }
 
-/// A node that is no member yet.
+/// The status of a node that has not joined a cluster yet.
 impl Default for Status {
     fn default() -> Status {
         Status {
@@ -153,12 +155,12 @@ impl Default for Status {
 }
 
 impl Status {
-    /// Whether this node is to become a voter, and is not one yet.
+    /// Returns whether this node is a learner that is waiting to be promoted.
     pub fn awaits_vote(&self) -> bool {
         self.members.iter().any(|member| Some(member.id) == self.node && member.promote && !member.voter)
     }
 
-    /// The client address of the leader, if known.
+    /// Returns the leader's client address, if known.
     pub fn leader_client_address(&self) -> Option<&str> {
         let leader = self.leader?;
         self.members.iter().find(|m| m.id == leader).map(|m| m.client_address.as_str())
@@ -168,30 +170,30 @@ impl Status {
 /// A fault of a member that still responds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Impairment {
-    /// Its disk has no space for log entries.
+    /// The member's disk has no space for log entries.
     DiskFull,
-    /// Its syncs fail, or take too long for an election to finish.
+    /// The member's disk syncs fail, or take too long for an election to finish.
     DiskStalled,
-    /// It has not acknowledged entries that the leader appended several seconds ago.
+    /// The member has not acknowledged entries that the leader appended several seconds ago.
     Behind,
-    /// It reaches the leader, but not another voter. The two cannot elect a leader together.
+    /// The member reaches the leader but not another voter, so those two cannot elect a leader together.
     Partitioned,
-    /// Its syncs are slow, but it can be part of a quorum.
+    /// The member's disk syncs are slow, but it can still be part of a quorum.
     DiskSlow,
 }
 
 impl Impairment {
-    /// Returns whether the member must be left out when counting how many others may fail.
+    /// Returns whether a member with this fault does not count towards the cluster's fault tolerance.
     pub fn is_disabling(self) -> bool {
         self != Impairment::DiskSlow
     }
 }
 
-/// A node's report about itself. The default reports no fault.
+/// A node's report of its own faults. The default value reports none.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SelfReport {
-    /// The fault of its disk.
+    /// The fault of the node's disk, if any.
     pub disk: Option<Impairment>,
-    /// The members to which it has no connection.
+    /// The members to which the node has no connection.
     pub disconnected: BTreeSet<NodeId>,
 }

@@ -1,10 +1,11 @@
-//! Disk space: what each node says about its disk, and which writes a leader takes.
+//! Disk space policy: nodes report their free space, and the leader decides which writes to accept.
 //!
-//! A node whose disk has less space left than the headroom is *low*, and tells the others. As long as a quorum is not low, a
-//! leader takes all writes, but one that is low itself hands over. Without such a quorum, or once the store has reached the
-//! quota, writes that need room are refused, and those that free room are taken ([`command::needs_room`]): entries are taken
-//! until only half of the headroom is left. Both states end by themselves if history takes the room, because it is then
-//! given up, or when keys are deleted.
+//! A node's disk is *low* if its free space is below the headroom. While a quorum is not low, the leader accepts all
+//! writes, but transfers leadership if its own disk is low. If no such quorum exists, or the store has reached its
+//! quota, the leader rejects writes that need space ([`command::needs_space`]) and accepts those that free it. This
+//! works because the log accepts entries until half of the headroom is left.
+//!
+//! The condition clears when keys are deleted. If MVCC history is using the space, the leader compacts it automatically.
 
 use super::Engine;
 use super::event::Tickets;
@@ -15,43 +16,42 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use super::event::Space;
 
-/// How many nodes that are not members are remembered at most.
-const STRANGERS_MAX: usize = 64;
+/// The limit on remembered disk reports, beyond which only those of members are added.
+const NON_MEMBERS_MAX: usize = 64;
 
-/// On the disk, the log may take this many times its limits, because each sync takes a physical block, however small its
-/// entries are.
+/// The factor by which the log's files may exceed the log's size limits. Every sync uses a whole disk block, however
+/// small its entries are.
 const LOG_FILES_TO_ENTRIES: u64 = 8;
 
-/// How long others have to make room before history is given up.
-const RELIEF_BEGINS_MS: u64 = 10_000;
-/// How often a node says how much room its disk has.
+/// How long operators and clients have to free disk space before the leader compacts history, in ms.
+const EMERGENCY_COMPACTION_DELAY_MS: u64 = 10_000;
+/// The interval at which a node reports its free disk space, in ms.
 const REPORT_INTERVAL_MS: u64 = 10_000;
-/// How long a compaction has to make room before more history is given up.
-const RELIEF_INTERVAL_MS: u64 = 60_000;
+/// How long a compaction has to free disk space before the leader compacts more history, in ms.
+const EMERGENCY_COMPACTION_INTERVAL_MS: u64 = 60_000;
 
-/// What a node knows about the cluster's disk space.
+/// This node's view of disk usage across the cluster.
 #[derive(Debug, Default)]
 pub(super) struct Storage {
     store_bytes: u64,
     log_bytes: u64,
-    /// The free space on this node's disk; `None`: not measured yet.
+    /// The free space on this node's disk, or `None` if it has not been measured yet.
     own_free_bytes: Option<u64>,
-    /// The free space on the disks of others, as they said. Bounded like `low`.
+    /// The free space that other nodes reported. Holds the members and at most [`NON_MEMBERS_MAX`] other nodes.
     free_bytes: BTreeMap<NodeId, u64>,
     reported_ms: u64,
-    /// This node's disk is low.
+    /// Whether this node's disk is low on space.
     is_low: bool,
-    /// Other nodes that said that their disks are low: members, and at most [`STRANGERS_MAX`] that this node does not know
-    /// yet.
+    /// The other nodes that reported a low disk. Holds members and at most [`NON_MEMBERS_MAX`] other nodes.
     low: BTreeSet<NodeId>,
-    /// Why a leader takes no writes that need room.
+    /// The reason for rejecting writes that need disk space, if there is one.
     full: Option<String>,
-    /// When part of the history is given up, if there is still no room by then.
-    relief_due_ms: u64,
+    /// The time at which the leader compacts history if the storage is still full.
+    compaction_due_ms: u64,
 }
 
 impl Storage {
-    /// Forgets all nodes except these.
+    /// Drops the disk reports of all nodes except `others`.
     pub(super) fn keep(&mut self, others: &BTreeSet<NodeId>) {
         self.low.retain(|id| others.contains(id));
         self.free_bytes.retain(|id, _| others.contains(id));
@@ -59,10 +59,11 @@ impl Storage {
 }
 
 impl<T: Tickets> Engine<T> {
-    /// The shell has checked the disk space.
+    /// Handles a new measurement of this node's disk usage.
     pub(super) fn handle_space(&mut self, space: Space) {
         let headroom = self.config.disk_headroom_bytes;
-        // A little more than was missing, so that the state does not change with each segment of the log.
+        // Hysteresis: a low disk needs extra free space to recover, so that the state does not flap with each log
+        // segment.
         let enough = if self.storage.is_low { headroom.saturating_add(headroom / 8) } else { headroom };
         let is_low = space.free_bytes < enough || space.is_store_full;
         self.storage.store_bytes = space.store_bytes;
@@ -77,73 +78,77 @@ impl<T: Tickets> Engine<T> {
                 true => {
                     tracing::warn!(node = %self.config.id, free_bytes, headroom, "the disk is nearly full")
                 }
-                false => tracing::info!(node = %self.config.id, free_bytes, "the disk has room again"),
+                false => {
+                    tracing::info!(node = %self.config.id, free_bytes, "the disk has enough free space again")
+                }
             }
         }
         if is_due || has_changed {
             self.storage.reported_ms = self.now_ms;
             self.introduce_to_all();
         }
-        self.judge_storage();
-        self.maybe_give_up_history();
+        self.update_storage_full();
+        self.maybe_compact_for_space();
     }
 
-    /// The size of the log that counts against its limits, in bytes: what its entries take in memory, or the part of that which
-    /// its files stand for.
+    /// Returns the log size that counts against its limits, in bytes: the larger of its entries' size in memory and its
+    /// scaled-down size on disk.
     pub(super) fn log_bytes(&self) -> usize {
         let files = self.storage.log_bytes / LOG_FILES_TO_ENTRIES;
         self.raft.log_bytes().max(usize::try_from(files).unwrap_or(usize::MAX))
     }
 
-    /// As leader without room: gives up half of the history, and later half of what is left. There may be nobody to do it,
-    /// and a few large keys that are often written can fill any disk with their past. Even if the older half took little,
-    /// the newer one may take much.
-    fn maybe_give_up_history(&mut self) {
+    /// As leader with full storage, compacts the older half of the MVCC history, and repeats that while the storage
+    /// stays full.
+    ///
+    /// A few large, frequently written keys can fill any disk with history, and no operator may be around to compact
+    /// it. Even if the older half freed little space, the newer half may free a lot.
+    fn maybe_compact_for_space(&mut self) {
         let bytes = self.storage.store_bytes;
-        // If the store takes this little, something else fills the disk, and giving up all of the history would not help.
+        // If the store is this small, something else is filling the disk, and compacting the history would not help.
         let may_help = self.meets_quota() || bytes >= self.config.disk_headroom_bytes / 8;
         if self.storage.full.is_some()
-            && self.now_ms >= self.storage.relief_due_ms
+            && self.now_ms >= self.storage.compaction_due_ms
             && may_help
             && let Some(revision) = self.leader_hints().half_of_history
             && self.compact(revision)
         {
-            self.storage.relief_due_ms = self.now_ms + RELIEF_INTERVAL_MS;
-            tracing::warn!(node = %self.config.id, revision, store_bytes = bytes, "compacting the history to make room");
+            self.storage.compaction_due_ms = self.now_ms + EMERGENCY_COMPACTION_INTERVAL_MS;
+            tracing::warn!(node = %self.config.id, revision, store_bytes = bytes, "compacting the history to free disk space");
         }
     }
 
-    /// As a new leader: the previous one may just have given up history.
-    pub(super) fn begin_relief_anew(&mut self) {
-        self.storage.relief_due_ms = self.now_ms + RELIEF_INTERVAL_MS;
+    /// Delays the next compaction for disk space on a new leader, because the previous leader may just have run one.
+    pub(super) fn postpone_emergency_compaction(&mut self) {
+        self.storage.compaction_due_ms = self.now_ms + EMERGENCY_COMPACTION_INTERVAL_MS;
     }
 
     fn meets_quota(&self) -> bool {
         self.config.quota_bytes > 0 && self.storage.store_bytes >= self.config.quota_bytes
     }
 
-    /// Another node said how its disk is.
+    /// Records another node's report of its disk space.
     pub(super) fn note_disk(&mut self, of: NodeId, is_low: bool, free_bytes: u64) {
         let Storage { low, free_bytes: all_free, .. } = &mut self.storage;
         let is_member = self.directory.get(of).is_some();
-        if free_bytes > 0 && (is_member || all_free.len() < STRANGERS_MAX) {
+        if free_bytes > 0 && (is_member || all_free.len() < NON_MEMBERS_MAX) {
             all_free.insert(of, free_bytes);
         }
-        let has_place = is_member || low.len() < STRANGERS_MAX;
+        let has_place = is_member || low.len() < NON_MEMBERS_MAX;
         let changed = if is_low && has_place { low.insert(of) } else { low.remove(&of) };
         if changed {
-            self.judge_storage();
+            self.update_storage_full();
         }
     }
 
-    /// The membership or the disk space has changed.
-    pub(super) fn judge_storage(&mut self) {
+    /// Recomputes whether writes that need space must be rejected, after a change in membership or disk usage.
+    pub(super) fn update_storage_full(&mut self) {
         let membership = self.raft.membership();
         let has_room = |id| Some(!self.is_low_on_disk(id));
         let (quota, store) = (self.config.quota_bytes, self.storage.store_bytes);
         let full = if self.meets_quota() {
             Some(format!(
-                "the store takes {store} bytes, the quota is {quota}: delete keys and compact the history"
+                "the store uses {store} bytes, the quota is {quota}: delete keys and compact the history"
             ))
         } else if joint_vote(membership, has_room) == VoteResult::Lost {
             let low: Vec<String> = membership
@@ -151,20 +156,23 @@ impl<T: Tickets> Engine<T> {
                 .filter(|id| self.is_low_on_disk(*id))
                 .map(|id| id.to_string())
                 .collect();
-            Some(format!("the disks of {} are nearly full: delete keys, or make room there", low.join(", ")))
+            Some(format!(
+                "the disks of {} are nearly full: delete keys, or free space on them",
+                low.join(", ")
+            ))
         } else {
             None
         };
         if full.is_some() != self.storage.full.is_some() {
             self.status_changed = true;
-            self.storage.relief_due_ms = self.now_ms + RELIEF_BEGINS_MS;
+            self.storage.compaction_due_ms = self.now_ms + EMERGENCY_COMPACTION_DELAY_MS;
             if self.raft.is_leader() {
                 match &full {
                     Some(why) => {
-                        tracing::warn!(node = %self.config.id, why, "writes that need room are refused")
+                        tracing::warn!(node = %self.config.id, why, "writes that need disk space are rejected")
                     }
                     None => {
-                        tracing::info!(node = %self.config.id, "writes that need room are accepted again")
+                        tracing::info!(node = %self.config.id, "writes that need disk space are accepted again")
                     }
                 }
             }
@@ -172,16 +180,17 @@ impl<T: Tickets> Engine<T> {
         self.storage.full = full;
     }
 
-    /// Whether a node's disk is low, as far as is known.
+    /// Returns whether a node's disk is known to be low on space.
     pub(super) fn is_low_on_disk(&self, id: NodeId) -> bool {
         if id == self.config.id { self.storage.is_low } else { self.storage.low.contains(&id) }
     }
 
-    /// The free space on a node's disk in bytes, as far as is known.
+    /// Returns the last known free space on a node's disk, in bytes.
     pub(super) fn free_bytes(&self, id: NodeId) -> Option<u64> {
-        match id == self.config.id {
-            true => self.storage.own_free_bytes,
-            false => self.storage.free_bytes.get(&id).copied(),
+        if id == self.config.id {
+            self.storage.own_free_bytes
+        } else {
+            self.storage.free_bytes.get(&id).copied()
         }
     }
 
@@ -190,21 +199,21 @@ impl<T: Tickets> Engine<T> {
         self.storage.own_free_bytes.map(|_| self.storage.store_bytes)
     }
 
-    /// Why writes that need room would be refused here, if this node led.
+    /// Returns the reason why this node, as leader, would reject writes that need disk space.
     pub(super) fn storage_full(&self) -> Option<&str> {
         self.storage.full.as_deref()
     }
 
-    /// As leader: why a command is refused, if it is.
-    pub(super) fn lacks_room(&self, command: &[u8]) -> Option<String> {
-        let full = self.storage.full.as_ref().filter(|_| command::needs_room(command))?;
+    /// As leader, returns the reason for rejecting a command if it needs disk space that the cluster lacks.
+    pub(super) fn storage_full_reason(&self, command: &[u8]) -> Option<String> {
+        let full = self.storage.full.as_ref().filter(|_| command::needs_space(command))?;
         Some(format!(
-            "{full} (deletes that ask for values need room, too: their answers are kept for retries)"
+            "{full} (deletes that return the previous values also need space, because responses are stored for retries)"
         ))
     }
 
-    /// As leader whose disk is low: hands over to the most up-to-date voter that has room.
-    pub(super) fn maybe_leave_to_roomier(&mut self) {
+    /// As leader with a low disk, transfers leadership to the most up-to-date voter that has enough space.
+    pub(super) fn maybe_transfer_for_disk_space(&mut self) {
         let leads = self.raft.is_leader() && self.stopping.is_none() && !self.raft.is_transferring();
         if !leads || !self.storage.is_low || self.storage.full.is_some() {
             return;
@@ -213,12 +222,12 @@ impl<T: Tickets> Engine<T> {
         let fit = others.filter(|id| {
             self.raft.membership().is_voter(*id) && self.connected.contains(id) && self.is_alive(*id)
         });
-        let roomier = fit.filter(|id| !self.is_low_on_disk(*id));
-        let next = roomier.max_by_key(|id| self.raft.peer_status(*id).map(|peer| peer.matched));
+        let with_space = fit.filter(|id| !self.is_low_on_disk(*id));
+        let next = with_space.max_by_key(|id| self.raft.peer_status(*id).map(|peer| peer.matched));
         if next.is_some() && self.raft.transfer_leadership(next).is_ok() {
             tracing::info!(
                 node = %self.config.id, to = next.map(tracing::field::display),
-                "the disk is nearly full: handing leadership over"
+                "the disk is nearly full: transferring leadership"
             );
         }
     }

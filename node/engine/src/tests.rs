@@ -1,4 +1,4 @@
-//! One engine, whose peers are played by hand: what it answers, and when.
+//! Unit tests of a single engine. Each test plays the peers, the log and the store, and checks the engine's effects.
 
 mod health;
 mod levels;
@@ -65,7 +65,7 @@ fn config() -> EngineConfig {
     }
 }
 
-/// The store's hints once these are applied, too.
+/// Returns the store's hints after applying `committed`.
 fn after(before: LeaderHints, committed: &[Committed<Numbers>]) -> LeaderHints {
     let commands = committed.iter().filter_map(|committed| command::decode(&committed.entry.data).ok());
     let raised = commands.filter_map(|(_, command)| match command.operation {
@@ -85,12 +85,12 @@ fn membership() -> Membership {
     Membership { voters: ids.into(), context: directory.to_context(), ..Membership::default() }
 }
 
-/// The clock of a cluster that has just been founded.
+/// Returns the clock of a newly bootstrapped cluster.
 fn clock() -> ClusterClock {
     ClusterClock::new(Index::ZERO, 0)
 }
 
-/// A follower that holds the founding entry.
+/// Returns a follower whose log holds only the bootstrap entry.
 fn follower() -> Engine<Numbers> {
     let restored = Restored {
         hard_state: HardState { term: TERM, vote: None },
@@ -115,7 +115,7 @@ fn heartbeat(engine: &mut Engine<Numbers>, now_ms: u64) {
     says(engine, now_ms, Body::Heartbeat { commit: Index(0), context: 0 });
 }
 
-/// A follower with a connection to its leader; its store has applied nothing.
+/// Returns a follower that is connected to its leader, and has applied nothing.
 fn connected() -> Engine<Numbers> {
     let mut engine = follower();
     heartbeat(&mut engine, 0);
@@ -158,7 +158,7 @@ fn a_write_that_never_left_was_not_applied() {
     assert_eq!(at_deadline(&mut engine), [WriteError::Unavailable(Unavailable::NoLeader)]);
 }
 
-/// Its own timer would take a thousand ticks.
+/// The election timeout is a thousand ticks here, so only the broken connection can trigger the election.
 #[test]
 fn a_follower_asks_for_votes_as_soon_as_its_connection_to_the_leader_breaks() {
     let mut engine = connected();
@@ -173,7 +173,7 @@ fn a_follower_asks_for_votes_as_soon_as_its_connection_to_the_leader_breaks() {
 }
 
 #[test]
-fn a_repeatable_write_that_may_have_arrived_stays_unknown_whatever_becomes_of_its_next_attempt() {
+fn retried_write_keeps_its_unknown_outcome() {
     let forwarding = || {
         let mut engine = connected();
         let id = forwarded_id(&write(&mut engine, true)).unwrap();
@@ -186,7 +186,7 @@ fn a_repeatable_write_that_may_have_arrived_stays_unknown_whatever_becomes_of_it
     assert!(answers(engine.finish()).is_empty());
     assert!(matches!(at_deadline(&mut engine)[..], [WriteError::Unknown { .. }]));
 
-    // The leader lost track of it, gets it again, and refuses it.
+    // The leader reports an unknown outcome, and then rejects the retry.
     let reply =
         |id, result| Event::Message { from: LEADER, message: PeerMessage::ForwardReply { id, result } };
     for refused in [ForwardResult::Overloaded, ForwardResult::StorageFull("full".into())] {
@@ -197,7 +197,7 @@ fn a_repeatable_write_that_may_have_arrived_stays_unknown_whatever_becomes_of_it
         assert!(matches!(answers(engine.finish())[..], [WriteError::Unknown { .. }]));
     }
 
-    // Refused the first time, it was certainly not applied.
+    // A write that is rejected on its first attempt was definitely not applied.
     let (mut engine, id) = forwarding();
     engine.handle(1, reply(id, ForwardResult::Overloaded));
     assert!(matches!(
@@ -207,7 +207,7 @@ fn a_repeatable_write_that_may_have_arrived_stays_unknown_whatever_becomes_of_it
 }
 
 #[test]
-fn a_node_that_lags_has_not_caught_up_and_does_not_pass_for_fresh() {
+fn lagging_node_is_neither_caught_up_nor_fresh() {
     let mut engine = follower();
     heartbeat(&mut engine, 10);
     assert!(!engine.status().caught_up, "a heartbeat tells only what this node holds");
@@ -226,7 +226,7 @@ fn a_node_that_lags_has_not_caught_up_and_does_not_pass_for_fresh() {
     assert_eq!(engine.fresh_ms(), 50);
     assert_eq!(engine.clock.stamp(60), 77_000, "cluster time goes on from the snapshot's");
 
-    // It now hears from another leader, which may have committed anything.
+    // The node now hears from a new leader, whose commit index is unknown.
     let next = Term(TERM.0 + 1);
     let says = |engine: &mut Engine<Numbers>, now_ms, body| {
         let message = PeerMessage::Raft(Message { from: OTHER, to: ME, term: next, body });
@@ -241,7 +241,7 @@ fn a_node_that_lags_has_not_caught_up_and_does_not_pass_for_fresh() {
 }
 
 #[test]
-fn a_leader_that_this_nodes_old_membership_does_not_list_is_answered_all_the_same() {
+fn follower_connects_to_a_leader_missing_from_its_membership() {
     let mut engine = follower();
     let stranger = NodeId(9);
     let message = |message| Event::Message { from: stranger, message };
@@ -269,10 +269,10 @@ fn a_leader_that_this_nodes_old_membership_does_not_list_is_answered_all_the_sam
     assert_eq!(peers.len(), 3);
 }
 
-/// The member was restarted at another address, or this membership is old. No leader records the new address before it
-/// reaches the member.
+/// A member's recorded address is stale if it restarted elsewhere, or if this node's membership is old. A leader cannot
+/// record the new address until it can reach the member.
 #[test]
-fn a_member_that_the_membership_lists_elsewhere_is_answered_where_it_says_that_it_is() {
+fn member_is_dialled_at_its_self_reported_address() {
     let mut engine = follower();
     let peer_of = |effects: Vec<Effect<Numbers>>, id: NodeId| {
         let peers = effects.into_iter().rev().find_map(|effect| match effect {
@@ -296,7 +296,7 @@ fn a_member_that_the_membership_lists_elsewhere_is_answered_where_it_says_that_i
     let both = Some("moved:3300,node-1:3300");
     assert_eq!(peer_of(introduce(&mut engine, "moved:3300"), LEADER).as_deref(), both);
 
-    // A snapshot brings a membership that still has the old address, then the log one that has the new one.
+    // A snapshot delivers a membership with the old address, and then the log delivers one with the new address.
     let install = |engine: &mut Engine<Numbers>, index: u64, membership: Membership| {
         let meta = SnapshotMeta { index: Index(index), term: TERM, membership: Arc::new(membership) };
         engine.handle(3, Event::SnapshotInstalled { meta, time_ms: 1, hints: LeaderHints::default() });
@@ -312,9 +312,10 @@ fn a_member_that_the_membership_lists_elsewhere_is_answered_where_it_says_that_i
     assert_eq!(peer_of(introduce(&mut engine, "moved:3300"), LEADER), None, "that is known");
 }
 
-/// Members of a cluster that lost its leader: this node's membership is old, and without its vote there is no new leader.
+/// If the cluster has lost its leader and this node's membership is old, an election may need this node's vote for an
+/// unlisted candidate.
 #[test]
-fn a_candidate_that_this_nodes_old_membership_does_not_list_is_answered_all_the_same() {
+fn voter_connects_to_a_candidate_missing_from_its_membership() {
     let mut engine = follower();
     let stranger = NodeId(9);
     let message = |message| Event::Message { from: stranger, message };
@@ -341,7 +342,7 @@ fn a_candidate_that_this_nodes_old_membership_does_not_list_is_answered_all_the_
     };
     assert_eq!(is_peer(asks(2, &mut engine)), Some(true));
     assert_eq!(is_peer(asks(3, &mut engine)), None, "it is one");
-    // It is no longer a candidate once it stops asking.
+    // The node stops counting as a candidate once its vote requests stop.
     let mut ends = (4..30_000).step_by(100).filter_map(|now_ms| {
         engine.handle(now_ms, Event::Tick);
         is_peer(engine.finish())
@@ -368,13 +369,13 @@ fn a_node_introduces_itself_first_on_each_connection() {
 }
 
 #[test]
-fn a_leader_passes_for_fresh_as_of_its_question_and_only_once_a_quorum_has_answered() {
+fn leader_is_fresh_only_after_a_quorum_confirms() {
     let mut engine = follower();
     let message = |from, term, body| {
         let message = PeerMessage::Raft(Message { from, to: ME, term, body });
         Event::Message { from, message }
     };
-    // The leader hands over; a vote and a copy of the no-op make this node the next one.
+    // The leader transfers leadership. One vote elects this node, and one acknowledgement commits its no-op.
     heartbeat(&mut engine, 0);
     let persist = |engine: &mut Engine<Numbers>, now_ms, events: Vec<Event<Numbers>>| {
         for event in events {
@@ -406,13 +407,13 @@ fn a_leader_passes_for_fresh_as_of_its_question_and_only_once_a_quorum_has_answe
     assert_eq!(engine.fresh_ms(), 10);
 }
 
-/// A node that leads alone, with a learner; everything that it hands out is done at once.
+/// A sole voter with a learner. The harness completes its log writes and applies its entries immediately.
 struct Leading {
     engine: Engine<Numbers>,
     now_ms: u64,
-    /// What the store says whenever something was applied.
+    /// The hints that the simulated store reports after each apply.
     hints: LeaderHints,
-    /// The newest stamp in the log.
+    /// The newest timestamp in the log.
     stamp_ms: u64,
 }
 
@@ -439,7 +440,7 @@ impl Leading {
         self.give(Event::Tick)
     }
 
-    /// Handles an event, and does what follows from it. Returns the effects that are left for the test.
+    /// Handles an event, and executes the resulting log and apply effects. Returns the other effects.
     fn give(&mut self, event: Event<Numbers>) -> Vec<Effect<Numbers>> {
         self.engine.handle(self.now_ms, event);
         let mut left = Vec::new();
@@ -467,7 +468,7 @@ impl Leading {
         }
     }
 
-    /// Writes 100 bytes this many times. Returns the last index.
+    /// Performs `times` writes of 100 bytes each, and returns the last log index.
     fn write(&mut self, times: u64) -> Index {
         for _ in 0..times {
             let command = Bytes::from_static(&[0; 100]);
@@ -476,7 +477,7 @@ impl Leading {
         self.engine.raft().last_index()
     }
 
-    /// A peer is heard from.
+    /// Delivers a Raft message from a peer.
     fn hears(&mut self, from: NodeId, body: Body) -> Vec<Effect<Numbers>> {
         let message = Message { from, to: ME, term: self.engine.raft().term(), body };
         self.give(Event::Message { from, message: PeerMessage::Raft(message) })
@@ -486,7 +487,7 @@ impl Leading {
         self.hears(from, Body::AppendAccepted { match_index })
     }
 
-    /// Flushes everything twice, because the log is released one flush late. Returns where the log begins then.
+    /// Flushes twice, because the log is released one flush late. Returns the log's new first index.
     fn flush(&mut self) -> Index {
         for _ in 0..2 {
             self.give(Event::Flushed(self.engine.raft().applied_index()));
@@ -494,7 +495,7 @@ impl Leading {
         self.engine.raft().first_index()
     }
 
-    /// The log no longer has what `peer` needs, and the peer is heard from: it needs a snapshot.
+    /// Delivers a response from a peer whose entries have been released, so that it needs a snapshot.
     fn needs_snapshot(&mut self, peer: NodeId) -> Vec<Effect<Numbers>> {
         let mut all = Vec::new();
         for _ in 0..20 {
@@ -516,13 +517,13 @@ fn begins(effects: &[Effect<Numbers>]) -> Vec<NodeId> {
 }
 
 #[test]
-fn the_log_keeps_what_a_follower_that_lives_has_not_got() {
+fn log_retains_entries_that_a_live_follower_needs() {
     let mut leading = Leading::new();
     let got = leading.write(5);
     leading.accepts(OTHER, got);
     leading.write(5);
     assert_eq!(leading.flush(), got.next());
-    // But not for a follower that has long been silent.
+    // The log is not retained for a follower that has been silent for a long time.
     while leading.engine.is_alive(OTHER) {
         leading.tick();
     }
@@ -535,13 +536,13 @@ fn the_log_is_kept_for_followers_up_to_a_bound() {
     let mut leading = Leading::new();
     let got = leading.write(1);
     leading.accepts(OTHER, got);
-    let last = leading.write(100); // more than may be held
+    let last = leading.write(100); // exceeds `log_hold_bytes`
     assert!(leading.engine.raft().log_bytes() > config().log_hold_bytes);
     assert_eq!(leading.flush(), last.next());
 }
 
 #[test]
-fn a_snapshots_receiver_finds_the_log_behind_it_and_needs_no_second_one() {
+fn log_after_a_snapshot_is_retained_for_its_receiver() {
     let mut leading = Leading::new();
     leading.write(5);
     let at = leading.engine.raft().last_index();
@@ -550,7 +551,7 @@ fn a_snapshots_receiver_finds_the_log_behind_it_and_needs_no_second_one() {
     let effects = leading.give(Event::SnapshotBegun { to: OTHER, index: at });
     assert!(matches!(effects[..], [Effect::StreamSnapshot { to: OTHER, .. }]), "{effects:?}");
 
-    // While it is on its way, and while it is installed, the log stays.
+    // The log is retained while the snapshot is transferred and installed.
     leading.write(5);
     assert_eq!(leading.flush(), at.next());
     leading.give(Event::SnapshotSent { to: OTHER, index: Some(at) });
@@ -571,9 +572,9 @@ fn a_snapshots_receiver_finds_the_log_behind_it_and_needs_no_second_one() {
     assert_eq!(leading.flush(), last.next());
 }
 
-/// Otherwise a peer of a large store would need one snapshot after the other for as long as much is written (hazard 27).
+/// Without write throttling, a peer of a large store would need one snapshot after another under sustained load.
 #[test]
-fn writes_give_way_while_the_log_fills_behind_a_snapshot() {
+fn writes_are_throttled_while_a_peer_catches_up_from_a_snapshot() {
     let mut leading = Leading::new();
     leading.write(5);
     let at = leading.engine.raft().last_index();
@@ -594,7 +595,7 @@ fn writes_give_way_while_the_log_fills_behind_a_snapshot() {
     }
     assert!(refused > 0 && taken > 10, "{refused} refused, {taken} taken");
     assert_eq!(leading.engine.raft().first_index(), at.next(), "its receiver finds the log behind it");
-    // It has caught up: nobody has to wait any more.
+    // The peer has caught up, so writes are no longer throttled.
     leading.give(Event::SnapshotSent { to: OTHER, index: Some(at) });
     leading.hears(OTHER, Body::SnapshotInstalled { match_index: at });
     let last = leading.engine.raft().last_index();
@@ -604,7 +605,7 @@ fn writes_give_way_while_the_log_fills_behind_a_snapshot() {
 }
 
 #[test]
-fn snapshots_beyond_the_bound_wait_and_one_that_is_given_up_makes_room() {
+fn concurrent_snapshots_are_limited() {
     let mut leading = Leading::new();
     leading.write(5);
     let at = leading.engine.raft().last_index();
@@ -619,7 +620,7 @@ fn snapshots_beyond_the_bound_wait_and_one_that_is_given_up_makes_room() {
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_begun_makes_room_for_another() {
+fn snapshot_that_fails_to_start_frees_its_capacity() {
     let mut leading = Leading::new();
     let gone = leading.write(5);
     leading.flush();
@@ -632,9 +633,9 @@ fn a_snapshot_that_cannot_be_begun_makes_room_for_another() {
     assert_eq!(begins(&leading.needs_snapshot(LEADER)), [LEADER]);
 }
 
-/// A leader that was stopped for a minute stamps that minute on its next entries, and is deposed.
+/// A leader that was paused for a minute stamps that minute on its next entries, and is then deposed.
 #[test]
-fn time_that_was_stamped_on_what_gave_way_ends_nothing_early() {
+fn overwritten_timestamps_do_not_expire_leases_early() {
     let mut engine = follower();
     for (term, stamp_ms) in [(TERM, 60_000), (TERM.next(), 20)] {
         let data = command::stamp(Bytes::from_static(&[0; 100]), stamp_ms);
@@ -650,7 +651,7 @@ fn time_that_was_stamped_on_what_gave_way_ends_nothing_early() {
 }
 
 #[test]
-fn an_older_word_of_the_store_that_comes_late_does_not_hide_what_is_to_end() {
+fn stale_store_hints_do_not_hide_a_pending_expiry() {
     let mut leading = Leading::new();
     leading.hints.due_ms = Some(500);
     let last = leading.write(2);
@@ -661,9 +662,9 @@ fn an_older_word_of_the_store_that_comes_late_does_not_hide_what_is_to_end() {
     assert_eq!(leading.engine.raft().last_index(), last.next(), "nothing ends what is due");
 }
 
-/// The next leader continues from the newest stamp in the log: time that is missing there would be added to every lease.
+/// The next leader continues from the newest timestamp in the log, so any unlogged time would extend every lease.
 #[test]
-fn the_log_knows_the_time_while_something_is_to_end_and_is_left_alone_else() {
+fn idle_leader_logs_time_only_while_something_can_expire() {
     let mut leading = Leading::new();
     let idle_from = leading.write(1);
     for _ in 0..1_000 {
@@ -681,7 +682,7 @@ fn the_log_knows_the_time_while_something_is_to_end_and_is_left_alone_else() {
     assert!((25..=31).contains(&entries), "{entries} entries in 30 s");
 }
 
-/// There is one for each millisecond in which something was written.
+/// The clock keeps one timestamp for each millisecond with a write, so it must drop the committed ones.
 #[test]
 fn the_clock_forgets_the_stamps_of_what_is_committed() {
     let mut leading = Leading::new();
@@ -693,9 +694,9 @@ fn the_clock_forgets_the_stamps_of_what_is_committed() {
     assert!(clock.matches("), (").count() <= 1, "{clock}");
 }
 
-/// A follower that is a little behind must not need a snapshot for that, and then another one (hazard 27).
+/// A follower that lags slightly must catch up from the log, without needing a snapshot.
 #[test]
-fn the_log_keeps_what_the_slowest_follower_that_lives_has_not_got() {
+fn log_retains_entries_for_the_slowest_live_follower() {
     let mut leading = Leading::new();
     let slow = leading.write(5);
     leading.accepts(OTHER, slow);

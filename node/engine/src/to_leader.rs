@@ -1,104 +1,109 @@
-//! What writes, reads and changes of membership have in common: questions to the leader, and entries that are to be committed.
+//! Tracking of pending requests, shared by writes, reads and membership changes: requests sent to the leader, and
+//! proposed entries that have not committed yet.
 //!
-//! Whoever waits is in one place, and is taken out of it to be answered. So each gets exactly one answer.
+//! A pending request is stored in exactly one collection and is removed from it to be completed, so it gets exactly one
+//! response.
 
 use balsa_raft::{Entry, Index, NodeId, Term};
 use std::collections::BTreeMap;
 
-/// Questions that a leader was asked and has not answered yet, by ID.
-pub(super) struct Asked<Q> {
+/// Requests that were sent to a leader and have no response yet, by request ID.
+pub(super) struct ForwardedRequests<Q> {
     open: BTreeMap<u64, (NodeId, Q)>,
     last_id: u64,
 }
 
-impl<Q> Asked<Q> {
-    /// No questions. No ID above `last_id` may have been used with a peer that still remembers it.
-    pub(super) fn new(last_id: u64) -> Asked<Q> {
-        Asked { open: BTreeMap::new(), last_id }
+impl<Q> ForwardedRequests<Q> {
+    /// Creates an empty table whose IDs start above `last_id`. No peer may still remember a higher ID from this node.
+    pub(super) fn new(last_id: u64) -> ForwardedRequests<Q> {
+        ForwardedRequests { open: BTreeMap::new(), last_id }
     }
 
-    /// An ID that was not used yet.
+    /// Allocates the next request ID.
     pub(super) fn take_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
     }
 
-    /// `leader` was asked.
-    pub(super) fn insert(&mut self, id: u64, leader: NodeId, question: Q) {
-        self.open.insert(id, (leader, question));
+    /// Records that a request was sent to `leader`.
+    pub(super) fn insert(&mut self, id: u64, leader: NodeId, request: Q) {
+        self.open.insert(id, (leader, request));
     }
 
-    /// An answer came: takes out the question, unless another node was asked, or it is no longer open.
+    /// Removes and returns the request that a response belongs to. Returns `None` if the request is no longer pending,
+    /// or was sent to a node other than `from`.
     pub(super) fn answered(&mut self, from: NodeId, id: u64) -> Option<Q> {
         self.open.get(&id).filter(|(leader, _)| *leader == from)?;
         self.not_sent(id)
     }
 
-    /// The question did not leave this node.
+    /// Removes and returns a request that could not be sent.
     pub(super) fn not_sent(&mut self, id: u64) -> Option<Q> {
-        self.open.remove(&id).map(|(_, question)| question)
+        self.open.remove(&id).map(|(_, request)| request)
     }
 
-    /// Takes out what `is_over` says of the question and who was asked.
+    /// Removes and returns the requests for which `is_over(leader, request)` is true.
     pub(super) fn take_if(&mut self, mut is_over: impl FnMut(NodeId, &Q) -> bool) -> Vec<Q> {
-        let over = self.open.extract_if(.., |_, (leader, question)| is_over(*leader, question));
-        over.map(|(_, (_, question))| question).collect()
+        let over = self.open.extract_if(.., |_, (leader, request)| is_over(*leader, request));
+        over.map(|(_, (_, request))| request).collect()
     }
 
-    /// All that are open.
+    /// Iterates over the pending requests.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Q> {
-        self.open.values_mut().map(|(_, question)| question)
+        self.open.values_mut().map(|(_, request)| request)
     }
 
-    /// How many are open.
+    /// Returns the number of pending requests.
     pub(super) fn len(&self) -> usize {
         self.open.len()
     }
 }
 
-/// Those who wait until an entry is committed that this node has appended as leader.
-pub(super) struct Appended<W>(BTreeMap<(Index, Term), W>);
+/// Callers that are waiting for entries, which this node appended as leader, to commit.
+pub(super) struct PendingEntries<W>(BTreeMap<(Index, Term), W>);
 
-/// What became of an entry.
+/// The final outcome of a proposed entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Fate {
-    /// It is committed.
+pub(super) enum EntryOutcome {
+    /// The entry was committed.
     Committed,
-    /// Another leader's entry is committed in its place.
+    /// Another leader's entry was committed at the same index.
     Overwritten,
-    /// This node did not see what was committed in its place: a snapshot passed it.
+    /// A snapshot skipped the entry's index, so this node cannot tell which entry was committed there.
     Unseen,
 }
 
-impl<W> Appended<W> {
-    /// Nobody waits.
-    pub(super) fn new() -> Appended<W> {
-        Appended(BTreeMap::new())
+impl<W> PendingEntries<W> {
+    pub(super) fn new() -> PendingEntries<W> {
+        PendingEntries(BTreeMap::new())
     }
 
-    /// `who` waits for the entry.
-    pub(super) fn insert(&mut self, term: Term, index: Index, who: W) {
-        self.0.insert((index, term), who);
+    /// Registers a caller that waits for the entry with this term and index.
+    pub(super) fn insert(&mut self, term: Term, index: Index, waiter: W) {
+        self.0.insert((index, term), waiter);
     }
 
-    /// An entry is committed. Takes out, one after the other, those whose fate is known by that.
-    pub(super) fn take_settled(&mut self, committed: &Entry) -> Option<(Fate, W)> {
+    /// Removes and returns the next caller whose outcome is decided by the commit of `committed`. Call until it returns
+    /// `None`.
+    pub(super) fn take_settled(&mut self, committed: &Entry) -> Option<(EntryOutcome, W)> {
         let first = self.0.first_entry().filter(|first| first.key().0 <= committed.index)?;
         let (index, term) = *first.key();
-        let fate = match index == committed.index {
-            true if term == committed.term => Fate::Committed,
-            true => Fate::Overwritten,
-            false => Fate::Unseen,
+        let fate = if index != committed.index {
+            EntryOutcome::Unseen
+        } else if term == committed.term {
+            EntryOutcome::Committed
+        } else {
+            EntryOutcome::Overwritten
         };
         Some((fate, first.remove()))
     }
 
-    /// Takes out those of whom `is_over` is true.
+    /// Removes and returns the callers for which `is_over` is true.
     pub(super) fn take_if(&mut self, mut is_over: impl FnMut(&W) -> bool) -> Vec<W> {
-        self.0.extract_if(.., |_, who| is_over(who)).map(|(_, who)| who).collect()
+        self.0.extract_if(.., |_, waiter| is_over(waiter)).map(|(_, waiter)| waiter).collect()
     }
 
-    /// How many wait.
+    /// Returns the number of waiting callers.
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }

@@ -1,35 +1,38 @@
-//! Writes in progress: waiting for a leader, proposed here, or forwarded to the leader.
+//! The write path: each pending write is waiting for a leader, proposed by this node, or forwarded to the leader.
 //!
-//! Each write is in exactly one place and is answered exactly once. What can be said about a write that failed depends on
-//! where it was. One that was waiting was not applied; nor was one whose entry lost its index to another leader's. The
-//! outcome of all others is unknown, and stays unknown if they are tried again.
+//! A write is in exactly one of those states, and gets exactly one response. If it fails, its state determines the
+//! outcome. A write that was still waiting was not applied, and neither was one whose entry a later leader overwrote. A
+//! proposed or forwarded write that times out has an unknown outcome, which stays unknown even if a retry is then
+//! rejected.
 
 use super::event::{Effect, Origin, Tickets};
 use super::message::{ForwardResult, PeerMessage};
 use super::request::{Unavailable, WriteError};
-use super::to_leader::{Appended, Asked, Fate};
-use super::{Engine, Link};
+use super::to_leader::{EntryOutcome, ForwardedRequests, PendingEntries};
+use super::{Engine, LeaderRoute};
 use balsa_raft::{Entry, Index, NodeId, ProposeError, Term};
 use balsa_store::command::{self, Command, Operation};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// A client's write that is in no other place yet, or was refused and may be tried again.
-pub(super) struct Waiting<T: Tickets> {
+/// A write from a local client that is waiting for a leader or has been forwarded to one.
+pub(super) struct PendingWrite<T: Tickets> {
     pub(super) ticket: T::Write,
     pub(super) command: Bytes,
     repeatable: bool,
     deadline_ms: u64,
-    /// An earlier attempt may have been applied: however this one ends, the outcome is unknown.
+    /// Whether an earlier attempt may have been applied. If so, any later failure is reported as an unknown outcome.
     maybe_applied: bool,
 }
 
-impl<T: Tickets> Waiting<T> {
-    /// What is true of the write, given what ended its last attempt.
+impl<T: Tickets> PendingWrite<T> {
+    /// Returns the error to report for the last attempt's `error`: an unknown outcome if an earlier attempt may have
+    /// been applied.
     pub(super) fn failure(&self, error: WriteError) -> WriteError {
-        match self.maybe_applied {
-            true => WriteError::Unknown { why: "an earlier attempt may have been applied" },
-            false => error,
+        if self.maybe_applied {
+            WriteError::Unknown { why: "an earlier attempt may have been applied" }
+        } else {
+            error
         }
     }
 }
@@ -38,36 +41,40 @@ impl<T: Tickets> Waiting<T> {
 struct Proposed<T: Tickets> {
     origin: Origin<T>,
     deadline_ms: u64,
-    /// An earlier attempt of a local write, which went to another leader, may have been applied.
+    /// Whether an earlier attempt, forwarded to a previous leader, may have been applied.
     maybe_applied: bool,
 }
 
-/// All writes in progress.
+/// The pending writes, grouped by state.
 pub(super) struct Writes<T: Tickets> {
-    waiting: VecDeque<Waiting<T>>,
-    proposed: Appended<Proposed<T>>,
-    forwarded: Asked<Waiting<T>>,
+    waiting: VecDeque<PendingWrite<T>>,
+    proposed: PendingEntries<Proposed<T>>,
+    forwarded: ForwardedRequests<PendingWrite<T>>,
 }
 
 impl<T: Tickets> Writes<T> {
-    /// No writes; `last_id` as in [`Asked::new`].
+    /// Creates an empty set of writes. IDs of forwarded requests start above `last_id`.
     pub(super) fn new(last_id: u64) -> Writes<T> {
-        Writes { waiting: VecDeque::new(), proposed: Appended::new(), forwarded: Asked::new(last_id) }
+        Writes {
+            waiting: VecDeque::new(),
+            proposed: PendingEntries::new(),
+            forwarded: ForwardedRequests::new(last_id),
+        }
     }
 
-    /// Adds a write to those that wait.
-    pub(super) fn wait(&mut self, write: Waiting<T>) {
+    /// Queues a write for a later attempt.
+    pub(super) fn wait(&mut self, write: PendingWrite<T>) {
         self.waiting.push_back(write);
     }
 
-    /// How many are in progress.
+    /// Returns the number of pending writes in all states.
     pub(super) fn len(&self) -> usize {
         self.waiting.len() + self.proposed.len() + self.forwarded.len()
     }
 }
 
 impl<T: Tickets> Engine<T> {
-    /// A client's write arrives.
+    /// Admits a write from a local client, or rejects it if too many are pending.
     pub(super) fn handle_write(
         &mut self,
         ticket: T::Write,
@@ -76,54 +83,52 @@ impl<T: Tickets> Engine<T> {
         deadline_ms: u64,
     ) {
         if self.writes.len() >= self.config.max_writes {
-            let error = Unavailable::Overloaded { what: "writes under way" }.into();
+            let error = Unavailable::Overloaded { what: "too many pending writes" }.into();
             return self.effects.push(Effect::AnswerWrite(ticket, Err(error)));
         }
-        self.place(Waiting { ticket, command, repeatable, deadline_ms, maybe_applied: false });
+        self.dispatch_write(PendingWrite { ticket, command, repeatable, deadline_ms, maybe_applied: false });
     }
 
-    /// Tries the waiting writes again: the leader may be known now.
-    pub(super) fn place_waiting(&mut self) {
-        if self.writes.waiting.is_empty() || self.link_to_leader() == Link::None {
+    /// Retries the waiting writes if a leader is reachable.
+    pub(super) fn dispatch_waiting_writes(&mut self) {
+        if self.writes.waiting.is_empty() || self.route_to_leader() == LeaderRoute::None {
             return;
         }
         for write in std::mem::take(&mut self.writes.waiting) {
-            self.place(write);
+            self.dispatch_write(write);
         }
     }
 
-    /// Proposes a write, forwards it, or lets it wait.
-    fn place(&mut self, write: Waiting<T>) {
-        let write = match self.lacks_level(&write.command) {
-            true => self.hold_for_level(write),
-            false => Some(write),
-        };
+    /// Proposes a write if this node is the leader, forwards it if the leader is connected, and queues it otherwise.
+    fn dispatch_write(&mut self, write: PendingWrite<T>) {
+        let write = if self.lacks_level(&write.command) { self.hold_for_level(write) } else { Some(write) };
         let Some(write) = write else { return };
-        match self.link_to_leader() {
-            Link::Here => self.propose_local(write),
-            Link::Peer(leader) => {
+        match self.route_to_leader() {
+            LeaderRoute::Here => self.propose_local(write),
+            LeaderRoute::Peer(leader) => {
                 let id = self.writes.forwarded.take_id();
                 let message = PeerMessage::Forward { id, command: write.command.clone() };
                 self.writes.forwarded.insert(id, leader, write);
                 self.effects.push(Effect::Send { to: leader, message });
             }
-            Link::None => self.writes.waiting.push_back(write),
+            LeaderRoute::None => self.writes.waiting.push_back(write),
         }
     }
 
-    fn propose_local(&mut self, write: Waiting<T>) {
-        if let Some(why) = self.lacks_room(&write.command) {
+    fn propose_local(&mut self, write: PendingWrite<T>) {
+        if let Some(why) = self.storage_full_reason(&write.command) {
             let error = write.failure(WriteError::StorageFull { why });
             return self.effects.push(Effect::AnswerWrite(write.ticket, Err(error)));
         }
-        if self.gives_way_to_snapshots(write.command.len()) {
-            let error =
-                write.failure(Unavailable::Overloaded { what: "writes while a member catches up" }.into());
+        if self.is_throttled_for_snapshots(write.command.len()) {
+            let error = write.failure(
+                Unavailable::Overloaded { what: "writes are throttled while a member catches up" }.into(),
+            );
             return self.effects.push(Effect::AnswerWrite(write.ticket, Err(error)));
         }
         match self.propose_stamped(write.command.clone()) {
             Ok((term, index)) => {
-                let Waiting { ticket, deadline_ms, maybe_applied, .. } = write;
+                let PendingWrite { ticket, deadline_ms, maybe_applied, .. } = write;
                 let proposed = Proposed { origin: Origin::Local(ticket), deadline_ms, maybe_applied };
                 self.writes.proposed.insert(term, index, proposed);
             }
@@ -143,27 +148,29 @@ impl<T: Tickets> Engine<T> {
         self.raft.propose(command::stamp(command, stamp))
     }
 
-    /// Proposes an operation that no client asked for. Returns the entry's index, if there is one.
+    /// Proposes a maintenance operation that has no client. Returns the entry's index if the core accepted it.
     pub(super) fn propose_own(&mut self, operation: Operation) -> Option<Index> {
         let command = Command::of(operation);
         self.propose_stamped(command::encode(&command)).ok().map(|(_, index)| index)
     }
 
-    /// A follower forwards a client's write.
+    /// Proposes a write that a follower forwarded, or responds with the reason for rejecting it.
     pub(super) fn handle_forward(&mut self, from: NodeId, id: u64, command: Bytes) {
         if self.lacks_level(&command) {
-            // The sender asks for the level, or has applied the entry that raised it; then this node will, too.
+            // The follower either wants the feature level raised, or has already applied the entry that raises it. In
+            // both cases it retries the write.
             self.want_level(command::level_of(&command));
             let message = PeerMessage::ForwardReply { id, result: ForwardResult::Refused };
             return self.effects.push(Effect::Send { to: from, message });
         }
-        if let Some(why) = self.lacks_room(&command) {
+        if let Some(why) = self.storage_full_reason(&command) {
             let message = PeerMessage::ForwardReply { id, result: ForwardResult::StorageFull(why) };
             return self.effects.push(Effect::Send { to: from, message });
         }
-        let proposed = match self.gives_way_to_snapshots(command.len()) {
-            true => Err(ProposeError::Overloaded),
-            false => self.propose_stamped(command),
+        let proposed = if self.is_throttled_for_snapshots(command.len()) {
+            Err(ProposeError::Overloaded)
+        } else {
+            self.propose_stamped(command)
         };
         let refusal = match proposed {
             Ok((term, index)) => {
@@ -179,7 +186,7 @@ impl<T: Tickets> Engine<T> {
             .push(Effect::Send { to: from, message: PeerMessage::ForwardReply { id, result: refusal } });
     }
 
-    /// The leader says what became of a forwarded write.
+    /// Completes or requeues a forwarded write according to the leader's response.
     pub(super) fn handle_forward_reply(&mut self, from: NodeId, id: u64, result: ForwardResult) {
         let Some(mut write) = self.writes.forwarded.answered(from, id) else { return };
         let answer = match result {
@@ -198,12 +205,13 @@ impl<T: Tickets> Engine<T> {
         self.effects.push(Effect::AnswerWrite(write.ticket, answer));
     }
 
-    /// A forwarded write certainly did not leave this node.
+    /// Requeues a forwarded write that never left this node.
     pub(super) fn handle_forward_not_sent(&mut self, id: u64) {
         self.writes.waiting.extend(self.writes.forwarded.not_sent(id));
     }
 
-    /// The connection to a peer broke: what was forwarded over it may or may not have arrived.
+    /// Handles writes that were forwarded over a connection that broke. The leader may have received them, so only
+    /// those with a request ID are retried. The others fail with an unknown outcome.
     pub(super) fn forwards_broken(&mut self, peer: NodeId) {
         for mut write in self.writes.forwarded.take_if(|leader, _| leader == peer) {
             if write.repeatable {
@@ -218,29 +226,32 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// An entry is committed: takes out the write that waits for it. A write that waits for another entry at its index has
-    /// lost.
+    /// Returns the caller that is waiting for a committed entry. Fails any other writes that were proposed at or below
+    /// its index.
     pub(super) fn take_origin(&mut self, entry: &Entry) -> Option<Origin<T>> {
         let mut origin = None;
         while let Some((fate, proposed)) = self.writes.proposed.take_settled(entry) {
             match fate {
-                Fate::Committed => origin = Some(proposed.origin),
-                // It was not its first attempt.
-                Fate::Overwritten if proposed.maybe_applied => self.refuse(proposed.origin, Fate::Unseen),
+                EntryOutcome::Committed => origin = Some(proposed.origin),
+                // This attempt was overwritten, but an earlier attempt may have been applied.
+                EntryOutcome::Overwritten if proposed.maybe_applied => {
+                    self.refuse(proposed.origin, EntryOutcome::Unseen)
+                }
                 fate => self.refuse(proposed.origin, fate),
             }
         }
         origin
     }
 
-    /// Answers a write whose entry was not seen to commit.
-    fn refuse(&mut self, origin: Origin<T>, fate: Fate) {
-        let is_overwritten = fate == Fate::Overwritten;
+    /// Fails a proposed write whose entry was overwritten or skipped by a snapshot.
+    fn refuse(&mut self, origin: Origin<T>, fate: EntryOutcome) {
+        let is_overwritten = fate == EntryOutcome::Overwritten;
         match origin {
             Origin::Local(ticket) => {
-                let error = match is_overwritten {
-                    true => WriteError::Overwritten,
-                    false => WriteError::Unknown { why: "leadership was lost while the write was pending" },
+                let error = if is_overwritten {
+                    WriteError::Overwritten
+                } else {
+                    WriteError::Unknown { why: "leadership was lost while the write was pending" }
                 };
                 self.effects.push(Effect::AnswerWrite(ticket, Err(error)));
             }
@@ -252,21 +263,21 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Answers writes that wait for a leader: this node will never have one.
-    pub(super) fn refuse_writes_as_removed(&mut self, ask: &str) {
+    /// Fails the writes that are waiting for a leader, because this node has been removed from the cluster.
+    pub(super) fn reject_writes_as_removed(&mut self, ask: &str) {
         for write in std::mem::take(&mut self.writes.waiting) {
             let error = write.failure(Unavailable::Removed { ask: ask.to_string() }.into());
             self.effects.push(Effect::AnswerWrite(write.ticket, Err(error)));
         }
     }
 
-    /// Answers writes whose deadline has passed.
+    /// Fails the writes whose deadline has passed.
     pub(super) fn expire_writes(&mut self) {
         let now = self.now_ms;
         if self.writes.waiting.iter().any(|write| write.deadline_ms <= now) {
             for write in std::mem::take(&mut self.writes.waiting) {
                 if write.deadline_ms <= now {
-                    let error = write.failure(self.waited_for(&write.command));
+                    let error = write.failure(self.timeout_error(&write.command));
                     self.effects.push(Effect::AnswerWrite(write.ticket, Err(error)));
                 } else {
                     self.writes.waiting.push_back(write);
@@ -280,7 +291,7 @@ impl<T: Tickets> Engine<T> {
             self.effects.push(Effect::AnswerWrite(write.ticket, Err(error)));
         }
         for proposed in self.writes.proposed.take_if(|proposed| proposed.deadline_ms <= now) {
-            // A peer has a deadline of its own.
+            // A forwarded write needs no response: the follower enforces its own deadline.
             if let Origin::Local(ticket) = proposed.origin {
                 let error = WriteError::Unknown { why: "no quorum acknowledged the write in time" };
                 self.effects.push(Effect::AnswerWrite(ticket, Err(error)));

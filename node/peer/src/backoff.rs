@@ -1,8 +1,8 @@
-//! How long to wait before the next dial: exponential, jittered. Pure; randomness is an input.
+//! Exponential backoff with jitter for redialling a peer. The caller supplies the random numbers.
 
 use std::time::Duration;
 
-/// The growing wait between dials of one peer (hazard 46: reconnect storms).
+/// The growing delay between dials to one peer, which prevents reconnect storms.
 #[derive(Debug)]
 pub(super) struct Backoff {
     min_ms: u64,
@@ -15,12 +15,12 @@ impl Backoff {
         Backoff { min_ms, max_ms, next_ms: min_ms }
     }
 
-    /// Starts again from the shortest wait, after a connection that lasted for a while.
+    /// Resets the delay to its minimum. Called after a connection that stayed open for a while.
     pub(super) fn reset(&mut self) {
         self.next_ms = self.min_ms;
     }
 
-    /// The wait before the next dial, between a half and the whole of the current step, which then doubles.
+    /// Returns the delay before the next dial, between 50% and 100% of the current step, and doubles the step.
     pub(super) fn next(&mut self, random: u64) -> Duration {
         let step = self.next_ms;
         self.next_ms = step.saturating_mul(2).min(self.max_ms);
@@ -28,7 +28,7 @@ impl Backoff {
     }
 }
 
-/// Between a half and the whole of `step_ms`.
+/// Returns a random duration between 50% and 100% of `step_ms`.
 pub(super) fn jitter(step_ms: u64, random: u64) -> Duration {
     let half_us = step_ms.saturating_mul(500);
     Duration::from_micros(half_us + random % (half_us + 1))

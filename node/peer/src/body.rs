@@ -1,5 +1,5 @@
-//! The two bodies that never end by themselves: the request's, fed by a [`Lane`], and the response's, which only shows that
-//! the receiver is alive.
+//! The two streaming HTTP bodies of a peer stream: the request body carries a [`Lane`]'s frames, and the response body
+//! carries keepalives.
 
 use super::frame::FrameBatch;
 use super::lane::Lane;
@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
-/// How many bytes of a lane go into one write; a larger frame goes alone.
+/// The target size of one write to the connection. A larger frame is still written whole.
 const WRITE_BYTES: usize = 256 << 10;
 
 fn keepalive_interval(period: Duration) -> Interval {
@@ -21,9 +21,9 @@ fn keepalive_interval(period: Duration) -> Interval {
     interval
 }
 
-/// The body of an outbound stream. It sends nothing until the receiver has accepted the stream (the lane is open), so that a
-/// refusal is never lost to a reset. Then it sends what the lane holds, in one chunk for each wake-up, and keepalives when
-/// idle.
+/// The request body of an outbound stream. It sends nothing until the receiver has accepted the stream, because unread
+/// data could cause a TCP reset that discards the receiver's rejection. After that, it sends the queued frames in
+/// batches, and keepalives when idle.
 pub(super) struct LaneBody {
     lane: Arc<Lane>,
     keepalive: Interval,
@@ -58,18 +58,18 @@ impl Body for LaneBody {
     }
 }
 
-/// The body of a receiver's answer: one byte every interval, for as long as the stream lasts.
-pub(super) struct AliveBody {
+/// The response body of an accepted stream: one keepalive byte per interval, until the stream ends.
+pub(super) struct KeepaliveBody {
     keepalive: Interval,
 }
 
-impl AliveBody {
-    pub(super) fn new(keepalive: Duration) -> AliveBody {
-        AliveBody { keepalive: keepalive_interval(keepalive) }
+impl KeepaliveBody {
+    pub(super) fn new(keepalive: Duration) -> KeepaliveBody {
+        KeepaliveBody { keepalive: keepalive_interval(keepalive) }
     }
 }
 
-impl Body for AliveBody {
+impl Body for KeepaliveBody {
     type Data = Bytes;
     type Error = Infallible;
 

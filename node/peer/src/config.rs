@@ -1,4 +1,4 @@
-//! The bounds and timings of the peer transport, and the relations between them.
+//! The peer transport's limits and timeouts, and their validation.
 
 use super::frame::HEADER_BYTES;
 use balsa_tls::PeerTls;
@@ -6,37 +6,38 @@ use balsa_tls::PeerTls;
 /// Settings of the peer transport. [`PeerConfig::default`] suits a cluster in one region.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerConfig {
-    /// This node's peer address, `host:port`, which is told to nodes that are not members (yet).
+    /// This node's peer address, `host:port`. It is sent in the handshake, for receivers that do not belong to a
+    /// cluster yet.
     pub own_address: String,
-    /// How long one address may take to connect, and then to accept the stream, in milliseconds. Also the limit
-    /// of a name lookup.
+    /// The timeout for each step of a dial (name lookup, connecting, and the stream's acceptance), in milliseconds.
     pub connect_timeout_ms: u64,
-    /// The shortest wait before a peer is dialled again, in milliseconds; doubled at each failure, jittered.
+    /// The initial delay before redialling a peer, in milliseconds. It doubles after each failure, and is jittered.
     pub backoff_min_ms: u64,
-    /// The longest wait before a peer is dialled again, in milliseconds.
+    /// The maximum delay before redialling a peer, in milliseconds.
     pub backoff_max_ms: u64,
-    /// The wait after a peer refused us (another cluster, another node, another protocol), in milliseconds, jittered.
+    /// The delay before redialling a peer that rejected the handshake (wrong cluster, node or protocol), in
+    /// milliseconds. It is jittered.
     pub refused_backoff_ms: u64,
-    /// How many bytes may be queued in memory for one peer on the message lane; further messages are dropped.
+    /// The capacity of each peer's message queue, in bytes. Messages that do not fit are dropped.
     pub message_queue_bytes_max: usize,
-    /// How many bytes of clients' requests and their answers may be queued for one peer, behind the messages; further ones
-    /// are dropped. More than the writes that a node takes at once, and large answers to them.
+    /// The capacity of each peer's queue of forwarded writes and their responses, in bytes. Frames that do not fit are
+    /// dropped. It should hold all writes that a node admits at once, or large responses to them.
     pub request_queue_bytes_max: usize,
-    /// How many bytes may be queued in memory for one peer on the bulk lane; after that the sender waits.
+    /// The capacity of each peer's bulk queue, in bytes. Senders wait while it is full.
     pub bulk_queue_bytes_max: usize,
-    /// The largest payload of a frame, and of a control call, in bytes; checked before memory is taken for it.
+    /// The maximum payload size of a frame, in bytes. It is checked before memory is allocated.
     pub frame_bytes_max: usize,
-    /// How many inbound connections may be open at once. Beyond that, the oldest that has proved nothing is closed, or else the new one.
+    /// The maximum number of inbound connections. At the limit, a new connection evicts the oldest unverified one, or
+    /// is closed if there is none.
     pub inbound_connections_max: usize,
-    /// How often an idle stream sends a keepalive, in milliseconds, in each direction.
+    /// The interval between keepalives in each direction of an idle stream, in milliseconds.
     pub keepalive_interval_ms: u64,
-    /// How long a stream may be silent before it is closed, in milliseconds. At least three keepalive intervals: a healthy
-    /// stream may be silent for nearly two.
+    /// How long a stream may be silent before it is closed, in milliseconds. Must be at least three keepalive
+    /// intervals, because a healthy stream can be silent for almost two.
     pub dead_peer_timeout_ms: u64,
-    /// How long an inbound connection may take to send its request (headers; the whole body of a control call), in
-    /// milliseconds.
+    /// The timeout for an inbound connection to send its request headers, or a control call's body, in milliseconds.
     pub request_timeout_ms: u64,
-    /// The cluster key's connections; `None`: this node has no key, and speaks plain HTTP.
+    /// The mTLS configuration, or `None` if this node has no cluster key and uses plain HTTP.
     pub tls: Option<PeerTls>,
 }
 
@@ -61,27 +62,27 @@ impl Default for PeerConfig {
     }
 }
 
-/// The largest payload that, with its header, fits into the length field.
+/// The largest payload whose size, including the header, fits in the 32-bit length field.
 const FRAME_BYTES_LIMIT: u64 = u32::MAX as u64 - HEADER_BYTES as u64;
-/// More descriptors than any process has.
+/// The upper limit for `inbound_connections_max`, which exceeds any realistic file descriptor limit.
 const INBOUND_LIMIT: u64 = 1 << 20;
-/// No wait of this transport makes sense beyond a day, in milliseconds.
+/// The upper limit for timeouts and delays: one day, in milliseconds.
 const DAY_MS: u64 = 86_400_000;
 
-/// A setting that cannot work: the message has its name, its value, and what would be right.
+/// An invalid [`PeerConfig`] setting.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{setting} is {value}, but must be {must}")]
 pub struct ConfigError {
-    /// The field's name.
+    /// The name of the invalid field.
     pub setting: &'static str,
-    /// What it was set to.
+    /// The configured value.
     pub value: u64,
-    /// What would be right.
+    /// A description of the allowed range.
     pub must: String,
 }
 
 impl PeerConfig {
-    /// Checks each setting and the relations between them; changes nothing.
+    /// Checks the range of each setting, and the constraints between settings.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let at_most = |setting, value: u64, max: u64| {
             if value <= max {
@@ -99,14 +100,14 @@ impl PeerConfig {
         at_least("backoff_min_ms", self.backoff_min_ms, 1, "zero would dial in a loop")?;
         at_least("backoff_max_ms", self.backoff_max_ms, self.backoff_min_ms, "backoff_min_ms")?;
         at_least("refused_backoff_ms", self.refused_backoff_ms, self.backoff_min_ms, "backoff_min_ms")?;
-        at_least("frame_bytes_max", self.frame_bytes_max as u64, 1_024, "a message needs room")?;
+        at_least("frame_bytes_max", self.frame_bytes_max as u64, 1_024, "a message must fit in a frame")?;
         at_most("frame_bytes_max", self.frame_bytes_max as u64, FRAME_BYTES_LIMIT)?;
         let frame = self.frame_bytes_max as u64;
         at_least("message_queue_bytes_max", self.message_queue_bytes_max as u64, frame, "frame_bytes_max")?;
         at_least("request_queue_bytes_max", self.request_queue_bytes_max as u64, frame, "frame_bytes_max")?;
         at_least("bulk_queue_bytes_max", self.bulk_queue_bytes_max as u64, frame, "frame_bytes_max")?;
         let inbound = self.inbound_connections_max as u64;
-        at_least("inbound_connections_max", inbound, 2, "a peer needs two")?;
+        at_least("inbound_connections_max", inbound, 2, "each peer opens two streams")?;
         at_most("inbound_connections_max", inbound, INBOUND_LIMIT)?;
         at_least("keepalive_interval_ms", self.keepalive_interval_ms, 1, "zero would never pause")?;
         let three = self.keepalive_interval_ms.saturating_mul(3);
@@ -116,7 +117,7 @@ impl PeerConfig {
             three,
             "three times keepalive_interval_ms",
         )?;
-        at_least("request_timeout_ms", self.request_timeout_ms, 1, "zero refuses everyone")?;
+        at_least("request_timeout_ms", self.request_timeout_ms, 1, "zero rejects every connection")?;
         let times = [
             ("connect_timeout_ms", self.connect_timeout_ms),
             ("backoff_max_ms", self.backoff_max_ms),

@@ -1,4 +1,5 @@
-//! The control call: one request, one reply, before identities are known (founding, joining).
+//! Control calls: single request-response exchanges that nodes use to bootstrap or join a cluster, before they have
+//! IDs.
 
 use super::handshake;
 use balsa_tls::{PeerTls, Stream};
@@ -13,50 +14,50 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 pub(super) const PATH: &str = "/peer/v1/control";
-/// The largest reply that is read, in bytes.
+/// The maximum size of a control call's response, in bytes.
 const REPLY_BYTES_MAX: usize = 8 << 20;
 
-/// Why a control call got no reply.
+/// An error from a control call.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// The address did not resolve, or nobody answered there. The request did not arrive.
+    /// The address could not be resolved or connected to, so the request was not delivered.
     #[error("cannot reach {address}: {source}")]
     Unreachable {
         /// The address that was called.
         address: String,
-        /// The system's error.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The connection broke before the reply. The request may have arrived.
+    /// The connection broke before the response. The request may have been delivered.
     #[error("the connection to {address} broke: {source}")]
     Broken {
         /// The address that was called.
         address: String,
-        /// What broke.
+        /// The underlying connection error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The node refused the call.
+    /// The node responded with an HTTP error.
     #[error("{address} refused with {status}: {text}")]
     Refused {
         /// The address that was called.
         address: String,
-        /// The HTTP status.
+        /// The HTTP status code.
         status: u16,
-        /// The beginning of its answer.
+        /// The first 512 bytes of the response body.
         text: String,
     },
-    /// There was no reply in time. The request may have arrived.
+    /// The call timed out. The request may have been delivered.
     #[error("{address} did not answer within {timeout_ms} ms")]
     TimedOut {
         /// The address that was called.
         address: String,
-        /// The time limit, in milliseconds.
+        /// The timeout, in milliseconds.
         timeout_ms: u128,
     },
 }
 
-/// Calls the node at `address` (`host:port`) and waits for its reply, for at most `timeout`. Tries all addresses of the name
-/// in turn. `tls`: see [`crate::PeerConfig::tls`].
+/// Sends a control call to the node at `address` (`host:port`), and waits up to `timeout` for the response. Tries each
+/// IP address of the host in turn. `tls` is the value of [`crate::PeerConfig::tls`].
 pub async fn call_control(
     address: &str,
     tls: Option<&PeerTls>,
@@ -112,12 +113,13 @@ async fn call(
     tokio::select! {
         biased;
         result = &mut exchange => result,
-        // The connection ends before the exchange only if it broke; the exchange then says how.
+        // If the connection ends first, the exchange reports the result or the error.
         _ = connection => exchange.await,
     }
 }
 
-/// Tries all addresses of the name. Each gets an equal share of the time, so that a dead one leaves some for the others.
+/// Connects to the first reachable IP address of a host. Each address gets an equal share of the timeout, so that a
+/// dead one cannot use it all.
 async fn connect(address: &str, tls: Option<&PeerTls>, limit: Duration) -> io::Result<Stream> {
     let found: Vec<SocketAddr> = crate::resolve::resolve(address).await?;
     let share = limit / u32::try_from(found.len()).unwrap_or(u32::MAX).max(1);
@@ -132,7 +134,7 @@ async fn connect(address: &str, tls: Option<&PeerTls>, limit: Duration) -> io::R
     Err(failed)
 }
 
-/// The address as a Host header, or a placeholder if it cannot be one.
+/// Returns `address` as a `Host` header value, or a placeholder if it contains invalid characters.
 pub(super) fn host_header(address: &str) -> HeaderValue {
     HeaderValue::from_str(address).unwrap_or_else(|_| HeaderValue::from_static("balsa"))
 }

@@ -1,10 +1,12 @@
-//! One dialer for each peer and lane: it resolves, connects, shakes hands, carries the lane for as long as the stream lasts,
-//! and starts again.
+//! Outbound connections. One dialer per peer and lane resolves the address, connects, performs the handshake, sends the
+//! lane's frames until the stream breaks, and then redials.
 //!
-//! Names are resolved at every dial (hazard 47); if a lookup fails, the address that last accepted us is used. A peer that
-//! dialled us is first looked for where it came from: its name may lead to its old address for as long as somebody caches
-//! that, and name servers cache for half a minute. Waits between dials are jittered and grow (hazard 46), are long after a
-//! refusal, and end at once when the peer dials us. Transitions are logged, not every attempt.
+//! Names are resolved on every dial, falling back to the last address that worked if the lookup fails. If the peer has
+//! just dialled this node, its source IP address is tried first, because DNS caches may return its old address for half
+//! a minute.
+//!
+//! Redials use exponential backoff with jitter, and a long delay after a rejected handshake. An inbound stream from the
+//! peer ends the delay immediately. Only state changes are logged, not every attempt.
 
 use super::backoff::{Backoff, jitter};
 use super::body::LaneBody;
@@ -32,22 +34,22 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
-/// How much of a refusal's text is read, in bytes.
+/// The maximum size of a rejection's response body, in bytes.
 const REFUSAL_TEXT_BYTES_MAX: usize = 4 << 10;
 
 type Lookup = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 
-/// How names become addresses.
+/// A pluggable name resolver for peer addresses.
 #[derive(Clone)]
 pub struct Resolver(Arc<dyn Fn(String) -> Lookup + Send + Sync>);
 
 impl Resolver {
-    /// The system's resolver.
+    /// Returns a resolver that uses the system's DNS configuration.
     pub fn system() -> Resolver {
         Resolver::new(|address| async move { crate::resolve::resolve(&address).await })
     }
 
-    /// Any function from `host:port` to addresses.
+    /// Creates a resolver from an async function that maps `host:port` to socket addresses.
     pub fn new<F, R>(lookup: F) -> Resolver
     where
         F: Fn(String) -> R + Send + Sync + 'static,
@@ -63,11 +65,11 @@ impl fmt::Debug for Resolver {
     }
 }
 
-/// The address that last accepted us, with the name it was found by.
+/// The last socket address that accepted a stream, with the name that resolved to it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LastAnswer(Arc<Mutex<Option<(String, SocketAddr)>>>);
+pub(super) struct LastGoodAddress(Arc<Mutex<Option<(String, SocketAddr)>>>);
 
-impl LastAnswer {
+impl LastGoodAddress {
     fn get(&self, name: &str) -> Option<SocketAddr> {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         last.as_ref().filter(|(of, _)| of == name).map(|&(_, address)| address)
@@ -85,24 +87,24 @@ pub(super) struct Dialer<I> {
     pub(super) lane: Arc<Lane>,
     pub(super) inbox: I,
     pub(super) resolver: Resolver,
-    pub(super) last_answer: LastAnswer,
+    pub(super) last_good_address: LastGoodAddress,
 }
 
-/// The name and the address of an open stream.
+/// The name and socket address of a stream, set once it is open.
 type Reached = OnceLock<(String, SocketAddr)>;
 
-/// How a dial ended.
+/// The way in which a dial attempt ended.
 #[derive(Debug)]
-enum End {
-    /// Nobody answered, or not in time.
+enum DialOutcome {
+    /// The peer could not be reached, or did not respond in time.
     Failed(String),
-    /// Somebody refused.
+    /// The receiver rejected the handshake.
     Refused(Refusal, String),
-    /// The stream was open, and broke.
-    Broke { stood_for: Duration, why: String },
+    /// The stream opened, and broke later.
+    Broke { open_for: Duration, why: String },
 }
 
-/// Closes the lane however the stream ends, even if its task is aborted.
+/// A guard that closes the lane when the stream ends, even if its task is aborted.
 struct CloseOnDrop<'a>(&'a Lane);
 
 impl Drop for CloseOnDrop<'_> {
@@ -112,7 +114,7 @@ impl Drop for CloseOnDrop<'_> {
 }
 
 impl<I: Inbox> Dialer<I> {
-    /// Dials until `address` is dropped.
+    /// Keeps redialling the peer until the sender of `address` is dropped.
     pub(super) async fn run(
         self,
         mut address: watch::Receiver<String>,
@@ -124,11 +126,11 @@ impl<I: Inbox> Dialer<I> {
         loop {
             let name = address.borrow_and_update().clone();
             let Arrival { count, from } = *arrivals.borrow_and_update();
-            // Only once for each arrival: when the stream breaks, it may have moved on from there.
+            // Try an inbound stream's source address only once, because the peer may have moved again by the next dial.
             let came_from = from.filter(|_| count > followed);
             followed = count;
             let reached = Reached::new();
-            // If the stream is open, it is dropped with the dial, and its lane is closed.
+            // Leaving this block drops the dial, which closes any open stream and its lane.
             let end = {
                 let mut dial = pin!(self.dial(&name, came_from, &reached));
                 loop {
@@ -157,7 +159,7 @@ impl<I: Inbox> Dialer<I> {
                 continue;
             };
             self.log(&name, &end, &mut troubled);
-            if let (End::Refused(Refusal::Removed, _), LaneKind::Message) = (&end, self.lane.kind) {
+            if let (DialOutcome::Refused(Refusal::Removed, _), LaneKind::Message) = (&end, self.lane.kind) {
                 self.inbox.removed(self.node).await;
             }
             let wait = self.wait_after(&end, &mut backoff);
@@ -169,70 +171,73 @@ impl<I: Inbox> Dialer<I> {
         }
     }
 
-    fn wait_after(&self, end: &End, backoff: &mut Backoff) -> Duration {
+    fn wait_after(&self, end: &DialOutcome, backoff: &mut Backoff) -> Duration {
         let random = getrandom::u64().unwrap_or_default();
         match end {
-            End::Refused(refusal, _) if !refusal.is_passing() => {
+            DialOutcome::Refused(refusal, _) if !refusal.is_transient() => {
                 jitter(self.config.refused_backoff_ms, random)
             }
-            End::Broke { stood_for, .. }
-                if stood_for.as_millis() >= u128::from(self.config.backoff_max_ms) =>
+            DialOutcome::Broke { open_for, .. }
+                if open_for.as_millis() >= u128::from(self.config.backoff_max_ms) =>
             {
                 backoff.reset();
                 backoff.next(random)
             }
-            End::Failed(_) | End::Refused(..) | End::Broke { .. } => backoff.next(random),
+            DialOutcome::Failed(_) | DialOutcome::Refused(..) | DialOutcome::Broke { .. } => {
+                backoff.next(random)
+            }
         }
     }
 
-    /// Logs transitions only: the first failure after a stream was open, not each attempt that follows.
-    fn log(&self, name: &str, end: &End, troubled: &mut bool) {
+    /// Logs the end of a dial. Only the first of several consecutive failures is logged above debug level.
+    fn log(&self, name: &str, end: &DialOutcome, troubled: &mut bool) {
         let (peer, lane) = (self.node, self.lane.kind.name());
-        let first = !std::mem::replace(troubled, !matches!(end, End::Broke { .. }));
+        let first = !std::mem::replace(troubled, !matches!(end, DialOutcome::Broke { .. }));
         match end {
-            End::Broke { stood_for, why } => {
-                info!(%peer, lane, name, why, stood_for_ms = stood_for.as_millis() as u64, "peer stream broke");
+            DialOutcome::Broke { open_for, why } => {
+                info!(%peer, lane, name, why, stood_for_ms = open_for.as_millis() as u64, "peer stream broke");
             }
-            // It is starting, or about to become a member.
-            End::Refused(Refusal::NotReady, text) if first => {
+            // Expected while the peer is starting or joining.
+            DialOutcome::Refused(Refusal::NotReady, text) if first => {
                 info!(%peer, lane, name, text, "peer is not ready for the stream");
             }
-            End::Refused(refusal, text) if first => {
+            DialOutcome::Refused(refusal, text) if first => {
                 warn!(%peer, lane, name, reason = refusal.name(), text, "peer refused the stream");
             }
-            End::Failed(why) if first => info!(%peer, lane, name, why, "peer cannot be reached"),
-            End::Refused(_, why) | End::Failed(why) => {
+            DialOutcome::Failed(why) if first => info!(%peer, lane, name, why, "peer cannot be reached"),
+            DialOutcome::Refused(_, why) | DialOutcome::Failed(why) => {
                 debug!(%peer, lane, name, why, "peer still cannot be reached")
             }
         }
     }
 
-    /// `names`: where to look, in this order, separated by commas.
-    /// `reached` is set to the one where a stream is open.
-    async fn dial(&self, names: &str, came_from: Option<IpAddr>, reached: &Reached) -> End {
+    /// Tries the comma-separated `names` in order, and runs the first stream that opens until it breaks. Sets `reached`
+    /// when a stream opens.
+    async fn dial(&self, names: &str, came_from: Option<IpAddr>, reached: &Reached) -> DialOutcome {
         for name in names.split(',') {
             if let Some(address) = came_from.and_then(|ip| Some(SocketAddr::new(ip, port(name)?)))
-                && let end @ End::Broke { .. } = self.carry(name, address, reached).await
+                && let end @ DialOutcome::Broke { .. } = self.carry(name, address, reached).await
             {
-                return end; // otherwise its name may lead to it
+                return end; // if no stream opened there, fall back to resolving the names
             }
         }
         let (mut failed, mut refused) = (None, None);
         for name in names.split(',') {
             let addresses = self.resolve(name).await.unwrap_or_else(|why| {
-                failed = Some(End::Failed(why));
+                failed = Some(DialOutcome::Failed(why));
                 Vec::new()
             });
             for address in addresses {
                 match self.carry(name, address, reached).await {
-                    end @ End::Broke { .. } => return end,
-                    End::Failed(why) => failed = Some(End::Failed(why)),
-                    End::Refused(refusal, text) => {
+                    end @ DialOutcome::Broke { .. } => return end,
+                    DialOutcome::Failed(why) => failed = Some(DialOutcome::Failed(why)),
+                    DialOutcome::Refused(refusal, text) => {
                         self.lane.counters.refused.count(refusal);
                         if refusal == Refusal::Removed {
-                            return End::Refused(refusal, text); // no matter who else is there
+                            // Removal is final, so other addresses do not matter.
+                            return DialOutcome::Refused(refusal, text);
                         }
-                        refused = Some(End::Refused(refusal, text));
+                        refused = Some(DialOutcome::Refused(refusal, text));
                     }
                 }
             }
@@ -240,11 +245,11 @@ impl<I: Inbox> Dialer<I> {
         if failed.is_some() {
             self.lane.counters.failed_dials.fetch_add(1, Relaxed);
         }
-        // Report a refusal, which means a long wait, only if nobody else might still answer.
-        failed.or(refused).unwrap_or_else(|| End::Failed(format!("{names} has no addresses")))
+        // A rejection causes a long backoff, so report it only if no other address might still work.
+        failed.or(refused).unwrap_or_else(|| DialOutcome::Failed(format!("{names} has no addresses")))
     }
 
-    /// The current addresses of the name, or the one that last accepted us if the lookup fails.
+    /// Resolves a name, falling back to the last address that accepted a stream if the lookup fails.
     async fn resolve(&self, name: &str) -> Result<Vec<SocketAddr>, String> {
         let limit_ms = self.config.connect_timeout_ms;
         let found = match timeout(Duration::from_millis(limit_ms), (self.resolver.0)(name.to_owned())).await {
@@ -253,34 +258,37 @@ impl<I: Inbox> Dialer<I> {
             Ok(Err(error)) => Err(format!("cannot look up {name}: {error}")),
             Err(_) => Err(format!("cannot look up {name} within {limit_ms} ms")),
         };
-        found.or_else(|why| self.last_answer.get(name).map(|address| vec![address]).ok_or(why))
+        found.or_else(|why| self.last_good_address.get(name).map(|address| vec![address]).ok_or(why))
     }
 
-    /// One connection, from beginning to end.
-    async fn carry(&self, name: &str, address: SocketAddr, reached: &Reached) -> End {
+    /// Connects to one address, and runs the stream until it ends.
+    async fn carry(&self, name: &str, address: SocketAddr, reached: &Reached) -> DialOutcome {
         let limit = Duration::from_millis(self.config.connect_timeout_ms);
         let connecting = balsa_tls::connect(address, self.config.tls.as_ref());
         let (stream, is_encrypted) = match timeout(limit, connecting).await {
             Ok(Ok(connected)) => connected,
-            Ok(Err(error)) => return End::Failed(format!("{address}: {error}")),
+            Ok(Err(error)) => return DialOutcome::Failed(format!("{address}: {error}")),
             Err(_) => {
-                return End::Failed(format!("{address}: no connection within {} ms", limit.as_millis()));
+                return DialOutcome::Failed(format!(
+                    "{address}: no connection within {} ms",
+                    limit.as_millis()
+                ));
             }
         };
         self.lane.set_encrypted(is_encrypted);
         let _close = CloseOnDrop(&self.lane);
         let (sender, connection) = match http1::handshake(TokioIo::new(stream)).await {
             Ok(halves) => halves,
-            Err(error) => return End::Failed(format!("{address}: {error}")),
+            Err(error) => return DialOutcome::Failed(format!("{address}: {error}")),
         };
         let mut talk = pin!(self.talk(sender, name, address, reached));
-        // Both in this one task, so that no message is handed from one thread to another.
+        // Drive the stream and its connection in one task, so that messages do not cross threads.
         tokio::select! {
             biased;
             end = &mut talk => return end,
             _ = connection => (),
         }
-        // The connection has ended. What it received before, such as a refusal, is still there for the talk to read.
+        // The connection has ended, but `talk` can still read what arrived before that, such as a rejection.
         self.lane.close();
         talk.await
     }
@@ -291,19 +299,21 @@ impl<I: Inbox> Dialer<I> {
         name: &str,
         address: SocketAddr,
         reached: &Reached,
-    ) -> End {
+    ) -> DialOutcome {
         let limit = Duration::from_millis(self.config.connect_timeout_ms);
         let response = match timeout(limit, sender.send_request(self.request(name))).await {
             Ok(Ok(response)) => response,
-            Ok(Err(error)) => return End::Failed(format!("{address}: {error}")),
-            Err(_) => return End::Failed(format!("{address}: no answer within {} ms", limit.as_millis())),
+            Ok(Err(error)) => return DialOutcome::Failed(format!("{address}: {error}")),
+            Err(_) => {
+                return DialOutcome::Failed(format!("{address}: no answer within {} ms", limit.as_millis()));
+            }
         };
         let is_ours = response.headers().contains_key(PROTOCOL);
         if response.status() != StatusCode::OK || !is_ours {
             return refusal(response, self.local.cluster, limit).await;
         }
         let since = Instant::now();
-        self.last_answer.set(name, address);
+        self.last_good_address.set(name, address);
         self.lane.open();
         info!(peer = %self.node, lane = self.lane.kind.name(), name, %address, "peer stream is open");
         if self.lane.kind == LaneKind::Message {
@@ -311,11 +321,11 @@ impl<I: Inbox> Dialer<I> {
         }
         let _ = reached.set((name.to_owned(), address));
         let why = self.listen(response.into_body()).await;
-        End::Broke { stood_for: since.elapsed(), why }
+        DialOutcome::Broke { open_for: since.elapsed(), why }
     }
 
     fn request(&self, name: &str) -> Request<LaneBody> {
-        // Stream numbers only have to grow within a process; between processes, the incarnation does.
+        // Stream numbers only need to increase within a process. The incarnation orders streams across restarts.
         static STREAMS: AtomicU64 = AtomicU64::new(0);
         let keepalive = Duration::from_millis(self.config.keepalive_interval_ms);
         let mut request = Request::new(LaneBody::new(self.lane.clone(), keepalive));
@@ -338,7 +348,7 @@ impl<I: Inbox> Dialer<I> {
         request
     }
 
-    /// Reads the receiver's keepalives until they end. Returns why they did.
+    /// Reads the receiver's keepalives until the stream ends or falls silent, and returns the reason.
     async fn listen(&self, mut body: Incoming) -> String {
         let silence = Duration::from_millis(self.config.dead_peer_timeout_ms);
         let mut watchdog = pin!(sleep(silence));
@@ -355,15 +365,15 @@ impl<I: Inbox> Dialer<I> {
     }
 }
 
-/// The port of `host:port`.
+/// Parses the port from `host:port`.
 fn port(name: &str) -> Option<u16> {
     name.rsplit_once(':')?.1.parse().ok()
 }
 
-async fn refusal(response: Response<Incoming>, cluster: u64, limit: Duration) -> End {
+async fn refusal(response: Response<Incoming>, cluster: u64, limit: Duration) -> DialOutcome {
     let status = response.status();
     let named = response.headers().get(REFUSED).and_then(|name| Refusal::from_name(name.as_bytes()));
-    // Being removed has such consequences that only our own cluster is believed.
+    // Acting on a removal is irreversible, so accept that rejection only from a node of this cluster.
     let of_cluster = response.headers().get(CLUSTER).is_some_and(|of| *of == hex(cluster));
     let named = named.filter(|refusal| *refusal != Refusal::Removed || of_cluster);
     let body = Limited::new(response.into_body(), REFUSAL_TEXT_BYTES_MAX).collect();
@@ -371,10 +381,11 @@ async fn refusal(response: Response<Incoming>, cluster: u64, limit: Duration) ->
         Ok(Ok(body)) => String::from_utf8_lossy(&body.to_bytes()).into_owned(),
         Ok(Err(_)) | Err(_) => String::new(),
     };
-    End::Refused(named.unwrap_or(Refusal::Foreign), format!("{status}: {text}"))
+    DialOutcome::Refused(named.unwrap_or(Refusal::Foreign), format!("{status}: {text}"))
 }
 
-/// Waits for a change; after the sender is gone it never resolves, so that the other waits decide.
+/// Waits for the peer's next inbound stream. Stays pending if the channel is closed, so that the other `select!`
+/// branches decide.
 async fn changed_or_never(arrivals: &mut watch::Receiver<Arrival>) {
     if arrivals.changed().await.is_err() {
         std::future::pending().await

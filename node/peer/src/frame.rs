@@ -1,12 +1,12 @@
-//! Frames: how opaque payloads are written to a byte stream and read back. Pure; knows no sockets.
+//! Framing: encodes opaque payloads into a byte stream, and decodes them again. Does no I/O.
 //!
 //! ```text
 //! [payload length u32 LE][kind u8][version u8][reserved u16 = 0][crc32c u32 LE][payload]
 //! ```
 //!
-//! The checksum covers the eight bytes before it and the payload, so that a damaged length is found as well. A decoder takes
-//! no memory for a length above its limit, never takes more than [`GROW_BYTES`] ahead of what has arrived, and returns
-//! nothing more after an error.
+//! The checksum covers the first eight header bytes and the payload, so it also detects a corrupt length. The decoder
+//! rejects an oversized length before allocating, never allocates more than [`GROW_BYTES`] beyond the data received,
+//! and returns no more frames after an error.
 
 use super::LaneKind;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -17,13 +17,14 @@ use std::io::IoSlice;
 pub const HEADER_BYTES: usize = 12;
 /// The version of the frame layout.
 pub const FRAME_VERSION: u8 = 1;
-/// How far ahead of the received bytes the decoder takes memory, in bytes.
+/// The most that the decoder allocates beyond the data received so far, in bytes.
 pub const GROW_BYTES: usize = 1 << 20;
 
-/// Payloads up to this size are copied next to their header (one contiguous write); larger ones are chained as they are.
+/// Outgoing payloads up to this size are copied next to their header, for one contiguous write. Larger ones are not
+/// copied.
 const COPY_BYTES_MAX: usize = 4 << 10;
-/// Received payloads from this size on are views of the read buffer; smaller ones are copied, because a few hundred bytes in
-/// a log cache would otherwise keep a whole read buffer in memory.
+/// Received payloads of at least this size point into the read buffer. Smaller ones are copied, because a small entry
+/// in the log cache would otherwise keep a whole read buffer alive.
 const SHARE_BYTES_MIN: usize = 64 << 10;
 
 const KIND_KEEPALIVE: u8 = 0;
@@ -35,31 +36,32 @@ fn kind_of(lane: LaneKind) -> u8 {
     }
 }
 
-/// Why a byte stream cannot be read as frames; the connection is closed.
+/// An error from decoding frames. The connection must be closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
-    /// A payload above the limit.
+    /// The payload length exceeds the limit.
     #[error("a frame of {length} bytes, above the limit of {max}")]
     TooLarge {
-        /// The length in the header, in bytes.
+        /// The payload length from the header, in bytes.
         length: usize,
-        /// The limit in bytes.
+        /// The maximum payload length, in bytes.
         max: usize,
     },
-    /// The checksum does not match.
+    /// The frame's checksum does not match its contents.
     #[error("a frame with a wrong checksum")]
     Checksum,
-    /// A layout, kind or reserved field that this node does not know.
+    /// The header has an unknown version, the wrong kind for this lane, or a nonzero reserved field.
     #[error("a frame of kind {kind}, version {version}, which this stream does not carry")]
     Unknown {
-        /// The kind byte.
+        /// The header's kind byte.
         kind: u8,
-        /// The version byte.
+        /// The header's version byte.
         version: u8,
     },
 }
 
-/// Frames ready to be written: headers and small payloads in shared buffers, large payloads as they came.
+/// Encoded frames, ready for a vectored write. Headers and small payloads share buffers, and large payloads are not
+/// copied.
 #[derive(Debug, Default)]
 pub struct FrameBatch {
     segments: VecDeque<Bytes>,
@@ -67,7 +69,7 @@ pub struct FrameBatch {
 }
 
 impl FrameBatch {
-    /// Lays out the payloads, in order.
+    /// Encodes the payloads as frames, in order.
     pub fn new(lane: LaneKind, payloads: impl IntoIterator<Item = Bytes>) -> FrameBatch {
         let mut batch = FrameBatch::default();
         let mut small = BytesMut::new();
@@ -84,7 +86,7 @@ impl FrameBatch {
         batch
     }
 
-    /// The frame that only shows that the sender is alive.
+    /// Returns a batch that contains a single keepalive frame.
     pub fn keepalive() -> FrameBatch {
         let mut batch = FrameBatch::default();
         batch.push(Bytes::copy_from_slice(&header(KIND_KEEPALIVE, &[])));
@@ -142,12 +144,12 @@ impl Buf for FrameBatch {
     }
 }
 
-/// Takes frames out of a byte stream that arrives in pieces of any size.
+/// An incremental frame decoder for a byte stream that arrives in pieces of any size.
 #[derive(Debug)]
 pub struct Decoder {
     kind: u8,
     frame_bytes_max: usize,
-    /// The beginning of a frame that has not fully arrived; never a whole frame.
+    /// The bytes received so far of an incomplete frame.
     partial: BytesMut,
     failed: Option<FrameError>,
 }
@@ -160,12 +162,13 @@ struct Header {
 }
 
 impl Decoder {
-    /// A decoder for the stream of one lane, with the largest allowed payload in bytes.
+    /// Creates a decoder for one lane's stream that accepts payloads of up to `frame_bytes_max` bytes.
     pub fn new(lane: LaneKind, frame_bytes_max: usize) -> Decoder {
         Decoder { kind: kind_of(lane), frame_bytes_max, partial: BytesMut::new(), failed: None }
     }
 
-    /// Takes a piece of the stream, and appends the payloads of the frames that it completes; keepalives are skipped.
+    /// Decodes the next piece of the stream, and appends the payloads of all completed frames to `payloads`. Skips
+    /// keepalives.
     pub fn feed(&mut self, piece: Bytes, payloads: &mut Vec<Bytes>) -> Result<(), FrameError> {
         if let Some(error) = self.failed {
             return Err(error);
@@ -176,7 +179,7 @@ impl Decoder {
         })
     }
 
-    /// How much memory an unfinished frame takes, in bytes.
+    /// Returns the memory allocated for an incomplete frame, in bytes.
     pub fn buffered_bytes(&self) -> usize {
         self.partial.capacity()
     }
@@ -211,7 +214,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// Adds to the unfinished frame. Returns true if that is now complete and delivered.
+    /// Extends the incomplete frame with bytes from `piece`. Returns whether that completed the frame.
     fn complete_partial(&mut self, piece: &mut Bytes, payloads: &mut Vec<Bytes>) -> Result<bool, FrameError> {
         self.append(piece, HEADER_BYTES);
         if self.partial.len() < HEADER_BYTES {
@@ -231,11 +234,11 @@ impl Decoder {
         Ok(true)
     }
 
-    /// Moves bytes from `piece` until the unfinished frame has `end` bytes or the piece is empty.
+    /// Moves bytes from `piece` to the incomplete frame, until the frame has `end` bytes or `piece` is empty.
     fn append(&mut self, piece: &mut Bytes, end: usize) {
         let missing = end.saturating_sub(self.partial.len());
         let take = missing.min(piece.len());
-        // If little is missing, exactly that; otherwise at most one step ahead of what has arrived.
+        // Reserve the rest of the frame, but no more than `GROW_BYTES` beyond the data received.
         self.partial.reserve(missing.min(take + GROW_BYTES));
         self.partial.put_slice(&piece.split_to(take));
     }

@@ -1,20 +1,21 @@
-//! Who may talk to whom: what a stream's headers say, and how the receiver judges them. Pure; knows no sockets.
+//! The stream handshake: the request headers that identify a stream, and the receiver's checks of them. Does no I/O.
 //!
 //! | header | meaning |
 //! | --- | --- |
-//! | `Balsa-Protocol` | [`PROTOCOL_VERSION`], decimal |
-//! | `Balsa-Cluster`, `Balsa-From`, `Balsa-To` | cluster, sender, receiver; hexadecimal |
-//! | `Balsa-Incarnation` | grows with every start of the sender, decimal |
-//! | `Balsa-Stream` | a number that grows with every stream the sender opens; the newest one counts |
+//! | `Balsa-Protocol` | [`PROTOCOL_VERSION`], in decimal |
+//! | `Balsa-Cluster`, `Balsa-From`, `Balsa-To` | the IDs of the cluster, sender and receiver, in hexadecimal |
+//! | `Balsa-Incarnation` | a counter that increases with every start of the sender, in decimal |
+//! | `Balsa-Stream` | a counter that increases with every stream that the sender opens; the newest stream wins |
 //!
-//! A refusal is a problem document with the reason in its `code` and in `Balsa-Refused`. A removed sender is told so only if
-//! it belongs to this cluster, but then whichever node it meant to reach: the member that it looks for may be gone, too.
+//! A rejection is a problem document with the reason in its `code` field and in the `Balsa-Refused` header. A sender
+//! from this cluster that has been removed is told so even if it dialled the wrong node, because the member that it was
+//! looking for may be gone too.
 
 use balsa_raft::NodeId;
 use hyper::StatusCode;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 
-/// The version of the transport that this node speaks.
+/// The version of the peer transport protocol.
 pub const PROTOCOL_VERSION: u64 = 1;
 
 pub(super) const PROTOCOL: HeaderName = HeaderName::from_static("balsa-protocol");
@@ -23,48 +24,48 @@ pub(super) const FROM: HeaderName = HeaderName::from_static("balsa-from");
 pub(super) const TO: HeaderName = HeaderName::from_static("balsa-to");
 pub(super) const INCARNATION: HeaderName = HeaderName::from_static("balsa-incarnation");
 pub(super) const STREAM: HeaderName = HeaderName::from_static("balsa-stream");
-/// Where the sender can be reached, for a receiver that lost the disk that made it a member.
+/// The header with the sender's peer address. A receiver that has lost its data directory uses it to find its cluster.
 pub(super) const ADDRESS: HeaderName = HeaderName::from_static("balsa-address");
 pub(super) const REFUSED: HeaderName = HeaderName::from_static("balsa-refused");
 
-/// Who this node is; known only after founding or joining.
+/// This node's identity, which is known only after it has bootstrapped or joined a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LocalIdentity {
-    /// The cluster it belongs to.
+    /// The ID of this node's cluster.
     pub cluster: u64,
-    /// Its ID there.
+    /// This node's ID.
     pub node: NodeId,
-    /// Grows with every start of the process.
+    /// A counter that increases with every process start.
     pub incarnation: u64,
 }
 
-/// Why a stream was refused. The names are those of metric labels and problem codes.
+/// The reason why a stream's handshake was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Refusal {
-    /// A header is missing or is not a number.
+    /// A handshake header is missing or is not a number.
     Malformed,
-    /// Another protocol version.
+    /// The two nodes use different protocol versions.
     Protocol,
-    /// Another cluster.
+    /// The two nodes belong to different clusters.
     Cluster,
-    /// The stream is meant for another node: its address is stale, or was reused.
+    /// The stream is addressed to a different node: the dialled address is stale or has been reused.
     Receiver,
-    /// A node that dials itself.
+    /// The sender has dialled itself.
     Itself,
-    /// The sender was removed from the cluster: this is committed and final.
+    /// The sender has been removed from the cluster. The removal is committed and final.
     Removed,
-    /// The same sender has a newer stream.
+    /// The sender already has a newer stream open.
     Superseded,
-    /// The receiver does not know its identity yet; worth trying again soon.
+    /// The receiver has not bootstrapped or joined a cluster yet. The sender should retry soon.
     NotReady,
-    /// An answer that no Balsa node gives: something else listens there.
+    /// The response did not come from a Balsa node: another service is listening at the address.
     Foreign,
-    /// The sender has no cluster key, and the members speak only with those that have it.
+    /// The receiver requires the cluster key, and the sender did not authenticate with it.
     Key,
 }
 
 impl Refusal {
-    /// All of them, in order.
+    /// All rejection reasons, in declaration order.
     pub const ALL: [Refusal; 10] = [
         Refusal::Malformed,
         Refusal::Protocol,
@@ -78,7 +79,7 @@ impl Refusal {
         Refusal::Key,
     ];
 
-    /// Its name in problem codes, logs and metric labels.
+    /// Returns the reason's name in problem codes, logs and metric labels.
     pub fn name(self) -> &'static str {
         match self {
             Refusal::Malformed => "malformed",
@@ -102,8 +103,8 @@ impl Refusal {
         self as usize
     }
 
-    /// Whether the same dial may succeed a moment later.
-    pub(super) fn is_passing(self) -> bool {
+    /// Returns whether the same dial may succeed shortly afterwards.
+    pub(super) fn is_transient(self) -> bool {
         matches!(self, Refusal::NotReady | Refusal::Superseded)
     }
 
@@ -121,7 +122,7 @@ impl Refusal {
     }
 }
 
-/// What a stream's headers say.
+/// The handshake headers of a stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Hello {
     pub(super) cluster: u64,
@@ -141,7 +142,8 @@ impl Hello {
         headers.insert(STREAM, self.stream.into());
     }
 
-    /// Reads and judges the headers of a stream that arrived at `local`. The error's text says what did not match.
+    /// Parses a stream's handshake headers, and checks them against this node's identity. The error's text describes
+    /// the mismatch.
     pub(super) fn check(
         headers: &HeaderMap,
         local: Option<LocalIdentity>,
@@ -221,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn handshake_headers_round_trip() {
         let hello = Hello::check(&headers(|_| ()), Some(LOCAL), |_| false).unwrap();
         let expected = Hello { cluster: 0xabc, from: NodeId(1), to: NodeId(2), incarnation: 3, stream: 4 };
         assert_eq!(hello, expected);

@@ -1,6 +1,6 @@
-//! The sending side: who the peers are, and the streams to each of them.
+//! The sending side of the transport: maintains the set of peers, and the outbound streams to each of them.
 
-use super::dial::{Dialer, LastAnswer, Resolver};
+use super::dial::{Dialer, LastGoodAddress, Resolver};
 use super::lane::Lane;
 use super::{Inbound, Inbox, LaneKind, LocalIdentity, PeerConfig, PeerStats};
 use arc_swap::ArcSwap;
@@ -14,33 +14,34 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// There is no stream to this peer: it is unknown or not connected, or its connection broke while the frame waited. Or the
-/// frame is larger than any may be.
+/// A bulk frame could not be queued: the peer is unknown or disconnected, the connection broke while the frame was
+/// waiting, or the frame is too large.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("no bulk stream to the peer")]
 pub struct Closed;
 
-/// Keeps two streams to each peer, and dials for as long as it is a peer. Dropping the hub ends all streams.
+/// Maintains a message stream and a bulk stream to each peer, and redials them when they break. Dropping the hub closes
+/// all streams.
 pub struct PeerHub {
-    /// Read by senders without a lock; sorted by ID.
+    /// The lanes of each peer, sorted by node ID. Senders read them without locking.
     routes: ArcSwap<Vec<Route>>,
-    /// Changed by [`PeerHub::set_peers`]. A std Mutex: nothing awaits while it is held.
+    /// The peers and their dialer tasks. A std `Mutex` suffices because it is never held across an await.
     peers: Mutex<Peers>,
     inbound: Inbound,
     config: Arc<PeerConfig>,
     local: LocalIdentity,
-    spawn: Box<dyn Fn(Target) -> [Dialling; 2] + Send + Sync>,
+    spawn: Box<dyn Fn(Target) -> [DialerTask; 2] + Send + Sync>,
 }
 
-/// The task that dials for one lane.
-type Dialling = JoinHandle<()>;
+/// The task that runs the dialer of one lane.
+type DialerTask = JoinHandle<()>;
 
 #[derive(Default)]
 struct Peers {
     current: BTreeMap<NodeId, Peer>,
-    /// Former peers whose dialers have not ended. If one comes back, it is dialled only after they have, so that the end of
-    /// the old streams is never reported after the start of the new ones.
-    leaving: BTreeMap<NodeId, [Dialling; 2]>,
+    /// The unfinished dialers of former peers. If such a peer is added again, its new dialers wait for these, so that
+    /// the old stream's disconnection is reported before the new stream's connection.
+    leaving: BTreeMap<NodeId, [DialerTask; 2]>,
 }
 
 #[derive(Clone)]
@@ -52,19 +53,19 @@ struct Route {
 
 struct Peer {
     route: Route,
-    /// Dropped with the peer: its dialers then report the disconnection and end.
+    /// The peer's address. Dropping this sender makes the peer's dialers report the disconnection and exit.
     address: watch::Sender<String>,
-    tasks: [Dialling; 2],
+    tasks: [DialerTask; 2],
 }
 
 struct Target {
     route: Route,
     address: watch::Receiver<String>,
-    leaving: Option<[Dialling; 2]>,
+    leaving: Option<[DialerTask; 2]>,
 }
 
 impl PeerHub {
-    /// Starts without peers. `inbound` is the one that [`super::serve_peers`] gets; `config` must have passed
+    /// Creates a hub with no peers. `inbound` must be shared with [`super::serve_peers`], and `config` must have passed
     /// [`PeerConfig::validate`].
     pub fn start(
         config: PeerConfig,
@@ -76,7 +77,7 @@ impl PeerHub {
         PeerHub::start_with_resolver(config, local, inbox, inbound, runtime, Resolver::system())
     }
 
-    /// Like [`PeerHub::start`], with another way to look up names.
+    /// Creates a hub like [`PeerHub::start`], with a custom name resolver.
     pub fn start_with_resolver(
         config: PeerConfig,
         local: LocalIdentity,
@@ -89,7 +90,7 @@ impl PeerHub {
         let spawn = {
             let (config, inbound) = (config.clone(), inbound.clone());
             move |target: Target| {
-                let last_answer = LastAnswer::default();
+                let last_good_address = LastGoodAddress::default();
                 let Route { node, message, bulk } = target.route;
                 let [message_before, bulk_before] =
                     target.leaving.map_or([None, None], |tasks| tasks.map(Some));
@@ -101,12 +102,12 @@ impl PeerHub {
                         lane,
                         inbox: inbox.clone(),
                         resolver: resolver.clone(),
-                        last_answer: last_answer.clone(),
+                        last_good_address: last_good_address.clone(),
                     };
                     let (address, arrivals) = (target.address.clone(), inbound.arrivals(node));
                     runtime.spawn(async move {
                         if let Some(before) = before {
-                            // It has ended, no matter how.
+                            // Only the old dialer's exit matters, not its result.
                             let _ = before.await;
                         }
                         dialer.run(address, arrivals).await;
@@ -124,9 +125,9 @@ impl PeerHub {
         }
     }
 
-    /// Makes these nodes, with their addresses, the peers: dials new ones, drops the others, and moves those whose address
-    /// changed. An address is `host:port`, or several of them to try in order, separated by commas. The node itself may be
-    /// in the list, and is skipped.
+    /// Replaces the set of peers: dials new ones, disconnects missing ones, and redials those whose address has
+    /// changed. An address is `host:port`, or a comma-separated list of them to try in order. This node's own ID is
+    /// ignored.
     pub fn set_peers(&self, wanted: Vec<(NodeId, String)>) {
         let mut wanted: BTreeMap<NodeId, String> = wanted.into_iter().collect();
         wanted.remove(&self.local.node);
@@ -158,7 +159,7 @@ impl PeerHub {
             };
             arriving.push((route, address));
         }
-        // Before the first of them can be reported as connected.
+        // Publish the routes before starting the dialers, so that a peer reported as connected can always be sent to.
         let staying = current.values().map(|peer| &peer.route);
         let mut routes: Vec<Route> =
             staying.chain(arriving.iter().map(|(route, _)| route)).cloned().collect();
@@ -172,30 +173,33 @@ impl PeerHub {
         }
     }
 
-    /// From now on, refuses the streams of these nodes and tells them that they were removed from the cluster. Those that
-    /// are still peers keep their open streams.
+    /// Sets the nodes that have been removed from the cluster, whose new streams are rejected with that reason. Their
+    /// open streams continue for as long as they remain peers.
     pub fn set_removed(&self, nodes: impl IntoIterator<Item = NodeId>) {
         self.inbound.set_removed(nodes.into_iter().collect());
     }
 
-    /// Queues messages for a peer, in order, all or none. Never waits; may be called from any thread. Returns false if the
-    /// node is not a peer or not connected, its queue is full, or a frame is too large; the frames are then dropped and
-    /// counted.
+    /// Queues messages for a peer, in order, either all of them or none. Never blocks, and can be called from any
+    /// thread.
+    ///
+    /// Returns `false`, and drops the frames, if the peer is unknown or disconnected, its queue is full, or a frame is
+    /// too large.
     pub fn send(&self, to: NodeId, frames: Vec<Bytes>) -> bool {
         let routes = self.routes.load();
         let Ok(at) = routes.binary_search_by_key(&to, |route| route.node) else { return false };
         routes[at].message.push(frames).is_ok()
     }
 
-    /// Queues clients' requests for a peer, or answers to them, behind its messages: in order, as long as there is room.
-    /// Returns how many were taken; the others are dropped and counted, as by [`PeerHub::send`].
+    /// Queues forwarded writes or their responses for a peer, in order, at a lower priority than messages. Returns how
+    /// many frames were accepted before the queue filled up; the rest are dropped.
     pub fn send_requests(&self, to: NodeId, frames: Vec<Bytes>) -> usize {
         let routes = self.routes.load();
         let Ok(at) = routes.binary_search_by_key(&to, |route| route.node) else { return 0 };
         routes[at].message.push_requests(frames)
     }
 
-    /// Queues a bulk frame for a peer, and waits for room. `Ok` means that it was queued, not that it arrived.
+    /// Queues a bulk frame for a peer, waiting while the queue is full. `Ok` means that the frame was queued, not that
+    /// it arrived.
     pub fn send_bulk(
         &self,
         to: NodeId,
@@ -212,15 +216,15 @@ impl PeerHub {
         }
     }
 
-    /// Queues a bulk frame for a peer if there is room now. Never waits; may be called from any thread. Returns false if the
-    /// frame was dropped and counted, as by [`PeerHub::send`].
+    /// Queues a bulk frame for a peer without waiting. Can be called from any thread. Returns `false` if the frame was
+    /// dropped, for the same reasons as in [`PeerHub::send`].
     pub fn offer_bulk(&self, to: NodeId, frame: Bytes) -> bool {
         let routes = self.routes.load();
         let Ok(at) = routes.binary_search_by_key(&to, |route| route.node) else { return false };
         routes[at].bulk.push(vec![frame]).is_ok()
     }
 
-    /// Each peer's counters and state, sorted by id.
+    /// Returns each peer's connection state and counters, sorted by node ID.
     pub fn stats(&self) -> Vec<PeerStats> {
         let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         let lane_stats = |node, lane: &Lane| {
@@ -245,7 +249,8 @@ impl Drop for PeerHub {
     fn drop(&mut self) {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         let Peers { current, leaving } = std::mem::take(&mut *peers);
-        // The engine is gone: nobody is left to be told, and telling could block forever.
+        // Abort the dialers instead of letting them report disconnections: the engine is gone, so reporting could block
+        // forever.
         let tasks = current.into_values().map(|peer| peer.tasks).chain(leaving.into_values());
         tasks.flatten().for_each(|task| task.abort());
     }

@@ -1,9 +1,11 @@
-//! What the receiving side remembers across connections: which stream of a node is the newest, who dialled us, counters.
+//! The receiving side's state across connections: each node's newest streams, the source addresses of peers, and
+//! counters.
 //!
-//! [`super::serve_peers`] and [`super::PeerHub`] share one value, so that a peer that has just dialled us, and is evidently
-//! alive, is dialled at once, at the address that it came from. Invariant: of the streams of one node and lane, at most one
-//! delivers. A newer one (by incarnation, then by the sender's stream number) cancels the older one, and delivers only once
-//! that has stopped.
+//! [`super::serve_peers`] and [`super::PeerHub`] share this state, so that a peer that has just dialled this node is
+//! dialled back immediately at its source address.
+//!
+//! Invariant: at most one stream per node and lane delivers frames. A newer stream, ordered by incarnation and then by
+//! stream number, cancels the older one and waits for it to stop.
 
 use super::LaneKind;
 use super::frame::FrameError;
@@ -16,46 +18,46 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
-/// For how many senders frames are counted; for any more they are not.
+/// The maximum number of senders that get their own frame counters. Configured peers always get them.
 const SENDERS_MAX: usize = 256;
 
-/// The shared state of the receiving side; clones share it.
+/// The state of the transport's receiving side. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Inbound(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    // A std Mutex: nothing awaits while it is held, and it is taken once a stream, not once a frame.
+    // A std `Mutex` suffices: it is locked per stream rather than per frame, and never held across an await.
     state: Mutex<State>,
     counters: Counters,
-    /// See [`Inbound::callers`].
+    /// The address published by [`Inbound::callers`].
     caller: watch::Sender<Option<String>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Bounded by the number of inbound connections: an entry lives as long as its stream.
+    /// The open inbound streams. Bounded by the connection limit, because an entry is removed when its stream ends.
     sessions: BTreeMap<(NodeId, LaneKind), Session>,
     senders: BTreeMap<NodeId, Sender>,
-    /// Nodes that were removed from the cluster. Bounded by the code that sets it.
+    /// The nodes that have been removed from the cluster. The caller that sets them bounds their number.
     removed: BTreeSet<NodeId>,
 }
 
 #[derive(Debug)]
 struct Session {
-    /// Its incarnation and stream number: later is newer.
+    /// The stream's incarnation and stream number. A greater pair is newer.
     age: (u64, u64),
     superseded: bool,
     cancel: Arc<Notify>,
     delivering: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// How often a node has dialled us, and from where.
+/// A record of the inbound streams accepted from one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Arrival {
-    /// Grows each time.
+    /// The number of streams accepted from the node.
     pub(super) count: u64,
-    /// Where the last stream came from.
+    /// The source IP address of the most recent stream.
     pub(super) from: Option<IpAddr>,
 }
 
@@ -89,21 +91,21 @@ impl Counters {
     }
 }
 
-/// The right of an accepted stream to deliver; given back when dropped.
+/// An accepted stream's registration. Dropping it unregisters the stream.
 #[derive(Debug)]
 pub(super) struct Admission {
     inbound: Inbound,
     pub(super) from: NodeId,
     pub(super) lane: LaneKind,
     age: (u64, u64),
-    /// Notified when a newer stream takes over, or the sender is no longer a peer.
+    /// Notified when a newer stream supersedes this one, or the sender stops being a peer.
     pub(super) cancel: Arc<Notify>,
     delivering: Arc<tokio::sync::Mutex<()>>,
     pub(super) received: Arc<ReceivedCounters>,
 }
 
 impl Inbound {
-    /// The counters.
+    /// Returns the receiving side's counters.
     pub fn stats(&self) -> InboundStats {
         let counters = &self.0.counters;
         InboundStats {
@@ -119,8 +121,8 @@ impl Inbound {
         }
     }
 
-    /// The address of the peer that last took this node for a member before it was one: this node was part of a living
-    /// cluster, with a disk that is lost.
+    /// Watches the address of the last peer that opened a stream while this node had no identity. Such a stream
+    /// suggests that this node belonged to a running cluster and has lost its data directory.
     pub fn callers(&self) -> watch::Receiver<Option<String>> {
         self.0.caller.subscribe()
     }
@@ -139,14 +141,14 @@ impl Inbound {
         &self.0.counters
     }
 
-    /// Counts a connection for as long as the guard exists.
+    /// Returns a guard that counts an inbound connection as open until it is dropped.
     pub(super) fn connection(&self) -> OpenConnection {
         self.0.counters.connections.fetch_add(1, Relaxed);
         OpenConnection(self.clone())
     }
 
-    /// Admits a stream that came from this address, and supersedes an older one of the same node. If a newer one is open,
-    /// this one is refused.
+    /// Admits a stream from the IP address `from`, and cancels the sender's older streams. Rejects it if the sender has
+    /// a newer stream open.
     pub(super) fn admit(
         &self,
         hello: &Hello,
@@ -157,7 +159,7 @@ impl Inbound {
         let mut state = self.lock();
         for other in LaneKind::ALL {
             let Some(session) = state.sessions.get(&(hello.from, other)) else { continue };
-            // Stream numbers are compared within a lane; incarnations across both.
+            // Stream numbers are compared only within a lane. Incarnations are compared across both lanes.
             let newer = if other == lane { session.age >= age } else { session.age.0 > age.0 };
             if newer {
                 let text = if session.age.0 > age.0 {
@@ -180,7 +182,7 @@ impl Inbound {
                 self.0.counters.superseded.fetch_add(1, Relaxed);
             }
         }
-        // A session that may still deliver is in the map, with the lock that the new one must wait for.
+        // Inherit the older session's delivery lock, so that the new stream waits until the older one has stopped.
         let older = state.sessions.get(&(hello.from, lane));
         let delivering = older.map(|session| session.delivering.clone()).unwrap_or_default();
         let cancel = Arc::new(Notify::new());
@@ -200,14 +202,14 @@ impl Inbound {
         Ok(Admission { inbound: self.clone(), from: hello.from, lane, age, cancel, delivering, received })
     }
 
-    /// Changes each time this node dials us and is accepted.
+    /// Returns a receiver that is notified whenever a stream from `node` is accepted.
     pub(super) fn arrivals(&self, node: NodeId) -> watch::Receiver<Arrival> {
         let mut state = self.lock();
-        // The hub's own peers are few and always get an entry.
+        // Configured peers are few, so they are exempt from `SENDERS_MAX`.
         state.senders.entry(node).or_default().arrivals.subscribe()
     }
 
-    /// Frames and bytes received from this node on this lane.
+    /// Returns the number of frames and bytes received from `node` on `lane`.
     pub(super) fn received(&self, node: NodeId, lane: LaneKind) -> (u64, u64) {
         let state = self.lock();
         state.senders.get(&node).map_or((0, 0), |sender| {
@@ -216,7 +218,7 @@ impl Inbound {
         })
     }
 
-    /// The node is no longer a peer: forgets its counters and ends its streams. It may open new ones.
+    /// Drops a former peer's counters, and cancels its inbound streams. The node may still open new ones.
     pub(super) fn forget(&self, node: NodeId) {
         let mut state = self.lock();
         state.senders.remove(&node);
@@ -229,7 +231,7 @@ impl Inbound {
         }
     }
 
-    /// From now on, refuses streams of these nodes; [`Inbound::forget`] ends those that are open.
+    /// Sets the nodes whose new streams are rejected as removed. [`Inbound::forget`] cancels their open streams.
     pub(super) fn set_removed(&self, nodes: BTreeSet<NodeId>) {
         self.lock().removed = nodes;
     }
@@ -253,7 +255,8 @@ impl State {
 }
 
 impl Admission {
-    /// Waits until the stream before this one has stopped delivering; this one may deliver while the guard exists.
+    /// Waits until the previous stream has stopped delivering. This stream may deliver frames while it holds the
+    /// returned guard.
     pub(super) async fn may_deliver(&self) -> OwnedMutexGuard<()> {
         self.delivering.clone().lock_owned().await
     }
@@ -269,7 +272,7 @@ impl Drop for Admission {
     }
 }
 
-/// An open inbound connection.
+/// A guard that counts an inbound connection as open.
 #[derive(Debug)]
 pub(super) struct OpenConnection(Inbound);
 
@@ -306,7 +309,7 @@ mod tests {
         let second = admit(&inbound, LaneKind::Message, 1, 2).unwrap();
         let third = admit(&inbound, LaneKind::Message, 1, 3).unwrap();
         assert!(is_ready(first.cancel.notified()) && is_ready(second.cancel.notified()));
-        // The second never delivered; the third still waits for the first.
+        // The second stream ends without ever delivering, and the third must still wait for the first.
         drop(second);
         assert!(!is_ready(third.may_deliver()));
         drop(delivering);

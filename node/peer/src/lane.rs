@@ -1,11 +1,14 @@
-//! A lane: the bounded queue between those who send to one peer and the one connection to it.
+//! A lane: the bounded queue between the senders to one peer and the connection to that peer.
 //!
-//! Clients' requests on their way to the leader, and the answers to them, wait in a second queue, behind the other frames:
-//! they may be large and many, and must neither delay a heartbeat nor take up its room.
+//! Forwarded writes and their responses wait in a second, lower-priority queue. They can be large and numerous, and
+//! must not delay heartbeats or use up their queue space.
 //!
-//! Invariants: frames wait only while the lane is open (its stream was accepted); at most `bytes_max` of them wait (and
-//! `request_bytes_max` of requests), except for a single larger frame; frames of one queue leave in the order in which they
-//! came; a request leaves with each step, whatever is ahead of it; closing the lane drops and counts what waits.
+//! Invariants:
+//! - Frames are queued only while the lane is open. Closing it drops and counts the queued frames.
+//! - The queues hold at most `bytes_max` and `request_bytes_max` bytes, except that an empty message queue accepts one
+//!   larger frame.
+//! - Frames leave each queue in FIFO order.
+//! - Every batch includes at least one queued request, so messages cannot starve requests.
 
 use super::LaneKind;
 use super::stats::{LaneStats, RefusalCounters};
@@ -16,7 +19,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use tokio::sync::Notify;
 
-/// What a queued frame costs beyond its payload, in bytes, so that empty frames are bounded, too.
+/// The overhead charged for each queued frame, in bytes, so that the number of empty frames is bounded too.
 const FRAME_COST_BYTES: usize = 48;
 
 #[derive(Debug)]
@@ -25,29 +28,29 @@ pub(super) struct Lane {
     bytes_max: usize,
     request_bytes_max: usize,
     frame_bytes_max: usize,
-    // A std Mutex: it is held only briefly, never across an await.
+    // A std `Mutex` suffices: it is held briefly, and never across an await.
     queue: Mutex<Queue>,
     room: Notify,
     pub(super) counters: LaneCounters,
-    /// The last connection was.
+    /// Whether the most recent connection used TLS.
     is_encrypted: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
     open: bool,
-    /// Grows each time the lane opens: a frame that waits for room belongs to the stream that was open when it began to
-    /// wait.
+    /// Incremented each time the lane opens, so that a frame that was waiting for queue space is not sent on a later
+    /// stream.
     generation: u64,
-    frames: Waiting,
-    requests: Waiting,
-    /// The connection's task, while it waits for frames.
-    carrier: Option<Waker>,
+    frames: FrameQueue,
+    requests: FrameQueue,
+    /// The waker of the connection's task, while that task is waiting for frames.
+    writer: Option<Waker>,
 }
 
-/// Frames in their order.
+/// A FIFO queue of frames that tracks their total size.
 #[derive(Debug, Default)]
-struct Waiting {
+struct FrameQueue {
     frames: VecDeque<Bytes>,
     cost_bytes: usize,
 }
@@ -62,7 +65,7 @@ pub(super) struct LaneCounters {
     pub(super) refused: RefusalCounters,
 }
 
-/// Why frames were not taken.
+/// The reason why a lane did not accept frames.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Rejected {
     NotConnected,
@@ -74,12 +77,12 @@ fn cost(frame: &Bytes) -> usize {
     frame.len() + FRAME_COST_BYTES
 }
 
-/// Releases the queue first, because the woken task looks at it.
-fn wake_carrier(mut queue: MutexGuard<'_, Queue>) {
-    let carrier = queue.carrier.take();
+/// Wakes the connection's task. Unlocks the queue first, because that task locks it immediately.
+fn wake_writer(mut queue: MutexGuard<'_, Queue>) {
+    let writer = queue.writer.take();
     drop(queue);
-    if let Some(carrier) = carrier {
-        carrier.wake();
+    if let Some(writer) = writer {
+        writer.wake();
     }
 }
 
@@ -102,7 +105,7 @@ impl Lane {
         }
     }
 
-    /// Takes all of the frames or none. Never waits.
+    /// Queues either all of the frames or none of them. Never blocks.
     pub(super) fn push(&self, frames: Vec<Bytes>) -> Result<(), Rejected> {
         let count = frames.len();
         self.offer(frames, None).map_err(|(rejected, _)| {
@@ -111,8 +114,8 @@ impl Lane {
         })
     }
 
-    /// Takes requests in order while there is room for them, and returns how many. One that is too large for any stream is
-    /// dropped and counts as taken: offering it again would not help. Never waits.
+    /// Queues requests in order until the queue is full, and returns how many were consumed. An oversized frame is
+    /// dropped but counts as consumed, because retrying it cannot succeed. Never blocks.
     pub(super) fn push_requests(&self, frames: Vec<Bytes>) -> usize {
         let count = frames.len();
         let mut queue = self.lock();
@@ -129,17 +132,17 @@ impl Lane {
                 taken += 1;
             }
         }
-        wake_carrier(queue);
+        wake_writer(queue);
         self.count_dropped(count - taken + too_large);
         taken
     }
 
-    /// Waits for room, but only as long as the current stream is open.
+    /// Queues a frame, waiting while the queue is full. Fails if the current stream closes first.
     pub(super) async fn push_waiting(&self, frame: Bytes) -> Result<(), Rejected> {
         let generation = self.lock().generation;
         let mut frames = vec![frame];
         loop {
-            // Registered before checking, so that room made in between is not missed.
+            // Register for the notification before checking the queue, to avoid a lost wakeup.
             let mut room = std::pin::pin!(self.room.notified());
             room.as_mut().enable();
             match self.offer(frames, Some(generation)) {
@@ -168,7 +171,7 @@ impl Lane {
             return Err((Rejected::Full, frames));
         }
         frames.into_iter().for_each(|frame| queue.frames.push(frame));
-        wake_carrier(queue);
+        wake_writer(queue);
         Ok(())
     }
 
@@ -176,7 +179,7 @@ impl Lane {
         self.counters.dropped_frames.fetch_add(frames as u64, Relaxed);
     }
 
-    /// The stream was accepted: frames may be queued.
+    /// Opens the lane for frames, after the receiver has accepted its stream.
     pub(super) fn open(&self) {
         self.counters.connects.fetch_add(1, Relaxed);
         let mut queue = self.lock();
@@ -184,11 +187,11 @@ impl Lane {
         queue.generation += 1;
     }
 
-    /// The stream broke: drops what is queued. Returns true if the lane was open.
+    /// Closes the lane, and drops the queued frames. Returns whether the lane was open.
     pub(super) fn close(&self) -> bool {
         let (was_open, dropped) = {
             let mut queue = self.lock();
-            queue.carrier = None;
+            queue.writer = None;
             let dropped = [std::mem::take(&mut queue.frames), std::mem::take(&mut queue.requests)];
             (std::mem::take(&mut queue.open), dropped)
         };
@@ -197,14 +200,14 @@ impl Lane {
         was_open
     }
 
-    /// The queued frames, up to about `bytes_max` bytes but at least one frame; pending while there are none.
+    /// Dequeues about `bytes_max` bytes of frames, and at least one frame. Pending while the lane is empty.
     pub(super) fn poll_take(&self, cx: &mut Context<'_>, bytes_max: usize) -> Poll<VecDeque<Bytes>> {
         let taken = {
             let mut queue = self.lock();
             if queue.frames.frames.is_empty() && queue.requests.frames.is_empty() {
-                match &queue.carrier {
-                    Some(carrier) if carrier.will_wake(cx.waker()) => (),
-                    _ => queue.carrier = Some(cx.waker().clone()),
+                match &queue.writer {
+                    Some(writer) if writer.will_wake(cx.waker()) => (),
+                    _ => queue.writer = Some(cx.waker().clone()),
                 }
                 return Poll::Pending;
             }
@@ -252,7 +255,7 @@ impl Lane {
 }
 
 impl Queue {
-    /// Takes about `bytes_max` bytes, but at least one frame of each kind.
+    /// Dequeues about `bytes_max` bytes, including at least one frame from each non-empty queue.
     fn take(&mut self, bytes_max: usize) -> VecDeque<Bytes> {
         let before = self.frames.cost_bytes;
         let mut taken = self.frames.take(bytes_max);
@@ -262,13 +265,13 @@ impl Queue {
     }
 }
 
-impl Waiting {
+impl FrameQueue {
     fn push(&mut self, frame: Bytes) {
         self.cost_bytes += cost(&frame);
         self.frames.push_back(frame);
     }
 
-    /// Takes about `bytes_max` bytes, but at least one frame.
+    /// Dequeues about `bytes_max` bytes, and at least one frame if there is any.
     fn take(&mut self, bytes_max: usize) -> VecDeque<Bytes> {
         if self.cost_bytes <= bytes_max {
             self.cost_bytes = 0;
@@ -363,13 +366,13 @@ mod tests {
     }
 
     #[test]
-    fn requests_take_no_room_from_messages_nor_the_way() {
+    fn requests_neither_displace_nor_delay_messages() {
         let lane = lane(2);
         assert_eq!(lane.push_requests(frames(5)), 4);
         assert_eq!(lane.push_requests(frames(1)), 0);
         let message = |number| Bytes::from(vec![number; FRAME]);
         lane.push(vec![message(10), message(11)]).unwrap();
-        // The first message and a request, however small the step.
+        // Even the smallest batch contains one message and one request.
         assert_eq!(take(&lane, 1), Some(vec![message(10), message(0)]));
         assert_eq!(take(&lane, 2 * FRAME), Some(vec![message(11), message(1)]));
         assert_eq!(take(&lane, usize::MAX), Some(vec![message(2), message(3)]));
@@ -390,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_room_goes_on_when_there_is_some_and_ends_with_the_stream() {
+    fn blocked_sender_resumes_on_space_and_fails_when_the_stream_closes() {
         let cx = &mut Context::from_waker(Waker::noop());
         let lane = lane(1);
         lane.push(frames(1)).unwrap();
@@ -400,7 +403,7 @@ mod tests {
         take(&lane, usize::MAX);
         assert_eq!(first.as_mut().poll(cx), Poll::Ready(Ok(())));
         assert!(second.as_mut().poll(cx).is_pending());
-        // A new stream: a frame that waited for the old one must not slip into it.
+        // A frame that was waiting on the old stream must not be sent on the new one.
         lane.close();
         lane.open();
         assert_eq!(second.as_mut().poll(cx), Poll::Ready(Err(Rejected::NotConnected)));

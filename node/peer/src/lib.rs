@@ -1,9 +1,9 @@
-//! The peers' protocol: Raft over plain HTTP/1.1.
+//! The peer transport: carries Raft messages between nodes over HTTP/1.1, with mTLS if the cluster has a key.
 //!
-//! For each directed pair of nodes there is one long-lived streaming POST whose request body carries framed binary messages.
-//! A second, separate one carries bulk data (snapshots, large catch-up), so that a gigabyte in transit never delays a
-//! heartbeat. The receiver answers 200 at once and keeps its response body open: it sends a byte every interval while it is
-//! alive, and the body ends when it is not. So both sides notice a broken connection at once.
+//! A node keeps two long-lived streaming POST requests, called *lanes*, open to each peer. Their bodies carry framed
+//! binary data. One lane is for messages and the other for bulk data such as snapshots, so that a large transfer never
+//! delays a heartbeat. The receiver responds with 200 immediately, and then sends keepalive bytes in the response body,
+//! so that both sides detect a broken connection quickly.
 //!
 //! ```text
 //!   engine thread        tokio, sender                      tokio, receiver             engine
@@ -11,18 +11,18 @@
 //!        false ◄── not connected / full        200 + keepalive ◄──┘   (waits: backpressure)
 //! ```
 //!
-//! What this module deliberately does not know: Raft, terms, entries, membership, or what a frame means. Frames are opaque
-//! bytes, and some are lost whenever a connection breaks: consensus asks no more of its network (Raft thesis 3.3), and
-//! pipelining works better if frames keep their order (10.2.2). Guarantees:
+//! Frames are opaque: this crate knows nothing about terms, entries or membership. Frames may be lost when a connection
+//! breaks, which Raft tolerates (thesis 3.3). They are kept in order because that helps pipelining (thesis 10.2.2).
 //!
-//! - frames of one lane arrive in the order in which they were sent, each at most once, or not at all;
-//! - once a newer stream of a node was accepted, nothing from an older one is delivered ([`Inbound`]);
-//! - nothing is delivered from a node that named another cluster, another receiver or another protocol version (hazard 48:
-//!   an address may be reused by a node of another cluster);
-//! - every queue, connection count and frame is bounded ([`PeerConfig`]); a full queue drops frames and reports that.
+//! Guarantees:
+//! - The frames of one lane arrive in order, and at most once.
+//! - Once a node's newer stream has been accepted, nothing more is delivered from its older one ([`Inbound`]).
+//! - Nothing is delivered from a stream that names a different cluster, receiver or protocol version. An address may be
+//!   reused by a node of another cluster.
+//! - Queues, connection counts and frame sizes are bounded ([`PeerConfig`]). A full queue drops frames and reports it.
 //!
-//! Reading order: [`config`] (the bounds), [`frame`] (bytes on the wire), [`handshake`] (who may talk), [`hub`] (the
-//! sending side), [`server`] (the receiving side).
+//! Reading order: [`config`] (limits), [`frame`] (wire format), [`handshake`] (identity checks), [`hub`] (sending),
+//! [`server`] (receiving).
 
 pub mod config;
 pub mod control;
@@ -52,37 +52,41 @@ use balsa_raft::NodeId;
 use bytes::Bytes;
 use std::future::Future;
 
-/// A frame has something that this build does not know. Its stream is closed, which tells the sender; everything that came
-/// with the frame counts as lost.
+/// The error that an [`Inbox`] returns for a frame that this build cannot decode. The stream is closed, which notifies
+/// the sender, and the frames delivered with it count as lost.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct NotUnderstood(pub String);
 
-/// Receives what peers send. Every method may wait; meanwhile, nothing more is read from that peer, and TCP makes the sender
-/// wait. A future may be dropped unfinished when its stream breaks or is superseded: its frames then count as lost.
+/// The consumer of frames and connection events from peers.
+///
+/// Any method may wait. Nothing more is read from that peer meanwhile, so TCP applies backpressure to the sender. A
+/// future may be dropped if its stream breaks or is superseded, and its frames then count as lost.
 pub trait Inbox: Clone + Send + Sync + 'static {
-    /// Messages of one peer, in order: all whole frames that one read produced.
+    /// Delivers the complete frames from one read of a peer's message lane, in order.
     fn message(
         &self,
         from: NodeId,
         frames: Vec<Bytes>,
     ) -> impl Future<Output = Result<(), NotUnderstood>> + Send;
 
-    /// Our outbound stream of messages to this peer is open: it accepted us, and what is sent from now on may arrive.
+    /// Reports that a peer has accepted this node's outbound message stream, so messages can now be sent to it.
     fn connected(&self, peer: NodeId) -> impl Future<Output = ()> + Send;
 
-    /// Our outbound stream of messages to this peer broke. Called at once, once for each [`Inbox::connected`], and before
-    /// the next one. Silence counts as broken after [`PeerConfig::dead_peer_timeout_ms`].
+    /// Reports that the outbound message stream to a peer has broken. Called exactly once after each
+    /// [`Inbox::connected`], before the next one. A stream that is silent for [`PeerConfig::dead_peer_timeout_ms`]
+    /// counts as broken.
     fn disconnected(&self, peer: NodeId) -> impl Future<Output = ()> + Send;
 
-    /// A member of our cluster refuses our stream because we were removed from the cluster: this is certain and final. May
-    /// be called again and again.
+    /// Reports that a member rejected this node's stream because this node was removed from the cluster. The removal is
+    /// committed and final. May be called repeatedly.
     fn removed(&self, by: NodeId) -> impl Future<Output = ()> + Send;
 
-    /// A single request from any node, before identities are known (founding, joining), and its reply.
+    /// Handles a control call, and returns its response. Nodes use control calls to bootstrap or join, before they have
+    /// IDs.
     fn control(&self, payload: Bytes) -> impl Future<Output = Bytes> + Send;
 
-    /// Bulk frames of one peer, in order among themselves; there is no order between them and messages.
+    /// Delivers frames from a peer's bulk lane, in order. They are not ordered relative to the message lane.
     fn bulk(
         &self,
         from: NodeId,
@@ -90,20 +94,20 @@ pub trait Inbox: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), NotUnderstood>> + Send;
 }
 
-/// One of the two streams from one node to another.
+/// The kind of traffic that a stream between two nodes carries.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum LaneKind {
-    /// Consensus messages: small, urgent.
+    /// Raft messages and forwarded requests, which are sensitive to latency.
     Message,
-    /// Snapshots and large catch-up: big, patient.
+    /// Snapshots and other large transfers, which can tolerate delay.
     Bulk,
 }
 
 impl LaneKind {
-    /// Both, in order.
+    /// Both lane kinds, in declaration order.
     pub const ALL: [LaneKind; 2] = [LaneKind::Message, LaneKind::Bulk];
 
-    /// Its name in logs and metric labels.
+    /// Returns the lane's name in logs and metric labels.
     pub fn name(self) -> &'static str {
         match self {
             LaneKind::Message => "message",

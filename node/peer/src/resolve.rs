@@ -1,12 +1,12 @@
-//! Resolves names to addresses: anew every time, and without blocking a thread.
+//! Asynchronous, uncached name resolution.
 //!
-//! The address behind a node's name changes whenever the node moves, so nothing is cached here; the code that dials
-//! remembers the address that last answered (hazard 47). The system's files (`/etc/hosts`, `/etc/resolv.conf`) are read at
-//! each lookup, as they may change, too. A lookup is a future that can be dropped, while `getaddrinfo` would hold a thread
-//! for as long as a name server is silent. It also works in a static binary, whatever its C library is.
+//! A node's address changes whenever it moves, so nothing is cached here; the dialer remembers the last address that
+//! worked. `/etc/hosts` and `/etc/resolv.conf` can change too, and are read on every lookup. Unlike `getaddrinfo`,
+//! which blocks a thread while a name server is silent, a lookup can be cancelled. It also works in a static binary
+//! with any C library.
 //!
-//! Sources that a C library may have besides files and DNS (mDNS, LDAP) are not asked, unless there is no `/etc/resolv.conf`
-//! with a name server: then the C library resolves the name.
+//! Other sources that the C library may support, such as mDNS and LDAP, are not consulted. The exception is a system
+//! with no name server in `/etc/resolv.conf`, where the C library does the lookup.
 
 use balsa_wire::address::host_and_port;
 use hickory_resolver::config::LookupIpStrategy;
@@ -15,10 +15,10 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-/// How long to wait for one name server before the next, or the same one, is asked.
+/// The timeout for one query to a name server, after which the query is retried or sent to the next server.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The current addresses of `host:port`.
+/// Resolves `host:port` to its current socket addresses.
 pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
@@ -33,7 +33,7 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     Ok(found.iter().map(|ip: IpAddr| SocketAddr::new(ip, port)).collect())
 }
 
-/// A resolver with the system's current settings; `None` if they name no server.
+/// Builds a resolver from the system's current DNS configuration. Returns `None` if no name server is configured.
 fn system() -> Option<TokioResolver> {
     let mut builder = Resolver::builder_tokio().ok()?;
     let options = builder.options_mut();
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_needs_no_server_is_answered_without_one() {
+    async fn literal_addresses_and_localhost_resolve_without_dns() {
         for (address, right) in [
             ("127.0.0.1:3300", "127.0.0.1:3300"),
             ("[::1]:3300", "[::1]:3300"),

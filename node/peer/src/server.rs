@@ -1,9 +1,10 @@
-//! The receiving side: accepts peers' streams and control calls, and delivers to the [`Inbox`].
+//! The receiving side of the transport: accepts peers' streams and control calls, and delivers them to the [`Inbox`].
 //!
-//! A connection, its decoder and the delivery run in one task, so that a message crosses no threads between the socket and
-//! the inbox. While the inbox has no room, nothing more is read, but the receiver still sends keepalives: slow is not dead.
+//! One task per connection reads, decodes and delivers, so a message never crosses threads between the socket and the
+//! inbox. While the inbox is full, the task stops reading but keeps sending keepalives, so that the sender does not
+//! mistake it for dead.
 
-use super::body::AliveBody;
+use super::body::KeepaliveBody;
 use super::control;
 use super::frame::{Decoder, FrameError};
 use super::handshake::{ADDRESS, CLUSTER, Hello, REFUSED, Refusal, check_protocol, hex, write_protocol};
@@ -34,19 +35,20 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
-/// The largest control request, in bytes: founding and joining need little.
+/// The maximum size of a control call's request, in bytes.
 const CONTROL_BYTES_MAX: usize = 1 << 20;
-/// How many bytes are gathered into one delivery before the inbox is asked again.
+/// The number of bytes after which the frames read so far are delivered to the inbox as one batch.
 const GATHER_BYTES: usize = 1 << 20;
-/// The pause after the system could not accept a connection (out of descriptors, for example).
+/// The delay after a failed `accept`, for example when the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-type Answer = Response<Either<AliveBody, Full<Bytes>>>;
+type PeerResponse = Response<Either<KeepaliveBody, Full<Bytes>>>;
 
-/// Serves peers until `shutdown` resolves, and then drops every connection (nothing was promised to them).
+/// Serves peers until `shutdown` resolves, and then drops all connections without draining them, since delivery is not
+/// guaranteed.
 ///
-/// Until `identity` holds one, streams are refused as not ready, and control calls are answered. `inbound` is shared with
-/// the [`super::PeerHub`].
+/// While `identity` is `None`, streams are rejected as not ready, but control calls are served. `inbound` must be
+/// shared with the [`super::PeerHub`].
 pub async fn serve_peers<I: Inbox>(
     listener: TcpListener,
     config: PeerConfig,
@@ -58,7 +60,7 @@ pub async fn serve_peers<I: Inbox>(
     let slots = Arc::new(Semaphore::new(config.inbound_connections_max));
     let server = Arc::new(Server { config, identity, inbox, inbound });
     let mut connections = JoinSet::new();
-    let mut newcomers = Newcomers::default();
+    let mut unverified = UnverifiedConnections::default();
     let mut shutdown = pin!(shutdown);
     loop {
         let accepted = tokio::select! {
@@ -70,17 +72,18 @@ pub async fn serve_peers<I: Inbox>(
             Ok((stream, from)) => {
                 if slots.available_permits() == 0 {
                     server.inbound.counters().over_limit.fetch_add(1, Relaxed);
-                    if !newcomers.close_oldest() {
+                    if !unverified.close_oldest() {
                         continue;
                     }
-                    tokio::task::yield_now().await; // no faster than handshakes begin, or each would be closed before its own
+                    // Let a handshake start, or a flood would evict every connection first.
+                    tokio::task::yield_now().await;
                 }
                 let (slot, server) = (slots.clone().acquire_owned().await, server.clone());
-                newcomers.add(|newcomer| {
+                unverified.add(|guard| {
                     connections.spawn(async move {
                         let _slot = slot;
                         let _open = server.inbound.connection();
-                        server.connection(stream, from.ip().to_canonical(), newcomer).await;
+                        server.connection(stream, from.ip().to_canonical(), guard).await;
                     })
                 });
             }
@@ -93,25 +96,25 @@ pub async fn serve_peers<I: Inbox>(
     connections.shutdown().await;
 }
 
-/// The connections that have not yet shown that they may be a peer's, oldest first. They give way to newer ones, so that strangers who
-/// hold connections open keep no peer out.
+/// The inbound connections that have not passed the cluster key check yet, oldest first. They are evicted at the
+/// connection limit, so that unauthenticated clients cannot lock peers out by holding connections open.
 #[derive(Default)]
-struct Newcomers(VecDeque<(Weak<()>, AbortHandle)>);
+struct UnverifiedConnections(VecDeque<(Weak<()>, AbortHandle)>);
 
-/// A connection is a newcomer as long as it has this.
-type Newcomer = Arc<()>;
+/// A guard that marks a connection as unverified, and therefore evictable, until it is dropped.
+type UnverifiedGuard = Arc<()>;
 
-impl Newcomers {
-    fn add(&mut self, spawn: impl FnOnce(Newcomer) -> AbortHandle) {
-        self.0.retain(|(newcomer, _)| newcomer.strong_count() > 0);
-        let newcomer = Newcomer::default();
-        self.0.push_back((Arc::downgrade(&newcomer), spawn(newcomer)));
+impl UnverifiedConnections {
+    fn add(&mut self, spawn: impl FnOnce(UnverifiedGuard) -> AbortHandle) {
+        self.0.retain(|(guard, _)| guard.strong_count() > 0);
+        let guard = UnverifiedGuard::default();
+        self.0.push_back((Arc::downgrade(&guard), spawn(guard)));
     }
 
-    /// Returns whether there was one.
+    /// Closes the oldest unverified connection. Returns `false` if there is none.
     fn close_oldest(&mut self) -> bool {
         let mut oldest_first = std::iter::from_fn(|| self.0.pop_front());
-        oldest_first.find(|(newcomer, _)| newcomer.strong_count() > 0).map(|(_, task)| task.abort()).is_some()
+        oldest_first.find(|(guard, _)| guard.strong_count() > 0).map(|(_, task)| task.abort()).is_some()
     }
 }
 
@@ -122,14 +125,14 @@ struct Server<I> {
     inbound: Inbound,
 }
 
-/// An accepted stream on its way from the request's handler to the task that delivers it.
+/// An accepted stream, passed from the HTTP handler to the loop that delivers its frames.
 struct Admitted {
     admission: Admission,
     body: Incoming,
 }
 
-/// Why a stream ended.
-enum End {
+/// The reason why an inbound stream ended.
+enum StreamEnd {
     Closed,
     Superseded,
     Silent,
@@ -138,7 +141,7 @@ enum End {
 }
 
 impl<I: Inbox> Server<I> {
-    async fn connection(&self, stream: TcpStream, from: IpAddr, newcomer: Newcomer) {
+    async fn connection(&self, stream: TcpStream, from: IpAddr, guard: UnverifiedGuard) {
         let limit = Duration::from_millis(self.config.request_timeout_ms);
         let Accepted { stream, lacks_key } =
             match timeout(limit, balsa_tls::accept(stream, self.config.tls.as_ref())).await {
@@ -150,7 +153,7 @@ impl<I: Inbox> Server<I> {
                 Ok(Err(error)) => return debug!(%from, %error, "a peer connection broke at once"),
                 Err(_) => return debug!(%from, "a peer connection sent nothing"),
             };
-        let _newcomer = lacks_key.then_some(newcomer);
+        let _guard = lacks_key.then_some(guard);
         let (hand_over, mut accepted) = mpsc::channel(1);
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
@@ -170,19 +173,19 @@ impl<I: Inbox> Server<I> {
         debug!(peer = %from, lane, "accepted a peer's stream");
         let counters = self.inbound.counters();
         match self.receive(connection, stream).await {
-            End::Closed => debug!(peer = %from, lane, "a peer's stream ended"),
-            End::Superseded => {
+            StreamEnd::Closed => debug!(peer = %from, lane, "a peer's stream ended"),
+            StreamEnd::Superseded => {
                 debug!(peer = %from, lane, "a peer's stream was replaced by a newer one, or the node is no longer a peer")
             }
-            End::Silent => {
+            StreamEnd::Silent => {
                 counters.silent.fetch_add(1, Relaxed);
                 info!(peer = %from, lane, "a peer's stream fell silent and was closed");
             }
-            End::Broken(error) => {
+            StreamEnd::Broken(error) => {
                 counters.count_broken(error);
                 warn!(peer = %from, lane, %error, "a peer's stream was damaged and was closed");
             }
-            End::NotUnderstood(error) => {
+            StreamEnd::NotUnderstood(error) => {
                 counters.frames_unknown.fetch_add(1, Relaxed);
                 warn!(peer = %from, lane, %error, "a peer's stream had an unknown message and was closed");
             }
@@ -195,7 +198,7 @@ impl<I: Inbox> Server<I> {
         from: IpAddr,
         lacks_key: bool,
         hand_over: mpsc::Sender<Admitted>,
-    ) -> Result<Answer, Infallible> {
+    ) -> Result<PeerResponse, Infallible> {
         let answer = match (request.method(), request.uri().path()) {
             _ if lacks_key => Err((
                 Refusal::Key,
@@ -225,7 +228,7 @@ impl<I: Inbox> Server<I> {
         request: Request<Incoming>,
         from: IpAddr,
         hand_over: &mpsc::Sender<Admitted>,
-    ) -> Result<Answer, (Refusal, String)> {
+    ) -> Result<PeerResponse, (Refusal, String)> {
         let local = *self.identity.borrow();
         let caller = request.headers().get(ADDRESS).and_then(|address| address.to_str().ok());
         if let (None, Some(caller)) = (local, caller) {
@@ -238,12 +241,12 @@ impl<I: Inbox> Server<I> {
             .try_send(accepted)
             .map_err(|_| (Refusal::Malformed, "a second stream on one connection".to_owned()))?;
         let keepalive = Duration::from_millis(self.config.keepalive_interval_ms);
-        let mut answer = Response::new(Either::Left(AliveBody::new(keepalive)));
+        let mut answer = Response::new(Either::Left(KeepaliveBody::new(keepalive)));
         write_protocol(answer.headers_mut());
         Ok(answer)
     }
 
-    async fn control(&self, request: Request<Incoming>) -> Result<Answer, (Refusal, String)> {
+    async fn control(&self, request: Request<Incoming>) -> Result<PeerResponse, (Refusal, String)> {
         check_protocol(request.headers())?;
         let limit_ms = self.config.request_timeout_ms;
         let body = Limited::new(request.into_body(), CONTROL_BYTES_MAX).collect();
@@ -264,8 +267,8 @@ impl<I: Inbox> Server<I> {
         Ok(answer)
     }
 
-    /// Delivers a stream's frames until it ends, running its connection meanwhile.
-    async fn receive<C>(&self, mut connection: Pin<&mut C>, accepted: Admitted) -> End
+    /// Delivers a stream's frames to the inbox until the stream ends, driving its HTTP connection meanwhile.
+    async fn receive<C>(&self, mut connection: Pin<&mut C>, accepted: Admitted) -> StreamEnd
     where
         C: Future<Output = hyper::Result<()>>,
     {
@@ -273,22 +276,22 @@ impl<I: Inbox> Server<I> {
         let mut superseded = pin!(admission.cancel.notified());
         let _delivering = tokio::select! {
             biased;
-            () = &mut superseded => return End::Superseded,
+            () = &mut superseded => return StreamEnd::Superseded,
             delivering = admission.may_deliver() => delivering,
-            _ = connection.as_mut() => return End::Closed,
+            _ = connection.as_mut() => return StreamEnd::Closed,
         };
-        let mut gather = Gather::new(body, Decoder::new(admission.lane, self.config.frame_bytes_max));
+        let mut reader = FrameReader::new(body, Decoder::new(admission.lane, self.config.frame_bytes_max));
         let silence = Duration::from_millis(self.config.dead_peer_timeout_ms);
         let mut last = Instant::now();
         let mut watchdog = pin!(sleep(silence));
         loop {
             let gathered = tokio::select! {
                 biased;
-                () = &mut superseded => return End::Superseded,
-                gathered = poll_fn(|cx| gather.poll(connection.as_mut(), cx)) => gathered,
+                () = &mut superseded => return StreamEnd::Superseded,
+                gathered = poll_fn(|cx| reader.poll(connection.as_mut(), cx)) => gathered,
                 () = &mut watchdog => {
                     if last.elapsed() >= silence {
-                        return End::Silent;
+                        return StreamEnd::Silent;
                     }
                     watchdog.as_mut().reset(last + silence);
                     continue;
@@ -302,14 +305,14 @@ impl<I: Inbox> Server<I> {
                 admission.received.count(&frames);
                 tokio::select! {
                     biased;
-                    () = &mut superseded => return End::Superseded,
+                    () = &mut superseded => return StreamEnd::Superseded,
                     delivered = self.deliver(&admission, frames) => if let Err(error) = delivered {
-                        return End::NotUnderstood(error);
+                        return StreamEnd::NotUnderstood(error);
                     },
-                    _ = connection.as_mut(), if !gather.connection_ended => return End::Closed,
+                    _ = connection.as_mut(), if !reader.connection_ended => return StreamEnd::Closed,
                 }
             }
-            // The time that the inbox took does not count as the peer's silence.
+            // Restart the silence timer after delivery, so that a slow inbox is not blamed on the peer.
             last = Instant::now();
         }
     }
@@ -322,35 +325,39 @@ impl<I: Inbox> Server<I> {
     }
 }
 
-/// Takes all whole frames out of what a connection has to give now.
-struct Gather {
+/// Reads and decodes all frames that are currently available on a connection.
+struct FrameReader {
     body: Incoming,
     decoder: Decoder,
     body_ended: bool,
     connection_ended: bool,
 }
 
-impl Gather {
-    fn new(body: Incoming, decoder: Decoder) -> Gather {
-        Gather { body, decoder, body_ended: false, connection_ended: false }
+impl FrameReader {
+    fn new(body: Incoming, decoder: Decoder) -> FrameReader {
+        FrameReader { body, decoder, body_ended: false, connection_ended: false }
     }
 
-    /// Ready whenever anything arrived, even if it completes no frame.
-    fn poll<C>(&mut self, mut connection: Pin<&mut C>, cx: &mut Context<'_>) -> Poll<Result<Vec<Bytes>, End>>
+    /// Returns the decoded frames as soon as any bytes have arrived. The list is empty if they complete no frame.
+    fn poll<C>(
+        &mut self,
+        mut connection: Pin<&mut C>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Vec<Bytes>, StreamEnd>>
     where
         C: Future<Output = hyper::Result<()>>,
     {
         let mut frames = Vec::new();
         let mut arrived_bytes = 0;
         while !self.body_ended && arrived_bytes < GATHER_BYTES {
-            // The body returns one piece at a time, and the connection provides the next one only when it is polled again.
+            // The body yields one piece at a time, and gets the next one only when the connection is polled again.
             self.connection_ended = self.connection_ended || connection.as_mut().poll(cx).is_ready();
             match Pin::new(&mut self.body).poll_frame(cx) {
                 Poll::Ready(Some(Ok(frame))) => {
                     let Ok(piece) = frame.into_data() else { continue };
                     arrived_bytes += piece.len();
                     if let Err(error) = self.decoder.feed(piece, &mut frames) {
-                        return Poll::Ready(Err(End::Broken(error)));
+                        return Poll::Ready(Err(StreamEnd::Broken(error)));
                     }
                 }
                 Poll::Ready(Some(Err(_)) | None) => self.body_ended = true,
@@ -360,20 +367,20 @@ impl Gather {
         if arrived_bytes > 0 {
             Poll::Ready(Ok(frames))
         } else if self.body_ended || self.connection_ended {
-            Poll::Ready(Err(End::Closed))
+            Poll::Ready(Err(StreamEnd::Closed))
         } else {
             Poll::Pending
         }
     }
 }
 
-fn refused(refusal: Refusal, text: &str) -> Answer {
+fn refused(refusal: Refusal, text: &str) -> PeerResponse {
     let mut answer = problem(refusal.status(), refusal.name(), text);
     answer.headers_mut().insert(REFUSED, HeaderValue::from_static(refusal.name()));
     answer
 }
 
-fn not_found() -> Answer {
+fn not_found() -> PeerResponse {
     problem(
         StatusCode::NOT_FOUND,
         "not_found",
@@ -381,7 +388,7 @@ fn not_found() -> Answer {
     )
 }
 
-fn problem(status: StatusCode, code: &str, detail: &str) -> Answer {
+fn problem(status: StatusCode, code: &str, detail: &str) -> PeerResponse {
     let body = serde_json::json!({
         "title": status.canonical_reason(),
         "status": status.as_u16(),

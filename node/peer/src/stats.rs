@@ -1,4 +1,4 @@
-//! The transport's counters. They only grow; labels come from closed sets.
+//! Statistics of the peer transport. Counters only increase, and their metric labels come from fixed sets.
 
 use super::handshake::Refusal;
 use balsa_raft::NodeId;
@@ -7,67 +7,68 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 /// The state of one lane to one peer.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LaneStats {
-    /// Whether our stream to it is open.
+    /// Whether the outbound stream to the peer is open.
     pub connected: bool,
-    /// Whether it is encrypted.
+    /// Whether the most recent connection to the peer used TLS.
     pub encrypted: bool,
-    /// What is queued for it in memory, in bytes.
+    /// The size of the frames queued for the peer, in bytes.
     pub queue_bytes: usize,
-    /// Frames handed to its connection.
+    /// The number of frames passed to the connection.
     pub sent_frames: u64,
-    /// Their payloads in bytes.
+    /// The total payload size of the sent frames, in bytes.
     pub sent_bytes: u64,
-    /// Frames not sent: not connected, queue full, too large, or queued when the connection broke.
+    /// The number of frames dropped because the peer was disconnected, the queue was full, the frame was too large, or
+    /// the connection broke.
     pub dropped_frames: u64,
-    /// How many streams to it were accepted; all but the first are reconnects.
+    /// The number of outbound streams that the peer accepted, including reconnects.
     pub connects: u64,
-    /// Dials that reached nobody.
+    /// The number of dials that could not reach the peer.
     pub failed_dials: u64,
-    /// Dials it refused, by reason; only reasons that occurred.
+    /// The number of dials that the peer rejected, by reason. Reasons with a count of zero are omitted.
     pub refused: Vec<(Refusal, u64)>,
-    /// Frames received from it.
+    /// The number of frames received from the peer.
     pub received_frames: u64,
-    /// Their payloads in bytes.
+    /// The total payload size of the received frames, in bytes.
     pub received_bytes: u64,
 }
 
 /// The state of both lanes to and from one peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerStats {
-    /// The peer.
+    /// The peer's node ID.
     pub node: NodeId,
-    /// Where it is dialled, `host:port`.
+    /// The peer's `host:port`, or a comma-separated list of them.
     pub address: String,
-    /// The consensus messages' lane.
+    /// The statistics of the message lane.
     pub message: LaneStats,
-    /// The bulk lane.
+    /// The statistics of the bulk lane.
     pub bulk: LaneStats,
 }
 
-/// What the receiving side counts.
+/// The statistics of inbound connections from all nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct InboundStats {
-    /// Connections open now.
+    /// The number of inbound connections that are currently open.
     pub connections: u64,
-    /// Streams accepted.
+    /// The number of accepted streams.
     pub accepted: u64,
-    /// Streams and calls refused, by reason; only reasons that occurred.
+    /// The number of rejected streams and control calls, by reason. Reasons with a count of zero are omitted.
     pub refused: Vec<(Refusal, u64)>,
-    /// Connections closed because too many were open.
+    /// The number of connections closed because the connection limit was reached.
     pub over_limit: u64,
-    /// Streams closed because a frame was larger than allowed.
+    /// The number of streams closed because of an oversized frame.
     pub frames_too_large: u64,
-    /// Streams closed because a frame's checksum was wrong.
+    /// The number of streams closed because of a frame with a wrong checksum.
     pub frames_damaged: u64,
-    /// Streams closed because a frame was of an unknown kind or version.
+    /// The number of streams closed because of a frame of an unknown kind or version.
     pub frames_unknown: u64,
-    /// Streams closed because nothing arrived for too long.
+    /// The number of streams closed because they were silent for too long.
     pub silent: u64,
-    /// Streams closed because the same node opened a newer one.
+    /// The number of streams closed because the same node opened a newer one.
     pub superseded: u64,
 }
 
-/// A counter by [`Refusal`].
+/// One counter for each [`Refusal`] reason.
 #[derive(Debug, Default)]
 pub(super) struct RefusalCounters([AtomicU64; Refusal::ALL.len()]);
 
@@ -82,7 +83,7 @@ impl RefusalCounters {
     }
 }
 
-/// Frames received from one peer on one lane.
+/// Counters of the frames and bytes received from one peer on one lane.
 #[derive(Debug, Default)]
 pub(super) struct ReceivedCounters {
     pub(super) frames: AtomicU64,

@@ -1,6 +1,7 @@
-//! Cluster status for operators: converts the engine's [`Status`] to the API's types, and logs faults that last.
+//! Cluster status for operators: converts the engine's [`Status`] to the API's types, and logs persistent faults.
 //!
-//! This crate is pure, so the simulator can check each claim that a node makes against the true state of the cluster.
+//! This crate does no I/O, so the simulator can compare the status that each node reports with the true state of the
+//! cluster.
 
 pub mod error;
 
@@ -52,7 +53,7 @@ pub fn describe(status: &Status, store: StoreState) -> ClusterAnswer {
 
 fn describe_member(status: &Status, member: &MemberStatus) -> Member {
     let own = status.node == Some(member.id);
-    // A node knows its own version without a leader.
+    // Version reports come from peers, so fill in this node's own version directly.
     let version = member.version.clone().or_else(|| own.then(|| env!("CARGO_PKG_VERSION").to_owned()));
     Member {
         id: member.id.to_string(),
@@ -98,8 +99,8 @@ fn fault_of(impairment: Impairment) -> Fault {
     }
 }
 
-/// Returns whether the cluster would lose its quorum without the node that gave this answer. Always `false` for clusters of
-/// one or two voters, which cannot avoid that.
+/// Returns whether the cluster would lose its quorum without the node that produced this status. Always `false` for
+/// clusters of one or two voters, where every voter is needed anyway.
 pub fn is_needed(cluster: &ClusterAnswer) -> bool {
     let voters = || cluster.members.iter().filter(|member| member.membership == MembershipKind::Voter);
     let others = voters().filter(|member| cluster.node.as_ref() != Some(&member.id));
@@ -109,22 +110,22 @@ pub fn is_needed(cluster: &ClusterAnswer) -> bool {
         && others.filter(|member| member.health == Health::Healthy).count() < quorum
 }
 
-/// Produces one warning for each fault that lasts, and one notice when it is over.
+/// Produces one log warning for each persistent fault, and one notice when the fault clears.
 #[derive(Debug, Default)]
 pub struct FaultLog {
     episodes: BTreeMap<Topic, Episode>,
 }
 
-/// A line for the log.
+/// A log line produced by [`FaultLog`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Line {
-    /// A fault has begun.
+    /// A fault has persisted long enough to be reported.
     Warning(String),
-    /// A fault is over.
+    /// A reported fault has cleared.
     Cleared(String),
 }
 
-/// The identity of a fault. Members are named by slot.
+/// The key under which a fault is tracked. The number is the affected member's slot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Topic {
     NoLeader,

@@ -1,13 +1,15 @@
-//! TLS for clients: each node makes its own certificate for whatever name or address it is reached by, signed with the cluster
-//! key. So there is no list of names to keep, and nothing to renew. A client trusts [`ca_certificates`].
+//! TLS for client connections. A node issues its own certificate on demand for whichever name or address the client
+//! dialled, and signs it with the cluster key. Operators therefore maintain no list of names and renew nothing. Clients
+//! trust [`ca_certificates`].
 //!
-//! Since a node signs any name, these certificates belong to the programs that use Balsa, and not into a system's trust store.
+//! A node signs any name, so give these CA certificates only to Balsa's clients. Never add them to a system trust
+//! store.
 
-use crate::jwt::{self, Checked, NotProven, Proven};
+use crate::jwt::{self, TokenCache, TokenError, VerifiedToken};
 use crate::key::{ClusterKeys, Key, KeyError, KeyId};
-use crate::pace::Pace;
+use crate::pace::HandshakePacer;
 use crate::peers::{FIRST_BYTE_OF_TLS, PROTOCOL, PeerTls};
-use crate::provided::Provided;
+use crate::provided::OperatorCertificates;
 use crate::socket::Socket;
 use arc_swap::ArcSwap;
 use rcgen::{
@@ -32,37 +34,40 @@ use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{self, DEFAULT_VERSIONS, SignatureScheme};
 use tokio_rustls::server::TlsStream;
 
-/// A certificate is valid from a week ago, because clocks differ, for 90 days: some clients refuse a much longer time.
-const VALID_BEFORE: Duration = Duration::from_secs(7 * 86_400);
+/// Generated certificates are backdated by a week to tolerate clock skew. They are valid for 90 days, because some
+/// clients reject much longer lifetimes.
+const BACKDATE_BY: Duration = Duration::from_secs(7 * 86_400);
 const VALID_FOR: Duration = Duration::from_secs(90 * 86_400);
-/// It is made anew after a day.
-const USED_FOR: Duration = Duration::from_secs(86_400);
-/// For how many names certificates are kept. Beyond that, all are made anew.
+/// A generated certificate is reissued after one day.
+const REISSUE_AFTER: Duration = Duration::from_secs(86_400);
+/// The maximum number of cached server configurations. The whole cache is cleared when it is full.
 const NAMES_MAX: usize = 256;
-/// Every certificate is for these, too. Clients do not say which address they have dialled, and a port mapping hides it.
+/// Loopback names included in every generated certificate. TLS clients do not send the IP address that they dialled,
+/// and a port mapping hides it from the node.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-/// The most handshakes under way; further ones wait for a permit. One counts from its complete hello on, so that half hellos keep
-/// nobody out.
+/// The maximum number of concurrent handshakes; further ones wait for a permit. A handshake takes its permit only after
+/// the whole ClientHello has arrived, so clients that send partial hellos cannot block others.
 const HANDSHAKES_MAX: usize = 256;
-/// How long a client may take for its hello, and for the rest once it has its permit.
-const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
-/// How long it may take for the rest while others wait.
-const HANDSHAKE_TIME_IN_A_CROWD: Duration = Duration::from_secs(1);
+/// The timeout for the ClientHello, and again for the rest of the handshake once it has a permit.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The shorter handshake timeout that applies while all permits are in use.
+const HANDSHAKE_TIMEOUT_UNDER_LOAD: Duration = Duration::from_secs(1);
 
-/// How this node speaks TLS with clients, and with nodes that come as clients. Clones share everything.
+/// The TLS acceptor of the client listeners. It also accepts other nodes that connect there. Clones share all state.
 #[derive(Clone)]
 pub struct ClientTls {
     signer: Arc<ArcSwap<Signer>>,
     peers: PeerTls,
-    provided: Arc<ArcSwap<Provided>>,
-    /// One permit for each handshake under way.
+    provided: Arc<ArcSwap<OperatorCertificates>>,
+    /// Limits concurrent handshakes: each holds one permit.
     permits: Arc<Semaphore>,
-    pace: Arc<Pace>,
+    pace: Arc<HandshakePacer>,
     /// Host names and addresses that every generated certificate includes.
     advertised: Arc<[String]>,
 }
 
-/// A key that a caller has proved to have.
+/// A handle to the cluster key with which a caller authenticated, for checking later whether that key is still
+/// configured.
 #[derive(Clone)]
 pub struct HeldKey {
     id: KeyId,
@@ -70,27 +75,27 @@ pub struct HeldKey {
 }
 
 impl HeldKey {
-    /// Whether it is missing from this node's keys. Then it proves nothing to the clients' listener, although peers are believed for a
-    /// while.
+    /// Returns whether the key has been removed from this node's key file. Client listeners stop accepting such a key
+    /// immediately, whereas the peer listener accepts it for a grace period.
     pub fn is_deleted(&self) -> bool {
         self.signer.load().keys.all().iter().all(|key| key.id != self.id)
     }
 }
 
-/// What a listener speaks within TLS.
+/// The HTTP versions that a listener offers through ALPN.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Protocols {
-    /// HTTP/1.1.
+    /// HTTP/1.1 only.
     Http1,
-    /// HTTP/2, if the client does, or HTTP/1.1.
-    Http2Too,
+    /// HTTP/2 if the client supports it, otherwise HTTP/1.1.
+    Http1AndHttp2,
 }
 
-/// A connection that a client has opened.
+/// A client connection that has completed its TLS handshake.
 pub struct AcceptedClient {
-    /// The connection.
+    /// The encrypted stream.
     pub stream: TlsStream<Socket>,
-    /// It comes from a node, which has proved to have this key. See [`ClientTls::held`].
+    /// The cluster key that the client authenticated with, if the client is another node. See [`ClientTls::held`].
     pub node_key: Option<KeyId>,
 }
 
@@ -99,29 +104,29 @@ pub struct AcceptedClient {
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
 pub struct FallbackRejected {
-    /// Why the operator's certificate was not sent.
+    /// The reason why the operator's certificate was not sent.
     pub why: String,
-    /// How the handshake failed.
+    /// The handshake error.
     pub error: rustls::Error,
 }
 
-/// The settings for one name and protocols.
-struct Made {
+/// A cached TLS server configuration for one server name and set of HTTP versions.
+struct CachedConfig {
     config: Arc<ServerConfig>,
     used: Range<SystemTime>,
-    with: Arc<Provided>,
+    with: Arc<OperatorCertificates>,
 }
 
-/// The key that signs, and what it has signed.
+/// Issues server certificates with the cluster key, and caches the resulting TLS configurations.
 struct Signer {
-    /// All keys of the cluster.
+    /// All trusted cluster keys.
     keys: ClusterKeys,
     issuer: Issuer<'static, Key>,
-    /// The key of the node's certificates. It exists only in memory.
+    /// The key pair of the generated server certificates. It is never written to disk.
     own: KeyPair,
-    made: Mutex<HashMap<(String, Protocols), Made>>,
-    /// Tokens that these keys have signed.
-    checked: Checked,
+    made: Mutex<HashMap<(String, Protocols), CachedConfig>>,
+    /// Administrator tokens that have been verified against `keys`.
+    checked: TokenCache,
 }
 
 impl PublicKeyData for Key {
@@ -142,7 +147,7 @@ impl SigningKey for Key {
     }
 }
 
-/// What the certificate authority of a key says of itself.
+/// Returns the parameters of the CA certificate for a cluster key.
 fn authority(key: &Key) -> CertificateParams {
     let mut params = CertificateParams::default(); // valid until 4096
     params.distinguished_name = rcgen::DistinguishedName::new();
@@ -165,7 +170,8 @@ fn random_serial() -> io::Result<SerialNumber> {
     Ok(SerialNumber::from_slice(&bytes))
 }
 
-/// The certificates that clients of a cluster with these keys must trust, as PEM. Each call gives other bytes that mean the same.
+/// Returns the CA certificates that clients must trust, as PEM, one for each cluster key. The bytes differ between
+/// calls, but the certificates are equivalent.
 pub fn ca_certificates(keys: &ClusterKeys) -> io::Result<String> {
     let self_signed = |key: &Key| {
         let mut params = authority(key);
@@ -176,7 +182,7 @@ pub fn ca_certificates(keys: &ClusterKeys) -> io::Result<String> {
 }
 
 impl ClientTls {
-    /// Signs with the first of these keys.
+    /// Creates an acceptor that signs server certificates with the first of `keys`.
     pub fn new(keys: &ClusterKeys, peers: PeerTls) -> io::Result<ClientTls> {
         Ok(ClientTls {
             signer: Arc::new(ArcSwap::from_pointee(Signer::new(keys)?)),
@@ -194,49 +200,51 @@ impl ClientTls {
         ClientTls { advertised: hosts.into_iter().collect(), ..self }
     }
 
-    /// Follows what becomes of a key.
+    /// Returns a handle for checking later whether the cluster key `id` has been removed.
     pub fn held(&self, id: KeyId) -> HeldKey {
         HeldKey { id, signer: Arc::clone(&self.signer) }
     }
 
-    /// The same from now on, for new connections.
+    /// Replaces the cluster keys (key rotation). New connections get certificates signed by the first of `keys`.
     pub fn replace(&self, keys: &ClusterKeys) -> io::Result<()> {
         self.signer.store(Arc::new(Signer::new(keys)?));
         Ok(())
     }
 
-    /// Uses these certificates from now on.
-    pub fn provide(&self, provided: Provided) {
+    /// Replaces the operator's server certificate and client CAs.
+    pub fn provide(&self, provided: OperatorCertificates) {
         self.provided.store(Arc::new(provided));
     }
 
-    /// The name that a client's certificates prove at this moment. A handshake does not say that: a resumed one checks nothing.
+    /// Verifies a client's certificate chain against the current client CAs and time, and returns its common name. A
+    /// successful handshake is not enough, because a resumed TLS session skips verification.
     pub fn name_in(&self, chain: &[CertificateDer<'_>]) -> Option<String> {
         self.provided.load().authorities.as_ref()?.name_in(chain)
     }
 
-    /// How this node speaks with its peers.
+    /// Returns the TLS configuration for connections between nodes.
     pub fn peers(&self) -> &PeerTls {
         &self.peers
     }
 
-    /// Whether a connection that begins with this byte speaks TLS.
+    /// Returns whether the first byte of a connection is the start of a TLS handshake.
     pub fn begins_with(first: u8) -> bool {
         first == FIRST_BYTE_OF_TLS
     }
 
-    /// Opens TLS on a connection. If a node cannot prove that it has the cluster key, the error is
-    /// [`io::ErrorKind::PermissionDenied`].
+    /// Performs the server side of a TLS handshake. Fails with [`io::ErrorKind::PermissionDenied`] if the client
+    /// connects as a node but does not authenticate with a cluster key.
     pub async fn accept(&self, stream: TcpStream, protocols: Protocols) -> io::Result<AcceptedClient> {
         let address = stream.local_addr()?.ip().to_canonical();
-        let hello =
-            timeout(HANDSHAKE_TIME, LazyConfigAcceptor::new(Acceptor::default(), Socket(stream))).await??;
+        let hello = timeout(HANDSHAKE_TIMEOUT, LazyConfigAcceptor::new(Acceptor::default(), Socket(stream)))
+            .await??;
         self.with_permit(async {
             if hello.client_hello().alpn().is_some_and(|mut said| said.any(|said| said == PROTOCOL)) {
                 let refused = |error| io::Error::new(io::ErrorKind::PermissionDenied, error);
                 let stream = hello.into_stream(self.peers.server()).await.map_err(refused)?;
-                let shown = stream.get_ref().1.peer_certificates().and_then(|shown| shown.first());
-                let node_key = shown.map(|public| KeyId::of(public));
+                let presented =
+                    stream.get_ref().1.peer_certificates().and_then(|presented| presented.first());
+                let node_key = presented.map(|public| KeyId::of(public));
                 return Ok(AcceptedClient { stream, node_key });
             }
             let name = hello.client_hello().server_name().map_or_else(|| address.to_string(), str::to_owned);
@@ -265,32 +273,34 @@ impl ClientTls {
                 matches!(error, rustls::Error::AlertReceived(_) | rustls::Error::DecryptError)
             });
             let own = provided.certificate.as_ref();
-            match (error.cloned(), own.and_then(|own| own.why_not_for(&name, has_sni, SystemTime::now()))) {
+            match (error.cloned(), own.and_then(|own| own.fallback_reason(&name, has_sni, SystemTime::now())))
+            {
                 (Some(error), Some(why)) => io::Error::other(FallbackRejected { why, error }),
                 _ => failure,
             }
         }
     }
 
-    /// Runs a handshake once there is room for it, until it ends or has had its time.
+    /// Runs a handshake once a permit is available. The handshake times out sooner while all permits are in use.
     async fn with_permit<T>(&self, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         let _permit = self.permits.acquire().await;
         self.pace.next().await;
-        let is_in_the_way = async {
-            sleep(HANDSHAKE_TIME_IN_A_CROWD).await;
+        let is_evicted = async {
+            sleep(HANDSHAKE_TIMEOUT_UNDER_LOAD).await;
             while self.permits.available_permits() > 0 {
-                sleep(HANDSHAKE_TIME_IN_A_CROWD).await;
+                sleep(HANDSHAKE_TIMEOUT_UNDER_LOAD).await;
             }
         };
         tokio::select! {
             biased;
-            ended = timeout(HANDSHAKE_TIME, handshake) => ended?,
-            () = is_in_the_way => Err(io::ErrorKind::TimedOut.into()),
+            ended = timeout(HANDSHAKE_TIMEOUT, handshake) => ended?,
+            () = is_evicted => Err(io::ErrorKind::TimedOut.into()),
         }
     }
 
-    /// Checks an administrator's token, which one of the cluster's keys has signed. `Ok(None)`: it is another kind of token.
-    pub fn administrator(&self, token: &str) -> Result<Option<Proven>, NotProven> {
+    /// Verifies an administrator token, a JWT signed with a cluster key. Returns `Ok(None)` for a JWT from another
+    /// issuer.
+    pub fn administrator(&self, token: &str) -> Result<Option<VerifiedToken>, TokenError> {
         let signer = self.signer.load();
         signer.checked.or(token, || jwt::administrator(signer.keys.all(), token))
     }
@@ -307,16 +317,16 @@ impl Signer {
         let key = keys.first().clone();
         let own = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
         let issuer = Issuer::new(authority(&key), key);
-        Ok(Signer { keys: keys.clone(), issuer, own, made: Mutex::default(), checked: Checked::default() })
+        Ok(Signer { keys: keys.clone(), issuer, own, made: Mutex::default(), checked: TokenCache::default() })
     }
 
-    /// The settings for clients that reach this node by `name`.
+    /// Returns the TLS configuration for clients that connect to this node as `name`.
     fn config(
         &self,
         name: String,
         advertised: &[String],
         protocols: Protocols,
-        provided: &Arc<Provided>,
+        provided: &Arc<OperatorCertificates>,
         now: SystemTime,
     ) -> Result<Arc<ServerConfig>, Box<dyn std::error::Error + Send + Sync>> {
         let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
@@ -328,18 +338,18 @@ impl Signer {
         }
         let (certified, until) = match provided.certificate.as_ref().filter(|own| own.serves(&name, now)) {
             Some(own) => (Arc::clone(&own.certified), own.ends),
-            None => (Arc::new(self.sign(&name, advertised, now)?), now + USED_FOR),
+            None => (Arc::new(self.sign(&name, advertised, now)?), now + REISSUE_AFTER),
         };
         let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(DEFAULT_VERSIONS)?;
-        let config = match provided.authorities.as_ref().filter(|_| protocols == Protocols::Http2Too) {
+        let config = match provided.authorities.as_ref().filter(|_| protocols == Protocols::Http1AndHttp2) {
             Some(authorities) => config.with_client_cert_verifier(Arc::clone(&authorities.0)),
             None => config.with_no_client_auth(),
         };
         let mut config = config.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
         config.alpn_protocols = match protocols {
             Protocols::Http1 => vec![b"http/1.1".to_vec()],
-            Protocols::Http2Too => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
+            Protocols::Http1AndHttp2 => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
         };
         if made.len() >= NAMES_MAX {
             made.clear();
@@ -347,12 +357,13 @@ impl Signer {
         let config = Arc::new(config);
         made.insert(
             (name, protocols),
-            Made { config: Arc::clone(&config), used: now..until, with: Arc::clone(provided) },
+            CachedConfig { config: Arc::clone(&config), used: now..until, with: Arc::clone(provided) },
         );
         Ok(config)
     }
 
-    /// A certificate for this name, and for those that clients may mean without saying so.
+    /// Issues a certificate for `name`, the loopback names and the advertised hosts. Clients may dial those without
+    /// sending SNI.
     fn sign(
         &self,
         name: &str,
@@ -363,7 +374,7 @@ impl Signer {
         names.extend(advertised.iter().cloned().chain([name.to_owned()]));
         let mut params = CertificateParams::new(Vec::from_iter(names))?;
         params.distinguished_name = rcgen::DistinguishedName::new();
-        let begins = date_time_ymd(1970, 1, 1) + (now.duration_since(SystemTime::UNIX_EPOCH)? - VALID_BEFORE);
+        let begins = date_time_ymd(1970, 1, 1) + (now.duration_since(SystemTime::UNIX_EPOCH)? - BACKDATE_BY);
         (params.not_before, params.not_after) = (begins, begins + VALID_FOR);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -389,7 +400,7 @@ mod tests {
     use tokio_rustls::rustls::pki_types::pem::PemObject;
     use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-    /// Whether a client that trusts `trusted` gets an answer of a node with `keys` by this name.
+    /// Connects to `tls` under the server name `name`, trusting the CA certificates in `trusted`, and reads a response.
     async fn reaches(tls: &ClientTls, trusted: &str, name: ServerName<'static>) -> Result<(), String> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -420,7 +431,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_trusts_the_key_reaches_the_node_by_any_name() {
+    async fn client_that_trusts_the_ca_connects_by_any_name() {
         let (one, two) = (new_key().unwrap(), new_key().unwrap());
         let keys = |files: &[&str]| ClusterKeys::parse(files.concat().as_bytes()).unwrap();
         let tls = ClientTls::new(&keys(&[&one]), PeerTls::new(&keys(&[&one]), true).unwrap()).unwrap();
@@ -430,7 +441,7 @@ mod tests {
         for name in [local(), named(), named()] {
             reaches(&tls, &trusted, name).await.unwrap();
         }
-        // Another key comes in.
+        // Rotate to a second cluster key.
         let both = ca_certificates(&keys(&[&one, &two])).unwrap();
         assert!(reaches(&tls, &ca_certificates(&keys(&[&two])).unwrap(), local()).await.is_err());
         reaches(&tls, &both, local()).await.unwrap();
@@ -440,11 +451,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn loopback_and_the_advertised_address_may_be_translated_on_the_way() {
+    async fn certificates_include_loopback_and_advertised_addresses() {
         let keys = ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap();
         let tls = ClientTls::new(&keys, PeerTls::new(&keys, true).unwrap()).unwrap();
         let (tls, trusted) = (tls.advertising(["192.0.2.1".to_owned()]), ca_certificates(&keys).unwrap());
-        // Only the name differs: each of them connects to 127.0.0.1.
+        // Every case connects to 127.0.0.1; only the server name differs.
         for (name, is_reached) in [("::1", true), ("192.0.2.1", true), ("192.0.2.2", false)] {
             let reached = reaches(&tls, &trusted, ServerName::try_from(name).unwrap()).await;
             assert_eq!(reached.is_ok(), is_reached, "{name}: {reached:?}");
@@ -452,7 +463,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn few_handshakes_are_under_way_and_those_that_stall_give_way() {
+    async fn concurrent_handshakes_are_limited_and_stalled_ones_evicted() {
         let keys = ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap();
         let tls = ClientTls::new(&keys, PeerTls::new(&keys, true).unwrap()).unwrap();
         let (begun, since) = (Arc::new(AtomicUsize::new(0)), Instant::now());
@@ -467,14 +478,17 @@ mod tests {
         while begun.load(Ordering::Relaxed) <= HANDSHAKES_MAX {
             tokio::task::yield_now().await;
         }
-        assert!(since.elapsed() >= HANDSHAKE_TIME_IN_A_CROWD, "one more began before any gave way");
+        assert!(since.elapsed() >= HANDSHAKE_TIMEOUT_UNDER_LOAD, "one more began before any gave way");
         let name = ServerName::try_from("localhost").unwrap();
         reaches(&tls, &ca_certificates(&keys).unwrap(), name).await.unwrap();
-        assert!(since.elapsed() < HANDSHAKE_TIME, "a good client waited until they had had all their time");
+        assert!(
+            since.elapsed() < HANDSHAKE_TIMEOUT,
+            "a good client waited until they had had all their time"
+        );
     }
 
     #[tokio::test]
-    async fn a_certificate_of_a_named_authority_proves_its_common_name() {
+    async fn client_certificate_from_a_trusted_ca_authenticates_its_common_name() {
         let keys = ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap();
         let authority = |name: &str| {
             let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
@@ -486,8 +500,8 @@ mod tests {
         };
         let ((trusted, pem), (other, _)) = (authority("etcd-ca"), authority("etcd-ca"));
         let tls = ClientTls::new(&keys, PeerTls::new(&keys, true).unwrap()).unwrap();
-        tls.provide(Provided {
-            authorities: crate::Authorities::parse(pem.as_bytes()).ok(),
+        tls.provide(OperatorCertificates {
+            authorities: crate::ClientCas::parse(pem.as_bytes()).ok(),
             certificate: None,
         });
         for (issuer, proven) in
@@ -522,9 +536,10 @@ mod tests {
             };
             let serving = async {
                 let accepted =
-                    tls.accept(listener.accept().await.unwrap().0, Protocols::Http2Too).await.ok()?;
-                let shown = accepted.stream.get_ref().1.peer_certificates().and_then(|all| tls.name_in(all));
-                Some(shown.unwrap_or_else(|| "nobody".to_owned()))
+                    tls.accept(listener.accept().await.unwrap().0, Protocols::Http1AndHttp2).await.ok()?;
+                let presented =
+                    accepted.stream.get_ref().1.peer_certificates().and_then(|all| tls.name_in(all));
+                Some(presented.unwrap_or_else(|| "nobody".to_owned()))
             };
             assert_eq!(tokio::join!(serving, asking).0.as_deref(), proven);
         }
@@ -548,8 +563,8 @@ mod tests {
         let of =
             |name: &str, at| signer.config(name.to_owned(), &[], Protocols::Http1, &provided, at).unwrap();
         let first = of("a", now);
-        assert!(Arc::ptr_eq(&first, &of("a", now + USED_FOR / 2)));
-        assert!(!Arc::ptr_eq(&first, &of("a", now + USED_FOR)));
+        assert!(Arc::ptr_eq(&first, &of("a", now + REISSUE_AFTER / 2)));
+        assert!(!Arc::ptr_eq(&first, &of("a", now + REISSUE_AFTER)));
         for number in 0..2 * NAMES_MAX {
             of(&number.to_string(), now);
         }

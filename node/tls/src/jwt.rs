@@ -1,5 +1,5 @@
-//! Signed tokens that nobody has to store (JSON Web Tokens): those that the cluster key makes for administrators, and those of
-//! Kubernetes' service accounts.
+//! Verification of JSON Web Tokens (JWTs), which the cluster does not store: administrator tokens signed with the
+//! cluster key, and Kubernetes service account tokens.
 
 use crate::key::{ClusterKeys, Key, KeyId};
 use crate::token::{Digest, digest_of};
@@ -24,86 +24,87 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio_rustls::rustls::SignatureScheme;
 
-/// Who signs for administrators.
+/// The `iss` claim of administrator tokens.
 const ISSUER: &str = "balsa";
-/// How long an administrator's token lasts, in seconds.
-const ADMINISTRATOR_FOR: u64 = 3_600;
-/// A token that lasts longer is refused, in seconds: nobody can revoke it.
-const LONGEST: u64 = 86_400;
-/// How far clocks may differ, in seconds.
-const CLOCKS_APART: u64 = 60;
-/// How many checked tokens are remembered. Beyond that, all are checked again.
-const CHECKED_MAX: usize = 4_096;
-/// The sizes of the numbers in a signature of P-256.
-const HALF_BYTES: usize = 32;
+/// The lifetime of an administrator token, in seconds.
+const ADMIN_TOKEN_LIFETIME_S: u64 = 3_600;
+/// The longest remaining lifetime that is accepted, in seconds. It is limited because a JWT cannot be revoked.
+const LIFETIME_MAX_S: u64 = 86_400;
+/// The clock skew that is tolerated when checking a token's lifetime, in seconds.
+const CLOCK_SKEW_S: u64 = 60;
+/// The maximum number of cached tokens. The whole cache is cleared when it is full.
+const CACHED_TOKENS_MAX: usize = 4_096;
+/// The size of each of the two integers, `r` and `s`, in a P-256 signature.
+const SCALAR_BYTES: usize = 32;
 /// The size of an uncompressed point of P-384.
 const P384_POINT_BYTES: usize = 97;
 
-/// What a valid token says.
+/// The identity and expiry time from a verified JWT.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Proven {
-    /// Who has it.
+pub struct VerifiedToken {
+    /// The name of the token's subject.
     pub name: String,
-    /// When it ends, in seconds since 1970.
+    /// The expiry time, in seconds since the Unix epoch.
     pub ends: u64,
-    /// The cluster key that signed it, if it is an administrator's.
+    /// The cluster key that signed an administrator token, or `None` for a service account token.
     pub key: Option<KeyId>,
 }
 
-impl Proven {
-    /// How long the token still lasts, by this machine's clock.
+impl VerifiedToken {
+    /// Returns the token's remaining lifetime according to this machine's clock.
     pub fn left(&self) -> Duration {
         Duration::from_secs(self.ends.saturating_sub(get_current_timestamp()))
     }
 
-    /// Whether it has ended.
+    /// Returns whether the token has expired.
     pub fn has_ended(&self) -> bool {
         self.ends <= get_current_timestamp()
     }
 }
 
-/// Tokens that were valid. To check one costs a hundred times as much as the rest of a request.
+/// A cache of verified tokens. Verifying a signature costs about a hundred times as much as the rest of a request.
 #[derive(Default)]
-pub(crate) struct Checked(Mutex<HashMap<Digest, Proven>>);
+pub(crate) struct TokenCache(Mutex<HashMap<Digest, VerifiedToken>>);
 
-impl Checked {
-    fn known(&self) -> MutexGuard<'_, HashMap<Digest, Proven>> {
+impl TokenCache {
+    fn known(&self) -> MutexGuard<'_, HashMap<Digest, VerifiedToken>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn remembered(&self, digest: &Digest) -> Option<Proven> {
-        self.known().get(digest).filter(|proven| !proven.has_ended()).cloned()
+    fn remembered(&self, digest: &Digest) -> Option<VerifiedToken> {
+        self.known().get(digest).filter(|verified| !verified.has_ended()).cloned()
     }
 
-    /// What `token` proves, from memory or by `check`. It holds for as long as the keys that were used for that.
+    /// Returns the cached result for `token`, or verifies it with `check` and caches a success. The cache must be
+    /// dropped when the verification keys change.
     pub(crate) fn or(
         &self,
         token: &str,
-        check: impl FnOnce() -> Result<Option<Proven>, NotProven>,
-    ) -> Result<Option<Proven>, NotProven> {
+        check: impl FnOnce() -> Result<Option<VerifiedToken>, TokenError>,
+    ) -> Result<Option<VerifiedToken>, TokenError> {
         let digest = digest_of(token);
-        if let Some(proven) = self.remembered(&digest) {
-            return Ok(Some(proven));
+        if let Some(verified) = self.remembered(&digest) {
+            return Ok(Some(verified));
         }
-        let proven = check()?;
-        if let Some(proven) = &proven {
+        let verified = check()?;
+        if let Some(verified) = &verified {
             let mut known = self.known();
-            if known.len() >= CHECKED_MAX {
+            if known.len() >= CACHED_TOKENS_MAX {
                 known.clear();
             }
-            known.insert(digest, proven.clone());
+            known.insert(digest, verified.clone());
         }
-        Ok(proven)
+        Ok(verified)
     }
 }
 
-/// Why a token proves nothing. For its user.
+/// The reason why a JWT was rejected. The message is returned to the caller.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum NotProven {
-    /// Nobody here knows the key that signed it.
-    #[error("nobody here knows the key that signed this token")]
+pub enum TokenError {
+    /// The token was signed with a key that this node does not know.
+    #[error("it was signed with an unknown key")]
     UnknownKey,
-    /// It is known, and wrong.
+    /// The token is malformed, expired or otherwise invalid. The string gives the reason.
     #[error("{0}")]
     Wrong(String),
 }
@@ -115,10 +116,10 @@ struct Claims {
     exp: u64,
 }
 
-/// A token for an administrator, who is called `name` in logs. It lasts for an hour.
+/// Issues an administrator token that is valid for one hour. `name` identifies the administrator in logs.
 pub fn admin_token(keys: &ClusterKeys, name: &str) -> io::Result<String> {
     let key = keys.first();
-    let exp = get_current_timestamp() + ADMINISTRATOR_FOR;
+    let exp = get_current_timestamp() + ADMIN_TOKEN_LIFETIME_S;
     let claims = serde_json::to_string(&Claims { iss: ISSUER.to_owned(), sub: name.to_owned(), exp })?;
     let head = format!("{{\"alg\":\"ES256\",\"typ\":\"JWT\",\"kid\":\"{}\"}}", crate::key::name(&key.public));
     let message = format!("{}.{}", url_safe(head.as_bytes()), url_safe(claims.as_bytes()));
@@ -129,37 +130,37 @@ pub fn admin_token(keys: &ClusterKeys, name: &str) -> io::Result<String> {
     Ok(format!("{message}.{}", url_safe(&signature)))
 }
 
-/// Whether a text looks like a signed token.
+/// Returns whether `text` has the shape of a JWT. Does not verify it.
 pub fn is_signed_token(text: &str) -> bool {
     text.starts_with("eyJ") && text.bytes().filter(|byte| *byte == b'.').count() == 2
 }
 
-/// Checks an administrator's token. `Ok(None)`: it is another kind of token.
-pub(crate) fn administrator(keys: &[Key], token: &str) -> Result<Option<Proven>, NotProven> {
+/// Verifies an administrator token against the cluster keys. Returns `Ok(None)` for a JWT from another issuer.
+pub(crate) fn administrator(keys: &[Key], token: &str) -> Result<Option<VerifiedToken>, TokenError> {
     let said: Result<Claims, _> = insecure_decode_claims(token);
     if said.is_ok_and(|said| said.iss != ISSUER) {
         return Ok(None);
     }
     let signed_by = decode_header(token).map_err(wrong)?.kid;
     let key = keys.iter().find(|key| signed_by.as_deref() == Some(&crate::key::name(&key.public)));
-    let key = key.ok_or(NotProven::UnknownKey)?;
+    let key = key.ok_or(TokenError::UnknownKey)?;
     let mut validation = Validation::new(Algorithm::ES256);
     validation.set_issuer(&[ISSUER]);
     validation.validate_nbf = true;
     let Claims { sub, exp, .. } = check(token, &DecodingKey::from_ec_der(key.point()), &validation)?;
-    Ok(Some(Proven { name: sub, ends: exp, key: Some(key.id) }))
+    Ok(Some(VerifiedToken { name: sub, ends: exp, key: Some(key.id) }))
 }
 
-/// The keys of a Kubernetes cluster, and for whom its tokens must be.
+/// Verifies Kubernetes service account tokens against the API server's signing keys and a required audience.
 pub struct ServiceAccountKeys {
-    checked: Checked,
+    checked: TokenCache,
     keys: JwkSet,
     validation: Validation,
 }
 
 impl ServiceAccountKeys {
-    /// `keys`: what the API server has at `/openid/v1/jwks`. `own`: a token of that cluster, which names its issuer.
-    /// `other_issuers` are accepted too.
+    /// Creates a verifier. `keys` is the key set that the API server serves at `/openid/v1/jwks`. The accepted issuers
+    /// are `other_issuers` and the issuer of `own`, which is any token from that Kubernetes cluster.
     pub fn new(
         keys: &[u8],
         own: &str,
@@ -173,25 +174,25 @@ impl ServiceAccountKeys {
         validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
         validation.validate_nbf = true;
         let keys = serde_json::from_slice(keys).map_err(|error| error.to_string())?;
-        Ok(ServiceAccountKeys { checked: Checked::default(), keys, validation })
+        Ok(ServiceAccountKeys { checked: TokenCache::default(), keys, validation })
     }
 
-    /// Checks the token of a service account. Its name is `NAMESPACE/ACCOUNT`.
-    pub fn check(&self, token: &str) -> Result<Proven, NotProven> {
-        let proven = self.checked.or(token, || self.check_anew(token).map(Some))?;
-        proven.ok_or(NotProven::UnknownKey)
+    /// Verifies a service account token. The resulting name is `NAMESPACE/ACCOUNT`.
+    pub fn check(&self, token: &str) -> Result<VerifiedToken, TokenError> {
+        let verified = self.checked.or(token, || self.check_uncached(token).map(Some))?;
+        verified.ok_or(TokenError::UnknownKey)
     }
 
-    /// What a token proves that has passed [`ServiceAccountKeys::check`] lately.
-    pub fn remembered(&self, token: &str) -> Option<Proven> {
+    /// Returns the cached result of an earlier successful [`ServiceAccountKeys::check`], unless the token has expired.
+    pub fn remembered(&self, token: &str) -> Option<VerifiedToken> {
         self.checked.remembered(&digest_of(token))
     }
 
-    fn check_anew(&self, token: &str) -> Result<Proven, NotProven> {
+    fn check_uncached(&self, token: &str) -> Result<VerifiedToken, TokenError> {
         let header = decode_header(token).map_err(wrong)?;
-        let key = header.kid.as_deref().and_then(|kid| self.keys.find(kid)).ok_or(NotProven::UnknownKey)?;
+        let key = header.kid.as_deref().and_then(|kid| self.keys.find(kid)).ok_or(TokenError::UnknownKey)?;
         let key = DecodingKey::from_jwk(key).map_err(wrong)?;
-        // Whatever the token says, its key decides how it must be signed.
+        // Derive the algorithm from the key, not from the token's header, to prevent algorithm confusion attacks.
         let algorithm = match key.kind() {
             DecodingKeyKind::RsaModulusExponent { .. } => Algorithm::RS256,
             DecodingKeyKind::SecretOrDer(point) if point.len() == P384_POINT_BYTES => Algorithm::ES384,
@@ -200,44 +201,46 @@ impl ServiceAccountKeys {
         let validation = Validation { algorithms: vec![algorithm], ..self.validation.clone() };
         let Claims { sub, exp, .. } = check(token, &key, &validation)?;
         let account = sub.strip_prefix("system:serviceaccount:").and_then(|name| name.split_once(':'));
-        let (namespace, account) = account
-            .ok_or_else(|| NotProven::Wrong(format!("it belongs to `{sub}`, which is no service account")))?;
-        Ok(Proven { name: format!("{namespace}/{account}"), ends: exp, key: None })
+        let (namespace, account) = account.ok_or_else(|| {
+            TokenError::Wrong(format!("it belongs to `{sub}`, which is not a service account"))
+        })?;
+        Ok(VerifiedToken { name: format!("{namespace}/{account}"), ends: exp, key: None })
     }
 }
 
-fn check(token: &str, key: &DecodingKey, validation: &Validation) -> Result<Claims, NotProven> {
-    let _ = PROVIDER.install_default(); // fails if it has been done before
+fn check(token: &str, key: &DecodingKey, validation: &Validation) -> Result<Claims, TokenError> {
+    let _ = PROVIDER.install_default(); // fails harmlessly if already installed
     let claims = decode::<Claims>(token, key, validation).map_err(|error| match error.kind() {
         ErrorKind::InvalidAudience => {
             let wanted: Vec<_> = validation.aud.iter().flatten().map(String::as_str).collect();
-            let said: Result<ForWhom, _> = insecure_decode_claims(token);
-            let said = said.map_or_else(|_| "somebody else".to_owned(), |said| said.aud.to_string());
-            NotProven::Wrong(format!("it is for the audience {said}, and must be for {}", wanted.join(", ")))
+            let said: Result<AudienceClaim, _> = insecure_decode_claims(token);
+            let said = said.map_or_else(|_| "unknown".to_owned(), |said| said.aud.to_string());
+            TokenError::Wrong(format!("it is for the audience {said}, and must be for {}", wanted.join(", ")))
         }
         _ => wrong(error),
     })?;
-    if claims.claims.exp > get_current_timestamp() + LONGEST + CLOCKS_APART {
-        return Err(NotProven::Wrong(
-            "it lasts for more than 24 hours, and nobody could revoke it".to_owned(),
+    if claims.claims.exp > get_current_timestamp() + LIFETIME_MAX_S + CLOCK_SKEW_S {
+        return Err(TokenError::Wrong(
+            "it is valid for more than 24 hours, which is too long for a token that cannot be revoked"
+                .to_owned(),
         ));
     }
     Ok(claims.claims)
 }
 
 #[derive(Deserialize)]
-struct ForWhom {
+struct AudienceClaim {
     aud: serde_json::Value,
 }
 
-fn wrong(error: Error) -> NotProven {
-    NotProven::Wrong(match error.kind() {
-        ErrorKind::ExpiredSignature => "it has ended, by this node's clock".to_owned(),
-        ErrorKind::ImmatureSignature => "it is not valid yet, by this node's clock".to_owned(),
-        ErrorKind::InvalidSignature => "its signature is wrong".to_owned(),
-        ErrorKind::InvalidAlgorithm => "it is not signed as its key wants".to_owned(),
+fn wrong(error: Error) -> TokenError {
+    TokenError::Wrong(match error.kind() {
+        ErrorKind::ExpiredSignature => "it has expired, according to this node's clock".to_owned(),
+        ErrorKind::ImmatureSignature => "it is not valid yet, according to this node's clock".to_owned(),
+        ErrorKind::InvalidSignature => "its signature is invalid".to_owned(),
+        ErrorKind::InvalidAlgorithm => "its signature algorithm does not match the key".to_owned(),
         ErrorKind::InvalidIssuer => {
-            "another Kubernetes cluster has issued it; if this one has several issuers, list them in `kubernetes_issuers`".to_owned()
+            "it was issued by another Kubernetes cluster; if this cluster has several issuers, list them in `kubernetes_issuers`".to_owned()
         }
         ErrorKind::Base64(_) | ErrorKind::Utf8(_) | ErrorKind::InvalidToken => {
             "it is incomplete or mistyped".to_owned()
@@ -250,42 +253,42 @@ fn url_safe(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// A signature as tokens have it: both numbers with all their digits.
-fn fixed(der: &[u8]) -> Option<[u8; 2 * HALF_BYTES]> {
+/// Converts a DER-encoded ECDSA signature to the fixed-width `r || s` form that JWTs use.
+fn fixed(der: &[u8]) -> Option<[u8; 2 * SCALAR_BYTES]> {
     let number = |bytes: &[u8], at: usize| {
         let length = usize::from(*bytes.get(at + 1)?);
         let digits = bytes.get(at + 2..at + 2 + length)?;
-        let digits = &digits[digits.len().saturating_sub(HALF_BYTES)..]; // one more may say that it is positive
+        let digits = &digits[digits.len().saturating_sub(SCALAR_BYTES)..]; // drop DER's sign byte
         Some((digits.to_vec(), at + 2 + length))
     };
-    let mut signature = [0; 2 * HALF_BYTES];
+    let mut signature = [0; 2 * SCALAR_BYTES];
     let (first, end) = number(der, 2)?;
     let (second, _) = number(der, end)?;
-    signature[HALF_BYTES - first.len()..HALF_BYTES].copy_from_slice(&first);
-    signature[2 * HALF_BYTES - second.len()..].copy_from_slice(&second);
+    signature[SCALAR_BYTES - first.len()..SCALAR_BYTES].copy_from_slice(&first);
+    signature[2 * SCALAR_BYTES - second.len()..].copy_from_slice(&second);
     Some(signature)
 }
 
-/// Has the library check signatures with ring, as TLS does. It never signs.
+/// Makes `jsonwebtoken` verify signatures with ring, which TLS already uses. This provider cannot sign.
 static PROVIDER: CryptoProvider = CryptoProvider {
     signer_factory: |_: &Algorithm, _: &EncodingKey| -> Result<Box<dyn JwtSigner>, Error> {
         Err(ErrorKind::UnsupportedAlgorithm.into())
     },
     verifier_factory: |algorithm, key| match algorithm {
         Algorithm::ES256 | Algorithm::ES384 | Algorithm::RS256 => {
-            Ok(Box::new(Ring { algorithm: *algorithm, key: key.clone() }))
+            Ok(Box::new(RingVerifier { algorithm: *algorithm, key: key.clone() }))
         }
         _ => Err(ErrorKind::UnsupportedAlgorithm.into()),
     },
     key_utils: KeyUtils::new_unimplemented(),
 };
 
-struct Ring {
+struct RingVerifier {
     algorithm: Algorithm,
     key: DecodingKey,
 }
 
-impl signature::Verifier<Vec<u8>> for Ring {
+impl signature::Verifier<Vec<u8>> for RingVerifier {
     fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), signature::Error> {
         let verified = match (self.algorithm, self.key.kind()) {
             (Algorithm::ES256, DecodingKeyKind::SecretOrDer(point)) => {
@@ -303,7 +306,7 @@ impl signature::Verifier<Vec<u8>> for Ring {
     }
 }
 
-impl JwtVerifier for Ring {
+impl JwtVerifier for RingVerifier {
     fn algorithm(&self) -> Algorithm {
         self.algorithm
     }
@@ -318,7 +321,7 @@ mod tests {
         ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap()
     }
 
-    /// A token with these parts, signed by a cluster's key.
+    /// Builds a JWT from a header and claims, and signs it with the first cluster key.
     fn signed(keys: &ClusterKeys, head: &str, claims: &str) -> String {
         let message = format!("{}.{}", url_safe(head.as_bytes()), url_safe(claims.as_bytes()));
         let signer = keys.first().private.choose_scheme(&[SignatureScheme::ECDSA_NISTP256_SHA256]).unwrap();
@@ -327,20 +330,20 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_the_key_is_an_administrator() {
+    fn admin_token_verifies_only_with_its_cluster_key() {
         let (own, other) = (keys(), keys());
         for _ in 0..64 {
-            // The numbers in signatures have different lengths.
+            // Repeated because the DER integers in a signature vary in length.
             let token = admin_token(&own, "alice").unwrap();
             assert!(is_signed_token(&token));
             assert_eq!(administrator(own.all(), &token).unwrap().unwrap().name, "alice");
         }
         let token = admin_token(&other, "mallory").unwrap();
-        assert_eq!(administrator(own.all(), &token), Err(NotProven::UnknownKey));
+        assert_eq!(administrator(own.all(), &token), Err(TokenError::UnknownKey));
     }
 
     #[test]
-    fn a_token_that_is_bent_early_ended_or_too_long_lived_proves_nothing() {
+    fn tampered_early_expired_and_long_lived_tokens_are_rejected() {
         let own = keys();
         let kid = &own.names()[0];
         let now = get_current_timestamp();
@@ -353,12 +356,12 @@ mod tests {
         let early = claims(now + 900).replace('}', &format!(",\"nbf\":{}}}", now + 600));
         for (token, says) in [
             (signed(&own, &head("ES256"), &early), "it is not valid yet"),
-            (bent, "its signature is wrong"),
-            (signed(&own, &head("ES256"), &claims(now - 120)), "it has ended"),
-            (signed(&own, &head("ES256"), &claims(now + 2 * LONGEST)), "more than 24 hours"),
-            (signed(&own, &head("HS256"), &claims(now + 60)), "not signed as its key wants"),
+            (bent, "its signature is invalid"),
+            (signed(&own, &head("ES256"), &claims(now - 120)), "it has expired"),
+            (signed(&own, &head("ES256"), &claims(now + 2 * LIFETIME_MAX_S)), "more than 24 hours"),
+            (signed(&own, &head("HS256"), &claims(now + 60)), "algorithm does not match the key"),
             (signed(&own, &head("none"), &claims(now + 60)), "cannot be read"),
-            (good[..good.len() - 8].to_owned(), ""), // its signature is wrong, or no Base64 any more
+            (good[..good.len() - 8].to_owned(), ""), // a bad signature, or invalid Base64
         ] {
             let why = administrator(own.all(), &token).unwrap_err().to_string();
             assert!(why.contains(says), "{token}: {why}");
@@ -388,14 +391,14 @@ mod tests {
         assert_eq!(accounts.check(&token(&message)).unwrap().name, "shop/web");
         assert_eq!(
             accounts.check(&token("other")),
-            Err(NotProven::Wrong("its signature is wrong".to_owned()))
+            Err(TokenError::Wrong("its signature is invalid".to_owned()))
         );
     }
 
     #[test]
-    fn a_service_account_is_known_by_the_keys_of_its_cluster() {
+    fn service_account_token_is_verified_with_the_cluster_jwks() {
         let own = keys();
-        let (x, y) = own.first().point()[1..].split_at(HALF_BYTES);
+        let (x, y) = own.first().point()[1..].split_at(SCALAR_BYTES);
         let jwks = format!(
             "{{\"keys\":[{{\"kty\":\"EC\",\"crv\":\"P-256\",\"kid\":\"k\",\"x\":\"{}\",\"y\":\"{}\"}}]}}",
             url_safe(x),
@@ -427,7 +430,7 @@ mod tests {
         let early = signed(&own, "{\"alg\":\"ES256\",\"kid\":\"k\"}", &early.to_string());
         assert_eq!(
             accounts.check(&token("l", "https://k8s", "balsa.db.svc", web)),
-            Err(NotProven::UnknownKey)
+            Err(TokenError::UnknownKey)
         );
         for (token, says) in [
             (
@@ -436,7 +439,7 @@ mod tests {
             ),
             (early, "it is not valid yet"),
             (token("k", "https://other", "balsa.db.svc", web), "another Kubernetes cluster"),
-            (token("k", "https://k8s", "balsa.db.svc", "alice"), "no service account"),
+            (token("k", "https://k8s", "balsa.db.svc", "alice"), "not a service account"),
         ] {
             let why = accounts.check(&token).unwrap_err().to_string();
             assert!(why.contains(says) && accounts.remembered(&token).is_none(), "{why}");

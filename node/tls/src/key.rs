@@ -1,5 +1,5 @@
-//! The key file: one or more private keys, as PEM. The first one is this node's, and all are trusted, so that a new one can be
-//! brought in while the old one is still in use.
+//! The cluster key file: one or more private keys in PEM format. The node authenticates with the first key and trusts
+//! all of them, which allows key rotation without downtime.
 
 use balsa_wire::base64;
 use balsa_wire::secrets;
@@ -14,33 +14,34 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
 use tokio_rustls::rustls::sign::SigningKey;
 
-/// The length of a line of PEM.
+/// The number of Base64 characters per PEM line.
 const PEM_LINE: usize = 64;
-/// The length of an uncompressed point of P-256, which ends its public key.
+/// The length of an uncompressed P-256 point, which forms the end of the DER-encoded public key.
 const POINT_BYTES: usize = 65;
 
-/// Why a file is no cluster key.
+/// An error from parsing or generating a cluster key.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum KeyError {
-    /// There is none.
+    /// The file contains no private key.
     #[error("it has no private key; `balsa-node new-key` makes one")]
     None,
-    /// It cannot be read.
+    /// The file is not valid PEM.
     #[error("it is damaged: {0}")]
     Damaged(String),
-    /// Another kind of key.
-    #[error("key number {0} in it is not for the curve P-256; `balsa-node new-key` makes one that is")]
+    /// The key at this position, counted from 1, is not an ECDSA P-256 key.
+    #[error("key number {0} in it is not an ECDSA P-256 key; generate one with `balsa-node new-key`")]
     Kind(usize),
-    /// The system has no random numbers.
-    #[error("the system gives no random numbers")]
+    /// The operating system's random number generator failed.
+    #[error("the system's random number generator failed")]
     Random,
 }
 
-/// The keys of a cluster, at least one.
+/// The keys from a cluster key file. Never empty.
 #[derive(Clone)]
 pub struct ClusterKeys(Vec<Key>);
 
-/// Tells the keys of a cluster apart: the beginning of a digest. It proves nothing.
+/// A short fingerprint of a cluster key: the first four bytes of the public key's SHA-256 digest. It tells keys apart,
+/// but is too short to authenticate anyone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyId([u8; 4]);
 
@@ -51,7 +52,7 @@ impl KeyId {
     }
 }
 
-/// One of them.
+/// A single cluster key pair.
 #[derive(Clone)]
 pub(crate) struct Key {
     pub(crate) id: KeyId,
@@ -60,13 +61,13 @@ pub(crate) struct Key {
 }
 
 impl Key {
-    /// The public key as a point of the curve, uncompressed.
+    /// Returns the public key as an uncompressed curve point.
     pub(crate) fn point(&self) -> &[u8] {
         &self.public[self.public.len() - POINT_BYTES..]
     }
 }
 
-/// A new key file.
+/// Generates a cluster key, and returns it as the PEM text of a key file.
 pub fn new_key() -> Result<String, KeyError> {
     let made = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &SystemRandom::new());
     let text = base64::encode(made.map_err(|_| KeyError::Random)?.as_ref());
@@ -82,7 +83,7 @@ pub fn new_key() -> Result<String, KeyError> {
 }
 
 impl ClusterKeys {
-    /// Reads a key file.
+    /// Parses the contents of a cluster key file.
     pub fn parse(file: &[u8]) -> Result<ClusterKeys, KeyError> {
         let mut keys = Vec::new();
         for found in PrivateKeyDer::pem_slice_iter(secrets::text_of(file).as_bytes()) {
@@ -97,7 +98,7 @@ impl ClusterKeys {
         if keys.is_empty() { Err(KeyError::None) } else { Ok(ClusterKeys(keys)) }
     }
 
-    /// The keys' names for people, in the file's order: the beginning of their digests.
+    /// Returns the keys' fingerprints in hexadecimal, in file order.
     pub fn names(&self) -> Vec<String> {
         self.0.iter().map(|key| name(&key.public)).collect()
     }
@@ -121,7 +122,7 @@ impl fmt::Debug for ClusterKeys {
     }
 }
 
-/// The name of a public key for people.
+/// Returns the fingerprint of a public key in hexadecimal, for logs and messages.
 pub(crate) fn name(public: &[u8]) -> String {
     KeyId::of(public).0.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -131,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_may_have_several_keys_as_people_save_them() {
+    fn key_file_tolerates_bom_crlf_and_surrounding_text() {
         let (one, two) = (new_key().unwrap(), new_key().unwrap());
         let names = |file: &str| ClusterKeys::parse(file.as_bytes()).unwrap().names();
         let (first, second) = (names(&one).remove(0), names(&two).remove(0));
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_named() {
+    fn invalid_key_file_reports_the_cause() {
         let key = new_key().unwrap();
         let certificate = key.replace("PRIVATE KEY", "CERTIFICATE");
         for (file, says) in [

@@ -1,10 +1,10 @@
-//! The cluster key, the connections that it protects, between nodes and to clients, and what proves who a caller is.
+//! TLS and credentials: the cluster key, mutual TLS (mTLS) between nodes, TLS for clients, and tokens.
 //!
-//! Whoever has the key is a node of this installation. Nothing else counts: no names, no addresses and no dates. So there is
-//! nothing to distribute but one file, and no connection between members fails because something has expired or a clock is wrong.
-//! For the same reason, nodes show each other the bare public key ([RFC 7250]) and no certificates; only clients get those.
+//! A node authenticates solely by holding the cluster key; host names, addresses and dates are not checked. Operators
+//! distribute a single file, and connections between members never fail because of an expired certificate or a wrong
+//! clock. Nodes therefore present raw public keys ([RFC 7250]) to each other. Only clients are sent certificates.
 //!
-//! This crate knows neither Raft nor HTTP, and reads no files.
+//! This crate knows nothing about Raft or HTTP, and reads no files.
 //!
 //! [RFC 7250]: https://www.rfc-editor.org/rfc/rfc7250
 
@@ -20,5 +20,5 @@ pub mod token;
 pub use clients::{ClientTls, FallbackRejected, HeldKey, Protocols, ca_certificates};
 pub use key::{ClusterKeys, KeyError, KeyId, new_key};
 pub use peers::{Accepted, PeerTls, Stream, accept, connect};
-pub use provided::{Authorities, OwnCertificate, Provided};
+pub use provided::{ClientCas, OperatorCertificates, ServerCertificate};
 pub use socket::Socket;

@@ -1,13 +1,13 @@
-//! Keeps handshakes from filling a thread.
+//! Pacing of TLS handshakes, so that a burst of connections cannot monopolize a thread.
 
 use tokio::sync::Mutex;
 
-/// Each handshake begins with a signature, as dear as dozens of requests. All else on its thread, which may include the engine, gets
-/// to run between two of them.
+/// Yields to the scheduler between TLS handshakes. Each handshake computes a signature that costs as much as dozens of
+/// requests, and other tasks on the same thread, possibly the engine, must get to run in between.
 #[derive(Default)]
-pub(crate) struct Pace(Mutex<()>);
+pub(crate) struct HandshakePacer(Mutex<()>);
 
-impl Pace {
+impl HandshakePacer {
     /// Waits until the next handshake may begin.
     pub(crate) async fn next(&self) {
         let _next = self.0.lock().await;

@@ -1,10 +1,10 @@
-//! Connections between nodes: TLS 1.3, in which both sides prove that they have the key.
+//! Mutual TLS 1.3 between nodes, in which both sides authenticate with the cluster key.
 //!
-//! A cluster that ran without a key gets one node by node. Until all members have it, they also speak plain with those that have
-//! none ([`PeerTls::close`] ends that).
+//! A running cluster can be given a key one node at a time. Until every member has the key, nodes fall back to
+//! plaintext for peers that have none. [`PeerTls::close`] disables that fallback.
 
 use crate::key::{ClusterKeys, name};
-use crate::pace::Pace;
+use crate::pace::HandshakePacer;
 use crate::socket::Socket;
 use arc_swap::ArcSwap;
 use std::fmt;
@@ -28,80 +28,81 @@ use tokio_rustls::rustls::{
 };
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
-/// What both sides say that they speak.
+/// The ALPN protocol name that identifies a connection between nodes.
 pub(crate) const PROTOCOL: &[u8] = b"balsa-peer/1";
-/// The first byte of every TLS connection. HTTP begins with a letter.
+/// The first byte of every TLS connection. A plaintext HTTP request starts with a letter instead.
 pub(crate) const FIRST_BYTE_OF_TLS: u8 = 0x16;
-/// How long a key is still trusted after it was taken out of the file: other nodes read theirs a little later.
-const RETIRED_FOR: Duration = Duration::from_secs(600);
-/// How much is read from a peer at once. The TLS library would ask the kernel for each 4 KiB.
+/// How long a key stays trusted after its removal from the key file, because other nodes reload their files slightly
+/// later.
+const RETIRED_KEY_GRACE: Duration = Duration::from_secs(600);
+/// The read buffer size for peer connections. Without a buffer, rustls makes a system call for every 4 KiB.
 const READ_BYTES: usize = 32 << 10;
 
-/// A stream of bytes in both directions.
+/// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-/// A connection, plain or encrypted.
+/// A plaintext or TLS connection.
 pub type Stream = Box<dyn Duplex>;
 
-/// How this node speaks with its peers. Clones share everything.
+/// The TLS configuration for connections between nodes. Clones share all state.
 #[derive(Clone)]
 pub struct PeerTls(Arc<Shared>);
 
 struct Shared {
-    current: ArcSwap<Current>,
+    current: ArcSwap<KeyState>,
     is_closed: AtomicBool,
-    pace: Pace,
+    pace: HandshakePacer,
 }
 
-struct Current {
-    trusted: Vec<Trusted>,
+struct KeyState {
+    trusted: Vec<TrustedKey>,
     names: Vec<String>,
     connector: TlsConnector,
     server: Arc<ServerConfig>,
 }
 
-/// A key that proves membership, and since when it is no longer in the file.
+/// A public key that peers may authenticate with. `retired` is the time of its removal from the key file.
 #[derive(Clone, Debug)]
-struct Trusted {
+struct TrustedKey {
     public: SubjectPublicKeyInfoDer<'static>,
     retired: Option<Instant>,
 }
 
 impl PeerTls {
-    /// Uses these keys. `is_closed`: speaks only with nodes that have one of them.
+    /// Creates the configuration from the cluster keys. If `is_closed` is set, peers without a key are rejected.
     pub fn new(keys: &ClusterKeys, is_closed: bool) -> Result<PeerTls, Error> {
-        let current = ArcSwap::from_pointee(Current::new(keys, &[])?);
+        let current = ArcSwap::from_pointee(KeyState::new(keys, &[])?);
         Ok(PeerTls(Arc::new(Shared {
             current,
             is_closed: AtomicBool::new(is_closed),
-            pace: Pace::default(),
+            pace: HandshakePacer::default(),
         })))
     }
 
-    /// Uses these keys for new connections. Those that are gone are trusted for a while.
+    /// Replaces the cluster keys for new connections. Removed keys stay trusted for a grace period of ten minutes.
     pub fn replace(&self, keys: &ClusterKeys) -> Result<(), Error> {
-        let next = Current::new(keys, &self.0.current.load().trusted)?;
+        let next = KeyState::new(keys, &self.0.current.load().trusted)?;
         self.0.current.store(Arc::new(next));
         Ok(())
     }
 
-    /// From now on, speaks only with nodes that have a key.
+    /// Disables the plaintext fallback, so that every peer must authenticate with a cluster key from now on.
     pub fn close(&self) {
         self.0.is_closed.store(true, Ordering::Relaxed);
     }
 
-    /// See [`PeerTls::close`].
+    /// Returns whether peers without a cluster key are rejected.
     pub fn is_closed(&self) -> bool {
         self.0.is_closed.load(Ordering::Relaxed)
     }
 
-    /// How it answers other nodes.
+    /// Returns the TLS server configuration for connections from other nodes.
     pub(crate) fn server(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.0.current.load().server)
     }
 
-    /// The names of its keys.
+    /// Returns the fingerprints of the current cluster keys.
     pub fn names(&self) -> Vec<String> {
         self.0.current.load().names.clone()
     }
@@ -121,21 +122,23 @@ impl PartialEq for PeerTls {
 
 impl Eq for PeerTls {}
 
-impl Current {
-    fn new(keys: &ClusterKeys, before: &[Trusted]) -> Result<Current, Error> {
-        let mut trusted: Vec<Trusted> =
-            keys.public().map(|public| Trusted { public: public.clone(), retired: None }).collect();
+impl KeyState {
+    fn new(keys: &ClusterKeys, before: &[TrustedKey]) -> Result<KeyState, Error> {
+        let mut trusted: Vec<TrustedKey> =
+            keys.public().map(|public| TrustedKey { public: public.clone(), retired: None }).collect();
         for old in before {
             if !trusted.iter().any(|new| new.public == old.public) {
-                trusted
-                    .push(Trusted { retired: old.retired.or_else(|| Some(Instant::now())), ..old.clone() });
+                trusted.push(TrustedKey {
+                    retired: old.retired.or_else(|| Some(Instant::now())),
+                    ..old.clone()
+                });
             }
         }
         let own = keys.first();
-        let shown = CertificateDer::from(own.public.to_vec());
-        let shown = Arc::new(CertifiedKey::new(vec![shown], Arc::clone(&own.private)));
+        let presented = CertificateDer::from(own.public.to_vec());
+        let presented = Arc::new(CertifiedKey::new(vec![presented], Arc::clone(&own.private)));
         let provider = Arc::new(ring::default_provider());
-        let verifier = Arc::new(HasKey {
+        let verifier = Arc::new(ClusterKeyVerifier {
             trusted: trusted.clone(),
             own: name(&own.public),
             provider: Arc::clone(&provider),
@@ -144,26 +147,29 @@ impl Current {
         let client =
             ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13])?;
         let client = client.dangerous().with_custom_certificate_verifier(verifier.clone());
-        let mut client = client
-            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&shown))));
+        let mut client = client.with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
+            Arc::clone(&presented),
+        )));
         client.alpn_protocols = vec![PROTOCOL.to_vec()];
         client.enable_sni = false;
-        // Each connection proves the key anew, so that none outlives it.
+        // Disable session resumption, so that a removed key cannot be used to open new connections.
         client.resumption = Resumption::disabled();
 
         let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
         let server = server.with_client_cert_verifier(verifier);
-        let mut server = server.with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(shown)));
+        let mut server =
+            server.with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(presented)));
         server.alpn_protocols = vec![PROTOCOL.to_vec()];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
 
         let (connector, server) = (Arc::new(client).into(), Arc::new(server));
-        Ok(Current { trusted, names: keys.names(), connector, server })
+        Ok(KeyState { trusted, names: keys.names(), connector, server })
     }
 }
 
-/// Connects to a node, and says whether the connection is encrypted. Without a key (`None`), it never is.
+/// Connects to a node, and returns the stream and whether it is encrypted. Uses plaintext if `tls` is `None`, or if the
+/// peer has no key and the plaintext fallback is still enabled.
 pub async fn connect(address: SocketAddr, tls: Option<&PeerTls>) -> io::Result<(Stream, bool)> {
     let dial = async || {
         let stream = TcpStream::connect(address).await?;
@@ -175,27 +181,33 @@ pub async fn connect(address: SocketAddr, tls: Option<&PeerTls>) -> io::Result<(
     let connector = tls.0.current.load().connector.clone();
     match connector.connect(ServerName::IpAddress(address.ip().into()), stream).await {
         Ok(stream) => Ok((Box::new(stream), true)),
-        Err(error) if is_of_plain(&error) && !tls.is_closed() => Ok((Box::new(dial().await?), false)),
-        Err(error) if is_of_plain(&error) => Err(io::Error::new(error.kind(), "it has no cluster key")),
+        Err(error) if is_plaintext_response(&error) && !tls.is_closed() => {
+            Ok((Box::new(dial().await?), false))
+        }
+        Err(error) if is_plaintext_response(&error) => {
+            Err(io::Error::new(error.kind(), "it has no cluster key"))
+        }
         Err(error) => Err(error),
     }
 }
 
-/// Whether this is what the answer of a node without a key looks like: HTTP.
-fn is_of_plain(error: &io::Error) -> bool {
+/// Returns whether a handshake failed because the peer responded in plaintext HTTP, as a node without a key does.
+fn is_plaintext_response(error: &io::Error) -> bool {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     matches!(inner, Some(Error::InvalidMessage(_)))
 }
 
-/// A connection that another node has opened.
+/// An accepted connection from another node.
 pub struct Accepted {
-    /// The connection.
+    /// The plaintext or TLS stream.
     pub stream: Stream,
-    /// It is plain, although this node speaks only with those that have a key. All that it may get is that answer.
+    /// Set if the connection is plaintext although this node requires the cluster key. The server must respond with a
+    /// rejection and serve nothing else.
     pub lacks_key: bool,
 }
 
-/// Takes part in the opening of a connection. It may take as long as the other side wants.
+/// Accepts a connection from a node, and performs the TLS handshake if the node starts one. The caller must apply a
+/// timeout.
 pub async fn accept(stream: TcpStream, tls: Option<&PeerTls>) -> io::Result<Accepted> {
     stream.set_nodelay(true)?;
     let mut first = [0];
@@ -208,35 +220,37 @@ pub async fn accept(stream: TcpStream, tls: Option<&PeerTls>) -> io::Result<Acce
             tls.0.pace.next().await;
             Ok(Accepted { stream: Box::new(hello.into_stream(tls.server()).await?), lacks_key: false })
         }
-        // A node without a key answers TLS as any web server does, so that the other side knows.
+        // A node without a key lets its HTTP server reject the TLS handshake, which tells the dialler that it has no
+        // key.
         (tls, _) => Ok(Accepted { stream: Box::new(stream), lacks_key: tls.is_some_and(PeerTls::is_closed) }),
     }
 }
 
-/// Accepts whoever has one of these keys.
+/// A rustls verifier that accepts a peer if its raw public key is a trusted cluster key.
 #[derive(Debug)]
-struct HasKey {
-    trusted: Vec<Trusted>,
+struct ClusterKeyVerifier {
+    trusted: Vec<TrustedKey>,
     own: String,
     provider: Arc<CryptoProvider>,
 }
 
-impl HasKey {
-    fn check(&self, shown: &CertificateDer<'_>) -> Result<(), Error> {
-        let is_valid = |key: &Trusted| key.retired.is_none_or(|retired| retired.elapsed() < RETIRED_FOR);
-        let known = self.trusted.iter().find(|key| key.public.as_ref() == shown.as_ref());
-        match known.is_some_and(is_valid) {
-            true => Ok(()),
-            false => Err(Error::General(format!(
-                "it has the cluster key {}, and this node has {}",
-                name(shown),
-                self.own
-            ))),
+impl ClusterKeyVerifier {
+    fn check(&self, presented: &CertificateDer<'_>) -> Result<(), Error> {
+        let is_valid =
+            |key: &TrustedKey| key.retired.is_none_or(|retired| retired.elapsed() < RETIRED_KEY_GRACE);
+        let known = self.trusted.iter().find(|key| key.public.as_ref() == presented.as_ref());
+        if known.is_some_and(is_valid) {
+            return Ok(());
         }
+        Err(Error::General(format!(
+            "it has the cluster key {}, and this node has {}",
+            name(presented),
+            self.own
+        )))
     }
 }
 
-/// How both sides check that the other has the private key, too. The traits have the same methods for that.
+/// Generates the handshake signature methods, which are identical in rustls's client and server verifier traits.
 macro_rules! signatures {
     () => {
         fn verify_tls12_signature(
@@ -245,16 +259,16 @@ macro_rules! signatures {
             _: &CertificateDer<'_>,
             _: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            Err(Error::General("nodes speak TLS 1.3".into()))
+            Err(Error::General("nodes require TLS 1.3".into()))
         }
 
         fn verify_tls13_signature(
             &self,
             message: &[u8],
-            shown: &CertificateDer<'_>,
+            presented: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            let public = SubjectPublicKeyInfoDer::from(shown.as_ref());
+            let public = SubjectPublicKeyInfoDer::from(presented.as_ref());
             let algorithms = &self.provider.signature_verification_algorithms;
             verify_tls13_signature_with_raw_key(message, &public, signed, algorithms)
         }
@@ -269,33 +283,33 @@ macro_rules! signatures {
     };
 }
 
-impl ServerCertVerifier for HasKey {
+impl ServerCertVerifier for ClusterKeyVerifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         _: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.check(shown).map(|()| ServerCertVerified::assertion())
+        self.check(presented).map(|()| ServerCertVerified::assertion())
     }
 
     signatures!();
 }
 
-impl ClientCertVerifier for HasKey {
+impl ClientCertVerifier for ClusterKeyVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
 
     fn verify_client_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         _: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.check(shown).map(|()| ClientCertVerified::assertion())
+        self.check(presented).map(|()| ClientCertVerified::assertion())
     }
 
     signatures!();
@@ -316,7 +330,7 @@ mod tests {
         PeerTls::new(&keys(files), is_closed).unwrap()
     }
 
-    /// Whether a byte gets across and back, and how: encrypted, plain, or to one that only refuses.
+    /// Exchanges one byte between two nodes, and returns whether the connection was encrypted, plaintext or rejected.
     async fn exchange(from: Option<&PeerTls>, to: Option<&PeerTls>) -> Result<&'static str, String> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -350,7 +364,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_speaks_with_whom() {
+    async fn connections_are_encrypted_plain_or_rejected_depending_on_keys() {
         let (one, two) = (new_key().unwrap(), new_key().unwrap());
         let (open, closed, other) = (tls(&[&one], false), tls(&[&one], true), tls(&[&two], false));
         let both = tls(&[&two, &one], true);
@@ -373,13 +387,13 @@ mod tests {
             why.contains(&format!("it has the cluster key {}, and this node has {}", names[0], names[1])),
             "{why}"
         );
-        // It shows a new key that this node does not know, and knows the old one.
+        // `both` trusts the old key, but presents a new key that `open` does not trust.
         assert!(exchange(Some(&open), Some(&both)).await.is_err());
         assert!(exchange(Some(&both), Some(&open)).await.is_err());
     }
 
     #[tokio::test]
-    async fn a_new_key_comes_in_without_a_refused_connection() {
+    async fn key_rotation_rejects_no_connection() {
         let (old, new) = (new_key().unwrap(), new_key().unwrap());
         let nodes = [tls(&[&old], true), tls(&[&old], true)];
         for files in [[old.as_str(), &new].as_slice(), &[&new, &old], &[&new]] {

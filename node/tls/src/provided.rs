@@ -1,4 +1,4 @@
-//! Certificates that the operator provides: one for the node, and authorities for those of clients.
+//! Certificates supplied by the operator: a server certificate for the node, and CAs for client certificates (mTLS).
 
 use balsa_wire::secrets;
 use std::io;
@@ -14,34 +14,34 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{self, RootCertStore};
 use x509_parser::x509::X509Version;
 
-/// See above.
+/// The operator's server certificate and client CAs. Both are optional.
 #[derive(Clone, Default, Debug)]
-pub struct Provided {
-    /// Shown to clients that ask for one of its names.
-    pub certificate: Option<OwnCertificate>,
-    /// Whose certificates prove a client's name, where HTTP/2 is spoken.
-    pub authorities: Option<Authorities>,
+pub struct OperatorCertificates {
+    /// The server certificate, sent to clients that connect to one of the names in it.
+    pub certificate: Option<ServerCertificate>,
+    /// The CAs whose client certificates authenticate callers on listeners that offer HTTP/2.
+    pub authorities: Option<ClientCas>,
 }
 
-/// A certificate with its chain and its key.
+/// A server certificate with its chain and private key.
 #[derive(Clone, Debug)]
-pub struct OwnCertificate {
+pub struct ServerCertificate {
     pub(crate) certified: Arc<CertifiedKey>,
-    /// When it ends.
+    /// The certificate's expiry time.
     pub ends: SystemTime,
     begins: SystemTime,
-    /// Its validity, as text.
+    /// The validity period, formatted for messages.
     period: String,
     has_alternative_names: bool,
 }
 
-/// Checks the certificates of clients that have one.
+/// The certificate authorities that verify client certificates. Clients without a certificate may still connect.
 #[derive(Clone, Debug)]
-pub struct Authorities(pub(crate) Arc<dyn ClientCertVerifier>);
+pub struct ClientCas(pub(crate) Arc<dyn ClientCertVerifier>);
 
-impl OwnCertificate {
-    /// Reads both as PEM. They must belong together.
-    pub fn parse(chain: &[u8], key: &[u8]) -> io::Result<OwnCertificate> {
+impl ServerCertificate {
+    /// Parses a certificate chain and a private key from PEM. The key must match the first certificate.
+    pub fn parse(chain: &[u8], key: &[u8]) -> io::Result<ServerCertificate> {
         let chain = certificates(chain)?;
         let (_, own) = x509_parser::parse_x509_certificate(&chain[0]).map_err(io::Error::other)?;
         if own.version() != X509Version::V3 {
@@ -61,11 +61,11 @@ impl OwnCertificate {
         let certified = CertifiedKey::new(chain, key);
         certified.keys_match().map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => io::Error::other(
-                "the key does not fit the first certificate; the node's own certificate must come before those of authorities",
+                "the key does not match the first certificate; the node's own certificate must come before the CA certificates",
             ),
             error => io::Error::other(format!("the first certificate cannot be used: {error}")),
         })?;
-        Ok(OwnCertificate {
+        Ok(ServerCertificate {
             certified: Arc::new(certified),
             begins: time(begins.timestamp()),
             ends: time(ends.timestamp()),
@@ -74,7 +74,7 @@ impl OwnCertificate {
         })
     }
 
-    /// Returns why no client would accept this certificate now, if so.
+    /// Returns the reason why every client would reject this certificate at `now`, if there is one.
     pub fn defect(&self, now: SystemTime) -> Option<String> {
         if now >= self.ends {
             Some(format!("it has expired (it was valid {})", self.period))
@@ -87,9 +87,9 @@ impl OwnCertificate {
         }
     }
 
-    /// Returns why a client that connects to `name` is not sent this certificate, if so. `has_sni`: the client sent that name;
-    /// otherwise it is the node's own address.
-    pub(crate) fn why_not_for(&self, name: &str, has_sni: bool, now: SystemTime) -> Option<String> {
+    /// Returns the reason why this certificate is not sent to a client that connects to `name`, if there is one. `name`
+    /// is the client's SNI if `has_sni` is set, and the node's own address otherwise.
+    pub(crate) fn fallback_reason(&self, name: &str, has_sni: bool, now: SystemTime) -> Option<String> {
         if self.serves(name, now) {
             return None;
         }
@@ -105,7 +105,7 @@ impl OwnCertificate {
         })
     }
 
-    /// Whether it is for this name or address, and has not ended.
+    /// Returns whether the certificate covers this host name or address and has not expired.
     pub(crate) fn serves(&self, name: &str, now: SystemTime) -> bool {
         let own = self.certified.end_entity_cert().and_then(ParsedCertificate::try_from);
         let both = own.ok().zip(ServerName::try_from(name).ok());
@@ -113,19 +113,19 @@ impl OwnCertificate {
     }
 }
 
-impl Authorities {
-    /// Reads one or more certificates as PEM.
-    pub fn parse(pem: &[u8]) -> io::Result<Authorities> {
+impl ClientCas {
+    /// Parses one or more CA certificates from PEM.
+    pub fn parse(pem: &[u8]) -> io::Result<ClientCas> {
         let mut roots = RootCertStore::empty();
         for certificate in certificates(pem)? {
             roots.add(certificate).map_err(io::Error::other)?;
         }
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(ring::default_provider()));
-        verifier.allow_unauthenticated().build().map(Authorities).map_err(io::Error::other)
+        verifier.allow_unauthenticated().build().map(ClientCas).map_err(io::Error::other)
     }
 
-    /// The common name in a client's certificate, if one of them vouches for it at this moment.
+    /// Returns the common name of a client certificate, if its chain is currently valid under one of these CAs.
     pub(crate) fn name_in(&self, chain: &[CertificateDer<'_>]) -> Option<String> {
         let (own, between) = chain.split_first()?;
         self.0.verify_client_cert(own, between, UnixTime::now()).ok()?;
@@ -134,20 +134,20 @@ impl Authorities {
     }
 }
 
-/// Reads the first private key.
+/// Parses the first private key in a PEM file.
 fn private_key(pem: &[u8]) -> io::Result<PrivateKeyDer<'static>> {
     let text = secrets::text_of(pem);
     if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
         return Err(io::Error::other("the key is encrypted; `openssl pkey` writes it without the password"));
     }
     PrivateKeyDer::from_pem_slice(text.as_bytes())
-        .map_err(|error| io::Error::other(format!("there is no private key as PEM: {error}")))
+        .map_err(|error| io::Error::other(format!("no PEM private key was found: {error}")))
 }
 
-/// At least one certificate.
+/// Parses all certificates in a PEM file. Fails if there are none.
 fn certificates(pem: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
     match CertificateDer::pem_slice_iter(secrets::text_of(pem).as_bytes()).collect::<Result<Vec<_>, _>>() {
-        Ok(all) if all.is_empty() => Err(io::Error::other("there is no certificate as PEM")),
+        Ok(all) if all.is_empty() => Err(io::Error::other("no PEM certificate was found")),
         all => all.map_err(|_| io::Error::other("a certificate is incomplete or damaged")),
     }
 }

@@ -1,7 +1,7 @@
-//! A TCP connection that writes small things in one piece.
+//! A TCP stream that turns small vectored writes into a single plain write.
 //!
-//! HTTP and TLS both write lists of slices, even of a single one. For the kernel, that goes through the layer of files, and costs more
-//! than to copy a few hundred bytes and send them.
+//! hyper and rustls use vectored writes even for one slice. In the kernel, `writev` goes through the file layer, which
+//! costs more than copying a few hundred bytes and calling `send`.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -9,10 +9,11 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Most answers are smaller, with their heads, and so are most messages between nodes.
+/// Vectored writes up to this size are copied into one buffer. Most HTTP responses, including headers, and most peer
+/// messages fit.
 const JOINED_BYTES: usize = 1024;
 
-/// See above.
+/// A [`TcpStream`] that coalesces small vectored writes.
 #[derive(Debug)]
 pub struct Socket(pub TcpStream);
 
@@ -58,7 +59,7 @@ impl AsyncWrite for Socket {
     }
 }
 
-/// All slices together, if they fit.
+/// Concatenates `slices` into `space`. Returns `None` if they do not fit.
 fn joined<'a>(slices: &[IoSlice<'_>], space: &'a mut [u8; JOINED_BYTES]) -> Option<&'a [u8]> {
     let mut length = 0;
     for slice in slices {

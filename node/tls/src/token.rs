@@ -1,28 +1,28 @@
-//! Tokens by which callers are known: `balsa_ID_SECRET`. The cluster stores only the ID and the digest of the whole.
+//! Bearer tokens of the form `balsa_ID_SECRET`. The cluster stores only a token's ID and its SHA-256 digest.
 
 use crate::key::KeyError;
 use balsa_wire::secrets::{ID_LENGTH, TOKEN_PREFIX};
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
 
-/// 160 bits.
+/// The entropy of a token's secret: 160 bits.
 const SECRET_BYTES: usize = 20;
-/// Letters and digits that are hard to confuse.
+/// The token alphabet: lowercase letters and digits, without those that are easily confused.
 const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 
-/// What is known of a token that nobody may read again.
+/// The SHA-256 digest of a token, which is stored instead of the token itself.
 pub type Digest = [u8; 32];
 
-/// A new token.
+/// A newly generated bearer token.
 pub struct NewToken {
-    /// Its ID, which is no secret.
+    /// The token's public ID.
     pub id: String,
-    /// The token.
+    /// The full token, including its secret.
     pub text: String,
 }
 
 impl NewToken {
-    /// A random one.
+    /// Generates a random token.
     pub fn random() -> Result<NewToken, KeyError> {
         let mut random = [0; ID_LENGTH + SECRET_BYTES * 8 / 5];
         SystemRandom::new().fill(&mut random).map_err(|_| KeyError::Random)?;
@@ -33,7 +33,7 @@ impl NewToken {
     }
 }
 
-/// What the cluster stores of a token, to recognise it.
+/// Returns the SHA-256 digest under which the cluster stores a token.
 pub fn digest_of(token: &str) -> Digest {
     let mut bytes = [0; 32];
     bytes.copy_from_slice(digest(&SHA256, token.as_bytes()).as_ref());

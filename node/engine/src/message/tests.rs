@@ -1,7 +1,7 @@
 //! Messages survive encoding and decoding, and no bytes cause a panic.
 
 use super::*;
-use balsa_store::command::{Answer, PutDone};
+use balsa_store::command::{CommandResult, PutDone};
 use proptest::prelude::*;
 
 fn index() -> impl Strategy<Value = Index> {
@@ -58,9 +58,10 @@ fn raft() -> impl Strategy<Value = PeerMessage> {
 }
 
 fn others() -> Vec<PeerMessage> {
-    let reply = Reply { answer: Some(Answer::Put(PutDone { revision: 7, previous: None })), replayed: true };
+    let reply =
+        Reply { answer: Some(CommandResult::Put(PutDone { revision: 7, previous: None })), replayed: true };
     let done = AdminReply {
-        members: vec![MemberSeat {
+        members: vec![MemberSummary {
             id: NodeId(u64::MAX),
             slot: 3,
             peer_address: "a:1".into(),
@@ -86,7 +87,7 @@ fn others() -> Vec<PeerMessage> {
             report: SelfReport { disk: Some(Impairment::DiskFull), disconnected: [NodeId(3)].into() },
         },
         PeerMessage::Standing {
-            members: vec![MemberStanding {
+            members: vec![MemberProgress {
                 id: NodeId(u64::MAX),
                 matched: Index(7),
                 alive: true,
@@ -125,7 +126,7 @@ fn others() -> Vec<PeerMessage> {
 }
 
 #[test]
-fn requests_and_replies_survive_the_way() {
+fn requests_and_replies_round_trip() {
     for message in others() {
         assert_eq!(decode(encode(&message)).unwrap(), message);
     }
@@ -140,12 +141,12 @@ fn an_unknown_kind_is_refused_not_skipped() {
 
 proptest! {
     #[test]
-    fn consensus_messages_survive_the_way(message in raft()) {
+    fn raft_messages_round_trip(message in raft()) {
         prop_assert_eq!(decode(encode(&message)).unwrap(), message);
     }
 
     #[test]
-    fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let _ = decode(bytes.into());
     }
 }

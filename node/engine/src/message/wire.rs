@@ -1,4 +1,4 @@
-//! The encoding: protobuf structs that nothing else sees. A tag that was once used keeps its meaning forever.
+//! The private protobuf encoding of peer messages. Never reuse a tag or change its meaning.
 
 use balsa_store::command::Reply;
 use bytes::Bytes;
@@ -24,7 +24,7 @@ pub(crate) enum Kind {
     Admin(Admin),
     #[prost(message, tag = "7")]
     AdminReply(AdminReply),
-    /// As the first builds sent it.
+    /// The address-only introduction that the earliest builds sent.
     #[prost(string, tag = "8")]
     IntroduceByAddress(String),
     #[prost(message, tag = "9")]
@@ -52,10 +52,10 @@ pub(crate) struct Introduce {
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Standing {
     #[prost(message, repeated, tag = "1")]
-    pub members: Vec<MemberStanding>,
+    pub members: Vec<MemberProgress>,
 }
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct MemberStanding {
+pub(crate) struct MemberProgress {
     #[prost(fixed64, tag = "1")]
     pub id: u64,
     #[prost(uint64, tag = "2")]
@@ -191,11 +191,11 @@ pub(crate) struct ReadIndexReply {
 pub(crate) struct Admin {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    #[prost(oneof = "AdminAsk", tags = "2, 3, 4, 5")]
-    pub request: Option<AdminAsk>,
+    #[prost(oneof = "AdminAction", tags = "2, 3, 4, 5")]
+    pub request: Option<AdminAction>,
 }
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub(crate) enum AdminAsk {
+pub(crate) enum AdminAction {
     #[prost(message, tag = "2")]
     AddMember(AddMember),
     #[prost(fixed64, tag = "3")]

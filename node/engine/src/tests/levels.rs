@@ -1,4 +1,4 @@
-//! Feature levels: when a leader raises the cluster's, and what becomes of a write that needs more.
+//! Feature levels: when the leader raises the cluster's level, and what happens to a write that needs a higher one.
 
 use super::membership::{Node, add, remove};
 use super::*;
@@ -18,7 +18,7 @@ pub(super) fn introduces(node: &mut Node, id: u64, feature_level: u32) {
     );
 }
 
-/// A write that needs level 2, as its first byte says.
+/// Submits a write whose first byte marks it as needing feature level 2.
 fn writes(node: &mut Node) {
     let deadline_ms = node.now_ms + 1_000;
     let command = Bytes::from_static(&[2, 0, 0, 0, 0, 0, 0, 0, 0]);
@@ -29,7 +29,7 @@ fn level(node: &Node) -> u32 {
     node.engine.status().feature_level
 }
 
-/// The write's refusal: needed, reached, and by whom it is held back.
+/// Returns the details of a feature level rejection: the needed level, the current level and the blocking members.
 fn refusal(node: &Node) -> (u32, u32, &str) {
     match &node.writes[..] {
         [Err(WriteError::FeatureLevel { needed, level, held_by })] => (*needed, *level, held_by),
@@ -67,7 +67,7 @@ fn without_a_write_that_needs_it_the_level_stays_so_that_an_older_build_can_come
 }
 
 #[test]
-fn a_leader_that_has_not_applied_its_log_does_not_raise_what_that_may_have_raised_already() {
+fn leader_applies_earlier_terms_before_raising_the_level() {
     let mut node = Node::start(3);
     node.unapplied = Some(Vec::new());
     let mut node = node.takes_over(3);
@@ -85,7 +85,7 @@ fn a_leader_that_has_not_applied_its_log_does_not_raise_what_that_may_have_raise
 }
 
 #[test]
-fn who_holds_the_level_back_is_named_at_once_and_no_more_after_its_upgrade() {
+fn member_that_blocks_the_level_is_named_until_it_is_upgraded() {
     let mut node = Node::leading(3);
     introduces(&mut node, 2, 2);
     introduces(&mut node, 3, 1);
@@ -93,7 +93,7 @@ fn who_holds_the_level_back_is_named_at_once_and_no_more_after_its_upgrade() {
     writes(&mut node);
     let (needed, reached, held_by) = refusal(&node);
     assert_eq!((needed, reached), (2, 1));
-    assert!(held_by.ends_with("in slot 2 reaches 1") && !held_by.contains("slot 1"), "{held_by}");
+    assert!(held_by.ends_with("in slot 2 supports only level 1") && !held_by.contains("slot 1"), "{held_by}");
     node.give(Event::Disconnected(OTHER));
     node.give(Event::Connected(OTHER));
     introduces(&mut node, 3, 2);
@@ -103,7 +103,7 @@ fn who_holds_the_level_back_is_named_at_once_and_no_more_after_its_upgrade() {
 }
 
 #[test]
-fn a_member_that_is_not_heard_holds_the_level_back_and_is_named_at_the_deadline() {
+fn silent_member_blocks_the_level_and_is_named_at_the_deadline() {
     let mut node = Node::leading(3);
     introduces(&mut node, 2, 2);
     node.pass(300, &[2]);
@@ -117,19 +117,20 @@ fn a_member_that_is_not_heard_holds_the_level_back_and_is_named_at_the_deadline(
 }
 
 #[test]
-fn one_that_has_left_says_nothing_for_itself() {
+fn disconnected_member_blocks_the_level() {
     let mut node = Node::leading(3);
     introduces(&mut node, 2, 2);
     introduces(&mut node, 3, 2);
-    node.give(Event::Disconnected(OTHER)); // it may come back with an older build
+    node.give(Event::Disconnected(OTHER)); // the member may return with an older build
     writes(&mut node);
     node.pass(300, &[2]);
     assert_eq!(level(&node), 1);
 }
 
-/// Another process may be there now, with an older build, or the same one, which has nothing new to say.
+/// A reconnected member may have restarted with an older build, or may be the same process, which does not report its
+/// build again.
 #[test]
-fn one_that_is_connected_anew_counts_as_what_it_runs_once_it_is_heard() {
+fn reconnected_member_counts_only_after_its_first_message() {
     for (runs_now, expected) in [(Some(1), 1), (None, 2)] {
         let mut node = Node::leading(3);
         introduces(&mut node, 2, 1);
@@ -147,7 +148,7 @@ fn one_that_is_connected_anew_counts_as_what_it_runs_once_it_is_heard() {
 }
 
 #[test]
-fn one_whose_removal_may_yet_be_taken_back_counts_still() {
+fn member_with_an_uncommitted_removal_blocks_the_level() {
     let mut node = Node::leading(3);
     introduces(&mut node, 2, 2);
     introduces(&mut node, 3, 1);
@@ -162,7 +163,7 @@ fn one_whose_removal_may_yet_be_taken_back_counts_still() {
 }
 
 #[test]
-fn a_learner_counts_too() {
+fn learner_can_block_the_level() {
     let mut node = Node::leading(1);
     assert_eq!(level(&node), 1);
     node.ask(1, add(4, 3));
@@ -176,13 +177,13 @@ fn a_learner_counts_too() {
 }
 
 #[test]
-fn a_node_that_is_told_so_holds_the_level_back() {
+fn configured_feature_level_blocks_the_raise() {
     let held = EngineConfig { feature_level: 1, ..config() };
     let mut node = Node::starting(1, held).takes_over(1);
     node.pass(300, &[]);
     writes(&mut node);
     assert_eq!(level(&node), 1);
-    assert!(refusal(&node).2.ends_with("in slot 0 reaches 1"));
+    assert!(refusal(&node).2.ends_with("in slot 0 supports only level 1"));
     node.give(Event::Connected(OTHER));
     let told = node.sent.iter().any(
         |(_, message)| matches!(message, PeerMessage::Introduce { build, .. } if build.feature_level == 1),

@@ -1,13 +1,13 @@
-//! Changes of membership, as one engine decides them and takes part in them; its peers are played by hand.
+//! Membership changes, as seen by a single engine in the leader and follower roles. The tests play its peers.
 
 use super::writes::commits;
 use super::*;
-use crate::message::{AdminResult, MemberStanding};
+use crate::message::{AdminResult, MemberProgress};
 use crate::request::{AdminError, AdminReply, AdminRequest, Unavailable};
 use crate::status::{Phase, Role};
 use std::collections::{BTreeSet, VecDeque};
 
-/// One engine and what came out of it.
+/// A test harness that drives one engine and records its effects.
 pub(super) struct Node {
     pub(super) engine: Engine<Numbers>,
     pub(super) now_ms: u64,
@@ -18,7 +18,7 @@ pub(super) struct Node {
     peers: Vec<(NodeId, String)>,
     refused: Vec<NodeId>,
     removed: Vec<bool>,
-    /// Entries that the test has yet to report as applied; `None`: all are reported at once.
+    /// Entries that the test has not reported as applied yet. If `None`, entries are reported immediately.
     pub(super) unapplied: Option<Vec<(Index, LeaderHints)>>,
 }
 
@@ -35,7 +35,7 @@ fn of_voters(count: u64) -> Membership {
 }
 
 impl Node {
-    /// A follower of `LEADER`, or nobody yet, among voters 1 to `count`; it is 1.
+    /// Starts node 1 of the voters 1 to `count`, with no known leader.
     pub(super) fn start(count: u64) -> Node {
         Node::starting(count, config())
     }
@@ -44,7 +44,7 @@ impl Node {
         Node::patient(count, config, 100_000)
     }
 
-    /// Like [`Node::starting`]; gives up a leader after this many ticks.
+    /// Starts a node like [`Node::starting`], with an election timeout of `election_ticks`.
     fn patient(count: u64, config: EngineConfig, election_ticks: u32) -> Node {
         let restored = Restored {
             hard_state: HardState { term: TERM, vote: None },
@@ -70,7 +70,7 @@ impl Node {
         node
     }
 
-    /// A follower of voter 2, among 1 to `count`, with a connection to it.
+    /// Returns node 1 of the voters 1 to `count`, connected to node 2 as its leader.
     pub(super) fn following(count: u64) -> Node {
         Node::start(count).follows()
     }
@@ -82,7 +82,7 @@ impl Node {
         node
     }
 
-    /// The leader of voters 1 to `count`, all of whom have just said that they are up to date.
+    /// Returns the leader of the voters 1 to `count`, which have all just acknowledged its whole log.
     pub(super) fn leading(count: u64) -> Node {
         Node::start(count).takes_over(count)
     }
@@ -94,7 +94,7 @@ impl Node {
         node
     }
 
-    /// Leads, and has heard nothing from the others but their votes.
+    /// Elects this node. It has received nothing from the other voters but their votes.
     fn elected_by_all(self, count: u64) -> Node {
         let mut node = self;
         if count == 1 {
@@ -118,7 +118,7 @@ impl Node {
         self.hears_in(self.engine.raft().term(), from, body);
     }
 
-    /// A message of another term than the node's own.
+    /// Delivers a Raft message in the given term.
     pub(super) fn hears_in(&mut self, term: Term, from: u64, body: Body) {
         let message = Message { from: NodeId(from), to: ME, term, body };
         self.says(from, PeerMessage::Raft(message));
@@ -128,14 +128,14 @@ impl Node {
         self.give(Event::Message { from: NodeId(from), message });
     }
 
-    /// These nodes hold everything that this leader has.
+    /// Has the nodes `ids` acknowledge the leader's whole log.
     pub(super) fn all_answer(&mut self, ids: &[u64]) {
         for id in ids {
             self.hears(*id, Body::AppendAccepted { match_index: self.engine.raft().last_index() });
         }
     }
 
-    /// Time passes, and only these are heard from.
+    /// Advances time by `ms`, during which only the nodes in `alive` respond.
     pub(super) fn pass(&mut self, ms: u64, alive: &[u64]) {
         let end = self.now_ms + ms;
         while self.now_ms < end {
@@ -217,7 +217,7 @@ fn a_removal_that_would_cost_the_quorum_is_refused_and_one_that_helps_is_made() 
     assert!(node.answers[&2].is_ok());
     assert_eq!(node.voters(), [1, 2].into());
 
-    // A voter that answers but is far behind does not help either.
+    // A voter that responds but is far behind does not count towards the quorum either.
     let mut node = Node::leading(3);
     for id in 0..300 {
         node.says(2, PeerMessage::Forward { id, command: Bytes::from_static(&[0; 9]) });
@@ -235,7 +235,7 @@ fn a_removal_that_would_cost_the_quorum_is_refused_and_one_that_helps_is_made() 
 }
 
 #[test]
-fn a_leader_that_does_not_know_yet_who_is_up_to_date_refuses_nothing_for_it() {
+fn new_leader_defers_changes_until_it_knows_member_progress() {
     let elected = |count| {
         let mut node = Node::start(count);
         node.hears(2, commits((Index(1), TERM), Index(1_000), TERM));
@@ -248,7 +248,7 @@ fn a_leader_that_does_not_know_yet_who_is_up_to_date_refuses_nothing_for_it() {
     assert!(node.answers[&1].is_ok(), "{:?}", node.answers);
     assert_eq!(node.voters(), [1, 2, 3, 4].into());
 
-    // A member that has been silent for long enough is not waited for.
+    // The leader stops waiting for a member once it has been silent for long enough.
     let mut node = elected(3);
     node.ask(1, remove(2));
     node.pass(2_000, &[2]);
@@ -256,7 +256,7 @@ fn a_leader_that_does_not_know_yet_who_is_up_to_date_refuses_nothing_for_it() {
 }
 
 #[test]
-fn a_second_change_waits_for_its_turn_and_is_told_the_truth_if_that_never_comes() {
+fn second_change_waits_and_reports_busy_at_its_deadline() {
     let mut node = Node::leading(5);
     node.ask(1, remove(5));
     node.ask(2, remove(4));
@@ -267,7 +267,7 @@ fn a_second_change_waits_for_its_turn_and_is_told_the_truth_if_that_never_comes(
     node.all_answer(&[2, 3]);
     assert!(node.answers[&2].is_ok());
     assert_eq!(node.voters(), [1, 2, 3].into());
-    // If it is requested again after the answer was lost, it counts as done.
+    // Repeating the request after a lost response succeeds.
     node.ask(3, remove(4));
     assert!(node.answers[&3].is_ok());
 
@@ -280,7 +280,7 @@ fn a_second_change_waits_for_its_turn_and_is_told_the_truth_if_that_never_comes(
 }
 
 #[test]
-fn nothing_is_said_to_be_done_that_may_yet_be_taken_back() {
+fn uncommitted_change_is_not_reported_as_done() {
     let mut node = Node::leading(3);
     node.ask(1, remove(3));
     node.ask(2, remove(3));
@@ -293,9 +293,9 @@ fn nothing_is_said_to_be_done_that_may_yet_be_taken_back() {
     assert!(matches!(node.answers[&1], Err(AdminError::Unknown { .. })), "{:?}", node.answers);
 }
 
-/// Whatever becomes of the next attempt.
+/// An unknown outcome stays unknown, whatever the result of the retry.
 #[test]
-fn a_change_that_may_have_been_made_is_never_said_to_be_refused_for_another() {
+fn retried_change_keeps_its_unknown_outcome() {
     let mut node = Node::following(3);
     node.ask(1, remove(3));
     node.give(Event::Disconnected(LEADER));
@@ -307,7 +307,7 @@ fn a_change_that_may_have_been_made_is_never_said_to_be_refused_for_another() {
 }
 
 #[test]
-fn who_was_just_taken_in_has_its_time_to_say_something() {
+fn new_member_is_not_considered_silent_immediately() {
     let mut node = Node::leading(3);
     node.pass(3_000, &[2, 3]);
     node.ask(1, add(8, 3));
@@ -334,7 +334,7 @@ fn a_follower_whose_request_meets_another_change_asks_again() {
     assert!(node.answers.is_empty() && asked(&mut node).is_none(), "not in a tight loop");
     node.now_ms += 100;
     node.give(Event::Tick);
-    // After a broken connection nobody knows whether it was done: it is requested again, which has no further effect.
+    // After a broken connection the outcome is unknown, so the idempotent request is sent again.
     assert!(asked(&mut node).is_some());
     node.give(Event::Disconnected(LEADER));
     node.give(Event::Connected(LEADER));
@@ -346,7 +346,7 @@ fn a_follower_whose_request_meets_another_change_asks_again() {
 }
 
 #[test]
-fn a_slot_is_handed_over_only_by_one_that_is_silent_and_in_one_joint_change() {
+fn only_a_silent_member_is_replaced_in_one_joint_change() {
     let mut node = Node::leading(3);
     node.ask(1, add(9, 2));
     assert!(node.refusal(1).contains("slot 2 is held by"), "{}", node.refusal(1));
@@ -357,12 +357,12 @@ fn a_slot_is_handed_over_only_by_one_that_is_silent_and_in_one_joint_change() {
     assert_eq!(node.voters(), [1, 2, 3].into(), "it only learns");
     node.ask(3, AdminRequest::Promote { id: NodeId(9) });
     assert!(node.refusal(3).contains("has not caught up"), "{}", node.refusal(3));
-    // The old one comes back before the new one has caught up: nothing is handed over.
+    // The old member returns before its replacement has caught up, so it keeps its slot.
     node.pass(500, &[2, 3, 9]);
     assert_eq!(node.voters(), [1, 2, 3].into());
     node.ask(4, AdminRequest::Promote { id: NodeId(9) });
     assert!(node.refusal(4).contains("take the slot of"), "{}", node.refusal(4));
-    // It falls silent again.
+    // The old member goes silent again.
     node.pass(3_000, &[2, 9]);
     assert_eq!(node.voters(), [1, 2, 9].into());
     assert!(!node.engine.raft().membership().is_joint());
@@ -373,9 +373,9 @@ fn a_slot_is_handed_over_only_by_one_that_is_silent_and_in_one_joint_change() {
 }
 
 #[test]
-fn a_leader_that_has_just_been_elected_takes_nobody_for_silent() {
+fn new_leader_considers_no_member_silent() {
     let mut node = Node::start(3);
-    node.now_ms = 60_000; // it has followed for long, and heard only from the leader
+    node.now_ms = 60_000; // a long time as follower, hearing only from the leader
     node.hears(2, Body::Heartbeat { commit: Index(0), context: 0 });
     node.hears(2, Body::TimeoutNow { last_index: node.engine.raft().last_index() });
     node.hears(2, Body::VoteReply { granted: true });
@@ -385,7 +385,7 @@ fn a_leader_that_has_just_been_elected_takes_nobody_for_silent() {
 }
 
 #[test]
-fn a_learner_that_dies_while_joining_holds_up_nobody_and_leaves_its_slot() {
+fn learner_that_dies_while_joining_blocks_nothing_and_frees_its_slot() {
     let mut node = Node::leading(3);
     node.ask(1, add(8, 3));
     node.all_answer(&[2]);
@@ -418,7 +418,7 @@ fn a_learner_that_keeps_up_becomes_a_voter_however_much_is_written_meanwhile() {
         }
         node.give(Event::Tick);
         on_its_way.push_back(node.engine.raft().last_index());
-        // It answers after 200 ms, and so is 800 entries behind whenever it is looked at.
+        // The learner acknowledges with a 200 ms delay, so it is always 800 entries behind.
         if on_its_way.len() > 20 {
             let match_index = on_its_way.pop_front().unwrap();
             node.hears(9, Body::AppendAccepted { match_index });
@@ -436,7 +436,7 @@ fn a_replacement_comes_before_an_addition() {
     node.ask(2, add(9, 2));
     node.all_answer(&[2]);
     assert!(node.answers[&1].is_ok() && node.answers[&2].is_ok());
-    // Both catch up in the same moment.
+    // Both learners catch up at the same time.
     node.all_answer(&[2, 5, 9]);
     node.now_ms += 100;
     node.give(Event::Tick);
@@ -466,7 +466,7 @@ fn a_leader_that_is_to_be_removed_hands_over_and_the_next_one_removes_it() {
     let (to, id, request) = forwarded.unwrap();
     assert_eq!((to, request), (LEADER, remove(1)));
 
-    // The next leader does it, and this node sees it commit.
+    // The next leader makes the removal, and this node sees it commit.
     let mut directory = node.engine.directory.clone();
     directory.remove(ME);
     let left = Membership { context: directory.to_context(), ..Membership::of_voters([LEADER, OTHER]) };
@@ -480,7 +480,7 @@ fn a_leader_that_is_to_be_removed_hands_over_and_the_next_one_removes_it() {
     let status = node.engine.status();
     assert_eq!((status.phase, status.leader), (Phase::Removed, None));
 
-    // It answers what it can, keeps its connections for the answers under way, and then is alone.
+    // The removed node fails new requests, keeps its connections for responses in flight, and then disconnects.
     node.give(Event::Write {
         ticket: 7,
         command: Bytes::from_static(&[0; 9]),
@@ -507,7 +507,7 @@ fn a_leader_that_is_to_be_removed_hands_over_and_the_next_one_removes_it() {
 }
 
 #[test]
-fn a_disk_that_returns_is_told_and_begins_anew_and_one_that_ran_stays_where_it_is() {
+fn removal_distinguishes_returning_nodes_from_running_ones() {
     let mut node = Node::start(3);
     node.give(Event::ToldRemoved { by: OTHER });
     node.give(Event::ToldRemoved { by: LEADER });
@@ -528,7 +528,7 @@ fn a_disk_that_returns_is_told_and_begins_anew_and_one_that_ran_stays_where_it_i
 }
 
 #[test]
-fn who_leaves_is_served_until_its_removal_has_committed_and_is_never_taken_in_again() {
+fn removed_member_is_served_until_commit_and_cannot_rejoin() {
     let mut node = Node::leading(3);
     node.ask(1, remove(3));
     assert_eq!(node.peers(), [LEADER, OTHER], "its removal may yet be taken back");
@@ -543,7 +543,7 @@ fn who_leaves_is_served_until_its_removal_has_committed_and_is_never_taken_in_ag
 }
 
 #[test]
-fn any_node_knows_what_the_leader_knows_and_what_the_others_run() {
+fn followers_report_member_progress_and_builds() {
     let mut node = Node::start(3);
     node.hears(2, Body::Heartbeat { commit: Index(0), context: 0 });
     let build = BUILD.clone();
@@ -558,7 +558,7 @@ fn any_node_knows_what_the_leader_knows_and_what_the_others_run() {
         },
     );
     let standing =
-        |id: u64, alive| MemberStanding { id: NodeId(id), matched: Index(id), alive, impairment: None };
+        |id: u64, alive| MemberProgress { id: NodeId(id), matched: Index(id), alive, impairment: None };
     let members = vec![standing(1, true), standing(2, true), standing(3, false)];
     node.says(3, PeerMessage::Standing { members: members.clone() });
     let seen = |node: &Node| {
@@ -576,9 +576,9 @@ fn any_node_knows_what_the_leader_knows_and_what_the_others_run() {
     assert_eq!(seen(&node), [(None, None); 3], "it is old");
 }
 
-/// It says so once for each connection, which may be older than the entry that makes it a member.
+/// A node reports its build once per connection, possibly before the entry that makes it a member.
 #[test]
-fn what_a_node_said_that_it_runs_is_known_once_it_is_a_member() {
+fn build_reported_before_joining_is_kept() {
     let mut node = Node::leading(3);
     node.give(Event::Connected(NodeId(9)));
     let build = BUILD.clone();
@@ -602,7 +602,7 @@ fn what_a_node_said_that_it_runs_is_known_once_it_is_a_member() {
 }
 
 #[test]
-fn a_member_is_recorded_where_it_says_that_it_is() {
+fn member_address_is_updated_on_request() {
     let mut node = Node::leading(3);
     for (ticket, peer, client) in
         [(1, "node-1:3300", "moved:3000"), (2, "moved:3300", "moved:3000"), (3, "moved:3300", "again:3000")]
@@ -616,16 +616,16 @@ fn a_member_is_recorded_where_it_says_that_it_is() {
 }
 
 #[test]
-fn a_peer_is_looked_for_where_the_settings_say_that_its_slot_is_and_where_the_membership_does() {
+fn peer_is_dialled_at_configured_and_recorded_addresses() {
     let fixed_addresses = [(1, "fixed:3300".to_string())].into();
     let node = Node::starting(3, EngineConfig { fixed_addresses, ..config() });
     let addresses: Vec<&str> = node.peers.iter().map(|(_, address)| address.as_str()).collect();
     assert_eq!(addresses, ["fixed:3300,node-1:3300", "node-2:3300"]);
 }
 
-/// A member that can be heard but not reached cannot be part of a quorum.
+/// A member whose messages arrive, but that cannot receive any, cannot be part of a quorum.
 #[test]
-fn a_member_that_is_heard_and_answers_nothing_is_no_help_where_another_goes() {
+fn unreachable_member_does_not_count_for_a_safe_removal() {
     let mut node = Node::patient(3, config(), 20).takes_over(3);
     for _ in 0..30 {
         node.pass(100, &[2]);

@@ -1,4 +1,5 @@
-//! What a leader proposes by itself: one at a time, and again if it was lost.
+//! The leader's maintenance proposals (expiry, compaction and feature levels): one of each at a time, proposed again if
+//! lost.
 
 use super::levels::introduces;
 use super::membership::Node;
@@ -7,7 +8,7 @@ use super::*;
 const RAISED: LeaderHints =
     LeaderHints { feature_level: 2, due_ms: None, wants_compaction: None, half_of_history: None };
 
-/// A leader of three whose store says this.
+/// Returns the leader of three voters, whose store reports `hints`.
 fn leading(hints: LeaderHints) -> Node {
     let mut node = Node::leading(3);
     node.hints = hints;
@@ -20,7 +21,7 @@ fn last(node: &Node) -> u64 {
 }
 
 #[test]
-fn what_is_due_is_proposed_once_until_that_is_applied() {
+fn expiry_is_proposed_once_until_applied() {
     let mut node = leading(LeaderHints { due_ms: Some(0), ..RAISED });
     let before = last(&node);
     for _ in 0..20 {
@@ -46,9 +47,9 @@ fn history_is_compacted_by_one_proposal_at_a_time() {
     assert_eq!(last(&node), first + 1, "there is still more than is wanted");
 }
 
-/// If nobody writes, whatever waits for the lost entry would wait forever.
+/// A lost proposal must be repeated. Otherwise, an idle cluster would wait for its entry forever.
 #[test]
-fn what_was_lost_with_its_term_is_proposed_again() {
+fn proposal_lost_in_a_term_change_is_repeated() {
     for hints in [LeaderHints { due_ms: Some(0), ..RAISED }, LeaderHints::default()] {
         let mut node = leading(hints);
         (2..=3).for_each(|id| introduces(&mut node, id, 2));
@@ -66,7 +67,7 @@ fn what_was_lost_with_its_term_is_proposed_again() {
         needs_level(&mut node);
         node.give(Event::Tick);
         assert_eq!(last(&node), kept.0 + 6, "it is proposed");
-        // Another leader, whose log is shorter, and then this one again.
+        // A leader with a shorter log overwrites the entry, and then this node is elected again.
         let noop = Entry { index: kept.next(), term: term.next(), kind: EntryKind::Noop, data: Bytes::new() };
         let body =
             Body::Append { prev_index: kept, prev_term: term, entries: vec![noop], commit: kept.next() };

@@ -1,5 +1,5 @@
-//! What the engine promises must hold: nothing is promised before it is on disk, nothing is read before it is applied, the
-//! log keeps everything that the store could still need, and no write is sent again that must not be.
+//! The engine's durability and ordering guarantees: acknowledgements wait for the disk, reads wait for the applied
+//! index, the log retains what the store has not flushed, and writes without a request ID are never retried.
 
 use super::membership::Node;
 use super::*;
@@ -8,15 +8,15 @@ use crate::event::Origin;
 use crate::log_stage::LogStage;
 use crate::storage::Space;
 use balsa_log::files::sim::{Fault, OpKind};
-use balsa_log::{Folder, Log, LogConfig, LogIdentity, SimDisk};
+use balsa_log::{DiskDir, Log, LogConfig, LogIdentity, SimDisk};
 use balsa_raft::ready::PersistToken;
 use balsa_store::{LeaderHints, MemoryRows, StagedSnapshot, Store, StoreConfig, command};
 use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-fn folder(disk: &SimDisk) -> Folder {
-    Folder { disk: disk.shared(), path: PathBuf::from("/node") }
+fn folder(disk: &SimDisk) -> DiskDir {
+    DiskDir { disk: disk.shared(), path: PathBuf::from("/node") }
 }
 
 fn entry(index: u64) -> Entry {
@@ -44,9 +44,9 @@ fn token(effects: &[Effect<Numbers>]) -> Option<PersistToken> {
     })
 }
 
-/// Hazard 2.
+/// Votes and acknowledgements are sent only after the log write behind them is durable.
 #[test]
-fn what_promises_something_waits_for_its_write() {
+fn votes_and_acknowledgements_wait_for_persistence() {
     let mut engine = follower();
     let effects = says(&mut engine, 1, append(vec![entry(2)], Index(1)));
     assert_eq!(accepted(&effects), None, "the disk has not said anything: {effects:?}");
@@ -57,9 +57,9 @@ fn what_promises_something_waits_for_its_write() {
     assert_eq!(accepted(&engine.finish()), Some(Index(2)));
 }
 
-/// Hazard 32.
+/// Retrying a write that has no request ID could apply it twice.
 #[test]
-fn a_write_without_a_name_is_unknown_once_its_connection_broke_and_is_not_sent_again() {
+fn write_without_a_request_id_is_not_retried_after_a_disconnection() {
     let mut engine = connected();
     assert!(forwarded_id(&write(&mut engine, false)).is_some());
     engine.handle(1, Event::Disconnected(LEADER));
@@ -90,7 +90,7 @@ fn a_read_waits_until_its_index_is_applied() {
     assert!(may_read(&mut engine));
 }
 
-/// After a restart, the store gets from the log what it had not flushed.
+/// After a restart, the store replays its unflushed entries from the log.
 #[test]
 fn the_log_keeps_what_the_store_has_not_flushed() {
     let mut leading = Leading::new();
@@ -100,11 +100,11 @@ fn the_log_keeps_what_the_store_has_not_flushed() {
     let applied = leading.write(4);
     leading.accepts(OTHER, applied);
     leading.give(Event::Flushed(applied));
-    // One flush late, so that a snapshot that is being taken finds its log.
+    // The release lags one flush behind, so that a snapshot being opened still finds its entries.
     assert_eq!(leading.engine.raft().first_index(), flushed.next());
 }
 
-/// Followers may need it, and it costs nothing as long as it is short.
+/// A short log is cheap to keep, and lagging followers may need it.
 #[test]
 fn a_log_within_its_margin_is_kept_whole() {
     let mut node = Node::starting(1, EngineConfig { log_margin_bytes: 1_000, ..config() }).takes_over(1);
@@ -122,7 +122,7 @@ fn a_log_within_its_margin_is_kept_whole() {
     assert_eq!(first, next);
 }
 
-/// Each sync takes a physical block of the log's files, so those may be much larger than the entries.
+/// Every sync uses a whole disk block, so the log's files can be much larger than its entries.
 #[test]
 fn a_log_whose_files_have_outgrown_its_margin_is_released() {
     let mut node = Node::starting(1, EngineConfig { log_margin_bytes: 1_000, ..config() }).takes_over(1);
@@ -134,7 +134,7 @@ fn a_log_whose_files_have_outgrown_its_margin_is_released() {
     }
 }
 
-/// Otherwise the log alone could take the room that is left, one small entry after the other.
+/// If the margin were kept on a low disk, small entries alone could use up the remaining space.
 #[test]
 fn a_log_on_a_low_disk_is_released_at_once() {
     let config = EngineConfig { log_margin_bytes: 1_000, disk_headroom_bytes: 1_000, ..config() };
@@ -147,9 +147,9 @@ fn a_log_on_a_low_disk_is_released_at_once() {
     }
 }
 
-/// Entries that a snapshot includes are not applied again, and nobody knows what their replies were.
+/// Entries that a snapshot covers are not applied again, so their results are unknown.
 #[test]
-fn entries_that_a_snapshot_holds_already_are_passed_over_and_their_writes_are_unknown() {
+fn entries_covered_by_a_snapshot_are_skipped_with_unknown_outcome() {
     let put = command::Put { key: "key".into(), ..command::Put::default() };
     let command = command::Command::of(Operation::Put(put));
     let data = command::encode(&command);
@@ -180,7 +180,7 @@ fn entries_that_a_snapshot_holds_already_are_passed_over_and_their_writes_are_un
 
 const IDENTITY: LogIdentity = LogIdentity { cluster: 1, node: 1 };
 
-/// A stage over a log that was just founded.
+/// Returns a log stage for a newly created log.
 fn log_stage(disk: &SimDisk, headroom_bytes: u64) -> LogStage {
     let start = super::super::log_start(&Restored::blank().snapshot);
     let founding = [Raft::bootstrap_entry(&membership())];
@@ -190,7 +190,7 @@ fn log_stage(disk: &SimDisk, headroom_bytes: u64) -> LogStage {
 }
 
 #[test]
-fn a_write_is_told_to_be_durable_whatever_comes_behind_it() {
+fn durable_write_is_reported_regardless_of_later_jobs() {
     let mut stage = log_stage(&SimDisk::new(), 0);
     let write =
         LogJob::Persist { token: PersistToken(2), hard_state: None, reset: None, entries: vec![entry(2)] };
@@ -200,9 +200,9 @@ fn a_write_is_told_to_be_durable_whatever_comes_behind_it() {
     assert_eq!((progress.durable, progress.full), (Some(PersistToken(2)), false));
 }
 
-/// It is what makes room for the write.
+/// A queued release may free the space that a blocked write needs.
 #[test]
-fn a_release_does_not_wait_behind_what_finds_no_room() {
+fn release_overtakes_a_write_blocked_by_a_full_disk() {
     let mut stage = log_stage(&SimDisk::new(), 0);
     let job = |index| LogJob::Persist {
         token: PersistToken(index),
@@ -211,16 +211,16 @@ fn a_release_does_not_wait_behind_what_finds_no_room() {
         entries: vec![entry(index)],
     };
     stage.run(&mut VecDeque::from([job(2), job(3)])).unwrap();
-    stage.store_room().set(true);
+    stage.store_full_flag().set(true);
     let meta = SnapshotMeta { index: Index(2), term: TERM, membership: Arc::new(membership()) };
     let mut jobs = VecDeque::from([job(4), LogJob::Release(super::super::log_start(&meta))]);
     assert!(stage.run(&mut jobs).unwrap().full);
     assert_eq!(jobs.len(), 1, "the write alone waits: {jobs:?}");
 }
 
-/// Hazards 2 and 38.
+/// A write that the log stage reports as durable survives a power failure.
 #[test]
-fn what_the_log_stage_calls_durable_outlives_the_power() {
+fn durable_log_writes_survive_a_power_failure() {
     let disk = SimDisk::new();
     let mut stage = log_stage(&disk, 0);
     let voted = HardState { term: Term(2), vote: Some(OTHER) };
@@ -240,10 +240,10 @@ fn what_the_log_stage_calls_durable_outlives_the_power() {
     assert_eq!(recovered.entries.last(), Some(&entry(2)));
 }
 
-/// Hazard 43: applied entries for which the store has no room stay in memory, which must not grow; but a vote takes no room
-/// there.
+/// Entries that the store cannot flush would accumulate in memory, so they must wait. A vote does not touch the store,
+/// so it proceeds.
 #[test]
-fn entries_wait_while_the_store_has_no_room_and_votes_do_not() {
+fn full_store_blocks_entries_but_not_votes() {
     let disk = SimDisk::new();
     let mut stage = log_stage(&disk, 0);
     let job = |token, hard_state, entries| LogJob::Persist {
@@ -252,18 +252,18 @@ fn entries_wait_while_the_store_has_no_room_and_votes_do_not() {
         reset: None,
         entries,
     };
-    stage.store_room().set(true);
+    stage.store_full_flag().set(true);
     let voted = HardState { term: Term(2), vote: Some(OTHER) };
     let mut jobs = VecDeque::from([job(1, Some(voted), vec![]), job(2, None, vec![entry(2)])]);
     let progress = stage.run(&mut jobs).unwrap();
     assert_eq!((progress.durable, progress.full), (Some(PersistToken(1)), true));
     assert_eq!(jobs.len(), 1);
-    stage.store_room().set(false);
+    stage.store_full_flag().set(false);
     let progress = stage.run(&mut jobs).unwrap();
     assert_eq!((progress.durable, progress.full), (Some(PersistToken(2)), false));
 }
 
-/// Hazard 43: the free space is not checked for each write, but often enough.
+/// Free space is not checked on every write, but often enough to protect the headroom.
 #[test]
 fn entries_wait_soon_after_the_disk_has_no_headroom_any_more() {
     const HEADROOM: u64 = 32 << 20;
@@ -287,7 +287,7 @@ fn store_on(engine: MemoryRows) -> Store {
     Store::open(Arc::new(engine), StoreConfig::default()).unwrap()
 }
 
-/// A snapshot at `index`, staged for this store.
+/// Stages a snapshot at `index` in the `receiver` store.
 fn staged(receiver: &Store, index: u64) -> (SnapshotMeta, StagedSnapshot) {
     let mut sender = store_on(MemoryRows::new());
     let clear = command::Operation::Clear(command::Clear {});
@@ -306,9 +306,9 @@ fn staged(receiver: &Store, index: u64) -> (SnapshotMeta, StagedSnapshot) {
     (meta, sink.stage().unwrap())
 }
 
-/// Hazard 23: if its place cannot be recorded, a snapshot's state must not be in place either.
+/// If a snapshot's log position cannot be recorded, its state must not be installed.
 #[test]
-fn a_snapshot_takes_effect_only_after_its_place_was_recorded() {
+fn snapshot_is_installed_only_after_its_position_is_recorded() {
     let disk = SimDisk::new();
     let mut stage = ApplyStage::new(store_on(MemoryRows::new()), folder(&disk), 0);
     let (meta, staged) = staged(stage.store(), 1);
@@ -320,9 +320,9 @@ fn a_snapshot_takes_effect_only_after_its_place_was_recorded() {
     assert_eq!(stage.store().applied_index(), 0);
 }
 
-/// Hazard 23: the log may still be about to begin anew after the last one.
+/// The previous snapshot's record must survive, because the log reset for that snapshot may still be pending.
 #[test]
-fn a_snapshot_that_fails_leaves_the_place_of_the_one_before() {
+fn failed_installation_keeps_the_previous_snapshot_record() {
     let (disk, engine) = (SimDisk::new(), MemoryRows::new());
     let mut stage = ApplyStage::new(store_on(engine.clone()), folder(&disk), 0);
     let (first, its_state) = staged(stage.store(), 1);

@@ -1,4 +1,4 @@
-//! Reads in progress: which answer releases which of them, and that none is lost.
+//! ReadIndex reads: a response releases only its own batch, and every read gets a result.
 
 use super::membership::Node;
 use super::*;
@@ -15,7 +15,7 @@ fn replies(engine: &mut Engine<Numbers>, from: NodeId, id: u64, index: Option<u6
     engine.handle(0, Event::Message { from, message });
 }
 
-/// The question to the leader, and the reads that are answered.
+/// Finishes a batch, and returns the ID of any ReadIndex request sent and the completed reads.
 fn finish(engine: &mut Engine<Numbers>) -> (Option<u64>, Vec<Answered>) {
     let (mut asked, mut answered) = (None, Vec::new());
     for effect in engine.finish() {
@@ -31,7 +31,7 @@ fn finish(engine: &mut Engine<Numbers>) -> (Option<u64>, Vec<Answered>) {
 }
 
 #[test]
-fn an_answer_lets_go_the_reads_that_came_before_its_question_and_no_others() {
+fn read_index_response_releases_only_its_own_batch() {
     let mut engine = connected();
     let mut ask = |ticket| {
         read(&mut engine, ticket, 100);
@@ -49,10 +49,10 @@ fn an_answer_lets_go_the_reads_that_came_before_its_question_and_no_others() {
 }
 
 #[test]
-fn reads_have_a_bound_and_their_places_come_back_however_they_end() {
+fn pending_reads_are_limited_and_capacity_is_always_returned() {
     let mut engine = connected();
     let bound = config().max_reads as u64;
-    let overloaded = Err(ReadError::Unavailable(Unavailable::Overloaded { what: "reads under way" }));
+    let overloaded = Err(ReadError::Unavailable(Unavailable::Overloaded { what: "too many pending reads" }));
     type End = fn(&mut Engine<Numbers>, u64);
     let ends: [End; 4] = [
         |engine, id| replies(engine, LEADER, id, Some(0)),
@@ -76,7 +76,7 @@ fn reads_have_a_bound_and_their_places_come_back_however_they_end() {
 }
 
 #[test]
-fn a_question_that_was_lost_is_asked_again_and_so_is_one_that_was_not_taken() {
+fn lost_or_rejected_read_index_request_is_retried() {
     let mut engine = connected();
     read(&mut engine, 1, 10_000);
     let lost = finish(&mut engine).0.expect("a question");
@@ -99,7 +99,7 @@ fn a_question_that_was_lost_is_asked_again_and_so_is_one_that_was_not_taken() {
     assert_eq!(finish(&mut engine).1, [(1, Ok(()))]);
 }
 
-/// By asking, the follower has acknowledged the leader, and the two of them are a quorum.
+/// A follower's ReadIndex request acknowledges the leader's term, and two of three voters are a quorum.
 #[test]
 fn a_leader_of_three_answers_a_follower_without_asking_others() {
     let mut node = Node::leading(3);
@@ -110,7 +110,7 @@ fn a_leader_of_three_answers_a_follower_without_asking_others() {
 }
 
 #[test]
-fn a_leader_that_is_deposed_asks_the_next_one_and_says_so_to_who_asked_it() {
+fn deposed_leader_retries_its_reads_and_rejects_those_of_followers() {
     let mut node = Node::leading(3);
     node.give(Event::Read { ticket: 1, deadline_ms: 10_000 });
     node.says(3, PeerMessage::ReadIndex { id: 77, term: Term(0) });
@@ -124,13 +124,13 @@ fn a_leader_that_is_deposed_asks_the_next_one_and_says_so_to_who_asked_it() {
         *to == LEADER && matches!(message, PeerMessage::ReadIndex { .. })
     };
     assert!(node.sent.iter().any(asks), "{:?}", node.sent);
-    // A node that does not lead says so at once.
+    // A node that is not the leader rejects a ReadIndex request immediately.
     node.says(3, PeerMessage::ReadIndex { id: 78, term: Term(0) });
     assert!(node.sent.contains(&(OTHER, PeerMessage::ReadIndexReply { id: 78, index: None })));
 }
 
 #[test]
-fn a_snapshot_brings_what_a_read_waits_for_and_what_its_state_means() {
+fn installed_snapshot_releases_reads_and_updates_hints() {
     let mut engine = connected();
     read(&mut engine, 1, 10_000);
     let id = finish(&mut engine).0.expect("a question");
@@ -143,11 +143,11 @@ fn a_snapshot_brings_what_a_read_waits_for_and_what_its_state_means() {
     assert_eq!((engine.level(), engine.leader_hints().due_ms), (2, Some(7)));
 }
 
-/// A quorum's confirmation says how old the state is only if the store has applied that much.
+/// A quorum's confirmation bounds staleness only once the store has applied the confirmed index.
 #[test]
-fn a_leader_whose_store_lags_does_not_pass_for_fresh() {
+fn leader_with_a_lagging_store_is_not_fresh() {
     let mut node = Node::leading(3);
-    // All but applying.
+    // Executes all effects except applying entries.
     let carry = |node: &mut Node, now_ms, event| {
         node.engine.handle(now_ms, event);
         let mut context = 0;
@@ -195,9 +195,9 @@ fn a_leader_whose_store_lags_does_not_pass_for_fresh() {
 }
 
 #[test]
-fn who_leads_once_more_passes_for_fresh_once_more() {
+fn reelected_leader_becomes_fresh_again() {
     let mut node = Node::leading(3);
-    node.give(Event::Tick); // it asks whether it still leads, and then hears from the next leader
+    node.give(Event::Tick); // starts a leadership check, which the next leader interrupts
     let next = node.engine.raft().term().next();
     node.hears_in(next, 2, Body::Heartbeat { commit: Index(1), context: 0 });
     node.hears(2, Body::TimeoutNow { last_index: node.engine.raft().last_index() });

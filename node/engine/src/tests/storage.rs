@@ -1,4 +1,4 @@
-//! Which writes a leader takes, and who leads, when disks are nearly full or the store has reached its quota.
+//! Write admission and leadership transfer when disks are nearly full or the store has reached its quota.
 
 use super::membership::Node;
 use super::*;
@@ -31,7 +31,7 @@ fn writes(node: &mut Node, command: Bytes) {
     node.give(Event::Write { ticket: 7, command, repeatable: true, deadline_ms: node.now_ms + 1_000 });
 }
 
-/// A peer says whether its disk is low.
+/// Delivers a peer's report of whether its disk is low.
 fn says(node: &mut Node, id: u64, is_low_on_disk: bool) {
     let peer_address = format!("node-{}:3300", id - 1);
     node.says(
@@ -46,7 +46,7 @@ fn says(node: &mut Node, id: u64, is_low_on_disk: bool) {
     );
 }
 
-/// Why the one write was refused.
+/// Returns the reason why the last write was rejected for lack of space.
 fn refusal(node: &mut Node) -> Option<String> {
     match std::mem::take(&mut node.writes).pop() {
         Some(Err(WriteError::StorageFull { why })) => Some(why),
@@ -67,7 +67,7 @@ fn handed_to(node: &Node) -> Option<NodeId> {
 }
 
 #[test]
-fn while_a_quorum_has_room_all_is_taken_and_a_leader_without_hands_over_to_one_with() {
+fn low_leader_accepts_writes_and_transfers_while_a_quorum_has_space() {
     let mut node = leading();
     says(&mut node, 2, true);
     node.pass(300, &[2, 3]);
@@ -84,7 +84,7 @@ fn while_a_quorum_has_room_all_is_taken_and_a_leader_without_hands_over_to_one_w
 }
 
 #[test]
-fn a_store_that_needs_more_room_than_there_is_counts_as_a_disk_that_is_low() {
+fn full_store_counts_as_a_low_disk() {
     let mut node = leading();
     says(&mut node, 2, true);
     node.give(Event::Space(Space { is_store_full: true, ..ROOM }));
@@ -95,9 +95,9 @@ fn a_store_that_needs_more_room_than_there_is_counts_as_a_disk_that_is_low() {
     assert!(refusal(&mut node).is_none());
 }
 
-/// If several hold as much, the last one takes over.
+/// Among equally up-to-date voters, the one with the highest ID is chosen.
 #[test]
-fn a_leader_without_room_hands_over_to_nobody_without() {
+fn leadership_is_not_transferred_to_a_low_disk() {
     let config = EngineConfig { disk_headroom_bytes: HEADROOM, ..config() };
     let mut node = Node::starting(5, config).takes_over(5);
     says(&mut node, 5, true);
@@ -106,9 +106,9 @@ fn a_leader_without_room_hands_over_to_nobody_without() {
     assert_eq!(handed_to(&node), Some(NodeId(4)));
 }
 
-/// It was forwarded once, and this node leads now.
+/// The write was forwarded to the previous leader, and is retried after this node is elected.
 #[test]
-fn a_write_that_may_have_arrived_stays_unknown_where_there_is_no_room_for_it_again() {
+fn unknown_outcome_survives_a_storage_full_retry() {
     let mut node = Node::starting(3, EngineConfig { quota_bytes: QUOTA, ..config() }).follows();
     writes(&mut node, put());
     node.give(Event::Disconnected(LEADER));
@@ -118,7 +118,7 @@ fn a_write_that_may_have_arrived_stays_unknown_where_there_is_no_room_for_it_aga
 }
 
 #[test]
-fn without_a_quorum_that_has_room_what_needs_some_is_refused_and_what_frees_some_is_taken() {
+fn full_cluster_accepts_only_writes_that_free_space() {
     let mut node = leading();
     says(&mut node, 2, true);
     says(&mut node, 3, true);
@@ -136,19 +136,19 @@ fn without_a_quorum_that_has_room_what_needs_some_is_refused_and_what_frees_some
     });
     assert!(told, "{:?}", node.sent);
 
-    // The answer of this one is kept for its retries, with a value that may be large.
+    // This delete's response includes the possibly large previous value, and is stored for retries.
     let id = IdempotencyKey { key: "retry".into(), fingerprint: Bytes::new() };
     let txn = Operation::Delete(Delete { key: "key".into(), want_previous: true, ..Delete::default() });
     writes(
         &mut node,
         command::encode(&Command { request: Some(RequestId::Key(id)), operation: Some(txn), caller: None }),
     );
-    assert!(refusal(&mut node).unwrap().contains("ask for values") && !appended(&node));
+    assert!(refusal(&mut node).unwrap().contains("return the previous values") && !appended(&node));
 
     writes(&mut node, delete());
     assert!(appended(&node) && refusal(&mut node).is_none());
 
-    // It ends by itself.
+    // Writes resume automatically once a quorum has space.
     says(&mut node, 3, false);
     writes(&mut node, put());
     assert!(refusal(&mut node).is_none());
@@ -187,7 +187,7 @@ fn a_node_tells_all_others_when_its_disk_is_low_and_when_it_is_no_more() {
 }
 
 #[test]
-fn a_follower_passes_on_why_there_is_no_room() {
+fn follower_relays_the_storage_full_reason() {
     let mut engine = connected();
     let id = forwarded_id(&write(&mut engine, true)).unwrap();
     let result = ForwardResult::StorageFull("the disks are full".into());
@@ -196,9 +196,9 @@ fn a_follower_passes_on_why_there_is_no_room() {
     assert_eq!(refused, [WriteError::StorageFull { why: "the disks are full".into() }]);
 }
 
-/// A few keys that are often written fill any disk with their past, and nobody may be there to compact it.
+/// A few frequently written keys can fill any disk with history, and no operator may be around to compact it.
 #[test]
-fn without_room_history_is_given_up_until_there_is_some() {
+fn history_is_compacted_until_space_is_available() {
     let mut node = leading();
     let hints = LeaderHints { half_of_history: Some(50), ..LeaderHints::default() };
     node.hints = hints;
@@ -210,7 +210,7 @@ fn without_room_history_is_given_up_until_there_is_some() {
     node.now_ms += 9_000;
     node.give(Event::Space(full));
     assert_eq!(last(&node), before, "somebody may be about to make room");
-    // Whether or not the half before took much space.
+    // Compaction continues however little space the previous one freed.
     for more in 1..=3 {
         node.now_ms += 60_000;
         node.give(Event::Space(full));

@@ -1,9 +1,9 @@
-//! Writes in progress: what may be said about one that failed, and that none is lost.
+//! Pending writes: every write gets a response, and a failure correctly reports "not applied" or "unknown".
 
 use super::membership::{Node, remove};
 use super::*;
 
-/// The next term after the node's own.
+/// Returns the term after the node's current one.
 fn next(node: &Node) -> Term {
     node.engine.raft().term().next()
 }
@@ -13,7 +13,7 @@ fn writes(node: &mut Node) {
     node.give(Event::Write { ticket: 7, command, repeatable: true, deadline_ms: 1_000_000 });
 }
 
-/// No-ops of this term from one index to another, all committed.
+/// Returns an append of committed no-ops in `term`, from after `prev` up to `to`.
 pub(super) fn commits(prev: (Index, Term), to: Index, term: Term) -> Body {
     let entries = (prev.0.0 + 1..=to.0).map(|index| Entry {
         index: Index(index),
@@ -24,7 +24,7 @@ pub(super) fn commits(prev: (Index, Term), to: Index, term: Term) -> Body {
     Body::Append { prev_index: prev.0, prev_term: prev.1, entries: entries.collect(), commit: to }
 }
 
-/// What was answered to a write that `OTHER` forwarded.
+/// Returns the responses to the write that `OTHER` forwarded with the ID `of`.
 fn replied(node: &Node, of: u64) -> Vec<&ForwardResult> {
     let mut results = Vec::new();
     for (to, message) in &node.sent {
@@ -37,7 +37,7 @@ fn replied(node: &Node, of: u64) -> Vec<&ForwardResult> {
 }
 
 #[test]
-fn a_write_that_may_have_arrived_stays_unknown_where_its_node_is_removed() {
+fn unknown_outcome_survives_removal_of_the_node() {
     let mut node = Node::following(3);
     writes(&mut node);
     node.give(Event::Disconnected(LEADER));
@@ -46,7 +46,7 @@ fn a_write_that_may_have_arrived_stays_unknown_where_its_node_is_removed() {
 }
 
 #[test]
-fn what_lost_its_index_was_not_applied() {
+fn overwritten_write_was_not_applied() {
     let mut node = Node::leading(3);
     let (last, term) = (node.engine.raft().last_index(), node.engine.raft().term());
     writes(&mut node);
@@ -59,9 +59,9 @@ fn what_lost_its_index_was_not_applied() {
     assert_eq!(replied(&node, 9), [&ForwardResult::Refused]);
 }
 
-/// The entry there may be this very write.
+/// The entry that the snapshot covers at the write's index may be the write itself.
 #[test]
-fn what_a_snapshot_passed_by_may_have_been_applied() {
+fn write_skipped_by_a_snapshot_has_an_unknown_outcome() {
     let mut node = Node::leading(3);
     let last = node.engine.raft().last_index();
     writes(&mut node);
@@ -76,10 +76,10 @@ fn what_a_snapshot_passed_by_may_have_been_applied() {
 }
 
 #[test]
-fn a_later_attempt_that_lost_its_index_says_nothing_of_the_first() {
+fn unknown_outcome_survives_an_overwritten_retry() {
     let mut node = Node::following(3);
     writes(&mut node);
-    node.give(Event::Disconnected(LEADER)); // it may have arrived there
+    node.give(Event::Disconnected(LEADER)); // the leader may have received the write
     node.hears(2, Body::Heartbeat { commit: Index(0), context: 0 });
     node.hears(2, Body::TimeoutNow { last_index: Index(1) });
     node.hears(2, Body::VoteReply { granted: true });
@@ -91,7 +91,7 @@ fn a_later_attempt_that_lost_its_index_says_nothing_of_the_first() {
 }
 
 #[test]
-fn what_certainly_did_not_leave_is_sent_again_whatever_it_is() {
+fn unsent_write_is_always_retried() {
     let mut engine = connected();
     let id = forwarded_id(&write(&mut engine, false)).unwrap();
     let message = PeerMessage::Forward { id, command: Bytes::new() };
@@ -106,9 +106,9 @@ fn what_certainly_did_not_leave_is_sent_again_whatever_it_is() {
     ));
 }
 
-/// A late answer to an earlier process of this node must not match any request.
+/// A late response meant for an earlier process of this node must not match a new request.
 #[test]
-fn no_two_lives_of_a_node_name_their_requests_alike() {
+fn request_ids_differ_between_incarnations() {
     let names = |incarnation| {
         let mut node = Node::starting(3, EngineConfig { incarnation, ..config() }).follows();
         writes(&mut node);
@@ -128,7 +128,7 @@ fn no_two_lives_of_a_node_name_their_requests_alike() {
 }
 
 #[test]
-fn writes_have_a_bound_and_their_places_come_back() {
+fn pending_writes_are_limited_and_capacity_is_returned() {
     let mut engine = follower();
     let bound = config().max_writes;
     for round in 0..2 {
@@ -143,7 +143,7 @@ fn writes_have_a_bound_and_their_places_come_back() {
 }
 
 #[test]
-fn what_met_its_deadline_after_it_was_proposed_or_forwarded_is_unknown() {
+fn timeout_after_proposing_or_forwarding_is_an_unknown_outcome() {
     let mut leading = Node::leading(3);
     let mut following = Node::following(3);
     for node in [&mut leading, &mut following] {

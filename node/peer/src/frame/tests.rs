@@ -78,7 +78,7 @@ fn the_other_lane_and_reserved_bits_are_refused() {
 }
 
 #[test]
-fn after_an_error_nothing_more_is_given() {
+fn decoder_returns_no_frames_after_an_error() {
     let mut decoder = Decoder::new(LaneKind::Message, MAX);
     let good = encode(LaneKind::Message, &[Bytes::from_static(b"x")]);
     let mut bad = good.to_vec();
@@ -110,7 +110,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn what_is_encoded_is_decoded_whatever_the_pieces(
+    fn frames_round_trip_with_any_fragmentation(
         payloads in payloads(),
         sizes in vec(prop_oneof![1_usize..30, 1_000_usize..100_000], 1..20),
     ) {

@@ -1,4 +1,4 @@
-//! What was sent arrives: in order, in batches, on two lanes that do not wait for each other.
+//! Delivery: frames arrive in order and in batches, and the two lanes do not block each other.
 
 use crate::support::{Event, Node, numbered, until, within};
 use balsa_peer::call_control;
@@ -84,7 +84,7 @@ async fn both_directions_and_both_lanes_at_once() {
 async fn bulk_under_way_does_not_hold_up_messages() {
     let (sender, mut receiver) = pair().await;
     let big = Bytes::from(vec![9; 1 << 20]);
-    // Endless bulk frames, first to an inbox that takes them, then to one that does not.
+    // Send bulk frames continuously, first while the inbox accepts them, and then while it is blocked.
     let hub = Arc::new(sender.hub);
     let (pumping, to) = (hub.clone(), receiver.id);
     let pump = tokio::spawn(async move { while pumping.send_bulk(to, big.clone()).await.is_ok() {} });

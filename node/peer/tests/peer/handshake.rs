@@ -1,4 +1,4 @@
-//! Who is refused, how it is counted, and that a newer stream takes over from an older one.
+//! The handshake: mismatched streams are rejected and counted, and a newer stream supersedes an older one.
 
 use crate::support::{Event, Node, RawStream, config, frame, hello, until};
 use balsa_peer::{Refusal, Resolver};
@@ -59,9 +59,9 @@ async fn a_hub_counts_its_refusals_and_is_accepted_once_they_end() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_removed_keeps_its_streams_until_it_is_let_go_and_is_then_told_why() {
+async fn removed_node_keeps_open_streams_and_is_rejected_on_redial() {
     let (mut one, mut two) = (Node::start(1).await, Node::start(2).await);
-    // One of its addresses leads nowhere.
+    // One of the peer's two addresses is dead.
     one.hub.set_peers(vec![(two.id, format!("{},127.0.0.1:1", two.address))]);
     two.know(&[&one]);
     assert_eq!(one.event().await, Event::Connected(two.id));
@@ -75,7 +75,7 @@ async fn a_node_that_was_removed_keeps_its_streams_until_it_is_let_go_and_is_the
     let told = [one.event().await, one.event().await];
     assert_eq!(told, [Event::Disconnected(two.id), Event::Removed(two.id)]);
 
-    // A node of another cluster that now listens there cannot remove anybody.
+    // A node of another cluster at the same address cannot declare the sender removed.
     let mut foreign = two.identity.borrow().expect("it has one");
     foreign.cluster += 1;
     two.identity.send_replace(Some(foreign));
@@ -132,12 +132,12 @@ async fn a_newer_stream_supersedes_an_older_one() {
     first.closed().await;
     second.write(&frame(b"second")).await;
     delivered(&mut node, "second").await;
-    // The process restarted; its stream numbers begin again.
+    // The process restarted, so its stream numbers start again.
     let mut third = RawStream::open(node.address, path, &hello(6, 0)).await;
     second.closed().await;
     third.write(&frame(b"third")).await;
     delivered(&mut node, "third").await;
-    // Requests that took long to arrive are older than the open stream.
+    // Delayed requests are older than the open stream.
     for (incarnation, stream) in [(5, 12), (6, 0)] {
         let late = RawStream::open(node.address, path, &hello(incarnation, stream)).await;
         assert_eq!(late.status, 409);
@@ -150,7 +150,7 @@ async fn a_newer_stream_supersedes_an_older_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_waits_for_the_inbox_is_not_delivered_once_superseded() {
+async fn superseded_stream_drops_undelivered_frames() {
     let mut node = Node::start(2).await;
     node.message_gate.send_replace(false);
     let path = "/peer/v1/stream";

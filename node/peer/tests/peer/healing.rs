@@ -1,4 +1,4 @@
-//! What breaks is reported at once and heals by itself: restarts, moved addresses, lost names, silence.
+//! Failure detection and reconnection after restarts, address changes, failed lookups and silence.
 
 use crate::support::{Event, GIBBERISH, Nobody, Node, RawStream, config, frame, hello, until, within};
 use balsa_peer::{PeerConfig, Resolver};
@@ -17,7 +17,7 @@ async fn message_arrives(from: &Node, to: &mut Node, text: &'static str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_receiver_is_told_of_and_found_again() {
+async fn restarted_receiver_is_reported_and_reconnected() {
     let (mut one, mut two) = (Node::start(1).await, Node::start(2).await);
     one.know(&[&two]);
     for round in 0..3 {
@@ -34,7 +34,7 @@ async fn a_restarted_receiver_is_told_of_and_found_again() {
     assert_eq!(stats.message.dropped_frames, 3);
 }
 
-/// The address that the settings have for a slot may be older than the slot's holder.
+/// The configured address of a slot may belong to the slot's previous holder.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_is_found_at_any_of_its_addresses() {
     let (mut one, other, mut two) = (Node::start(1).await, Node::start(3).await, Node::start(2).await);
@@ -53,7 +53,7 @@ async fn a_peer_that_moved_is_followed_and_one_that_left_is_dropped() {
     one.know(&[&old]);
     assert_eq!(one.event().await, Event::Connected(old.id));
     message_arrives(&one, &mut old, "old").await;
-    // The same again changes nothing.
+    // Setting the same peers again keeps the streams open.
     one.know(&[&old]);
     message_arrives(&one, &mut old, "still old").await;
     one.know(&[&new]);
@@ -61,7 +61,7 @@ async fn a_peer_that_moved_is_followed_and_one_that_left_is_dropped() {
     assert_eq!(one.event().await, Event::Connected(new.id));
     message_arrives(&one, &mut new, "new").await;
     assert_eq!(one.hub.stats()[0].address, new.address.to_string());
-    // Nobody listens there: no frame may be accepted for the stream that is gone.
+    // The new address is dead, so no more frames may be accepted.
     one.hub.set_peers(vec![(new.id, "127.0.0.1:1".into())]);
     assert_eq!(one.event().await, Event::Disconnected(new.id));
     assert!(!one.hub.send(new.id, vec![Bytes::from_static(b"nowhere")]));
@@ -104,7 +104,7 @@ async fn all_addresses_of_a_name_are_tried() {
     let (mut two, three) = (Node::start(2).await, Node::start(3).await);
     let nobody = Nobody::home();
     let dead = nobody.address();
-    // Nobody, another node, and the right one.
+    // The addresses are a dead one, a different node's, and the right one.
     let addresses: Vec<SocketAddr> = vec![dead, three.address, two.address];
     let resolver = Resolver::new(move |_| std::future::ready(Ok(addresses.clone())));
     let mut one = Node::start_with(1, config(), resolver).await;
@@ -154,7 +154,7 @@ async fn a_peer_that_moved_is_dialled_where_it_came_from_while_its_name_is_behin
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silence_on_either_side_ends_a_stream() {
     let impatient = PeerConfig { keepalive_interval_ms: 20, dead_peer_timeout_ms: 150, ..config() };
-    // A receiver that accepts and then says nothing.
+    // A receiver that accepts the stream and then goes silent.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let mute = tokio::spawn(async move {
@@ -174,7 +174,7 @@ async fn silence_on_either_side_ends_a_stream() {
     assert_eq!(two.event().await, Event::Connected(NodeId(9)));
     assert_eq!(two.event().await, Event::Disconnected(NodeId(9)));
     assert!(since.elapsed().as_millis() >= 100, "after {:?}", since.elapsed());
-    // A sender that opened a stream and then says nothing.
+    // A sender that opens a stream and then goes silent.
     let mut silent = RawStream::open(two.address, "/peer/v1/stream", &hello(1, 1)).await;
     assert_eq!(silent.status, 200);
     silent.closed().await;
@@ -182,9 +182,9 @@ async fn silence_on_either_side_ends_a_stream() {
     mute.abort();
 }
 
-/// Even one that says it again as soon as it may.
+/// The backoff grows even if the sender repeats the undecodable message on every new stream.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_not_understood_is_told_so_and_comes_back_later_each_time() {
+async fn undecodable_messages_close_the_stream_with_growing_backoff() {
     let patient = PeerConfig { backoff_min_ms: 20, backoff_max_ms: 10_000, ..config() };
     let mut one = Node::start_with(1, patient, Resolver::system()).await;
     let two = Node::start(2).await;
@@ -207,7 +207,7 @@ async fn idle_streams_live_on_by_keepalives() {
     let mut two = Node::start_with(2, impatient, Resolver::system()).await;
     one.know(&[&two]);
     assert_eq!(one.event().await, Event::Connected(two.id));
-    // An inbox that takes longer than the peer may be silent: slow is not dead, on either side.
+    // Block the inbox for longer than the dead peer timeout. Neither side may close the stream.
     two.message_gate.send_replace(false);
     assert!(one.hub.send(two.id, vec![Bytes::from_static(b"slow")]));
     let since = Instant::now();
@@ -247,13 +247,14 @@ async fn request_and_response_run_at_the_same_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_leaves_and_comes_back_is_told_of_in_that_order() {
+async fn disconnection_is_reported_before_reconnection() {
     let (mut one, two) = (Node::start(1).await, Node::start(2).await);
     for _ in 0..50 {
         one.know(&[&two]);
         assert_eq!(one.event().await, Event::Connected(two.id));
         one.connected_to(two.id).await;
-        // The inbox takes its time to handle the disconnection; meanwhile the bulk lane, which reports none, is back.
+        // The inbox handles the disconnection slowly. The bulk lane, which reports no disconnections, reconnects
+        // meanwhile.
         one.goodbye_gate.send_replace(false);
         one.know(&[]);
         one.know(&[&two]);

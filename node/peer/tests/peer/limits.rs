@@ -1,4 +1,4 @@
-//! Nothing grows without bound, and nothing that arrives can do harm.
+//! Resource limits and malformed input: queues, frames and connections stay bounded, and bad streams are closed.
 
 use crate::support::{Event, Node, RawStream, config, frame, hello, numbered, until, within};
 use balsa_peer::{PeerConfig, Resolver};
@@ -22,7 +22,7 @@ async fn a_slow_receiver_fills_a_bounded_queue_and_loses_nothing_that_was_accept
     two.bulk_gate.send_replace(false);
     one.know(&[&two]);
     one.connected_to(two.id).await;
-    // Sockets hold some megabytes; then the queue fills, and stays full.
+    // The socket buffers absorb a few megabytes. After that, the queue fills up and stays full.
     let (mut accepted, mut refused, mut number) = (Vec::new(), 0, 0_u64);
     until("the queue is full for good", {
         let accepted = std::cell::RefCell::new(&mut accepted);
@@ -48,7 +48,7 @@ async fn a_slow_receiver_fills_a_bounded_queue_and_loses_nothing_that_was_accept
     })
     .await;
     assert!(one.hub.stats()[0].message.dropped_frames > 2_000);
-    // The bulk lane waits instead.
+    // The bulk lane makes the sender wait instead of dropping frames.
     let mut sent = 0;
     let stuck = loop {
         let mut send = Box::pin(one.hub.send_bulk(two.id, Bytes::from(vec![0; 1 << 19])));
@@ -125,11 +125,11 @@ async fn damaged_frames_close_the_stream_and_are_counted() {
         raw.write(&bytes).await;
         raw.closed().await;
     }
-    // Not even chunks of HTTP.
+    // The body is not valid HTTP chunked encoding.
     let mut raw = RawStream::open(node.address, PATH, &hello(1, 9)).await;
     raw.socket.write_all(b"not a chunk\r\n").await.unwrap();
     raw.closed().await;
-    // Half a frame, and the end.
+    // The stream ends in the middle of a frame.
     let mut raw = RawStream::open(node.address, PATH, &hello(1, 10)).await;
     raw.write(&frame(b"cut off")[..14]).await;
     drop(raw);
@@ -154,7 +154,7 @@ async fn frames_cut_anywhere_are_put_together() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn at_the_limit_silent_connections_give_way_and_streams_do_not() {
+async fn connection_limit_evicts_silent_connections_but_not_streams() {
     let few = PeerConfig { inbound_connections_max: 2, request_timeout_ms: 60_000, ..config() };
     let mut node = Node::start_with(2, few, Resolver::system()).await;
     let is_closed =
@@ -185,7 +185,7 @@ async fn a_connection_that_asks_for_nothing_is_closed_in_time_and_a_stream_is_no
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_that_are_none_are_answered_or_closed() {
+async fn invalid_requests_are_rejected_or_closed() {
     let mut node = Node::start(2).await;
     let endless_header = format!("POST {PATH} HTTP/1.1\r\nX: {}", "y".repeat(1 << 20));
     let many_headers = format!("POST {PATH} HTTP/1.1\r\n{}\r\n", "X: y\r\n".repeat(10_000));
@@ -203,7 +203,7 @@ async fn requests_that_are_none_are_answered_or_closed() {
     ];
     for request in requests {
         let mut socket = TcpStream::connect(node.address).await.unwrap();
-        // It may be closed before the whole was written.
+        // The server may close the connection before the whole request is written.
         let _ = socket.write_all(request.as_bytes()).await;
         let _ = socket.shutdown().await;
         let _ = within(socket.read_to_end(&mut Vec::new())).await;

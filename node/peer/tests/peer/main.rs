@@ -1,6 +1,6 @@
-//! The peer transport over real loopback sockets: what arrives, who is refused, what breaks and heals.
+//! Integration tests of the peer transport over loopback sockets: delivery, the handshake, reconnection and limits.
 //!
-//! Tests wait for conditions; the only durations are limits that no healthy run reaches.
+//! Tests wait for conditions rather than fixed times. Timeouts are set far above what a healthy run needs.
 
 mod delivery;
 mod handshake;

@@ -1,5 +1,5 @@
-//! How long a small frame takes there and back, and how much goes through. Printed (`--nocapture`), not judged:
-//! machines differ.
+//! Measures the transport's round-trip latency and throughput. Results vary by machine, so they are printed
+//! (`--nocapture`) rather than asserted.
 
 use crate::support::{Event, Node, numbered, until};
 use balsa_peer::{Inbound, Inbox, LocalIdentity, NotUnderstood, PeerHub, serve_peers};
@@ -10,7 +10,7 @@ use std::time::Instant;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-/// Sends back what it gets, as a follower's engine would.
+/// An inbox that echoes frames back to their sender, in place of a follower's engine.
 #[derive(Clone, Default)]
 struct Echo(Arc<OnceLock<Arc<PeerHub>>>);
 

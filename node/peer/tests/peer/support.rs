@@ -1,4 +1,4 @@
-//! Nodes with an inbox that records what it is told, and raw streams that misbehave.
+//! Test helpers: nodes whose inbox records every call, and raw streams for sending invalid input.
 
 use balsa_peer::{Inbound, Inbox, LocalIdentity, NotUnderstood, PeerConfig, PeerHub, Resolver, serve_peers};
 use balsa_raft::NodeId;
@@ -13,10 +13,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 pub(crate) const CLUSTER: u64 = 0xba15a;
-/// A message that no inbox here understands.
+/// A message that the test inbox rejects as undecodable.
 pub(crate) const GIBBERISH: Bytes = Bytes::from_static(b"gibberish");
 
-/// What an inbox was told.
+/// A recorded call to the test inbox.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Event {
     Message(NodeId, Vec<Bytes>),
@@ -36,13 +36,13 @@ pub(crate) struct RecordingInbox {
 
 impl RecordingInbox {
     fn tell(&self, event: Event) {
-        // The test may have stopped listening.
+        // The test may already have dropped the receiver.
         let _ = self.events.send(event);
     }
 }
 
 async fn pass(gate: &watch::Receiver<bool>) {
-    // A gate that was dropped with its test holds nobody up.
+    // Proceed if the test has ended and dropped the gate.
     let _ = gate.clone().wait_for(|open| *open).await;
 }
 
@@ -80,21 +80,21 @@ impl Inbox for RecordingInbox {
     }
 }
 
-/// Timings for tests: quick to notice, never slow to try again.
+/// Returns a transport configuration with short keepalive and retry intervals.
 pub(crate) fn config() -> PeerConfig {
     PeerConfig {
         backoff_min_ms: 2,
         backoff_max_ms: 20,
         refused_backoff_ms: 20,
         keepalive_interval_ms: 50,
-        // Far longer than a busy machine needs; tests of silence set their own.
+        // Generous enough for a busy machine. Tests of timeouts override these.
         dead_peer_timeout_ms: 10_000,
         connect_timeout_ms: 10_000,
         ..PeerConfig::default()
     }
 }
 
-/// A listening node, with a hub once it was given one.
+/// A test node with a peer listener, a hub and a recording inbox.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) address: SocketAddr,
@@ -155,7 +155,7 @@ impl Node {
         node
     }
 
-    /// Listens again, on the port it had.
+    /// Starts listening again on the node's previous port.
     pub(crate) async fn listen(&mut self) {
         let listener = TcpListener::bind(self.address).await.expect("the port is free");
         self.address = listener.local_addr().expect("a bound socket");
@@ -171,14 +171,14 @@ impl Node {
         self.server = Some((stop, server));
     }
 
-    /// Stops listening; every inbound connection is gone afterwards.
+    /// Stops listening, and closes all inbound connections.
     pub(crate) async fn stop_listening(&mut self) {
         let (stop, server) = self.server.take().expect("it listens");
         stop.send(()).expect("the server runs");
         server.await.expect("the server did not panic");
     }
 
-    /// Peers with these nodes.
+    /// Sets these nodes as this node's peers.
     pub(crate) fn know(&self, others: &[&Node]) {
         self.hub.set_peers(others.iter().map(|node| (node.id, node.address.to_string())).collect());
     }
@@ -187,12 +187,12 @@ impl Node {
         within(self.events.recv()).await.expect("the inbox lives")
     }
 
-    /// An event that has already arrived.
+    /// Returns the next event if one has already arrived.
     pub(crate) fn event_now(&mut self) -> Option<Event> {
         self.events.try_recv().ok()
     }
 
-    /// The next message frames until there are `count`, with the number of batches they came in.
+    /// Waits for `count` message frames. Returns them, and the number of batches in which they arrived.
     pub(crate) async fn messages(&mut self, from: NodeId, count: usize) -> (Vec<Bytes>, usize) {
         let (mut all, mut batches) = (Vec::new(), 0);
         while all.len() < count {
@@ -205,7 +205,7 @@ impl Node {
         (all, batches)
     }
 
-    /// Waits for both lanes to a peer.
+    /// Waits until both lanes to a peer are connected.
     pub(crate) async fn connected_to(&self, peer: NodeId) {
         until("both lanes are connected", || {
             self.hub.stats().iter().any(|s| s.node == peer && s.message.connected && s.bulk.connected)
@@ -214,12 +214,12 @@ impl Node {
     }
 }
 
-/// Fails the test if `future` takes absurdly long.
+/// Awaits `future`, and fails the test after 20 seconds.
 pub(crate) async fn within<F: Future>(future: F) -> F::Output {
     tokio::time::timeout(Duration::from_secs(20), future).await.expect("it happens within 20 s")
 }
 
-/// Looks until the condition holds.
+/// Polls until `condition` holds.
 pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
     let look = async {
         while !condition() {
@@ -231,7 +231,7 @@ pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// An address at which nobody listens while this is held: a port that is merely free may be taken at any moment.
+/// Reserves a port without listening on it. A port that is merely free could be taken by another test.
 pub(crate) struct Nobody(TcpSocket);
 
 impl Nobody {
@@ -246,14 +246,14 @@ impl Nobody {
     }
 }
 
-/// A stream spoken by hand.
+/// A hand-written HTTP client for a peer stream.
 pub(crate) struct RawStream {
     pub(crate) socket: TcpStream,
     pub(crate) status: u16,
     pub(crate) head: String,
 }
 
-/// The headers of a valid stream from node 1 to node 2; tests spoil them.
+/// Returns the handshake headers of a valid stream from node 1 to node 2, for tests to modify.
 pub(crate) fn hello(incarnation: u64, stream: u64) -> Vec<(&'static str, String)> {
     vec![
         ("Balsa-Protocol", "1".into()),
@@ -266,7 +266,7 @@ pub(crate) fn hello(incarnation: u64, stream: u64) -> Vec<(&'static str, String)
 }
 
 impl RawStream {
-    /// Opens a stream with these headers and reads the head of the answer.
+    /// Opens a stream with these headers, and reads the response's status and headers.
     pub(crate) async fn open(to: SocketAddr, path: &str, headers: &[(&str, String)]) -> RawStream {
         let mut socket = TcpStream::connect(to).await.expect("somebody listens");
         let mut head = format!("POST {path} HTTP/1.1\r\nHost: test\r\nTransfer-Encoding: chunked\r\n");
@@ -279,7 +279,8 @@ impl RawStream {
         while !answer.ends_with(b"\r\n\r\n") {
             match within(socket.read_u8()).await {
                 Ok(byte) => answer.push(byte),
-                // It may have been superseded before it was answered, for example: status 0.
+                // The connection closed without a response, for example because the stream was superseded. The status
+                // stays 0.
                 Err(_) => break,
             }
         }
@@ -288,19 +289,19 @@ impl RawStream {
         RawStream { socket, status, head }
     }
 
-    /// Writes an HTTP chunk of these bytes; a connection that was closed is fine.
+    /// Writes `bytes` as one HTTP chunk, ignoring a closed connection.
     pub(crate) async fn write(&mut self, bytes: &[u8]) {
         let chunk = [format!("{:x}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat();
         let _ = self.socket.write_all(&chunk).await;
     }
 
-    /// Reads until the other side closes.
+    /// Waits until the server closes the connection.
     pub(crate) async fn closed(&mut self) {
         let mut buffer = [0; 1024];
         while let Ok(1..) = within(self.socket.read(&mut buffer)).await {}
     }
 
-    /// What follows the head, up to the end.
+    /// Reads the rest of the response body.
     pub(crate) async fn text(&mut self) -> String {
         let mut text = Vec::new();
         let _ = within(self.socket.read_to_end(&mut text)).await;
@@ -308,7 +309,7 @@ impl RawStream {
     }
 }
 
-/// A message frame, as on the wire.
+/// Encodes a payload as a message frame.
 pub(crate) fn frame(payload: &[u8]) -> Vec<u8> {
     let mut bytes = (payload.len() as u32).to_le_bytes().to_vec();
     bytes.extend([1, 1, 0, 0]);
@@ -318,7 +319,7 @@ pub(crate) fn frame(payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// `count` payloads of `size` bytes that begin with their number.
+/// Returns `count` payloads of `size` bytes, each starting with its sequence number.
 pub(crate) fn numbered(count: usize, size: usize) -> Vec<Bytes> {
     (0..count)
         .map(|number| {
