@@ -59,7 +59,7 @@ impl<T: Tickets> LocalRequest<T> {
 pub(super) struct AdminRequests<T: Tickets> {
     waiting: VecDeque<LocalRequest<T>>,
     forwarded: ForwardedRequests<LocalRequest<T>>,
-    /// Requests whose membership entry this leader has appended but not yet committed.
+    /// Requests that are waiting for their membership entry to commit.
     appended: PendingEntries<Requester<T>>,
     /// Requests that are waiting for a leadership transfer. `Some` holds a request to submit to the new leader
     /// afterwards.
@@ -436,7 +436,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Fails the administrative requests whose deadline has passed, and handles leadership transfers that timed out.
+    /// Fails the administrative requests and leadership transfers that have timed out.
     pub(super) fn expire_admins(&mut self) {
         let now = self.now_ms;
         for pending in std::mem::take(&mut self.admins.waiting) {

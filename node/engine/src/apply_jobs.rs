@@ -134,7 +134,7 @@ pub struct Outcome<T: Tickets> {
 /// The kind of change that a job made visible to readers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Published {
-    /// Entries were applied. Holds the lock requests whose state changed; see [`Store::take_changed_lock_requests`].
+    /// Entries were applied. Holds the lock requests that changed; see [`Store::take_changed_lock_requests`].
     Entries(Vec<u64>),
     /// A snapshot replaced the whole state.
     Snapshot,

@@ -79,7 +79,7 @@ pub struct Applied<T: Tickets> {
     pub index: Index,
     /// The store's hints about maintenance that a leader should propose.
     pub hints: LeaderHints,
-    /// The lock requests whose state changed; see [`Store::take_changed_lock_requests`].
+    /// The lock requests that changed in this batch; see [`Store::take_changed_lock_requests`].
     pub moved_places: Vec<u64>,
 }
 

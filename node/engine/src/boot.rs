@@ -40,7 +40,7 @@ pub enum BootError {
     /// The store could not be opened.
     #[error("the store cannot be opened: {}{}", .0, DATA_LOSS_ADVICE)]
     Store(#[from] StoreError),
-    /// The store is missing state whose entries the log has already released.
+    /// The store is behind the start of the log, so the missing state cannot be replayed.
     #[error(
         "the store ends at index {store}, but the log begins only after {log}: state is missing{}",
         DATA_LOSS_ADVICE

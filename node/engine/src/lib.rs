@@ -114,7 +114,7 @@ pub struct EngineConfig {
     pub max_snapshots: usize,
     /// A peer counts as alive for this long after its last message, in ms.
     pub alive_ms: u64,
-    /// A disk whose syncs take this long counts as stalled, in ms. At most half of the longest election timeout, because an
+    /// The sync duration at which a disk counts as stalled, in ms. At most half of the longest election timeout, because an
     /// election waits for two syncs in a row.
     pub stalled_sync_ms: u64,
     /// How long a leader that is shutting down waits for its leadership transfer, in ms.

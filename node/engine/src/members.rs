@@ -93,7 +93,7 @@ impl Removal {
         &self.ask
     }
 
-    /// Returns what the removed node is waiting for. The text is a noun phrase for [`Status::waiting_for`](super::status::Status::waiting_for).
+    /// Describes the action that the removed node is waiting for, as a noun phrase for status output.
     pub(super) fn advice(&self) -> &'static str {
         match self.returned {
             true => "its data to be set aside: this node was removed from the cluster while it was away",

@@ -162,7 +162,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Releases the confirmed reads whose index the store has now applied.
+    /// Releases confirmed reads once the store has applied their index.
     pub(super) fn release_applied_reads(&mut self) {
         while let Some(first) = self.reads.confirmed.first_entry() {
             if *first.key() > self.applied {
@@ -174,12 +174,12 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Retries the ReadIndex requests that were sent to a peer whose connection broke.
+    /// Retries the ReadIndex requests that were sent over a connection that broke.
     pub(super) fn reads_broken(&mut self, peer: NodeId) {
         self.retry_batches(|leader, _| leader == peer);
     }
 
-    /// Fails the reads whose deadline has passed, and retries ReadIndex requests that got no response.
+    /// Fails the reads that have timed out, and retries ReadIndex requests that got no response.
     pub(super) fn expire_reads(&mut self) {
         let (now, retry_ms, own) = (self.now_ms, self.config.read_retry_ms, self.config.id);
         self.retry_batches(|leader, batch| leader != own && batch.asked_ms + retry_ms <= now);

@@ -90,7 +90,7 @@ fn clock() -> ClusterClock {
     ClusterClock::new(Index::ZERO, 0)
 }
 
-/// Returns a follower whose log holds only the bootstrap entry.
+/// Returns a follower with only the bootstrap entry in its log.
 fn follower() -> Engine<Numbers> {
     let restored = Restored {
         hard_state: HardState { term: TERM, vote: None },

@@ -14,7 +14,7 @@ pub(super) struct ForwardedRequests<Q> {
 }
 
 impl<Q> ForwardedRequests<Q> {
-    /// Creates an empty table whose IDs start above `last_id`. No peer may still remember a higher ID from this node.
+    /// Creates an empty table that allocates IDs above `last_id`. No peer may still remember a higher ID from this node.
     pub(super) fn new(last_id: u64) -> ForwardedRequests<Q> {
         ForwardedRequests { open: BTreeMap::new(), last_id }
     }

@@ -37,7 +37,7 @@ impl<T: Tickets> PendingWrite<T> {
     }
 }
 
-/// A write whose entry this node appended as leader.
+/// A write that this node appended to its log as leader.
 struct Proposed<T: Tickets> {
     origin: Origin<T>,
     deadline_ms: u64,
@@ -271,7 +271,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Fails the writes whose deadline has passed.
+    /// Fails the writes that have timed out.
     pub(super) fn expire_writes(&mut self) {
         let now = self.now_ms;
         if self.writes.waiting.iter().any(|write| write.deadline_ms <= now) {

@@ -1,4 +1,4 @@
-//! Feature levels: when the leader raises the cluster's level, and what happens to a write that needs a higher one.
+//! Feature levels: when the leader raises the cluster's level, and how it handles writes that need a higher one.
 
 use super::membership::{Node, add, remove};
 use super::*;
@@ -18,7 +18,7 @@ pub(super) fn introduces(node: &mut Node, id: u64, feature_level: u32) {
     );
 }
 
-/// Submits a write whose first byte marks it as needing feature level 2.
+/// Submits a write that needs feature level 2.
 fn writes(node: &mut Node) {
     let deadline_ms = node.now_ms + 1_000;
     let command = Bytes::from_static(&[2, 0, 0, 0, 0, 0, 0, 0, 0]);

@@ -293,7 +293,7 @@ fn uncommitted_change_is_not_reported_as_done() {
     assert!(matches!(node.answers[&1], Err(AdminError::Unknown { .. })), "{:?}", node.answers);
 }
 
-/// An unknown outcome stays unknown, whatever the result of the retry.
+/// An unknown outcome stays unknown, even if the retry is rejected.
 #[test]
 fn retried_change_keeps_its_unknown_outcome() {
     let mut node = Node::following(3);

@@ -8,7 +8,7 @@ use super::*;
 const RAISED: LeaderHints =
     LeaderHints { feature_level: 2, due_ms: None, wants_compaction: None, half_of_history: None };
 
-/// Returns the leader of three voters, whose store reports `hints`.
+/// Returns the leader of three voters, with the given store hints.
 fn leading(hints: LeaderHints) -> Node {
     let mut node = Node::leading(3);
     node.hints = hints;

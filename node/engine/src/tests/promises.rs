@@ -1,5 +1,5 @@
 //! The engine's durability and ordering guarantees: acknowledgements wait for the disk, reads wait for the applied
-//! index, the log retains what the store has not flushed, and writes without a request ID are never retried.
+//! index, the log retains unflushed entries, and writes without a request ID are never retried.
 
 use super::membership::Node;
 use super::*;
