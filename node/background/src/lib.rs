@@ -87,7 +87,7 @@ mod tests {
     use std::time::Instant;
 
     #[test]
-    fn the_clock_goes_on() {
+    fn the_boot_clock_advances() {
         let (before, began) = (since_boot(), Instant::now());
         thread::sleep(Duration::from_millis(1));
         assert!(since_boot() - before >= began.elapsed() / 2);

@@ -109,7 +109,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     #[test]
-    fn only_waits_count_as_such_not_work() {
+    fn sleeping_counts_as_blocking_but_computing_does_not() {
         let before = times_blocked();
         thread::sleep(Duration::from_millis(1));
         let waited = times_blocked();
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn one_thread_gives_way_with_those_it_starts_and_no_other_does() {
+    fn lower_priority_affects_only_the_thread_and_its_children() {
         let before = scheduling();
         let background = thread::spawn(|| {
             lower_thread_priority();

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_fills_up_its_blocks_or_the_segment() {
+    fn a_batch_is_padded_to_a_block_or_the_segment_end() {
         let header =
             BatchHeader { salt: 5, sequence: 9, offset: 0, synced: Position { segment: 0, offset: 0 } };
         for (bytes, left, sealed) in [
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn another_salt_offset_or_end_of_file_is_no_batch() {
+    fn a_wrong_salt_or_offset_or_a_short_file_is_rejected() {
         let image = sealed();
         assert_eq!(find(&image, 0, 6), None);
         let moved = [vec![0; 512], image.clone()].concat();

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_follow_is_refused() {
+    fn inconsistent_records_are_rejected() {
         let base = state();
         let other = Record::Base(HardState::default(), to(3), Index(8));
         for record in [
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_term_never_falls_and_has_one_vote() {
+    fn the_term_never_decreases_and_has_one_vote() {
         let voted =
             |term, vote: u64| HardState { term: Term(term), vote: (vote != 0).then_some(NodeId(vote)) };
         let follows =

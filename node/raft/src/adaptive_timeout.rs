@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn where_all_is_quick_the_timeout_stays_at_its_least() {
+    fn short_delays_keep_the_minimum_timeout() {
         let mut adaptive_timeout = adaptive_timeout();
         for now in 0..1_000 {
             adaptive_timeout.record_silence(now, 2);
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn many_words_after_a_silence_do_not_make_it_forgotten() {
+    fn later_messages_do_not_evict_a_silence() {
         let mut adaptive_timeout = adaptive_timeout();
         adaptive_timeout.record_silence(0, 9);
         for _ in 0..2 * WINDOWS_REMEMBERED {
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_beyond_the_bound_is_not_waited_for() {
+    fn delays_above_the_maximum_are_ignored() {
         let mut adaptive_timeout = adaptive_timeout();
         adaptive_timeout.record_silence(0, u64::from(MAX_TICKS) + 1);
         adaptive_timeout.record_write(0, u64::from(MAX_TICKS) + 1);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_stalled_once_changes_nothing_and_one_that_is_slow_does() {
+    fn a_slow_disk_raises_the_timeout_but_one_stall_does_not() {
         let mut adaptive_timeout = adaptive_timeout();
         adaptive_timeout.record_write(0, 1);
         adaptive_timeout.record_write(WINDOW, 30);
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_disk_usually_does_is_taken_from_eight_windows() {
+    fn disk_latency_is_the_median_of_eight_windows() {
         let mut adaptive_timeout = adaptive_timeout();
         for (window, ticks) in (0..).zip([1, 15, 15, 15, 15, 1, 1, 1]) {
             adaptive_timeout.record_write(window * WINDOW, ticks);
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_counts_as_late_once_and_only_after_giving_up() {
+    fn a_late_response_counts_once_per_timeout() {
         let mut adaptive_timeout = adaptive_timeout();
         adaptive_timeout.record_late_response(0);
         assert_eq!(adaptive_timeout.ticks(), MIN_TICKS);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_word_in_time_no_answer_is_late() {
+    fn a_timely_message_cancels_late_response_detection() {
         let mut adaptive_timeout = adaptive_timeout();
         adaptive_timeout.record_give_up();
         adaptive_timeout.record_silence(1, 1);

@@ -256,7 +256,7 @@ impl Membership {
         out.freeze()
     }
 
-    /// Decodes the payload of a membership entry. The `context` field borrows from `data` without copying.
+    /// Decodes the payload of a membership entry. The `context` field shares the memory of `data`.
     pub fn decode(data: &Bytes) -> Result<Membership, DecodeError> {
         let mut rest = data.clone();
         match rest.try_get_u8() {

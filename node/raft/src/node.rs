@@ -541,7 +541,7 @@ mod tests {
 
     /// Breaking any one invariant makes the node panic on its next input.
     #[test]
-    fn what_cannot_be_stops_the_node() {
+    fn a_broken_invariant_panics() {
         let membership = Membership::of_voters([NodeId(1)]);
         let hard_state = HardState { term: Term(1), vote: None };
         let entries = vec![Raft::bootstrap_entry(&membership)];

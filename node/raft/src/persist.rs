@@ -154,7 +154,7 @@ mod tests {
 
     /// While the disk is stalled, heartbeats and appends alternate, so their responses wait for different writes.
     #[test]
-    fn what_is_held_is_bounded_whatever_the_order() {
+    fn held_messages_are_bounded_when_they_interleave() {
         let mut pipeline = Pipeline::default();
         let hard_state = pipeline.begin(None, true, 0);
         let entries = pipeline.begin(Some((Index(1), Index(1))), false, 0);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn of_acknowledgements_in_one_term_the_furthest_counts() {
+    fn acknowledgements_in_one_term_merge_to_the_highest() {
         let mut pipeline = Pipeline::default();
         let write = pipeline.begin(Some((Index(1), Index(9))), true, 0);
         let message = |term, body| Message { from: NodeId(2), to: NodeId(1), term: Term(term), body };
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledgement_does_not_leave_with_one_that_waits_for_less() {
+    fn acknowledgements_for_different_writes_do_not_merge() {
         let mut pipeline = Pipeline::default();
         let accepted = |index| Message {
             from: NodeId(2),
@@ -223,7 +223,7 @@ mod tests {
     /// Stall time is measured from the disk's last progress. Issuing more writes does not reset it (hazard 13), and a
     /// long queue is not a stall as long as writes complete.
     #[test]
-    fn a_stall_is_counted_from_when_the_disk_last_got_on() {
+    fn a_stall_is_measured_from_the_last_completed_write() {
         let mut pipeline = Pipeline::default();
         let writes = [3, 7, 8].map(|now| pipeline.begin(None, true, now));
         assert_eq!(pipeline.oldest_since(), Some(3));

@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_counts_as_heard_for_so_many_ticks() {
+    fn heard_within_expires_after_the_given_ticks() {
         let mut peer = Progress::new(Index(1), false, 0);
         assert!(!peer.heard_within(10, 0));
         peer.heard(100);
@@ -315,7 +315,7 @@ mod tests {
 
     /// An acknowledgement that does not advance the match index does not postpone the retry.
     #[test]
-    fn a_peer_that_makes_no_progress_is_asked_again() {
+    fn replication_is_retried_without_progress() {
         let mut peer = with_three_in_flight();
         peer.accepted(Index(5), Index::ZERO, 103);
         peer.retry_if_overdue(103, RETRY_TICKS);
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreachable_peer_is_probed_behind_what_matched_once_it_shows_life() {
+    fn an_unreachable_peer_is_probed_once_it_responds() {
         let mut peer = with_three_in_flight();
         peer.unreachable();
         assert_eq!((peer.state(), peer.next, sending(&peer)), (PeerState::Probe, Index(6), Sending::Nothing));
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_make_room_for_as_many_bytes_as_they_are_about() {
+    fn acknowledgements_free_their_bytes_in_the_window() {
         let mut peer = with_three_in_flight();
         let narrow = Window { max_messages: 8, max_bytes: 20 };
         for (index, sending) in [(6, Sending::Nothing), (7, Sending::Entries)] {
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_owes_no_answer_is_asked_nothing() {
+    fn an_idle_peer_gets_no_retry() {
         let mut peer = with_three_in_flight();
         peer.accepted(Index(8), Index::ZERO, 101);
         peer.sent(Index(8), 0, Index(8), 101);
@@ -366,7 +366,7 @@ mod tests {
 
     /// A follower stays in the snapshot state until its match index reaches the leader's compaction point.
     #[test]
-    fn only_what_reaches_the_log_ends_the_wait_for_a_snapshot() {
+    fn the_snapshot_state_ends_at_the_compaction_point() {
         let mut peer = with_three_in_flight();
         peer.become_snapshot();
         for (index, state) in [(6, PeerState::Snapshot), (7, PeerState::Replicate)] {
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rejection_counts_where_it_answers_what_is_in_flight() {
+    fn only_rejections_of_appends_in_flight_count() {
         let current = |peer: &Progress| -> Vec<u64> {
             (4..=10).filter(|prev| peer.is_current_rejection(Index(*prev))).collect()
         };

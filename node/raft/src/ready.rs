@@ -119,7 +119,7 @@ mod tests {
     use crate::types::EntryKind;
 
     #[test]
-    fn anything_to_do_is_something() {
+    fn a_ready_with_any_field_set_is_not_empty() {
         let message = Message {
             from: NodeId(1),
             to: NodeId(2),

@@ -356,7 +356,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_time_and_chance_are_left_out() {
+    fn fingerprints_ignore_only_clocks_and_random_state() {
         let text = "Raft { now: 12, elapsed: 3, random: SplitMix64 { x: 77 }, issued: PersistToken(9), x: PersistToken(7) }";
         assert_eq!(without_time(text), "Raft {,f, random:  }, issued: T0), x: T2) }");
         let moments = "Raft { now: 99, moved_at: 99, since: 98, heard_at: Some(35) }";

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_system_that_takes_only_more_refuses_once_wherever_it_first_can() {
+    fn direct_io_is_disabled_after_the_first_alignment_error() {
         const TAKEN_BYTES: u64 = 16_384;
         let file = tempfile::tempfile().unwrap();
         for (bytes, offset, tried) in [(4096, 16_384, 1), (16_384, 4096, 1), (PIECE_BYTES + 4096, 32_768, 2)]
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn all_pieces_go_where_they_belong_from_aligned_memory() {
+    fn large_writes_are_split_into_aligned_pieces() {
         let file = tempfile::tempfile().unwrap();
         let direct = Direct { file, memory: Mutex::default(), unsupported: AtomicBool::new(false) };
         // Writes with an unaligned length or offset must fall back to the page cache.
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn other_failures_are_told() {
+    fn other_io_errors_are_returned() {
         let file = tempfile::tempfile().unwrap();
         let direct = Direct { file, memory: Mutex::default(), unsupported: AtomicBool::new(false) };
         let failed = direct.write_pieces(&[7; BLOCK_BYTES], 0, |_, _| Err(Errno::IO.into())).unwrap_err();

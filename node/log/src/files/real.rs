@@ -143,7 +143,7 @@ mod tests {
     use std::cell::RefCell;
 
     #[test]
-    fn a_folder_is_synced_into_the_one_above() {
+    fn creating_a_directory_syncs_its_parent() {
         let temp = tempfile::tempdir().unwrap();
         let synced = RefCell::new(Vec::new());
         let sync = |dir: &Path| {

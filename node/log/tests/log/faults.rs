@@ -2,7 +2,7 @@
 //! and a restart must recover every acknowledged write (hazards 38, 43).
 
 use crate::support::{
-    IDENTITY, Model, SEGMENT_BYTES, Step, config, folder, open, path, prepare, run, script, tell,
+    IDENTITY, Model, SEGMENT_BYTES, Step, config, folder, open, path, prepare, print_cases, run, script,
 };
 use balsa_log::files::sim::{Fault, OpKind};
 use balsa_log::{Log, LogConfig, LogError, LogStart, LogWrite, SimDisk};
@@ -69,7 +69,7 @@ fn each_call_fails_once() {
             restart(&disk, model, created, seed, &context);
         }
     }
-    tell("each call fails once", total * 3);
+    print_cases("each call fails once", total * 3);
 }
 
 #[test]
@@ -93,11 +93,11 @@ fn torn_writes() {
             );
         }
     }
-    tell("torn writes", 8 * 29);
+    print_cases("torn writes", 8 * 29);
 }
 
 #[test]
-fn a_failed_fsync_is_never_tried_again() {
+fn a_failed_fsync_is_never_retried() {
     let disk = SimDisk::new();
     let (mut model, log, _) = run(&disk, &[]);
     let mut log = log.unwrap();
@@ -140,7 +140,7 @@ fn fill(disk: &SimDisk, model: &mut Model, log: &mut Log) {
 }
 
 #[test]
-fn a_full_disk_refuses_entries_and_nothing_else() {
+fn a_full_disk_rejects_only_entries() {
     let disk = SimDisk::new();
     let (mut model, log, result) = run(&disk, &[Step::Append(4, 200), Step::Sync]);
     result.unwrap();
@@ -214,7 +214,7 @@ fn a_start_on_a_full_disk_keeps_the_reserve() {
 
 /// After votes have used up the reserve segment, the log accepts entries only once it has created a new reserve.
 #[test]
-fn the_reserve_is_made_again_before_entries_are_taken() {
+fn the_reserve_is_recreated_before_entries_are_accepted() {
     let disk = SimDisk::new();
     let (mut model, log, _) = run(&disk, &[]);
     let mut log = log.unwrap();
@@ -270,7 +270,7 @@ fn a_log_that_is_full_to_the_last_byte_opens() {
 
 /// If a crash interrupts a release before it removes obsolete segments, reopening the log removes them.
 #[test]
-fn a_start_retires_what_is_not_needed() {
+fn opening_retires_obsolete_segments() {
     let disk = SimDisk::new();
     let (mut model, log, _) = run(&disk, &[Step::Append(10, 4_000), Step::Sync]);
     let mut log = log.unwrap();
@@ -289,7 +289,7 @@ fn a_start_retires_what_is_not_needed() {
 }
 
 #[test]
-fn a_full_disk_while_founding_leaves_nothing() {
+fn a_full_disk_during_creation_leaves_no_log() {
     for capacity in [0, 100, SEGMENT_BYTES, 2 * SEGMENT_BYTES - 1] {
         let disk = SimDisk::new();
         disk.set_capacity(Some(capacity));
@@ -304,7 +304,7 @@ fn a_full_disk_while_founding_leaves_nothing() {
 
 /// Some file systems report that they are full when a file is created, instead of when it is written.
 #[test]
-fn a_full_folder_refuses_entries() {
+fn a_full_directory_rejects_entries() {
     let disk = SimDisk::new();
     let (mut model, log, _) = run(&disk, &[]);
     let mut log = log.unwrap();
@@ -320,7 +320,7 @@ fn a_full_folder_refuses_entries() {
 }
 
 #[test]
-fn what_is_too_large_is_refused_and_changes_nothing() {
+fn an_oversized_payload_is_rejected_without_effect() {
     let disk = SimDisk::new();
     let (mut model, log, _) = run(&disk, &[]);
     let mut log = log.unwrap();

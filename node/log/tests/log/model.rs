@@ -29,7 +29,7 @@ fn action() -> impl Strategy<Value = Action> {
         1 => (0usize..9).prop_map(|ahead| Action::Do(Step::Reset(ahead))),
         1 => (0usize..9).prop_map(|back| Action::Do(Step::ResetBack(back))),
         1 => Just(Action::Do(Step::Prepare)),
-        1 => any::<bool>().prop_map(|make| Action::Do(Step::Ask(make))),
+        1 => any::<bool>().prop_map(|make| Action::Do(Step::RequestSegment(make))),
         1 => Just(Action::Restart),
         2 => any::<u64>().prop_map(Action::PowerLoss),
     ]
@@ -38,7 +38,7 @@ fn action() -> impl Strategy<Value = Action> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn holds_what_the_model_holds(actions in prop::collection::vec(action(), 1..80)) {
+    fn recovers_the_same_state_as_the_model(actions in prop::collection::vec(action(), 1..80)) {
         let disk = SimDisk::new();
         let mut model = Model::new();
         let mut log = model.create(&disk).unwrap();
@@ -46,7 +46,7 @@ proptest! {
         for action in actions {
             match action {
                 Action::Do(step) => {
-                    asked |= matches!(step, Step::Ask(_));
+                    asked |= matches!(step, Step::RequestSegment(_));
                     model.step(&mut log, step).unwrap();
                     prop_assert_eq!(log.last_index(), model.now().last());
                     prop_assert_eq!(log.start(), &model.now().start);
@@ -102,7 +102,7 @@ proptest! {
     /// After a single corruption, the log either recovers everything before the last synced end or refuses to open.
     /// Corruption of the last sync's data can look like a torn tail until another batch is written.
     #[test]
-    fn damage_loses_nothing_that_is_vouched_for(
+    fn corruption_never_silently_loses_synced_data(
         actions in prop::collection::vec(action(), 1..60),
         damages in prop::collection::vec((any::<usize>(), any::<u64>(), 0u8..3), 20),
     ) {
@@ -139,7 +139,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_ready_is_what_can_be_written_without_a_new_segment() {
+fn ready_bytes_fit_without_a_new_segment() {
     let disk = SimDisk::new();
     let mut model = Model::new();
     let mut log = model.create(&disk).unwrap();
@@ -160,7 +160,7 @@ fn what_is_ready_is_what_can_be_written_without_a_new_segment() {
 }
 
 #[test]
-fn the_log_does_not_grow_while_it_is_released() {
+fn releases_keep_the_log_bounded() {
     let disk = SimDisk::new();
     let (mut model, log, result) = run(&disk, &script());
     result.unwrap();
@@ -178,7 +178,7 @@ fn the_log_does_not_grow_while_it_is_released() {
 }
 
 #[test]
-fn the_log_does_not_grow_while_it_begins_anew() {
+fn resets_keep_the_log_bounded() {
     let disk = SimDisk::new();
     let mut model = Model::new();
     let mut log = model.create(&disk).unwrap();
@@ -230,7 +230,7 @@ fn a_log_may_move_to_its_own_thread() {
 }
 
 #[test]
-fn a_log_may_begin_with_nothing() {
+fn a_log_can_be_created_empty() {
     let disk = SimDisk::new();
     let mut model = Model::new();
     model.states[0].entries.clear();
@@ -243,7 +243,7 @@ fn a_log_may_begin_with_nothing() {
 
 /// A new log can start with entries so large that each needs its own batch.
 #[test]
-fn founding_holds_entries_of_any_size() {
+fn creation_accepts_entries_of_any_size() {
     for bytes in [0, 100, 300, 480, 600] {
         let disk = SimDisk::new();
         let mut model = Model::new();
@@ -258,7 +258,7 @@ fn founding_holds_entries_of_any_size() {
 }
 
 #[test]
-fn founding_takes_more_than_a_segment() {
+fn creation_accepts_more_than_a_segment_of_entries() {
     let disk = SimDisk::new();
     let mut model = Model::new();
     let template = model.now().entries[1].clone();
@@ -297,7 +297,7 @@ fn entries(first: u64, count: u64, bytes: usize) -> Vec<Entry> {
 /// Reserving space before an append always prepares enough segments, at any fill level, even if each new segment's base
 /// record contains a membership from the same write.
 #[test]
-fn room_is_made_for_records_of_every_size() {
+fn space_is_reserved_for_records_of_every_size() {
     let config = LogConfig { segment_bytes: 32 << 10, ..config() };
     let View { hard_state, start, .. } = Model::new().now().clone();
     for bytes in 0..=600 {
@@ -320,7 +320,7 @@ fn room_is_made_for_records_of_every_size() {
 }
 
 #[test]
-fn a_log_begins_in_one_segment_with_whatever_it_begins() {
+fn initial_entries_always_fit_in_one_segment() {
     let View { hard_state, start, .. } = Model::new().now().clone();
     for bytes in 0..=600 {
         let disk = SimDisk::new();

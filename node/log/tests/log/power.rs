@@ -2,7 +2,7 @@
 //! survive, and the recovered log must equal one of its earlier states (hazards 2, 23, 24, 41, 42).
 
 use crate::support::{
-    IDENTITY, Model, Step, View, config, folder, open, path, run, script, tell, thoroughness,
+    IDENTITY, Model, Step, View, config, folder, open, path, print_cases, run, script, thoroughness,
 };
 use balsa_log::files::BLOCK_BYTES;
 use balsa_log::{Log, LogConfig, SimDisk};
@@ -57,7 +57,7 @@ fn power_loss_at_every_call() {
             recover(&disk, model.clone(), created, &format!("call {calls}, seed {seed}"));
         }
     }
-    tell("power lost at each call, other sectors lost each time", calls * seeds);
+    print_cases("power lost at each call, other sectors lost each time", calls * seeds);
     assert!(calls > 100, "{calls} calls");
 }
 
@@ -69,7 +69,7 @@ fn the_process_dies_at_every_call() {
         disk.crash();
         recover(&disk, model, created, &format!("call {calls}"));
     }
-    tell("the process dies at each call", calls);
+    print_cases("the process dies at each call", calls);
     assert!(calls > 100, "{calls} calls");
 }
 
@@ -95,7 +95,7 @@ fn power_loss_at_every_call_of_a_recovery() {
             recover(&disk, model.clone(), created, &format!("call {calls}, then call {nth} of the recovery"));
         }
     }
-    tell("power lost at each call of a recovery", recoveries);
+    print_cases("power lost at each call of a recovery", recoveries);
     assert!(recoveries > 1000, "{recoveries} recoveries");
 }
 
@@ -153,6 +153,6 @@ fn the_process_dies_at_every_call_after_segments_became_longer_or_shorter() {
             }
         }
     }
-    tell("segments of another length, and the process dies at each call", cases);
+    print_cases("segments of another length, and the process dies at each call", cases);
     assert!(cases > 500, "{cases} cases");
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 #[test]
-fn a_log_lives_through_restarts() {
+fn a_log_survives_restarts() {
     let temp = tempfile::tempdir().unwrap();
     let folder = DiskDir { disk: Arc::new(RealDisk), path: temp.path().join("a/b/log") };
     let config = LogConfig { segment_bytes: 16384, max_record_bytes: 2048, recycle_segments: 1, salt: 3 };

@@ -31,7 +31,7 @@ fn handles_are_dead_after_a_crash_and_nothing_written_is_lost() {
 }
 
 #[test]
-fn power_loss_is_deterministic_and_forks_are_apart() {
+fn power_loss_is_deterministic_and_forks_are_independent() {
     let base = disk();
     let file = base.create(&at("a")).unwrap();
     file.allocate_zeroed(64 << 10).unwrap();
@@ -82,7 +82,7 @@ fn an_open_file_outlives_its_name() {
 }
 
 #[test]
-fn halted_means_that_nothing_happens_any_more() {
+fn a_halted_disk_fails_every_operation() {
     let disk = disk();
     let file = disk.create(&at("a")).unwrap();
     disk.halt_at(2);
@@ -97,7 +97,7 @@ fn halted_means_that_nothing_happens_any_more() {
 }
 
 #[test]
-fn faults_strike_where_they_are_told_to() {
+fn faults_hit_the_chosen_operation() {
     let disk = disk();
     let file = disk.create(&at("a")).unwrap();
     disk.fail_at(2);
@@ -119,7 +119,7 @@ fn faults_strike_where_they_are_told_to() {
 }
 
 #[test]
-fn a_capacity_counts_what_files_take() {
+fn capacity_limits_the_total_file_size() {
     let disk = disk();
     disk.set_capacity(Some(10_000));
     let one = disk.create(&at("a")).unwrap();

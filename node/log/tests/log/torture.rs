@@ -2,7 +2,8 @@
 //! The log must either recover every acknowledged write or refuse to open with an explanation (hazards 28, 39, 40, 48).
 
 use crate::support::{
-    IDENTITY, Model, SEGMENT_BYTES, Step, View, config, folder, open, path, run, script, tell, thoroughness,
+    IDENTITY, Model, SEGMENT_BYTES, Step, View, config, folder, open, path, print_cases, run, script,
+    thoroughness,
 };
 use balsa_log::files::BLOCK_BYTES;
 use balsa_log::files::sim::{Fault, OpKind};
@@ -75,7 +76,7 @@ fn every_byte_flipped() {
         let end = content_end(&base, file) + 512;
         let bytes = base.contents(file).unwrap();
         let beyond = (end..bytes.len() as u64).step_by(61);
-        // Within a run of equal bytes, such as padding, the quick mode corrupts only every eighth byte.
+        // When flipping one bit per byte, test only every eighth byte in a run of equal bytes, such as padding.
         let stands_out = |at: &u64| {
             let around = bytes.get(at.saturating_sub(1) as usize..*at as usize + 2).unwrap_or_default();
             (at * bits).is_multiple_of(8) || around.iter().any(|byte| *byte != around[0])
@@ -90,7 +91,7 @@ fn every_byte_flipped() {
             }
         }
     }
-    tell("bits flipped", cases);
+    print_cases("bits flipped", cases);
     // Corrupting any header, or any batch except the final marker, must be detected.
     assert!(refused > 5000, "{refused} flips were refused");
 }
@@ -113,7 +114,7 @@ fn every_sector_zeroed_or_garbage() {
             }
         }
     }
-    tell("sectors overwritten", cases);
+    print_cases("sectors overwritten", cases);
     assert!(refused > 50, "{refused} were refused");
 }
 
@@ -131,7 +132,7 @@ fn every_file_cut_at_every_length() {
             assert!(!whole_or_refused(&disk, &model, &context), "{context} was taken for whole");
         }
     }
-    tell("files cut", cases);
+    print_cases("files cut", cases);
 }
 
 #[test]
@@ -243,7 +244,7 @@ fn damage_below_a_torn_batch() {
 /// torn after its first sector. Recovery then writes a marker and one more batch, which can end exactly where an old
 /// batch with the next sequence number starts.
 #[test]
-fn a_batch_behind_a_torn_one_does_not_come_back() {
+fn a_batch_after_a_torn_one_does_not_reappear() {
     let base = SimDisk::new();
     let (mut model, log, _) = run(&base, &[]);
     let mut log = log.unwrap();
@@ -278,7 +279,7 @@ fn a_batch_behind_a_torn_one_does_not_come_back() {
 /// A valid batch with the wrong sequence number belongs to a discarded tail. Recovery must not replay it, even if its
 /// entry would fit (hazard 24).
 #[test]
-fn a_batch_of_another_number_does_not_follow() {
+fn an_out_of_sequence_batch_is_not_replayed() {
     let base = SimDisk::new();
     let (begun, log, _) = run(&base, &[Step::Append(1, 100), Step::Mark]);
     drop(log);
@@ -348,7 +349,7 @@ fn another_owner_or_version() {
 }
 
 #[test]
-fn files_of_others_are_left_alone() {
+fn unrelated_files_are_ignored() {
     let (base, model) = stopped();
     for name in ["LOCK", "notes.log", "0000000000000001.log.bak", "0000000000000001.LOG"] {
         base.edit(&path(name), b"not ours");
@@ -386,7 +387,7 @@ fn a_tail_without_a_marker() {
 /// Only corruption of the last batch can be mistaken for a torn tail, and only until another batch or a marker is
 /// written.
 #[test]
-fn the_window_that_nothing_vouches_for() {
+fn only_corruption_of_the_last_batch_looks_like_a_torn_tail() {
     let disk = SimDisk::new();
     let (mut model, log, _) =
         run(&disk, &[Step::Append(2, 300), Step::Sync, Step::Append(1, 100), Step::Sync]);
@@ -416,14 +417,14 @@ fn the_window_that_nothing_vouches_for() {
         }
     }
     println!("unmarked window: {} bytes, the last batch ({window} of them count)", end - begin);
-    tell("bytes flipped around the unmarked window", end - 4096);
+    print_cases("bytes flipped around the unmarked window", end - 4096);
     assert!(refused > 1000 && window > 500, "{refused} refused, {window} in the window");
     assert!(window - told <= 64, "{} losses of {window} were not told", window - told);
 }
 
 /// Recovery never replays the stale contents of a recycled file, whichever part of the new contents is lost.
 #[test]
-fn recycled_segments_do_not_bring_back_the_past() {
+fn stale_batches_in_recycled_segments_are_not_replayed() {
     let disk = SimDisk::new();
     let (mut model, log, _) = run(&disk, &script());
     let mut log = log.unwrap();

@@ -245,7 +245,7 @@ impl Pair {
 
 proptest! {
     #[test]
-    fn the_log_is_as_its_naive_model(steps in vec(step(), 1..60)) {
+    fn the_log_matches_a_naive_model(steps in vec(step(), 1..60)) {
         let mut pair = Pair::new();
         for step in steps {
             pair.run(step);
@@ -256,7 +256,7 @@ proptest! {
 
 /// Breaking any one of the log's invariants causes a panic.
 #[test]
-fn the_check_sees_every_relation_that_is_broken() {
+fn every_broken_log_invariant_panics() {
     let snapshot = SnapshotMeta { index: Index(1), term: Term(1), membership: Arc::default() };
     let entries = (2..=5).map(|index| entry(index, 1, false)).collect();
     let mut sound = Log::new(snapshot, entries, Index(2)).expect("a log without memberships");
@@ -282,7 +282,7 @@ fn the_check_sees_every_relation_that_is_broken() {
 
 #[test]
 #[should_panic(expected = "snapshot at 2 behind commit 2")]
-fn a_snapshot_never_takes_the_place_of_what_is_committed() {
+fn a_snapshot_never_replaces_committed_entries() {
     let mut log = Pair::new().log;
     (1..=3).for_each(|index| assert!(!log.append(entry(index, 1, false))));
     log.commit_to(Index(2));
@@ -291,7 +291,7 @@ fn a_snapshot_never_takes_the_place_of_what_is_committed() {
 
 /// Entries that a snapshot replaces are never reported as applied, so they must stop counting toward the apply limit.
 #[test]
-fn a_snapshot_gives_the_room_back_that_was_handed_out() {
+fn a_snapshot_resets_the_unapplied_byte_count() {
     let mut log = Pair::new().log;
     (1..=4).for_each(|index| assert!(!log.append(entry(index, 1, false))));
     assert_eq!(log.take_unsent().len(), 4);
@@ -307,7 +307,7 @@ fn a_snapshot_gives_the_room_back_that_was_handed_out() {
 }
 
 #[test]
-fn what_just_fits_is_given() {
+fn entries_that_exactly_fit_the_limit_are_returned() {
     let mut log = Pair::new().log;
     (1..=4).for_each(|index| assert!(!log.append(entry(index, 1, false))));
     let bytes = (1..=2).map(|index| entry(index, 1, false).size_bytes()).sum::<usize>();

@@ -53,7 +53,7 @@ impl Raft {
                 while let Some(body) = next_append(peer, &self.log, window, max_append_bytes, self.now) {
                     messages.push((id, body));
                     if gathers && peer.next > self.log.last() {
-                        peer.gather(self.now); // extension: append batching
+                        peer.gather(self.now); // Extension: append batching
                     }
                 }
             }

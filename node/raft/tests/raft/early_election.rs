@@ -27,7 +27,7 @@ fn asks_pre_votes(raft: &mut Raft) -> usize {
 }
 
 #[test]
-fn it_waits_for_a_quorum_in_reach_and_not_for_the_timer() {
+fn a_pre_vote_starts_once_a_quorum_is_reachable() {
     let mut raft = started();
     raft.maybe_start_first_election(|_| false);
     assert_eq!((raft.role(), asks_pre_votes(&mut raft)), (Role::Follower, 0));
@@ -43,7 +43,7 @@ fn it_waits_for_a_quorum_in_reach_and_not_for_the_timer() {
 }
 
 #[test]
-fn it_asks_nobody_where_a_leader_is_known() {
+fn no_pre_vote_starts_if_a_leader_is_known() {
     let mut raft = started();
     let body = Body::Heartbeat { commit: balsa_raft::Index(0), context: 0 };
     raft.step(Message { from: THIRD, to: ME, term: Term(4), body });
@@ -53,7 +53,7 @@ fn it_asks_nobody_where_a_leader_is_known() {
 }
 
 #[test]
-fn one_that_has_asked_for_votes_waits_for_them() {
+fn a_candidate_does_not_restart_its_election() {
     let mut raft = started();
     raft.maybe_start_first_election(|_| true);
     raft.step(Message { from: OTHER, to: ME, term: Term(5), body: Body::PreVoteReply { granted: true } });
@@ -62,7 +62,7 @@ fn one_that_has_asked_for_votes_waits_for_them() {
 }
 
 #[test]
-fn a_learner_asks_nobody() {
+fn a_learner_starts_no_pre_vote() {
     let voters = [OTHER, THIRD].into();
     let mut raft = started_in(Membership { voters, learners: [ME].into(), ..Membership::default() });
     raft.maybe_start_first_election(|_| true);

@@ -36,7 +36,7 @@ fn answers(raft: &mut Raft, from: NodeId, term: u64, body: Body) -> Vec<Body> {
 /// A heartbeat with a new ReadIndex context gets a reply even if it also advances the commit index, because a read is
 /// waiting for that reply.
 #[test]
-fn a_question_is_answered_whatever_comes_with_it() {
+fn a_new_read_context_always_gets_a_reply() {
     let mut raft = started(&three());
     let entry =
         |index| Entry { index: Index(index), term: Term(2), kind: EntryKind::Noop, data: Default::default() };
@@ -56,7 +56,7 @@ fn a_question_is_answered_whatever_comes_with_it() {
 
 /// Acknowledgements in one `Ready` merge into the one with the highest match index.
 #[test]
-fn appends_of_one_turn_have_one_answer() {
+fn appends_in_one_ready_share_an_acknowledgement() {
     let mut raft = started(&three());
     for index in 2..=4 {
         let (index, prev) = (Index(index), Index(index - 1));
@@ -71,7 +71,7 @@ fn appends_of_one_turn_have_one_answer() {
 }
 
 #[test]
-fn whoever_follows_a_leader_votes_for_nobody_in_its_term() {
+fn a_follower_grants_no_vote_in_its_leaders_term() {
     for (vote, candidate) in [(None, THIRD), (Some(LEADER), LEADER)] {
         let mut raft = started(&three());
         if vote.is_some() {
@@ -87,7 +87,7 @@ fn whoever_follows_a_leader_votes_for_nobody_in_its_term() {
 
 /// A message with a stale term gets a response, so that its sender learns the current term (hazard 11).
 #[test]
-fn whoever_is_behind_is_told_so() {
+fn a_stale_sender_is_told_the_current_term() {
     let mut raft = started(&three());
     answers(&mut raft, LEADER, 5, Body::Heartbeat { commit: Index(1), context: 0 });
     let (last_index, last_term) = (Index(9), Term(4));
@@ -104,7 +104,7 @@ fn whoever_is_behind_is_told_so() {
 }
 
 #[test]
-fn a_learner_takes_over_from_nobody() {
+fn a_learner_ignores_timeout_now() {
     let voters = [LEADER, THIRD].into();
     let mut raft = started(&Membership { voters, learners: [ME].into(), ..Membership::default() });
     answers(&mut raft, LEADER, 2, Body::Heartbeat { commit: Index(1), context: 0 });
@@ -115,7 +115,7 @@ fn a_learner_takes_over_from_nobody() {
 /// A leader's pause lengthens the election timeout, but a leader's failure does not. Otherwise each failover would take
 /// longer than the previous one.
 #[test]
-fn only_the_silence_of_a_leader_that_lives_stretches_the_timeout() {
+fn a_paused_leader_stretches_the_timeout_but_a_failed_one_does_not() {
     for (next, term, stretched) in [(LEADER, 2, true), (THIRD, 3, false)] {
         let mut raft = started(&three());
         let least = raft.status().election_timeout_ticks;
@@ -131,7 +131,7 @@ fn only_the_silence_of_a_leader_that_lives_stretches_the_timeout() {
 /// A node that cannot campaign grants pre-votes while its connection to the leader is broken, and stops once it is
 /// restored.
 #[test]
-fn a_leader_counts_as_alive_while_the_connection_to_it_stands() {
+fn a_leader_counts_as_alive_only_while_connected() {
     // Node 9 is a leader from a membership that this node has not received yet.
     for leader in [LEADER, NodeId(9)] {
         let voters = [LEADER, THIRD].into();

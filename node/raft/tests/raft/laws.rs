@@ -48,7 +48,7 @@ proptest! {
     /// An election is won if the granted votes form a quorum, and lost if they cannot form one even with all
     /// outstanding votes.
     #[test]
-    fn votes_are_as_by_brute_force(membership in joint(), answers in vec(any::<Option<bool>>(), 8)) {
+    fn vote_results_match_brute_force(membership in joint(), answers in vec(any::<Option<bool>>(), 8)) {
         let answer = |id: NodeId| answers[id.0 as usize - 1];
         let who = |wanted: &[Option<bool>]| (1..=8).map(NodeId).filter(|id| wanted.contains(&answer(*id))).collect();
         let (yes, possible): (BTreeSet<_>, BTreeSet<_>) = (who(&[Some(true)]), who(&[Some(true), None]));
@@ -63,7 +63,7 @@ proptest! {
 
     /// `joint_reached` returns the highest value such that the nodes at or above it form a quorum.
     #[test]
-    fn what_a_quorum_reached_is_as_by_brute_force(membership in joint(), values in vec(0..6u64, 8)) {
+    fn quorum_values_match_brute_force(membership in joint(), values in vec(0..6u64, 8)) {
         let value = |id: NodeId| values[id.0 as usize - 1];
         let at_least = |least: u64| (1..=8).map(NodeId).filter(|id| value(*id) >= least).collect();
         let expected = (0..6).rev().find(|least| quorum_of(&membership, &at_least(*least)));
@@ -97,7 +97,7 @@ proptest! {
 
     /// After a sequence of changes, each node has the role given by the last change that names it.
     #[test]
-    fn a_change_ends_as_it_says(voters in nodes(5), changes in vec(change(), 0..6)) {
+    fn the_last_change_decides_each_role(voters in nodes(5), changes in vec(change(), 0..6)) {
         prop_assume!(!voters.is_empty());
         let before = Membership::of_voters(voters);
         if let Ok(mut after) = before.change(&changes, Bytes::new()) {
@@ -156,7 +156,7 @@ fn any_number_of_voters_has_a_majority() {
 }
 
 #[test]
-fn a_change_that_names_nobody_is_refused() {
+fn a_change_with_an_invalid_node_is_rejected() {
     let before = Membership::of_voters([1, 2].map(NodeId));
     let change = |change| before.change(&[change], Bytes::new());
     let nobody = NodeId(0);
@@ -167,7 +167,7 @@ fn a_change_that_names_nobody_is_refused() {
 }
 
 #[test]
-fn a_membership_that_contradicts_itself_is_refused() {
+fn an_inconsistent_membership_is_rejected() {
     let set = |ids: &[u64]| -> BTreeSet<NodeId> { ids.iter().copied().map(NodeId).collect() };
     let simple = Membership { voters: set(&[1, 2]), learners: set(&[3]), ..Membership::default() };
     let joint =

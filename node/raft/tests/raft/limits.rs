@@ -1,6 +1,6 @@
 //! Tests of validation and limits: invalid settings, inconsistent persisted state, and the behaviour of full queues.
 
-use crate::harness::{Cluster, Event, Question};
+use crate::harness::{Cluster, Event, FollowerRead};
 use balsa_raft::{
     Body, Change, Config, ConfigError, Entry, EntryKind, HardState, Index, Membership, MembershipError,
     Message, NodeId, ProposeError, Raft, ReadError, ReadId, RestoreError, Restored, Role, SnapshotMeta, Term,
@@ -27,7 +27,7 @@ fn led_by_one(config: Config) -> Cluster {
 }
 
 fn led_by_one_of(config: Config, membership: &Membership) -> Cluster {
-    let mut cluster = Cluster::founded(config, membership);
+    let mut cluster = Cluster::bootstrapped(config, membership);
     while cluster.leader().is_none() {
         cluster.input(NodeId(1), |raft| raft.tick());
         cluster.settle();
@@ -37,7 +37,7 @@ fn led_by_one_of(config: Config, membership: &Membership) -> Cluster {
 }
 
 #[test]
-fn a_setting_that_cannot_work_is_named() {
+fn the_error_names_the_invalid_setting() {
     let cases: [(Config, &str); 10] = [
         (Config { id: NodeId(0), ..config() }, "id is 0"),
         (Config { heartbeat_ticks: 0, ..config() }, "heartbeat_ticks is 0"),
@@ -62,7 +62,7 @@ fn a_setting_that_cannot_work_is_named() {
 }
 
 #[test]
-fn a_disk_that_no_run_can_have_left_is_refused() {
+fn inconsistent_persisted_state_is_rejected() {
     let term = |term| HardState { term: Term(term), vote: None };
     let snapshot =
         |index, term| SnapshotMeta { index: Index(index), term: Term(term), membership: Arc::new(three()) };
@@ -90,7 +90,7 @@ fn a_disk_that_no_run_can_have_left_is_refused() {
 
 /// Recovers from a crash between making a snapshot durable and resetting the log (hazard 23).
 #[test]
-fn a_state_ahead_of_its_log_begins_it_anew() {
+fn a_state_machine_ahead_of_the_log_resets_it() {
     let meta =
         |index, term| SnapshotMeta { index: Index(index), term: Term(term), membership: Arc::new(three()) };
     let log = || Restored {
@@ -119,7 +119,7 @@ fn a_state_ahead_of_its_log_begins_it_anew() {
 }
 
 #[test]
-fn only_a_leader_appends_confirms_and_hands_over() {
+fn only_a_leader_accepts_proposals_reads_and_transfers() {
     let mut cluster = led_by_one(config());
     let leader = Some(NodeId(1));
     let follower = NodeId(2);
@@ -176,7 +176,7 @@ fn reads_are_dropped_wherever_they_wait() {
     let me = NodeId(1);
     let deposed =
         Message { from: NodeId(2), to: me, term: Term(9), body: Body::VoteReply { granted: false } };
-    let mut cluster = Cluster::founded(config(), &Membership::of_voters([me]));
+    let mut cluster = Cluster::bootstrapped(config(), &Membership::of_voters([me]));
     cluster.input(me, |raft| raft.tick());
     cluster.persist(me, 1);
     assert_eq!(cluster.read(me, ReadId(1)), Some(Ok(())));
@@ -190,7 +190,7 @@ fn reads_are_dropped_wherever_they_wait() {
 }
 
 #[test]
-fn an_answer_to_a_question_that_was_never_asked_confirms_nothing() {
+fn a_reply_with_an_unissued_context_confirms_no_read() {
     let mut cluster = led_by_one(config());
     let (from, to, term) = (NodeId(2), NodeId(1), Term(2));
     let invented = Message { from, to, term, body: Body::HeartbeatReply { context: 99 } };
@@ -204,14 +204,14 @@ fn an_answer_to_a_question_that_was_never_asked_confirms_nothing() {
 /// A follower's ReadIndex request confirms the read by itself only if the leader has committed in its term and the two
 /// nodes form a quorum.
 #[test]
-fn a_followers_question_confirms_its_leader_where_two_are_a_quorum() {
+fn a_follower_read_needs_no_heartbeat_if_two_nodes_are_a_quorum() {
     let (me, asker) = (NodeId(1), NodeId(2));
     let ask = |cluster: &mut Cluster, read| {
         let question = cluster.ask(asker, ReadId(read)).expect("a leader");
         assert_eq!(cluster.answer(question), Some(Ok(())));
         cluster.events.iter().any(|event| matches!(event, Event::ReadConfirmed(..)))
     };
-    let mut early = Cluster::founded(config(), &three());
+    let mut early = Cluster::bootstrapped(config(), &three());
     while early.raft(asker).is_none_or(|raft| raft.leader().is_none()) {
         if early.deliver(0).is_none() {
             early.input(me, |raft| raft.tick());
@@ -223,7 +223,7 @@ fn a_followers_question_confirms_its_leader_where_two_are_a_quorum() {
     assert!(!ask(&mut early, 1), "nothing of its term has committed");
     let mut three = led_by_one(config());
     assert!(ask(&mut three, 1));
-    let unknown = Question { term: Term(0), ..three.ask(asker, ReadId(2)).expect("a leader") };
+    let unknown = FollowerRead { term: Term(0), ..three.ask(asker, ReadId(2)).expect("a leader") };
     three.events.clear();
     assert_eq!(three.answer(unknown), Some(Ok(())));
     assert_eq!(three.events, [], "a node that does not tell its term acknowledges nothing");
@@ -235,7 +235,7 @@ fn a_followers_question_confirms_its_leader_where_two_are_a_quorum() {
 
 /// A follower with waiting reads is sent the commit index immediately, because its next append may be far off.
 #[test]
-fn who_asks_for_reads_hears_of_the_newest_commit() {
+fn a_follower_with_reads_is_sent_the_commit_index() {
     let (me, asker) = (NodeId(1), NodeId(2));
     let mut cluster = led_by_one(Config { gather_appends: false, ..config() });
     assert!(cluster.propose(me, "first").is_some_and(|proposed| proposed.is_ok()));
@@ -258,7 +258,7 @@ fn who_asks_for_reads_hears_of_the_newest_commit() {
 
 /// The read limit applies to waiting reads only, so confirmed reads free their capacity.
 #[test]
-fn the_places_of_confirmed_reads_come_back() {
+fn confirmed_reads_free_their_capacity() {
     let mut cluster = led_by_one(Config { max_pending_reads: 2, ..config() });
     for read in 1..=10 {
         assert_eq!(cluster.read(NodeId(1), ReadId(read)), Some(Ok(())), "read {read}");
@@ -290,7 +290,7 @@ fn appends_in_flight_are_bounded() {
 }
 
 #[test]
-fn entries_gather_behind_an_unanswered_append_for_a_tick_at_most() {
+fn entries_are_batched_for_at_most_one_tick() {
     let appends = |cluster: &Cluster| -> Vec<Vec<u64>> {
         let to_two = cluster.network.iter().filter(|message| message.to == NodeId(2));
         let appends = to_two.filter_map(|message| match &message.body {
@@ -350,7 +350,7 @@ fn entries_being_applied_are_bounded() {
 fn a_transfer_needs_a_target() {
     let learners = [NodeId(2)].into();
     let mut alone =
-        Cluster::founded(config(), &Membership { learners, ..Membership::of_voters([NodeId(1)]) });
+        Cluster::bootstrapped(config(), &Membership { learners, ..Membership::of_voters([NodeId(1)]) });
     while alone.leader().is_none() {
         alone.input(NodeId(1), |raft| raft.tick());
         alone.settle();
@@ -377,10 +377,10 @@ fn a_transfer_needs_a_target() {
 /// If the cluster leaves joint consensus during a leadership transfer, the transfer is aborted only if its target is no
 /// longer a voter.
 #[test]
-fn a_transfer_goes_on_unless_its_target_leaves() {
+fn a_transfer_continues_unless_its_target_leaves() {
     let me = NodeId(1);
     for (target, stays) in [(NodeId(3), true), (NodeId(5), false)] {
-        let mut cluster = Cluster::founded(config(), &Membership::of_voters((1..=5).map(NodeId)));
+        let mut cluster = Cluster::bootstrapped(config(), &Membership::of_voters((1..=5).map(NodeId)));
         while cluster.leader().is_none() {
             cluster.input(me, |raft| raft.tick());
             cluster.settle();
@@ -401,7 +401,7 @@ fn a_transfer_goes_on_unless_its_target_leaves() {
 
 /// A removed leader rejects proposals, because it steps down with the next `Ready` and their outcome would be unknown.
 #[test]
-fn a_leader_whose_removal_has_committed_takes_nothing_more() {
+fn a_removed_leader_rejects_proposals() {
     let mut cluster = led_by_one(config());
     let me = NodeId(1);
     assert!(matches!(cluster.change(me, &[Change::Remove(me)], ""), Some(Ok(_))));
@@ -423,7 +423,7 @@ fn a_leader_whose_removal_has_committed_takes_nothing_more() {
 }
 
 #[test]
-fn a_leader_tells_of_one_peer_what_it_tells_of_all() {
+fn peer_status_matches_the_full_status() {
     let cluster = led_by_one(config());
     let leader = cluster.raft(NodeId(1)).expect("it runs");
     let peers = leader.status().peers;
@@ -438,7 +438,7 @@ fn a_leader_tells_of_one_peer_what_it_tells_of_all() {
 
 /// The leader finds a transfer target even just after a quorum check, before any follower has responded again.
 #[test]
-fn a_leader_whose_followers_answer_always_has_a_target() {
+fn a_leader_with_responsive_followers_always_has_a_transfer_target() {
     let mut cluster = led_by_one(config());
     for ticks in 1..=4 * config().election_ticks {
         cluster.input(NodeId(1), Raft::tick);
@@ -473,7 +473,7 @@ fn a_change_is_under_way_until_it_has_committed_and_is_not_joint() {
 #[test]
 #[should_panic(expected = "the membership has unknown version 9")]
 fn an_unknown_membership_stops_the_node() {
-    let mut cluster = Cluster::founded(config(), &three());
+    let mut cluster = Cluster::bootstrapped(config(), &three());
     let data = Bytes::from_static(&[9, 0, 0]);
     let entry = Entry { index: Index(2), term: Term(2), kind: EntryKind::Membership, data };
     let body =
@@ -485,7 +485,7 @@ fn an_unknown_membership_stops_the_node() {
 /// Installing a snapshot never rolls back entries that committed during its transfer (hazard 21), and a leader never
 /// installs one.
 #[test]
-fn an_installed_snapshot_takes_nothing_back() {
+fn a_snapshot_does_not_roll_back_commits() {
     let mut cluster = led_by_one(config());
     cluster.propose(NodeId(1), "x");
     cluster.settle();
@@ -500,7 +500,7 @@ fn an_installed_snapshot_takes_nothing_back() {
 
 /// Returns a single-node cluster whose leader has an unpersisted entry, and a message that will depose that leader.
 fn alone_with_an_entry() -> (Cluster, NodeId, Message) {
-    let mut cluster = Cluster::founded(config(), &Membership::of_voters([NodeId(1)]));
+    let mut cluster = Cluster::bootstrapped(config(), &Membership::of_voters([NodeId(1)]));
     let me = NodeId(1);
     cluster.input(me, |raft| raft.tick());
     cluster.settle();
@@ -541,7 +541,7 @@ fn an_own_vote_waits_for_the_ready_that_hands_it_out() {
 /// A follower does not commit entries past the end of an append, because they may differ from the leader's (hazard 6).
 #[test]
 fn a_follower_commits_no_more_than_was_verified() {
-    let mut cluster = Cluster::founded(config(), &three());
+    let mut cluster = Cluster::bootstrapped(config(), &three());
     let append = |entries, commit| {
         let body = Body::Append { prev_index: Index(1), prev_term: Term(1), entries, commit: Index(commit) };
         Message { from: NodeId(2), to: NodeId(1), term: Term(2), body }
@@ -557,7 +557,7 @@ fn a_follower_commits_no_more_than_was_verified() {
 
 /// Malformed and misaddressed messages, and messages from unknown nodes, have no effect.
 #[test]
-fn nonsense_is_ignored() {
+fn invalid_messages_are_ignored() {
     let mut cluster = led_by_one(config());
     let (follower, term) = (NodeId(2), Term(2));
     let before = format!("{:?}", cluster.raft(follower).map(Raft::status));

@@ -47,7 +47,7 @@ fn every_matrix(nodes: u64, matrices: impl Iterator<Item = u64>) {
         (1..=nodes).flat_map(|a| (1..=nodes).filter(move |b| *b != a).map(move |b| (a, b))).collect();
     for matrix in matrices {
         let membership = Membership::of_voters((1..=nodes).map(NodeId));
-        let mut cluster = Cluster::founded(Config::with_defaults(NodeId(1), matrix), &membership);
+        let mut cluster = Cluster::bootstrapped(Config::with_defaults(NodeId(1), matrix), &membership);
         rounds(&mut cluster, nodes, 60);
         assert!(makes_progress(&mut cluster, nodes), "no progress before the cut, matrix {matrix:b}");
 

@@ -5,7 +5,7 @@
 //! Set `BALSA_RAFT_SEED` to replay one seed, or `BALSA_RAFT_SEEDS` to choose how many seeds run.
 
 use crate::harness::oracle::Oracle;
-use crate::harness::{Cluster, Disk, Question};
+use crate::harness::{Cluster, Disk, FollowerRead};
 use balsa_raft::{Change, Config, Index, Membership, NodeId, ReadId, SnapshotOutcome};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
@@ -23,13 +23,13 @@ impl Random {
     }
 }
 
-struct Life {
+struct RandomRun {
     random: Random,
     cluster: Cluster,
     ids: Vec<NodeId>,
     reads: u64,
     /// The followers' ReadIndex requests that are in flight.
-    questions: Vec<Question>,
+    follower_reads: Vec<FollowerRead>,
     proposals: u64,
     /// Fault rates in percent: message loss and duplication, and the shares of disk, crash and membership events.
     loss: usize,
@@ -37,12 +37,12 @@ struct Life {
     crashes: usize,
     changes: usize,
     /// Timing rates in percent: extra clock ticks, and delayed disk completions.
-    haste: usize,
-    laziness: usize,
+    extra_tick_rate: usize,
+    disk_delay_rate: usize,
 }
 
-impl Life {
-    fn new(seed: u64) -> Life {
+impl RandomRun {
+    fn new(seed: u64) -> RandomRun {
         let mut random = Random(SplitMix64::seed_from_u64(seed));
         let founders = [1, 3, 3, 5][random.below(4)];
         let spare = 2;
@@ -55,7 +55,7 @@ impl Life {
             ..Config::with_defaults(NodeId(1), random.0.next_u64())
         };
         let membership = Membership::of_voters((1..=founders).map(NodeId));
-        let mut cluster = Cluster::founded(config, &membership);
+        let mut cluster = Cluster::bootstrapped(config, &membership);
         cluster.eager_apply = false;
         cluster.eager_install = false;
         for id in founders + 1..=founders + spare {
@@ -64,22 +64,23 @@ impl Life {
         let ids = (1..=founders + spare).map(NodeId).collect();
         let loss = [0, 5, 30][random.below(3)];
         let repeat = [0, 10, 30][random.below(3)];
-        let (haste, laziness) = ([0, 5, 15, 30][random.below(4)], [0, 50, 80][random.below(3)]);
+        let (extra_tick_rate, disk_delay_rate) =
+            ([0, 5, 15, 30][random.below(4)], [0, 50, 80][random.below(3)]);
         let crashes = [0, 1, 4][random.below(3)];
         let changes = [0, 2, 5][random.below(3)];
-        Life {
+        RandomRun {
             random,
             cluster,
             ids,
             reads: 0,
-            questions: Vec::new(),
+            follower_reads: Vec::new(),
             proposals: 0,
             loss,
             repeat,
             crashes,
             changes,
-            haste,
-            laziness,
+            extra_tick_rate,
+            disk_delay_rate,
         }
     }
 
@@ -105,18 +106,18 @@ impl Life {
             }
             1 => {
                 let id = self.any();
-                self.questions.extend(self.cluster.ask(id, read));
+                self.follower_reads.extend(self.cluster.ask(id, read));
             }
-            _ if self.questions.is_empty() => {}
+            _ if self.follower_reads.is_empty() => {}
             _ => {
-                let next = self.random.below(self.questions.len());
-                self.cluster.answer(self.questions.swap_remove(next));
+                let next = self.random.below(self.follower_reads.len());
+                self.cluster.answer(self.follower_reads.swap_remove(next));
             }
         }
     }
 
     fn step(&mut self) {
-        if self.random.percent(self.haste) {
+        if self.random.percent(self.extra_tick_rate) {
             let id = self.any();
             self.cluster.input(id, |raft| raft.tick());
             return;
@@ -126,7 +127,7 @@ impl Life {
             45..65 => {
                 let id = self.any();
                 let count = 1 + self.random.below(3);
-                if !self.random.percent(self.laziness) {
+                if !self.random.percent(self.disk_delay_rate) {
                     self.cluster.persist(id, count);
                 }
             }
@@ -306,7 +307,7 @@ impl Life {
 }
 
 fn live(seed: u64, steps: usize) -> (usize, Index, usize) {
-    let mut life = Life::new(seed);
+    let mut life = RandomRun::new(seed);
     for step in 0..steps {
         life.step();
         if step % 64 == 0 {
@@ -320,7 +321,7 @@ fn live(seed: u64, steps: usize) -> (usize, Index, usize) {
 }
 
 #[test]
-fn nothing_contradicts_the_oracles() {
+fn random_faults_violate_no_safety_property() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let seeds = match number("BALSA_RAFT_SEED") {
         Some(seed) => seed..seed + 1,
@@ -346,6 +347,6 @@ fn nothing_contradicts_the_oracles() {
 }
 
 #[test]
-fn one_seed_gives_one_life() {
+fn the_same_seed_gives_the_same_run() {
     assert_eq!(live(7, 4_000), live(7, 4_000));
 }

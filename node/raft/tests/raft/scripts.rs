@@ -1,8 +1,8 @@
 //! Golden script tests: each text file in `scripts/` drives a cluster step by step and records the expected output.
 //!
 //! A script starts with a comment (`#`) that states what it tests. Lines indented by two spaces are the output of the
-//! preceding command. `HELP` lists the commands. To regenerate the output, run `BALSA_BLESS=1 cargo test -p balsa-raft
-//! --test raft scripts::` and review the diff.
+//! preceding command. `HELP` lists the commands. To regenerate the output, run
+//! `BALSA_BLESS=1 cargo test -p balsa-raft --test raft scripts::` and review the diff.
 
 use crate::harness::{Cluster, Disk, Event, kind_letter};
 use balsa_raft::{
@@ -16,44 +16,44 @@ use std::path::Path;
 
 /// The script commands. NODE is a node ID. A LINK has the form `1->2`, and KIND is a message type.
 const HELP: &str = "
-append-bytes N                the limit of an append, in bytes (before the nodes)
-founders 1,2,3 [learners=4]   a founded cluster: each has the same first entry
-blank NODE                    a node with an empty disk
-log-of NODE term=T [vote=N] [commit=I] T:TEXT...   a node whose disk holds these entries (`1:m123` is a membership)
-tick NODE [N]                 N ticks of its clock
-campaign NODE                 ticks until its election timer runs out
-win NODE                      the same, and delivers and persists what concerns votes until it leads; appends stay in flight
-elect NODE                    the same, and settles; shows the outcome alone
-lost NODE PEER                its connection to PEER broke
-restored NODE PEER            it is connected to PEER again
-unreachable NODE PEER         nothing reaches PEER
-propose NODE TEXT...          proposes each word
-member NODE +v4 +l5 -2 [context=TEXT]   proposes a membership change
-transfer NODE [TO]            hands leadership over
-read NODE ID                  asks to confirm a read
-deliver [LINK] [KIND] [N]     delivers the first N (default: all present) such messages
-copy LINK KIND                sends the first such message once more, kept aside
-park LINK [KIND]              keeps such messages aside
-unpark                        puts what was kept aside back at the end of the network
-drop [LINK] [KIND]            loses all such messages
-messages                      shows what is in flight
-partition 1 | 2,3             loses everything between the groups
-heal                          loses nothing more
-stall NODE / unstall NODE     its writes do not complete / complete again when the cluster settles
-persist NODE [N]              completes its oldest N writes (default: all)
-pending NODE                  shows its writes under way
-settle                        delivers and persists until all is quiet
-rounds N                      N times: a tick for each node, then settle
-crash NODE [N]                it dies; N of its writes under way (default 0) had become durable
-restart NODE                  it starts from its disk
-compact NODE INDEX            checkpoints its state and compacts up to INDEX
-snapshot NODE PEER            the driver streams a snapshot (the oldest one wanted)
-snapshot-failed NODE PEER     the driver could not
+append-bytes N                sets the size limit of an append (use before creating nodes)
+bootstrap 1,2,3 [learners=4]   creates a cluster with these initial members
+blank NODE                    adds a node with an empty disk
+log-of NODE term=T [vote=N] [commit=I] T:TEXT...   adds a node with these entries on disk (`1:m123` is a membership)
+tick NODE [N]                 advances the node's clock by N ticks
+campaign NODE                 ticks until the node's election timer expires
+win NODE                      campaigns and completes the election, leaving appends in flight
+elect NODE                    campaigns, settles the cluster, and prints only the result
+lost NODE PEER                reports that the connection to PEER was lost
+restored NODE PEER            reports that the connection to PEER was restored
+unreachable NODE PEER         reports that PEER is unreachable
+propose NODE TEXT...          proposes each word as a command
+member NODE +v4 +l5 -2 [context=TEXT]   proposes a membership change (add voter, add learner, remove)
+transfer NODE [TO]            starts a leadership transfer
+read NODE ID                  starts a ReadIndex read
+deliver [LINK] [KIND] [N]     delivers the first N matching messages (default: all in flight)
+copy LINK KIND                parks a duplicate of the first matching message
+park LINK [KIND]              sets the matching messages aside
+unpark                        returns the parked messages to the end of the network queue
+drop [LINK] [KIND]            drops all matching messages
+messages                      prints the messages in flight
+partition 1 | 2,3             drops all messages between the groups
+heal                          removes the partition
+stall NODE / unstall NODE     stops / resumes completing the node's writes during `settle`
+persist NODE [N]              completes the node's oldest N writes (default: all)
+pending NODE                  prints the node's writes in flight
+settle                        delivers messages and completes writes until the cluster is idle
+rounds N                      ticks every node and settles, N times
+crash NODE [N]                crashes the node after N of its writes in flight complete (default: 0)
+restart NODE                  restarts the node from its disk
+compact NODE INDEX            checkpoints the state machine and compacts the log up to INDEX
+snapshot NODE PEER            sends the oldest requested snapshot
+snapshot-failed NODE PEER     reports that the snapshot transfer failed
 snapshot-delayed NODE PEER    takes a snapshot of NODE now, to be installed later
-install PEER                  installs what was delayed
-status [NODE...]              who is what
-log NODE                      its log
-peers NODE                    what a leader knows of its peers
+install PEER                  installs the delayed snapshot
+status [NODE...]              prints each node's role, term and indexes
+log NODE                      prints the node's log
+peers NODE                    prints the leader's replication progress for each peer
 ";
 
 struct Script {
@@ -85,7 +85,7 @@ impl Script {
         let (name, rest) = (words[0], &words[1..]);
         let node = |at: usize| NodeId(number(rest[at]));
         match name {
-            "founders" => self.found(rest),
+            "bootstrap" => self.found(rest),
             "blank" => self.cluster.add(node(0), Disk::blank()),
             "log-of" => self.log_of(rest),
             "tick" => {
@@ -502,7 +502,7 @@ fn print_event(event: &Event) -> String {
         Event::Role(node, role, term, leader) => {
             format!("{node}: {role:?} in term {term}, leader {}", id(*leader))
         }
-        Event::Resigned(node, why) => format!("{node}: stops leading: {why}"),
+        Event::SteppedDown(node, why) => format!("{node}: stops leading: {why}"),
         Event::Committed(node, index) => format!("{node}: commits {index}"),
         Event::Membership(node, membership) => format!("{node}: {}", print_membership(membership)),
         Event::ReadConfirmed(node, read) => format!("{node}: read {} at {}", read.id.0, read.index),
@@ -530,7 +530,7 @@ fn replay(text: &str) -> String {
 
 /// Checks the output of every script block in README.md.
 #[test]
-fn the_tour_plays_as_written() {
+fn readme_scripts_match_their_output() {
     const BEGIN: &str = "```text script\n";
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md");
     let text = std::fs::read_to_string(&path).expect("a readable tour");
@@ -549,7 +549,7 @@ fn the_tour_plays_as_written() {
 }
 
 #[test]
-fn scripts_play_as_written() {
+fn golden_scripts_match_their_output() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let bless = std::env::var_os("BALSA_BLESS").is_some();
     let listing = std::fs::read_dir(&folder).expect("the folder of scripts");

@@ -101,7 +101,7 @@ const WORLDS: [(&str, u64, u64, u64); 4] = [
 ];
 
 #[test]
-fn a_timeout_that_stretches_finds_a_leader_and_keeps_it() {
+fn an_adaptive_timeout_keeps_a_stable_leader() {
     for (name, link, disk, hiccup) in WORLDS {
         for seed in 1..=20 {
             let mut world = World::new(link, disk, hiccup, 8, seed);
@@ -111,7 +111,7 @@ fn a_timeout_that_stretches_finds_a_leader_and_keeps_it() {
 }
 
 #[test]
-fn a_timeout_that_may_not_stretch_does_not() {
+fn a_fixed_timeout_keeps_no_stable_leader() {
     for (name, link, disk, hiccup) in WORLDS {
         let settled =
             (1..=20).filter(|seed| World::new(link, disk, hiccup, 1, *seed).settles(3_000, 600)).count();
@@ -121,7 +121,7 @@ fn a_timeout_that_may_not_stretch_does_not() {
 
 /// A late response of any type lengthens the election timeout, even if the node has moved on to the next term.
 #[test]
-fn a_late_answer_stretches_the_timeout() {
+fn a_late_response_stretches_the_timeout() {
     fn step(raft: &mut Raft, term: u64, body: Body) {
         raft.step(Message { from: NodeId(2), to: NodeId(1), term: Term(term), body });
         if let Some(persist) = raft.take_ready().persist {

@@ -19,8 +19,8 @@ fn meta(index: u64, term: u64) -> SnapshotMeta {
     SnapshotMeta { index: Index(index), term: Term(term), membership: Arc::new(three()) }
 }
 
-fn founded() -> Cluster {
-    Cluster::founded(Config::with_defaults(ME, 1), &three())
+fn bootstrapped() -> Cluster {
+    Cluster::bootstrapped(Config::with_defaults(ME, 1), &three())
 }
 
 /// Returns an append with the entries after `prev` up to `last`, all in `term`.
@@ -52,8 +52,8 @@ fn sent(cluster: &Cluster) -> Vec<(Term, Body)> {
 }
 
 #[test]
-fn an_offer_of_a_later_term_ends_a_reign() {
-    let mut cluster = founded();
+fn an_offer_from_a_later_term_deposes_the_leader() {
+    let mut cluster = bootstrapped();
     while cluster.leader() != Some(ME) {
         cluster.input(ME, Raft::tick);
         cluster.settle();
@@ -67,8 +67,8 @@ fn an_offer_of_a_later_term_ends_a_reign() {
 }
 
 #[test]
-fn an_offer_of_an_earlier_term_is_refused_and_tells_the_term() {
-    let mut cluster = founded();
+fn an_offer_from_an_earlier_term_is_rejected_with_the_current_term() {
+    let mut cluster = bootstrapped();
     cluster.input(ME, |raft| raft.step(append(2, 1)));
     cluster.persist(ME, usize::MAX);
     cluster.network.clear();
@@ -81,8 +81,8 @@ fn an_offer_of_an_earlier_term_is_refused_and_tells_the_term() {
 
 /// A snapshot from a later term than the offer's is rejected, because the log's last term would exceed the node's term.
 #[test]
-fn a_snapshot_of_a_term_to_come_is_refused() {
-    let mut cluster = founded();
+fn a_snapshot_from_a_future_term_is_rejected() {
+    let mut cluster = bootstrapped();
     cluster.input(ME, |raft| raft.step(append(2, 1)));
     assert_eq!(offer(&mut cluster, 2, &meta(9, 3)), Some(SnapshotDecision::Stale));
     assert_eq!(cluster.input(ME, |raft| raft.install_snapshot(meta(9, 3))), Some(false));
@@ -92,8 +92,8 @@ fn a_snapshot_of_a_term_to_come_is_refused() {
 /// The leader treats the acknowledged index as durable and matching. The response to a stale snapshot must therefore
 /// not exceed the commit index, and must wait for the disk (hazards 2, 21).
 #[test]
-fn a_stale_snapshot_is_answered_with_what_is_committed_and_durable() {
-    let mut cluster = founded();
+fn a_stale_snapshot_acknowledges_only_committed_durable_entries() {
+    let mut cluster = bootstrapped();
     cluster.input(ME, |raft| raft.step(append(1, 1)));
     cluster.persist(ME, usize::MAX);
     // The log ends at index 5 and is committed up to 3, but only entry 1 is durable.
@@ -108,8 +108,8 @@ fn a_stale_snapshot_is_answered_with_what_is_committed_and_durable() {
 }
 
 #[test]
-fn a_snapshot_of_what_the_log_holds_is_not_needed() {
-    let mut cluster = founded();
+fn a_snapshot_of_entries_in_the_log_is_declined() {
+    let mut cluster = bootstrapped();
     cluster.input(ME, |raft| raft.step(append(5, 1)));
     assert_eq!(offer(&mut cluster, 2, &meta(4, 2)), Some(SnapshotDecision::Stale));
     assert_eq!(cluster.raft(ME).map(Raft::commit_index), Some(Index(4)));
@@ -119,8 +119,8 @@ fn a_snapshot_of_what_the_log_holds_is_not_needed() {
 
 /// A write that was in flight when a snapshot was installed marks no entries as durable (hazard 3).
 #[test]
-fn a_late_completion_confirms_nothing_behind_a_snapshot() {
-    let mut cluster = founded();
+fn a_late_completion_confirms_nothing_after_a_snapshot() {
+    let mut cluster = bootstrapped();
     cluster.input(ME, |raft| raft.step(append(8, 1)));
     assert_eq!(offer(&mut cluster, 3, &meta(6, 3)), Some(SnapshotDecision::Wanted));
     assert_eq!(cluster.input(ME, |raft| raft.install_snapshot(meta(6, 3))), Some(true));
@@ -135,8 +135,8 @@ fn a_late_completion_confirms_nothing_behind_a_snapshot() {
 /// A log that receives the snapshot's last entry during the transfer is kept. Resetting it would rewrite acknowledged
 /// entries, and a crash in between could lose them.
 #[test]
-fn a_log_that_has_come_to_hold_a_snapshots_entry_goes_on_as_it_is() {
-    let mut cluster = founded();
+fn a_log_that_catches_up_during_a_snapshot_is_kept() {
+    let mut cluster = bootstrapped();
     assert_eq!(offer(&mut cluster, 2, &meta(6, 2)), Some(SnapshotDecision::Wanted));
     cluster.input(ME, |raft| raft.step(append(9, 1)));
     cluster.persist(ME, usize::MAX);

@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_synced_stays_and_any_version_may_survive() {
+    fn synced_data_survives_and_any_unsynced_version_may() {
         let mut image = Image::durable(&[1; 512]);
         for version in 2..=4 {
             image.write(&[version; 512], 0);
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_block_may_lose_what_was_durable_in_it() {
+    fn a_torn_block_may_lose_durable_sectors() {
         let mut image = Image::durable(&[1; 2 * BLOCK_BYTES]);
         image.write(&[2; SECTOR_BYTES], SECTOR_BYTES as u64);
         let mut versions = [0, 0, 1, 2].into_iter();
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_is_written_as_it_was_stays() {
+    fn a_block_rewritten_unchanged_cannot_tear() {
         let base = Image::durable(&[1; BLOCK_BYTES + 1000]);
         for (begin, end, torn_sectors) in
             [(0, BLOCK_BYTES, 0), (512, BLOCK_BYTES, 8), (0, 512, 8), (BLOCK_BYTES, BLOCK_BYTES + 1000, 0)]
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_loses_what_it_covered_whatever_later_syncs_say() {
+    fn a_failed_sync_loses_data_despite_later_syncs() {
         let mut image = Image::durable(&[1; 2 * BLOCK_BYTES]);
         image.write(&[2; 2 * BLOCK_BYTES], 0);
         image.fail_sync();

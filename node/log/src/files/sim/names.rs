@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_durable_by_folder() {
+    fn each_directory_is_synced_separately() {
         let mut names = names();
         names.create_dir_all(Path::new("/e")).unwrap();
         names.create(Path::new("/d/a"), 1);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_goes_with_all_that_is_in_it_and_nothing_else() {
+    fn removing_a_directory_removes_only_its_contents() {
         let mut names = names();
         names.create_dir_all(Path::new("/d/x/y")).unwrap();
         for path in ["/d/x/a", "/d/x/y/b", "/d/xyz"] {
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_an_error() {
+    fn missing_paths_are_errors() {
         let mut names = names();
         assert!(names.check_free(Path::new("/x/a")).is_err());
         assert!(names.remove(Path::new("/d/a")).is_err());

@@ -31,7 +31,7 @@ pub(crate) fn open(disk: &SimDisk) -> Result<(Log, Recovered), OpenError> {
 }
 
 /// Prints the number of cases that a test covered, in a fixed format that scripts can sum.
-pub(crate) fn tell(what: &str, cases: u64) {
+pub(crate) fn print_cases(what: &str, cases: u64) {
     println!("cases: {cases} ({what})");
 }
 
@@ -92,7 +92,7 @@ pub(crate) enum Step {
     ResetBack(usize),
     Prepare,
     /// Requests the next segment. The flag chooses whether to create it now or leave that to the log.
-    Ask(bool),
+    RequestSegment(bool),
 }
 
 /// Creates the next segment as the background thread would. Returns `false` if it already existed or was already
@@ -230,7 +230,7 @@ impl Model {
                 self.acknowledged_by(log.release(&start))
             }
             Step::Prepare => prepare(log).map(|_| ()),
-            Step::Ask(make) => {
+            Step::RequestSegment(make) => {
                 if let Some(next) = log.next_segment()?.filter(|_| make) {
                     let _ = next.make(); // the log reports any failure on its next use
                 }
@@ -291,7 +291,7 @@ pub(crate) fn script() -> Vec<Step> {
         Sync,
         Mark,
         Release(2),
-        Ask(true),
+        RequestSegment(true),
         Overwrite(2),
         Append(9, 4_700),
         Sync,
@@ -301,7 +301,7 @@ pub(crate) fn script() -> Vec<Step> {
         Sync,
         Append(5, 5_000),
         Sync,
-        Ask(false),
+        RequestSegment(false),
         Release(3),
         Append(12, 2_700),
         Sync,

@@ -95,7 +95,7 @@ pub(crate) struct Node {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Event {
     Role(NodeId, Role, Term, Option<NodeId>),
-    Resigned(NodeId, StepDownReason),
+    SteppedDown(NodeId, StepDownReason),
     Committed(NodeId, Index),
     Membership(NodeId, Arc<Membership>),
     ReadConfirmed(NodeId, ReadConfirmed),
@@ -105,7 +105,7 @@ pub(crate) enum Event {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Question {
+pub(crate) struct FollowerRead {
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
     pub(crate) term: Term,
@@ -148,7 +148,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn founded(config: Config, membership: &Membership) -> Cluster {
+    pub(crate) fn bootstrapped(config: Config, membership: &Membership) -> Cluster {
         let mut cluster = Cluster::new(config);
         for id in membership.members() {
             cluster.add(id, Disk::founder(membership));
@@ -216,7 +216,7 @@ impl Cluster {
         let was = std::mem::replace(&mut node.last_seen, seen);
         let changed = (seen.0, seen.1, seen.2) != (was.0, was.1, was.2);
         assert!(!changed || ready.role_changed, "a change of role that no Ready told of");
-        self.events.extend(ready.stepped_down.map(|why| Event::Resigned(id, why)));
+        self.events.extend(ready.stepped_down.map(|why| Event::SteppedDown(id, why)));
         if changed {
             self.events.push(Event::Role(id, seen.0, seen.1, seen.2));
         }
@@ -438,15 +438,15 @@ impl Cluster {
     }
 
     /// Starts a read on a follower, and returns its ReadIndex request for the test to deliver to the leader.
-    pub(crate) fn ask(&mut self, id: NodeId, read: ReadId) -> Option<Question> {
+    pub(crate) fn ask(&mut self, id: NodeId, read: ReadId) -> Option<FollowerRead> {
         let raft = self.raft(id)?;
-        let question = Question { from: id, to: raft.leader()?, term: raft.term(), read };
+        let question = FollowerRead { from: id, to: raft.leader()?, term: raft.term(), read };
         self.oracle.read_arrived(read);
         Some(question)
     }
 
-    pub(crate) fn answer(&mut self, question: Question) -> Option<Result<(), balsa_raft::ReadError>> {
-        let Question { from, to, term, read } = question;
+    pub(crate) fn answer(&mut self, question: FollowerRead) -> Option<Result<(), balsa_raft::ReadError>> {
+        let FollowerRead { from, to, term, read } = question;
         self.input(to, |raft| raft.read_for_follower(read, from, term))
     }
 

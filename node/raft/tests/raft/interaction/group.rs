@@ -13,7 +13,7 @@
 //! - With `transition=explicit`, etcd leaves joint consensus on request. Balsa leaves automatically, so the adapter
 //!   holds those messages until the request.
 
-use super::script::{Command, Known, Members};
+use super::script::{Command, EtcdNodeState, Members};
 use crate::harness::{Cluster, Disk, State};
 use balsa_raft::{
     Body, Change, Config, EntryKind, HardState, Index, Membership, Message, NodeId, PeerState, Role,
@@ -367,7 +367,7 @@ impl Group {
     }
 
     /// Compares a node's state with the state of the corresponding etcd node.
-    pub(crate) fn compare(&mut self, node: u64, known: &Known) -> Result<usize, String> {
+    pub(crate) fn compare(&mut self, node: u64, known: &EtcdNodeState) -> Result<usize, String> {
         let Some(raft) = self.cluster.as_ref().and_then(|cluster| cluster.raft(NodeId(node))) else {
             return Ok(0);
         };

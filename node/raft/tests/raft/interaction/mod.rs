@@ -38,7 +38,7 @@ const DIFFERENT: [(&str, &str); 4] = [
 ];
 
 #[test]
-fn scripts_of_others_mean_the_same() {
+fn etcd_interaction_scripts_give_the_same_results() {
     let Some(folder) = std::env::var_os("BALSA_TESTDATA") else {
         println!("left out: BALSA_TESTDATA names no folder with interaction scripts");
         return;

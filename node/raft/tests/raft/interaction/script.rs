@@ -57,7 +57,7 @@ fn parse(text: &str) -> Vec<Command<'_>> {
 
 /// The state of an etcd node, as parsed from the script's output.
 #[derive(Clone, Default)]
-pub(crate) struct Known {
+pub(crate) struct EtcdNodeState {
     /// Whether the node is the leader, and its term.
     pub(crate) role: Option<(bool, u64)>,
     /// The node's commit index.
@@ -77,7 +77,7 @@ pub(crate) struct Members {
 
 /// Runs a script. Returns the number of values compared, or the first difference.
 pub(crate) fn run(text: &str, group: &mut Group) -> Result<usize, String> {
-    let mut known: Vec<Known> = Vec::new();
+    let mut known: Vec<EtcdNodeState> = Vec::new();
     let mut compared = 0;
     let commands = parse(text);
     for (at, command) in commands.iter().enumerate() {
@@ -85,12 +85,12 @@ pub(crate) fn run(text: &str, group: &mut Group) -> Result<usize, String> {
         let line = command.words.join(" ");
         let wrong = |why: String| format!("after `{line}` ({at}): {why}");
         group.command(command);
-        known.resize(group.size(), Known::default());
+        known.resize(group.size(), EtcdNodeState::default());
         let silent = command.output == ["ok"] || command.option("log-level") == Some("none");
         if silent
             && matches!(name, "stabilize" | "campaign" | "process-ready" | "deliver-msgs" | "tick-election")
         {
-            known.fill(Known::default());
+            known.fill(EtcdNodeState::default());
         }
         learn(command, &mut known);
         match name {
@@ -127,7 +127,8 @@ fn state(line: &str, group: &mut Group) -> Result<usize, String> {
     let node = node.parse().map_err(|_| "no number")?;
     let leads = rest.starts_with("StateLeader");
     let term = value(rest, "Term:").ok_or("no term")?;
-    let compared = group.compare(node, &Known { role: Some((leads, term)), ..Known::default() })?;
+    let compared =
+        group.compare(node, &EtcdNodeState { role: Some((leads, term)), ..EtcdNodeState::default() })?;
     Ok(compared)
 }
 
@@ -145,7 +146,7 @@ fn progress(line: &str, leader: u64, group: &Group) -> Result<usize, String> {
 
 /// Updates the known state of etcd's nodes from lines such as `INFO 1 became leader at term 1` and `HardState Term:1
 /// Vote:1 Commit:4`.
-fn learn(command: &Command<'_>, known: &mut [Known]) {
+fn learn(command: &Command<'_>, known: &mut [EtcdNodeState]) {
     let mut handling = match command.words[..] {
         ["process-ready", node] => node.parse::<usize>().ok(),
         _ => None,
