@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Manage a Balsa cluster on Kubernetes
 #[derive(Parser, Debug)]
-#[command(version, describe_backup, name = "balsa-deploy")]
+#[command(version, about, name = "balsa-deploy")]
 pub struct Args {
     /// Kubeconfig context to use. Defaults to the current context, or to the service account inside a Pod
     #[arg(long, global = true)]

@@ -71,7 +71,7 @@ async fn all(cluster: &mut Cluster, options: &Options) -> Outcome<String> {
         }
     }
     println!("incomplete requests:");
-    let halves = connections::halves(cluster.address(0)).await?;
+    let halves = connections::incomplete_requests(cluster.address(0)).await?;
     for half in &halves {
         println!("  {half}");
     }

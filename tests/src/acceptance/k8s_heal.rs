@@ -176,7 +176,7 @@ async fn last_volume(release: &Release<'_>) -> Outcome<()> {
     let waits = async || -> Outcome<Option<()>> {
         let seen = release.cluster_view(&name).await.ok();
         let founded =
-            seen.and_then(|seen| seen.waiting_for).is_some_and(|waits| waits.contains("founded here"));
+            seen.and_then(|seen| seen.waiting_for).is_some_and(|waits| waits.contains("bootstrapped here"));
         Ok(founded.then_some(()))
     };
     eventually("the node with the blank disk to report why it does not found a cluster", WAIT_TIMEOUT, waits)

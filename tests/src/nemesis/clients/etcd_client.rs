@@ -13,7 +13,7 @@ use balsa_wire::base64;
 use serde_json::{Value, json};
 
 /// Runs an operation. This API has no safe retries, so `http` must not send anything twice.
-pub(super) async fn ask(
+pub(super) async fn request(
     http: &mut HttpClient,
     kind: Kind,
     condition: Option<&Condition>,
