@@ -44,7 +44,7 @@ fn samples() -> Operation {
     let example = json!({
         "now_ms": 1_767_000_001_000_u64, "at_ms": [1_767_000_000_000_u64], "revision": [20], "puts": [3], "gets": [8],
         "put_ms": [0.6], "slow_put_ms": [2.1], "slow_sync_ms": [1.2],
-        "events": [{ "at_ms": 1_767_000_000_000_u64, "text": "Slot 0 leads, in term 3." }],
+        "events": [{ "at_ms": 1_767_000_000_000_u64, "text": "Slot 0 became leader in term 3." }],
     });
     Operation::new(
         "GET",
