@@ -328,7 +328,7 @@ test('the console and the CLI report the same verdict', async () => {
   cluster.signal(2, 'SIGKILL');
   await until('one node is silent', async () => (await title(page)) === 'One node is unreachable. Writes continue.');
   assert.equal(await cluster.status(), await title(page));
-  await page.waitForSelector('text=Slot 2 stopped answering.');
+  await page.waitForSelector('text=Slot 2 stopped responding.');
   cluster.signal(1, 'SIGSTOP');
   await until('writes have stopped', async () => (await title(page)) === 'Writes have stopped: this node cannot reach a quorum.');
   assert.equal(await cluster.status(), await title(page));

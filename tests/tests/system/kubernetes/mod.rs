@@ -145,7 +145,7 @@ async fn an_abandoned_cluster_stops_and_cannot_restart() -> Outcome<()> {
         }
         let status = cluster.process(node).wait_for_exit(WAIT_TIMEOUT).await?;
         let output = cluster.process(node).log_tail(3);
-        assert!(!status.success() && output.contains("was given up"), "node {node}: {output}");
+        assert!(!status.success() && output.contains("was abandoned in a recovery"), "node {node}: {output}");
     }
     // Restart a majority. Its leader must not mistake the bootstrap mark for that of its own cluster.
     for node in 0..3 {
@@ -184,7 +184,7 @@ async fn an_empty_disk_does_not_bootstrap_when_the_mark_exists() -> Outcome<()> 
         async || {
             let seen = cluster.cluster_view(0).await?;
             Ok(seen
-                .filter(|seen| seen.waiting_for.as_ref().is_some_and(|waits| waits.contains("founded here"))))
+                .filter(|seen| seen.waiting_for.as_ref().is_some_and(|waits| waits.contains("bootstrapped here"))))
         },
     )
     .await?;
@@ -208,7 +208,7 @@ async fn no_bootstrap_while_the_api_server_is_down() -> Outcome<()> {
     eventually("the node with the blank disk to report what it is waiting for", WAIT_TIMEOUT, async || {
         let seen = cluster.cluster_view(0).await?;
         let waits = seen.and_then(|seen| seen.waiting_for);
-        Ok(waits.filter(|waits| waits.contains("was founded here before (")).map(|_| ()))
+        Ok(waits.filter(|waits| waits.contains("was already bootstrapped here (")).map(|_| ()))
     })
     .await?;
     // The node must recognize the bootstrap mark that it wrote, even if the response to the write was lost.
@@ -231,7 +231,7 @@ async fn only_one_concurrent_bootstrap_writes_the_mark() -> Outcome<()> {
     cluster.restart(0)?;
     eventually("the node with the blank disk to see the other's mark", WAIT_TIMEOUT, async || {
         let waits = cluster.cluster_view(0).await?.and_then(|seen| seen.waiting_for);
-        Ok(waits.filter(|waits| waits.contains("00000000000000bb, which was founded here")).map(|_| ()))
+        Ok(waits.filter(|waits| waits.contains("00000000000000bb, which was bootstrapped here")).map(|_| ()))
     })
     .await?;
     assert_eq!(api.state().mark, Some(rival));
