@@ -7,7 +7,7 @@
 
 use crate::routes::Route;
 use balsa_engine::apply_stage::DIGEST_INTERVALS;
-use balsa_peer::Refusal;
+use balsa_peer::HandshakeRejection;
 use prometheus::core::{Collector, Metric as _};
 use prometheus::{
     Encoder, Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
@@ -342,7 +342,7 @@ impl Metrics {
             etcd: EtcdCall::ALL.map(|call| HttpSeries::new(&etcd_requests, &etcd_seconds, &[call.label()])).into(),
             rejected: Rejected::ALL.map(|reason| rejected.with_label_values(&[reason.label()])).into(),
             role: RoleLabel::ALL.map(|it| role.with_label_values(&[it.label()])).into(),
-            peer_refused: Refusal::ALL
+            peer_refused: HandshakeRejection::ALL
                 .map(|refusal| peer_refused.with_label_values(&[refusal.name()]))
                 .into(),
             peer_lag: by_slot(&peer_lag),
@@ -432,7 +432,7 @@ impl Metrics {
     }
 
     /// Sets the total number of peer connections rejected for `reason` since startup.
-    pub fn set_peer_refused(&self, reason: Refusal, times: u64) {
+    pub fn set_peer_refused(&self, reason: HandshakeRejection, times: u64) {
         raise(&self.peer_refused[reason as usize], times);
     }
 
@@ -520,7 +520,7 @@ mod tests {
         metrics.observe_http(Route::KvKey, Method::Post, 405, Duration::ZERO);
         metrics.observe_http(Route::Nothing, Method::Get, 404, Duration::ZERO);
         metrics.reject(Rejected::CrossOrigin);
-        metrics.set_peer_refused(Refusal::Malformed, 1);
+        metrics.set_peer_refused(HandshakeRejection::Malformed, 1);
         metrics.set_role(RoleLabel::Candidate);
         metrics.set_role(RoleLabel::Leader);
         metrics.set_peer_lags([(1, 3)].into_iter());
@@ -579,7 +579,7 @@ mod tests {
 
     #[test]
     fn enums_and_tables_have_the_same_order() {
-        for (at, reason) in Refusal::ALL.into_iter().enumerate() {
+        for (at, reason) in HandshakeRejection::ALL.into_iter().enumerate() {
             assert_eq!(reason as usize, at);
         }
         for (at, route) in Route::ALL.iter().copied().enumerate() {

@@ -5,7 +5,7 @@
 use crate::history::{History, Kind, Operation, Text};
 use crate::model::{KeyModel, Model, StoreModel};
 use crate::search::{Found, Span, search};
-use crate::verdict::{How, Verdict, Violation};
+use crate::verdict::{CheckMethod, Verdict, Violation};
 use std::collections::BTreeMap;
 
 /// The maximum number of states in the search of one key. Each takes a few hundred bytes.
@@ -25,7 +25,7 @@ pub fn check(history: &History) -> Verdict {
         let Some(mut model) = StoreModel::new(operations) else { return no_revisions() };
         return match search_model(&mut model, history, &all, None, MAX_STATES) {
             Some(verdict) => verdict,
-            None => Verdict::Linearizable { how: How::Search { keys: 1 }, operations: judged },
+            None => Verdict::Linearizable { how: CheckMethod::Search { keys: 1 }, operations: judged },
         };
     }
     let mut keys: BTreeMap<&Text, Vec<usize>> = BTreeMap::new();
@@ -54,11 +54,12 @@ pub fn check(history: &History) -> Verdict {
         }
         keys = left;
     }
-    undecided.unwrap_or(Verdict::Linearizable { how: How::Search { keys: searched }, operations: judged })
+    undecided
+        .unwrap_or(Verdict::Linearizable { how: CheckMethod::Search { keys: searched }, operations: judged })
 }
 
 fn no_revisions() -> Verdict {
-    Verdict::Undecided("a condition names a revision, but not every answer contains one".to_owned())
+    Verdict::Undecided("a condition names a revision, but not every response contains one".to_owned())
 }
 
 /// Returns `None` if linearizable.

@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 /// One event of a log.
 struct Event {
     client: u64,
-    what: What,
+    what: EventKind,
     kind: Kind,
     condition: Option<Condition>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum What {
+enum EventKind {
     Called,
     Done,
     /// The operation was not executed, or its condition did not hold.
@@ -45,7 +45,7 @@ pub fn register(text: &str) -> Result<History, FormatError> {
                 (Kind::Put { key, value: to.into() }, Some(Condition::Value(from.into())))
             }
             // A timeout does not repeat the request.
-            ":cas" if what == What::Unknown => (Kind::Put { key, value: value.into() }, None),
+            ":cas" if what == EventKind::Unknown => (Kind::Put { key, value: value.into() }, None),
             _ => return None,
         };
         Some(Event { client, what, kind, condition })
@@ -78,12 +78,12 @@ pub fn key_value(text: &str) -> Result<History, FormatError> {
     })
 }
 
-fn what(word: &str) -> Option<What> {
+fn what(word: &str) -> Option<EventKind> {
     Some(match word {
-        ":invoke" => What::Called,
-        ":ok" => What::Done,
-        ":fail" => What::Failed,
-        ":info" => What::Unknown,
+        ":invoke" => EventKind::Called,
+        ":ok" => EventKind::Done,
+        ":fail" => EventKind::Failed,
+        ":info" => EventKind::Unknown,
         _ => return None,
     })
 }
@@ -95,7 +95,7 @@ fn read(text: &str, event: impl Fn(&str) -> Option<Event>) -> Result<History, Fo
         let wrong = |why: &str| FormatError::Line { line: at + 1, why: why.to_owned() };
         let time = at as u64;
         let event = event(line).ok_or_else(|| wrong("not an event in this format"))?;
-        if event.what == What::Called {
+        if event.what == EventKind::Called {
             let operation = Operation {
                 client: event.client,
                 kind: event.kind,
@@ -112,15 +112,15 @@ fn read(text: &str, event: impl Fn(&str) -> Option<Event>) -> Result<History, Fo
             operations.push(operation);
             continue;
         }
-        let called = open.remove(&event.client).ok_or_else(|| wrong("an answer without a request"))?;
+        let called = open.remove(&event.client).ok_or_else(|| wrong("a response without a request"))?;
         let operation = &mut operations[called];
-        if event.what == What::Unknown {
+        if event.what == EventKind::Unknown {
             continue;
         }
         operation.return_ns = Some(time);
         operation.outcome = match event.what {
-            What::Failed if operation.condition.is_some() => Outcome::ConditionFailed,
-            What::Failed => Outcome::NotApplied,
+            EventKind::Failed if operation.condition.is_some() => Outcome::ConditionFailed,
+            EventKind::Failed => Outcome::NotApplied,
             _ => Outcome::Ok,
         };
         if let Kind::Get { .. } = operation.kind {
@@ -146,7 +146,7 @@ mod tests {
             ["get register -> 3", "put register = 0 if = 1 -> unknown", "put register = 2 -> unknown"]
         );
         assert_eq!((history.operations[0].call_ns, history.operations[0].return_ns), (0, Some(2)));
-        assert!(register("INFO  jepsen.util - 0\t:ok\t:read\tnil").is_err(), "an answer without a request");
+        assert!(register("INFO  jepsen.util - 0\t:ok\t:read\tnil").is_err(), "a response without a request");
         assert!(register("hello").is_err());
     }
 

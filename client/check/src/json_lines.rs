@@ -50,7 +50,7 @@ struct Line {
     call_ns: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     return_ns: Option<u64>,
-    outcome: Told,
+    outcome: RawOutcome,
     #[serde(skip_serializing_if = "Option::is_none")]
     revision: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -90,7 +90,7 @@ struct Part {
 
 #[derive(Serialize, Deserialize, Clone, Copy)]
 #[serde(rename_all = "snake_case")]
-enum Told {
+enum RawOutcome {
     Ok,
     ConditionFailed,
     NotApplied,
@@ -179,10 +179,10 @@ fn operation(line: Line) -> Result<Operation, &'static str> {
     let key = key.unwrap_or_default();
     let value = text(line.value);
     let outcome = match line.outcome {
-        Told::Ok => Outcome::Ok,
-        Told::ConditionFailed => Outcome::ConditionFailed,
-        Told::NotApplied => Outcome::NotApplied,
-        Told::Unknown => Outcome::Unknown,
+        RawOutcome::Ok => Outcome::Ok,
+        RawOutcome::ConditionFailed => Outcome::ConditionFailed,
+        RawOutcome::NotApplied => Outcome::NotApplied,
+        RawOutcome::Unknown => Outcome::Unknown,
     };
     if has_key == matches!(line.op, Op::Clear | Op::Txn) {
         return Err("every operation except clear and txn needs a key");
@@ -217,10 +217,10 @@ fn operation(line: Line) -> Result<Operation, &'static str> {
         return Err("condition_failed needs a condition");
     }
     if is_txn && outcome == Outcome::Ok && line.succeeded.is_none() {
-        return Err("an answered txn needs `succeeded`");
+        return Err("a completed txn needs `succeeded`");
     }
     if operation.is_decided() && operation.return_ns.is_none() {
-        return Err("an answered operation needs a return_ns");
+        return Err("a completed operation needs a return_ns");
     }
     if !is_ordered(&operation) {
         return Err("return_ns is before call_ns");
@@ -260,10 +260,10 @@ pub fn write(operation: &Operation) -> String {
         call_ns: operation.call_ns,
         return_ns: operation.return_ns,
         outcome: match operation.outcome {
-            Outcome::Ok => Told::Ok,
-            Outcome::ConditionFailed => Told::ConditionFailed,
-            Outcome::NotApplied => Told::NotApplied,
-            Outcome::Unknown => Told::Unknown,
+            Outcome::Ok => RawOutcome::Ok,
+            Outcome::ConditionFailed => RawOutcome::ConditionFailed,
+            Outcome::NotApplied => RawOutcome::NotApplied,
+            Outcome::Unknown => RawOutcome::Unknown,
         },
         revision: operation.revision,
         key_revision: operation.key_revision,

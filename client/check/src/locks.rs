@@ -3,7 +3,7 @@
 //! - Tokens are unique and increase: a token that was requested after another was granted is higher.
 //! - Writes are fenced: in order of revision, all writes under a token precede all writes under a higher one.
 
-use crate::watch::Wrong;
+use crate::watch::GuaranteeViolation;
 use std::collections::BTreeSet;
 
 /// An acquisition of the lock.
@@ -27,10 +27,10 @@ pub struct Fenced {
 }
 
 /// Checks all acquisitions and fenced writes of one lock.
-pub fn check(held: &[Held], fenced: &[Fenced]) -> Result<(), Wrong> {
+pub fn check(held: &[Held], fenced: &[Fenced]) -> Result<(), GuaranteeViolation> {
     let mut tokens = BTreeSet::new();
     if let Some(twice) = held.iter().find(|one| !tokens.insert(one.token)) {
-        return Err(Wrong(format!("two holders had token {}", twice.token)));
+        return Err(GuaranteeViolation(format!("two holders had token {}", twice.token)));
     }
     let (mut by_call, mut by_return) = (held.to_vec(), held.to_vec());
     by_call.sort_unstable_by_key(|one| one.call_ns);
@@ -42,13 +42,16 @@ pub fn check(held: &[Held], fenced: &[Fenced]) -> Result<(), Wrong> {
             highest = before.token.max(highest);
         }
         if one.token <= highest {
-            return Err(Wrong(format!("token {} was requested after {highest} had been given", one.token)));
+            return Err(GuaranteeViolation(format!(
+                "token {} was requested after {highest} had been given",
+                one.token
+            )));
         }
     }
     let mut fenced = fenced.to_vec();
     fenced.sort_unstable_by_key(|one| one.revision);
     match fenced.windows(2).find(|pair| pair[1].token < pair[0].token) {
-        Some([before, after]) => Err(Wrong(format!(
+        Some([before, after]) => Err(GuaranteeViolation(format!(
             "at revision {}, token {} wrote, although the higher {} had already written at {}",
             after.revision, after.token, before.token, before.revision
         ))),

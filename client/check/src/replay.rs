@@ -23,7 +23,7 @@ mod walk;
 
 use self::plan::Plan;
 use crate::history::{History, Kind, Outcome, Step, Text};
-use crate::verdict::{How, Verdict};
+use crate::verdict::{CheckMethod, Verdict};
 use crate::watch::Changes;
 
 /// How many revisions, beyond one pass, may be replayed while searching for the writes that created the missing ones.
@@ -56,7 +56,7 @@ pub fn check(history: &History) -> Verdict {
     match changes(history) {
         Ok(_) => {
             let operations = history.operations.iter().filter(|operation| operation.counts()).count();
-            Verdict::Linearizable { how: How::Replay, operations }
+            Verdict::Linearizable { how: CheckMethod::Replay, operations }
         }
         Err(verdict) => verdict,
     }

@@ -8,7 +8,7 @@ pub enum Verdict {
     /// There is a valid order.
     Linearizable {
         /// The method that found the order.
-        how: How,
+        how: CheckMethod,
         /// The number of operations checked.
         operations: usize,
     },
@@ -20,7 +20,7 @@ pub enum Verdict {
 
 /// The method that found an order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum How {
+pub enum CheckMethod {
     /// A replay in the order of the revisions in the responses.
     Replay,
     /// A backtracking search.

@@ -18,10 +18,10 @@ pub type Changes<K, V> = BTreeMap<u64, BTreeMap<K, Option<V>>>;
 /// A violation, described in a sentence.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Wrong(pub(crate) String);
+pub struct GuaranteeViolation(pub(crate) String);
 
 macro_rules! wrong {
-    ($($what:tt)*) => { return Err(Wrong(format!($($what)*))) };
+    ($($what:tt)*) => { return Err(GuaranteeViolation(format!($($what)*))) };
 }
 
 /// A watcher, over all its connections.
@@ -52,7 +52,7 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
         revision: u64,
         key: &K,
         value: Option<&V>,
-    ) -> Result<(), Wrong> {
+    ) -> Result<(), GuaranteeViolation> {
         if revision <= self.complete {
             wrong!("revision {revision} comes after everything up to {} had arrived", self.complete);
         }
@@ -67,7 +67,7 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
                 wrong!("key {key:?} is reported as {value:?} at {revision}, but was {changed:?}")
             }
             Some(_) if !wants(key, value.is_some()) => {
-                wrong!("the watcher did not ask for key {key:?} at {revision}, which is now {value:?}")
+                wrong!("the watcher does not watch key {key:?} at {revision}, which is now {value:?}")
             }
             Some(_) => {}
         }
@@ -84,7 +84,7 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
         changes: &Changes<K, V>,
         wants: impl Fn(&K, bool) -> bool,
         revision: u64,
-    ) -> Result<(), Wrong> {
+    ) -> Result<(), GuaranteeViolation> {
         let Some((open, keys)) = self.open.take().filter(|(open, _)| *open == revision) else {
             wrong!("revision {revision} ends without any change")
         };
@@ -103,7 +103,7 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
         changes: &Changes<K, V>,
         wants: impl Fn(&K, bool) -> bool,
         revision: u64,
-    ) -> Result<(), Wrong> {
+    ) -> Result<(), GuaranteeViolation> {
         if let Some((open, _)) = self.open {
             wrong!("progress up to {revision} comes in the middle of {open}");
         }
@@ -125,7 +125,7 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
         changes: &Changes<K, V>,
         wants: impl Fn(&K, bool) -> bool,
         through: u64,
-    ) -> Result<(), Wrong> {
+    ) -> Result<(), GuaranteeViolation> {
         if through <= self.complete {
             return Ok(());
         }
@@ -161,7 +161,7 @@ mod tests {
         revision: u64,
         key: &'static str,
         value: Option<u32>,
-    ) -> Result<(), Wrong> {
+    ) -> Result<(), GuaranteeViolation> {
         watcher.event(&changes(), all, revision, &key, value.as_ref())
     }
 
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn each_promise_can_be_broken() {
-        type Story = fn(&mut Watcher<&'static str>) -> Result<(), Wrong>;
+        type Story = fn(&mut Watcher<&'static str>) -> Result<(), GuaranteeViolation>;
         let broken: [(&str, Story); 10] = [
             ("missing before 3", |w| event(w, 3, "a", None)),
             ("missing before 6", |w| w.progress(&changes(), all, 5)),
@@ -206,7 +206,7 @@ mod tests {
         }
         let only_b = |key: &&'static str, _: bool| *key == "b";
         let unasked = Watcher::new(1).event(&changes(), only_b, 2, &"a", Some(&2));
-        assert!(unasked.unwrap_err().to_string().contains("did not ask"));
+        assert!(unasked.unwrap_err().to_string().contains("does not watch"));
         assert!(Watcher::<&str>::new(1).end(&changes(), all, 2).is_err());
     }
 }

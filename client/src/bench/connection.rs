@@ -23,7 +23,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 /// The reason why a request got no response.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum NoAnswer {
+pub(super) enum RequestError {
     #[error("no connection: {0}")]
     Connect(#[from] std::io::Error),
     #[error("{0}")]
@@ -34,7 +34,7 @@ pub(super) enum NoAnswer {
 
 /// A response with its complete body.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct BenchResponse {
     pub(super) status: u16,
     pub(super) body: Bytes,
 }
@@ -71,13 +71,13 @@ async fn dial(endpoint: &str) -> io::Result<Stream> {
 
 impl Connection {
     /// Connects to `endpoint`, which is `HOST:PORT` or `https://HOST:PORT`.
-    pub(super) async fn open(endpoint: &str) -> Result<Connection, NoAnswer> {
+    pub(super) async fn open(endpoint: &str) -> Result<Connection, RequestError> {
         let (sender, driver) = http1::handshake(TokioIo::new(dial(endpoint).await?)).await?;
         Ok(Connection { sender, driver: Box::pin(driver) })
     }
 
     /// Sends one request and reads the whole response.
-    pub(super) async fn exchange(&mut self, prepared: &Prepared) -> Result<Answer, NoAnswer> {
+    pub(super) async fn exchange(&mut self, prepared: &Prepared) -> Result<BenchResponse, RequestError> {
         let Connection { sender, driver } = self;
         let mut request = Request::new(Full::new(prepared.body.clone()));
         *request.method_mut() = prepared.method.clone();
@@ -87,7 +87,7 @@ impl Connection {
             sender.ready().await?;
             let response = sender.send_request(request).await?;
             let status = response.status().as_u16();
-            Ok(Answer { status, body: whole(response.into_body()).await? })
+            Ok(BenchResponse { status, body: whole(response.into_body()).await? })
         });
         // Poll hyper's request future and its connection driver in the same task, to avoid a cross-task wakeup per
         // request.
@@ -98,7 +98,7 @@ impl Connection {
             let ended = driver.as_mut().poll(cx);
             match (answering.as_mut().poll(cx), ended) {
                 (Poll::Pending, Poll::Ready(ended)) => Poll::Ready(Err(match ended {
-                    Ok(()) => NoAnswer::Ended,
+                    Ok(()) => RequestError::Ended,
                     Err(error) => error.into(),
                 })),
                 (answered, _) => answered,

@@ -3,7 +3,7 @@
 use super::error::CliError;
 use super::input;
 use super::output::Output;
-use balsa_check::verdict::How;
+use balsa_check::verdict::CheckMethod;
 use balsa_check::{Verdict, check, json_lines, picture};
 use std::path::Path;
 
@@ -19,9 +19,9 @@ pub(super) fn run(
     match check(&history) {
         Verdict::Linearizable { how, operations } => {
             let how = match how {
-                How::Replay => "replayed in order of revision".to_owned(),
-                How::Search { keys: 1 } => "an order was found".to_owned(),
-                How::Search { keys } => format!("an order was found for each of {keys} keys"),
+                CheckMethod::Replay => "replayed in order of revision".to_owned(),
+                CheckMethod::Search { keys: 1 } => "an order was found".to_owned(),
+                CheckMethod::Search { keys } => format!("an order was found for each of {keys} keys"),
             };
             output.bytes(format!("linearizable: {operations} operations, {how}\n").as_bytes());
             Ok(())

@@ -124,7 +124,7 @@ impl<T: Tickets> Engine<T> {
         let under_way = self.admins.waiting.len() + self.admins.forwarded.len() + self.admins.appended.len();
         if under_way >= MAX_ADMIN_REQUESTS {
             let error = Unavailable::Overloaded { what: "too many pending membership requests" }.into();
-            return self.effects.push(Effect::AnswerAdmin(ticket, Err(error)));
+            return self.effects.push(Effect::ReplyAdmin(ticket, Err(error)));
         }
         self.dispatch_admin(LocalRequest {
             ticket,
@@ -179,7 +179,7 @@ impl<T: Tickets> Engine<T> {
                 self.admins.waiting.push_back(pending.defer(later_ms, Unavailable::NoLeader.into()));
             }
             AdminResult::Busy => self.admins.waiting.push_back(pending.defer(later_ms, AdminError::Busy)),
-            other => self.effects.push(Effect::AnswerAdmin(pending.ticket, to_answer(other))),
+            other => self.effects.push(Effect::ReplyAdmin(pending.ticket, to_answer(other))),
         }
     }
 
@@ -190,7 +190,7 @@ impl<T: Tickets> Engine<T> {
         for pending in self.admins.forwarded.take_if(|leader, _| leader == peer) {
             match pending.request {
                 AdminRequest::TransferLeadership { .. } => {
-                    self.effects.push(Effect::AnswerAdmin(pending.ticket, Err(AdminError::Unknown { why })));
+                    self.effects.push(Effect::ReplyAdmin(pending.ticket, Err(AdminError::Unknown { why })));
                 }
                 _ => self.admins.waiting.push_back(pending.defer(0, AdminError::Unknown { why })),
             }
@@ -210,7 +210,7 @@ impl<T: Tickets> Engine<T> {
                     _ => Unavailable::Removed { ask: ask.to_string() }.into(),
                 })
             };
-            self.effects.push(Effect::AnswerAdmin(waiting.ticket, answer));
+            self.effects.push(Effect::ReplyAdmin(waiting.ticket, answer));
         }
     }
 
@@ -441,14 +441,14 @@ impl<T: Tickets> Engine<T> {
         let now = self.now_ms;
         for pending in std::mem::take(&mut self.admins.waiting) {
             if pending.deadline_ms <= now {
-                self.effects.push(Effect::AnswerAdmin(pending.ticket, Err(pending.failure)));
+                self.effects.push(Effect::ReplyAdmin(pending.ticket, Err(pending.failure)));
             } else {
                 self.admins.waiting.push_back(pending);
             }
         }
         for pending in self.admins.forwarded.take_if(|_, pending| pending.deadline_ms <= now) {
             let error = AdminError::Unknown { why: "the leader did not answer in time" };
-            self.effects.push(Effect::AnswerAdmin(pending.ticket, Err(error)));
+            self.effects.push(Effect::ReplyAdmin(pending.ticket, Err(error)));
         }
         let is_late = |requester: &Requester<T>| matches!(requester, Requester::Local { deadline_ms, .. } if *deadline_ms <= now);
         let mut late = self.admins.appended.take_if(is_late);
@@ -503,7 +503,7 @@ impl<T: Tickets> Engine<T> {
     fn answer_admin(&mut self, requester: Requester<T>, result: AdminResult) {
         match requester {
             Requester::Local { ticket, .. } => {
-                self.effects.push(Effect::AnswerAdmin(ticket, to_answer(result)))
+                self.effects.push(Effect::ReplyAdmin(ticket, to_answer(result)))
             }
             Requester::Peer { node, id } => {
                 self.effects.push(Effect::Send { to: node, message: PeerMessage::AdminReply { id, result } });

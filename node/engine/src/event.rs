@@ -147,11 +147,11 @@ pub enum Effect<T: Tickets> {
     /// Apply these contiguous committed entries to the store, then respond to the callers that are waiting for them.
     Apply(Vec<Committed<T>>),
     /// Respond to a write.
-    AnswerWrite(T::Write, Result<Reply, WriteError>),
+    ReplyWrite(T::Write, Result<Reply, WriteError>),
     /// Respond to a read. `Ok` means that reading the local store is now linearizable.
-    AnswerRead(T::Read, Result<(), ReadError>),
+    ReplyRead(T::Read, Result<(), ReadError>),
     /// Respond to a membership change or leadership transfer.
-    AnswerAdmin(T::Admin, Result<AdminReply, AdminError>),
+    ReplyAdmin(T::Admin, Result<AdminReply, AdminError>),
     /// Keep connections to exactly these peers. Each address is `host:port`, or a comma-separated list of them to try
     /// in order.
     SetPeers(Vec<(NodeId, String)>),
@@ -185,7 +185,7 @@ pub enum Effect<T: Tickets> {
     },
     /// Respond to a snapshot offer. If it is accepted, start or resume the transfer, install the snapshot, and report
     /// [`Event::SnapshotInstalled`].
-    AnswerOffer {
+    ReplyOffer {
         /// The peer that made the offer.
         from: NodeId,
         /// The transfer ID and the snapshot's metadata.

@@ -128,7 +128,7 @@ impl<T: Tickets> Engine<T> {
         let held_by = self.held_by(|told| told.is_some_and(|told| told < needed));
         if !held_by.is_empty() {
             let error = write.failure(WriteError::FeatureLevel { needed, level: self.level(), held_by });
-            self.effects.push(Effect::AnswerWrite(write.ticket, Err(error)));
+            self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
             return None;
         }
         match self.route_to_leader() {

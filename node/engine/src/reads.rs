@@ -59,7 +59,7 @@ impl<T: Tickets> Engine<T> {
     pub(super) fn handle_read(&mut self, ticket: T::Read, deadline_ms: u64) {
         if self.reads.count >= self.config.max_reads {
             let error = Unavailable::Overloaded { what: "too many pending reads" }.into();
-            return self.effects.push(Effect::AnswerRead(ticket, Err(error)));
+            return self.effects.push(Effect::ReplyRead(ticket, Err(error)));
         }
         self.reads.count += 1;
         self.reads.arrived.push(Read { ticket, deadline_ms });
@@ -156,7 +156,7 @@ impl<T: Tickets> Engine<T> {
     fn release_reads(&mut self, reads: Vec<Read<T>>, index: Index) {
         if index <= self.applied {
             self.reads.count -= reads.len();
-            self.effects.extend(reads.into_iter().map(|read| Effect::AnswerRead(read.ticket, Ok(()))));
+            self.effects.extend(reads.into_iter().map(|read| Effect::ReplyRead(read.ticket, Ok(()))));
         } else {
             self.reads.confirmed.entry(index).or_default().extend(reads);
         }
@@ -170,7 +170,7 @@ impl<T: Tickets> Engine<T> {
             }
             let reads = first.remove();
             self.reads.count -= reads.len();
-            self.effects.extend(reads.into_iter().map(|read| Effect::AnswerRead(read.ticket, Ok(()))));
+            self.effects.extend(reads.into_iter().map(|read| Effect::ReplyRead(read.ticket, Ok(()))));
         }
     }
 
@@ -195,7 +195,7 @@ impl<T: Tickets> Engine<T> {
         self.reads.count -= refused.len();
         for read in refused {
             let error = if no_leader { Unavailable::NoLeader.into() } else { ReadError::NotConfirmed };
-            self.effects.push(Effect::AnswerRead(read.ticket, Err(error)));
+            self.effects.push(Effect::ReplyRead(read.ticket, Err(error)));
         }
     }
 
@@ -205,7 +205,7 @@ impl<T: Tickets> Engine<T> {
         self.reads.count -= refused.len();
         for read in refused {
             let error = Unavailable::Removed { ask: ask.to_string() }.into();
-            self.effects.push(Effect::AnswerRead(read.ticket, Err(error)));
+            self.effects.push(Effect::ReplyRead(read.ticket, Err(error)));
         }
     }
 

@@ -158,7 +158,7 @@ impl<T: Tickets> Engine<T> {
             SnapshotDecision::Stale if offer.meta.index <= self.raft.commit_index() => OfferDecision::Held,
             SnapshotDecision::Stale => OfferDecision::Refuse,
         };
-        self.effects.push(Effect::AnswerOffer { from, offer, decision });
+        self.effects.push(Effect::ReplyOffer { from, offer, decision });
     }
 
     /// Resets the log and the engine's state after the store has durably installed a snapshot.

@@ -140,7 +140,7 @@ fn forwarded_id(effects: &[Effect<Numbers>]) -> Option<u64> {
 
 fn answers(effects: Vec<Effect<Numbers>>) -> Vec<WriteError> {
     let answer = |effect| match effect {
-        Effect::AnswerWrite(5, Err(error)) => Some(error),
+        Effect::ReplyWrite(5, Err(error)) => Some(error),
         _ => None,
     };
     effects.into_iter().filter_map(answer).collect()

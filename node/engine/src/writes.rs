@@ -84,7 +84,7 @@ impl<T: Tickets> Engine<T> {
     ) {
         if self.writes.len() >= self.config.max_writes {
             let error = Unavailable::Overloaded { what: "too many pending writes" }.into();
-            return self.effects.push(Effect::AnswerWrite(ticket, Err(error)));
+            return self.effects.push(Effect::ReplyWrite(ticket, Err(error)));
         }
         self.dispatch_write(PendingWrite { ticket, command, repeatable, deadline_ms, maybe_applied: false });
     }
@@ -118,13 +118,13 @@ impl<T: Tickets> Engine<T> {
     fn propose_local(&mut self, write: PendingWrite<T>) {
         if let Some(why) = self.storage_full_reason(&write.command) {
             let error = write.failure(WriteError::StorageFull { why });
-            return self.effects.push(Effect::AnswerWrite(write.ticket, Err(error)));
+            return self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
         }
         if self.is_throttled_for_snapshots(write.command.len()) {
             let error = write.failure(
                 Unavailable::Overloaded { what: "writes are throttled while a member catches up" }.into(),
             );
-            return self.effects.push(Effect::AnswerWrite(write.ticket, Err(error)));
+            return self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
         }
         match self.propose_stamped(write.command.clone()) {
             Ok((term, index)) => {
@@ -134,7 +134,7 @@ impl<T: Tickets> Engine<T> {
             }
             Err(ProposeError::Overloaded) => {
                 let error = write.failure(Unavailable::Overloaded { what: "uncommitted bytes" }.into());
-                self.effects.push(Effect::AnswerWrite(write.ticket, Err(error)));
+                self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
             }
             Err(ProposeError::NotLeader { .. } | ProposeError::Transferring) => {
                 self.writes.waiting.push_back(write)
@@ -202,7 +202,7 @@ impl<T: Tickets> Engine<T> {
             }
             ForwardResult::Unknown => Err(WriteError::Unknown { why: "the leader lost track of the write" }),
         };
-        self.effects.push(Effect::AnswerWrite(write.ticket, answer));
+        self.effects.push(Effect::ReplyWrite(write.ticket, answer));
     }
 
     /// Requeues a forwarded write that never left this node.
@@ -221,7 +221,7 @@ impl<T: Tickets> Engine<T> {
                 let error = WriteError::Unknown {
                     why: "the connection to the leader broke after the write was sent",
                 };
-                self.effects.push(Effect::AnswerWrite(write.ticket, Err(error)));
+                self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
             }
         }
     }
@@ -253,7 +253,7 @@ impl<T: Tickets> Engine<T> {
                 } else {
                     WriteError::Unknown { why: "leadership was lost while the write was pending" }
                 };
-                self.effects.push(Effect::AnswerWrite(ticket, Err(error)));
+                self.effects.push(Effect::ReplyWrite(ticket, Err(error)));
             }
             Origin::Peer { node, id } => {
                 let result = if is_overwritten { ForwardResult::Refused } else { ForwardResult::Unknown };
@@ -267,7 +267,7 @@ impl<T: Tickets> Engine<T> {
     pub(super) fn reject_writes_as_removed(&mut self, ask: &str) {
         for write in std::mem::take(&mut self.writes.waiting) {
             let error = write.failure(Unavailable::Removed { ask: ask.to_string() }.into());
-            self.effects.push(Effect::AnswerWrite(write.ticket, Err(error)));
+            self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
         }
     }
 
@@ -278,7 +278,7 @@ impl<T: Tickets> Engine<T> {
             for write in std::mem::take(&mut self.writes.waiting) {
                 if write.deadline_ms <= now {
                     let error = write.failure(self.timeout_error(&write.command));
-                    self.effects.push(Effect::AnswerWrite(write.ticket, Err(error)));
+                    self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
                 } else {
                     self.writes.waiting.push_back(write);
                 }
@@ -288,13 +288,13 @@ impl<T: Tickets> Engine<T> {
             let error = WriteError::Unknown {
                 why: "the leader did not confirm the write in time; it may lack a quorum",
             };
-            self.effects.push(Effect::AnswerWrite(write.ticket, Err(error)));
+            self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
         }
         for proposed in self.writes.proposed.take_if(|proposed| proposed.deadline_ms <= now) {
             // A forwarded write needs no response: the follower enforces its own deadline.
             if let Origin::Local(ticket) = proposed.origin {
                 let error = WriteError::Unknown { why: "no quorum acknowledged the write in time" };
-                self.effects.push(Effect::AnswerWrite(ticket, Err(error)));
+                self.effects.push(Effect::ReplyWrite(ticket, Err(error)));
             }
         }
     }

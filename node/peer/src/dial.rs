@@ -11,7 +11,7 @@
 use super::backoff::{Backoff, jitter};
 use super::body::LaneBody;
 use super::control::host_header;
-use super::handshake::{ADDRESS, CLUSTER, Hello, PROTOCOL, REFUSED, Refusal, hex};
+use super::handshake::{ADDRESS, CLUSTER, HandshakeRejection, Hello, PROTOCOL, REFUSED, hex};
 use super::inbound::Arrival;
 use super::lane::Lane;
 use super::{Inbox, LaneKind, LocalIdentity, PeerConfig};
@@ -99,7 +99,7 @@ enum DialOutcome {
     /// The peer could not be reached, or did not respond in time.
     Failed(String),
     /// The receiver rejected the handshake.
-    Refused(Refusal, String),
+    Refused(HandshakeRejection, String),
     /// The stream opened, and broke later.
     Broke { open_for: Duration, why: String },
 }
@@ -159,7 +159,9 @@ impl<I: Inbox> Dialer<I> {
                 continue;
             };
             self.log(&name, &end, &mut troubled);
-            if let (DialOutcome::Refused(Refusal::Removed, _), LaneKind::Message) = (&end, self.lane.kind) {
+            if let (DialOutcome::Refused(HandshakeRejection::Removed, _), LaneKind::Message) =
+                (&end, self.lane.kind)
+            {
                 self.inbox.removed(self.node).await;
             }
             let wait = self.wait_after(&end, &mut backoff);
@@ -198,7 +200,7 @@ impl<I: Inbox> Dialer<I> {
                 info!(%peer, lane, name, why, stood_for_ms = open_for.as_millis() as u64, "peer stream broke");
             }
             // Expected while the peer is starting or joining.
-            DialOutcome::Refused(Refusal::NotReady, text) if first => {
+            DialOutcome::Refused(HandshakeRejection::NotReady, text) if first => {
                 info!(%peer, lane, name, text, "peer is not ready for the stream");
             }
             DialOutcome::Refused(refusal, text) if first => {
@@ -233,7 +235,7 @@ impl<I: Inbox> Dialer<I> {
                     DialOutcome::Failed(why) => failed = Some(DialOutcome::Failed(why)),
                     DialOutcome::Refused(refusal, text) => {
                         self.lane.counters.refused.count(refusal);
-                        if refusal == Refusal::Removed {
+                        if refusal == HandshakeRejection::Removed {
                             // Removal is final, so other addresses do not matter.
                             return DialOutcome::Refused(refusal, text);
                         }
@@ -372,16 +374,17 @@ fn port(name: &str) -> Option<u16> {
 
 async fn refusal(response: Response<Incoming>, cluster: u64, limit: Duration) -> DialOutcome {
     let status = response.status();
-    let named = response.headers().get(REFUSED).and_then(|name| Refusal::from_name(name.as_bytes()));
+    let named =
+        response.headers().get(REFUSED).and_then(|name| HandshakeRejection::from_name(name.as_bytes()));
     // Acting on a removal is irreversible, so accept that rejection only from a node of this cluster.
     let of_cluster = response.headers().get(CLUSTER).is_some_and(|of| *of == hex(cluster));
-    let named = named.filter(|refusal| *refusal != Refusal::Removed || of_cluster);
+    let named = named.filter(|refusal| *refusal != HandshakeRejection::Removed || of_cluster);
     let body = Limited::new(response.into_body(), REFUSAL_TEXT_BYTES_MAX).collect();
     let text = match timeout(limit, body).await {
         Ok(Ok(body)) => String::from_utf8_lossy(&body.to_bytes()).into_owned(),
         Ok(Err(_)) | Err(_) => String::new(),
     };
-    DialOutcome::Refused(named.unwrap_or(Refusal::Foreign), format!("{status}: {text}"))
+    DialOutcome::Refused(named.unwrap_or(HandshakeRejection::Foreign), format!("{status}: {text}"))
 }
 
 /// Waits for the peer's next inbound stream. Stays pending if the channel is closed, so that the other `select!`

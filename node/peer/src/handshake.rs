@@ -41,7 +41,7 @@ pub struct LocalIdentity {
 
 /// The reason why a stream's handshake was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
-pub enum Refusal {
+pub enum HandshakeRejection {
     /// A handshake header is missing or is not a number.
     Malformed,
     /// The two nodes use different protocol versions.
@@ -64,39 +64,39 @@ pub enum Refusal {
     Key,
 }
 
-impl Refusal {
+impl HandshakeRejection {
     /// All rejection reasons, in declaration order.
-    pub const ALL: [Refusal; 10] = [
-        Refusal::Malformed,
-        Refusal::Protocol,
-        Refusal::Cluster,
-        Refusal::Receiver,
-        Refusal::Itself,
-        Refusal::Removed,
-        Refusal::Superseded,
-        Refusal::NotReady,
-        Refusal::Foreign,
-        Refusal::Key,
+    pub const ALL: [HandshakeRejection; 10] = [
+        HandshakeRejection::Malformed,
+        HandshakeRejection::Protocol,
+        HandshakeRejection::Cluster,
+        HandshakeRejection::Receiver,
+        HandshakeRejection::Itself,
+        HandshakeRejection::Removed,
+        HandshakeRejection::Superseded,
+        HandshakeRejection::NotReady,
+        HandshakeRejection::Foreign,
+        HandshakeRejection::Key,
     ];
 
     /// Returns the reason's name in problem codes, logs and metric labels.
     pub fn name(self) -> &'static str {
         match self {
-            Refusal::Malformed => "malformed",
-            Refusal::Protocol => "protocol",
-            Refusal::Cluster => "cluster",
-            Refusal::Receiver => "receiver",
-            Refusal::Itself => "itself",
-            Refusal::Removed => "removed",
-            Refusal::Superseded => "superseded",
-            Refusal::NotReady => "not_ready",
-            Refusal::Foreign => "foreign",
-            Refusal::Key => "key",
+            HandshakeRejection::Malformed => "malformed",
+            HandshakeRejection::Protocol => "protocol",
+            HandshakeRejection::Cluster => "cluster",
+            HandshakeRejection::Receiver => "receiver",
+            HandshakeRejection::Itself => "itself",
+            HandshakeRejection::Removed => "removed",
+            HandshakeRejection::Superseded => "superseded",
+            HandshakeRejection::NotReady => "not_ready",
+            HandshakeRejection::Foreign => "foreign",
+            HandshakeRejection::Key => "key",
         }
     }
 
-    pub(super) fn from_name(name: &[u8]) -> Option<Refusal> {
-        Refusal::ALL.into_iter().find(|refusal| refusal.name().as_bytes() == name)
+    pub(super) fn from_name(name: &[u8]) -> Option<HandshakeRejection> {
+        HandshakeRejection::ALL.into_iter().find(|refusal| refusal.name().as_bytes() == name)
     }
 
     pub(super) fn index(self) -> usize {
@@ -105,19 +105,20 @@ impl Refusal {
 
     /// Returns whether the same dial may succeed shortly afterwards.
     pub(super) fn is_transient(self) -> bool {
-        matches!(self, Refusal::NotReady | Refusal::Superseded)
+        matches!(self, HandshakeRejection::NotReady | HandshakeRejection::Superseded)
     }
 
     pub(super) fn status(self) -> StatusCode {
         match self {
-            Refusal::Malformed | Refusal::Protocol | Refusal::Itself | Refusal::Foreign => {
-                StatusCode::BAD_REQUEST
-            }
-            Refusal::Key => StatusCode::FORBIDDEN,
-            Refusal::Receiver => StatusCode::MISDIRECTED_REQUEST,
-            Refusal::Removed => StatusCode::GONE,
-            Refusal::Cluster | Refusal::Superseded => StatusCode::CONFLICT,
-            Refusal::NotReady => StatusCode::SERVICE_UNAVAILABLE,
+            HandshakeRejection::Malformed
+            | HandshakeRejection::Protocol
+            | HandshakeRejection::Itself
+            | HandshakeRejection::Foreign => StatusCode::BAD_REQUEST,
+            HandshakeRejection::Key => StatusCode::FORBIDDEN,
+            HandshakeRejection::Receiver => StatusCode::MISDIRECTED_REQUEST,
+            HandshakeRejection::Removed => StatusCode::GONE,
+            HandshakeRejection::Cluster | HandshakeRejection::Superseded => StatusCode::CONFLICT,
+            HandshakeRejection::NotReady => StatusCode::SERVICE_UNAVAILABLE,
         }
     }
 }
@@ -148,7 +149,7 @@ impl Hello {
         headers: &HeaderMap,
         local: Option<LocalIdentity>,
         was_removed: impl Fn(NodeId) -> bool,
-    ) -> Result<Hello, (Refusal, String)> {
+    ) -> Result<Hello, (HandshakeRejection, String)> {
         check_protocol(headers)?;
         let hello = Hello {
             cluster: number(headers, &CLUSTER, 16)?,
@@ -158,20 +159,29 @@ impl Hello {
             stream: number(headers, &STREAM, 10)?,
         };
         let Some(local) = local else {
-            return Err((Refusal::NotReady, "this node does not belong to a cluster yet".into()));
+            return Err((HandshakeRejection::NotReady, "this node does not belong to a cluster yet".into()));
         };
         if hello.cluster != local.cluster {
             let text = format!("this node belongs to cluster {:x}, not {:x}", local.cluster, hello.cluster);
-            return Err((Refusal::Cluster, text));
+            return Err((HandshakeRejection::Cluster, text));
         }
         if was_removed(hello.from) {
-            return Err((Refusal::Removed, format!("{} was removed from this cluster", hello.from)));
+            return Err((
+                HandshakeRejection::Removed,
+                format!("{} was removed from this cluster", hello.from),
+            ));
         }
         if hello.to != local.node {
-            return Err((Refusal::Receiver, format!("this node is {}, not {}", local.node, hello.to)));
+            return Err((
+                HandshakeRejection::Receiver,
+                format!("this node is {}, not {}", local.node, hello.to),
+            ));
         }
         if hello.from == local.node {
-            return Err((Refusal::Itself, format!("the sender {} is this node itself", hello.from)));
+            return Err((
+                HandshakeRejection::Itself,
+                format!("the sender {} is this node itself", hello.from),
+            ));
         }
         Ok(hello)
     }
@@ -181,13 +191,13 @@ pub(super) fn write_protocol(headers: &mut HeaderMap) {
     headers.insert(PROTOCOL, PROTOCOL_VERSION.into());
 }
 
-pub(super) fn check_protocol(headers: &HeaderMap) -> Result<(), (Refusal, String)> {
+pub(super) fn check_protocol(headers: &HeaderMap) -> Result<(), (HandshakeRejection, String)> {
     let protocol = number(headers, &PROTOCOL, 10)?;
     if protocol == PROTOCOL_VERSION {
         return Ok(());
     }
     let text = format!("this node speaks peer protocol {PROTOCOL_VERSION}, not {protocol}");
-    Err((Refusal::Protocol, text))
+    Err((HandshakeRejection::Protocol, text))
 }
 
 pub(super) fn hex(id: u64) -> HeaderValue {
@@ -195,13 +205,15 @@ pub(super) fn hex(id: u64) -> HeaderValue {
     HeaderValue::from_str(&text).unwrap_or_else(|_| unreachable!("{text} is visible ASCII"))
 }
 
-fn number(headers: &HeaderMap, name: &HeaderName, radix: u32) -> Result<u64, (Refusal, String)> {
+fn number(headers: &HeaderMap, name: &HeaderName, radix: u32) -> Result<u64, (HandshakeRejection, String)> {
     headers
         .get(name)
         .and_then(|value| value.to_str().ok())
         .filter(|text| !text.starts_with('+'))
         .and_then(|text| u64::from_str_radix(text, radix).ok())
-        .ok_or_else(|| (Refusal::Malformed, format!("the header {name} is missing or not a number")))
+        .ok_or_else(|| {
+            (HandshakeRejection::Malformed, format!("the header {name} is missing or not a number"))
+        })
 }
 
 #[cfg(test)]
@@ -218,7 +230,7 @@ mod tests {
         headers
     }
 
-    fn refusal(change: impl FnOnce(&mut HeaderMap)) -> (Refusal, String) {
+    fn refusal(change: impl FnOnce(&mut HeaderMap)) -> (HandshakeRejection, String) {
         Hello::check(&headers(change), Some(LOCAL), |id| id == NodeId(9)).unwrap_err()
     }
 
@@ -234,53 +246,60 @@ mod tests {
         let value = HeaderValue::from_static;
         assert_eq!(
             refusal(|h| _ = h.insert(PROTOCOL, value("2"))),
-            (Refusal::Protocol, "this node speaks peer protocol 1, not 2".into())
+            (HandshakeRejection::Protocol, "this node speaks peer protocol 1, not 2".into())
         );
         assert_eq!(
             refusal(|h| _ = h.insert(CLUSTER, value("abd"))),
-            (Refusal::Cluster, "this node belongs to cluster abc, not abd".into())
+            (HandshakeRejection::Cluster, "this node belongs to cluster abc, not abd".into())
         );
         assert_eq!(
             refusal(|h| _ = h.insert(TO, value("3"))),
-            (Refusal::Receiver, "this node is 2, not 3".into())
+            (HandshakeRejection::Receiver, "this node is 2, not 3".into())
         );
         assert_eq!(
             refusal(|h| _ = h.insert(FROM, value("2"))),
-            (Refusal::Itself, "the sender 2 is this node itself".into())
+            (HandshakeRejection::Itself, "the sender 2 is this node itself".into())
         );
         let removed = |headers: &mut HeaderMap| _ = headers.insert(FROM, value("9"));
-        assert_eq!(refusal(removed), (Refusal::Removed, "9 was removed from this cluster".into()));
+        assert_eq!(refusal(removed), (HandshakeRejection::Removed, "9 was removed from this cluster".into()));
         let removed_and_lost = |headers: &mut HeaderMap| {
             removed(headers);
             headers.insert(TO, value("3"));
         };
-        assert_eq!(refusal(removed_and_lost).0, Refusal::Removed, "whoever it looked for");
+        assert_eq!(refusal(removed_and_lost).0, HandshakeRejection::Removed, "whoever it looked for");
         let foreign = |headers: &mut HeaderMap| {
             removed(headers);
             headers.insert(CLUSTER, value("abd"));
         };
-        assert_eq!(refusal(foreign).0, Refusal::Cluster, "an identity of another cluster says nothing");
+        assert_eq!(
+            refusal(foreign).0,
+            HandshakeRejection::Cluster,
+            "an identity of another cluster says nothing"
+        );
         for name in [PROTOCOL, CLUSTER, FROM, TO, INCARNATION, STREAM] {
             let (missing, text) = refusal(|h| _ = h.remove(&name));
-            assert_eq!(missing, Refusal::Malformed);
+            assert_eq!(missing, HandshakeRejection::Malformed);
             assert!(text.contains(name.as_str()), "{text}");
             for garbage in ["", "-1", "+1", "1 2", "zz", "11111111111111111111111"] {
                 assert_eq!(
                     refusal(|h| _ = h.insert(&name, value(garbage))).0,
-                    Refusal::Malformed,
+                    HandshakeRejection::Malformed,
                     "{garbage}"
                 );
             }
         }
-        assert_eq!(Hello::check(&headers(|_| ()), None, |_| true).unwrap_err().0, Refusal::NotReady);
+        assert_eq!(
+            Hello::check(&headers(|_| ()), None, |_| true).unwrap_err().0,
+            HandshakeRejection::NotReady
+        );
     }
 
     #[test]
     fn names_are_unique_and_read_back() {
-        for refusal in Refusal::ALL {
-            assert_eq!(Refusal::from_name(refusal.name().as_bytes()), Some(refusal));
-            assert_eq!(Refusal::ALL[refusal.index()], refusal);
+        for refusal in HandshakeRejection::ALL {
+            assert_eq!(HandshakeRejection::from_name(refusal.name().as_bytes()), Some(refusal));
+            assert_eq!(HandshakeRejection::ALL[refusal.index()], refusal);
         }
-        assert_eq!(Refusal::from_name(b"nonsense"), None);
+        assert_eq!(HandshakeRejection::from_name(b"nonsense"), None);
     }
 }

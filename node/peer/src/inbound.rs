@@ -9,8 +9,8 @@
 
 use super::LaneKind;
 use super::frame::FrameError;
-use super::handshake::{Hello, Refusal};
-use super::stats::{InboundStats, ReceivedCounters, RefusalCounters};
+use super::handshake::{HandshakeRejection, Hello};
+use super::stats::{InboundStats, ReceivedCounters, RejectionCounters};
 use balsa_raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -71,7 +71,7 @@ struct Sender {
 pub(super) struct Counters {
     pub(super) connections: AtomicU64,
     accepted: AtomicU64,
-    pub(super) refused: RefusalCounters,
+    pub(super) refused: RejectionCounters,
     pub(super) over_limit: AtomicU64,
     frames_too_large: AtomicU64,
     frames_damaged: AtomicU64,
@@ -154,7 +154,7 @@ impl Inbound {
         hello: &Hello,
         lane: LaneKind,
         from: IpAddr,
-    ) -> Result<Admission, (Refusal, String)> {
+    ) -> Result<Admission, (HandshakeRejection, String)> {
         let age = (hello.incarnation, hello.stream);
         let mut state = self.lock();
         for other in LaneKind::ALL {
@@ -171,7 +171,7 @@ impl Inbound {
                 } else {
                     format!("{} has a newer stream", hello.from)
                 };
-                return Err((Refusal::Superseded, text));
+                return Err((HandshakeRejection::Superseded, text));
             }
         }
         for other in LaneKind::ALL {
@@ -292,7 +292,12 @@ mod tests {
 
     const HOME: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-    fn admit(inbound: &Inbound, lane: LaneKind, incarnation: u64, stream: u64) -> Result<Admission, Refusal> {
+    fn admit(
+        inbound: &Inbound,
+        lane: LaneKind,
+        incarnation: u64,
+        stream: u64,
+    ) -> Result<Admission, HandshakeRejection> {
         let hello = Hello { cluster: 1, from: NodeId(1), to: NodeId(2), incarnation, stream };
         inbound.admit(&hello, lane, HOME).map_err(|(refusal, _)| refusal)
     }
@@ -342,7 +347,7 @@ mod tests {
             [(LaneKind::Message, 5, 4), (LaneKind::Message, 5, 5), (LaneKind::Bulk, 4, 9)]
         {
             let refusal = admit(&inbound, lane, incarnation, stream).unwrap_err();
-            assert_eq!(refusal, Refusal::Superseded, "{lane:?} {incarnation} {stream}");
+            assert_eq!(refusal, HandshakeRejection::Superseded, "{lane:?} {incarnation} {stream}");
         }
         assert!(admit(&inbound, LaneKind::Bulk, 5, 1).is_ok(), "stream numbers count within a lane");
         drop(standing);

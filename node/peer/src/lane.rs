@@ -11,7 +11,7 @@
 //! - Every batch includes at least one queued request, so messages cannot starve requests.
 
 use super::LaneKind;
-use super::stats::{LaneStats, RefusalCounters};
+use super::stats::{LaneStats, RejectionCounters};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -62,7 +62,7 @@ pub(super) struct LaneCounters {
     dropped_frames: AtomicU64,
     connects: AtomicU64,
     pub(super) failed_dials: AtomicU64,
-    pub(super) refused: RefusalCounters,
+    pub(super) refused: RejectionCounters,
 }
 
 /// The reason why a lane did not accept frames.

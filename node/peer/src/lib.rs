@@ -42,7 +42,7 @@ mod lane;
 pub use config::{ConfigError, PeerConfig};
 pub use control::{CallError, call_control};
 pub use dial::Resolver;
-pub use handshake::{LocalIdentity, Refusal};
+pub use handshake::{HandshakeRejection, LocalIdentity};
 pub use hub::{Closed, PeerHub};
 pub use inbound::Inbound;
 pub use server::serve_peers;
@@ -56,7 +56,7 @@ use std::future::Future;
 /// the sender, and the frames delivered with it count as lost.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct NotUnderstood(pub String);
+pub struct InvalidFrame(pub String);
 
 /// The consumer of frames and connection events from peers.
 ///
@@ -68,7 +68,7 @@ pub trait Inbox: Clone + Send + Sync + 'static {
         &self,
         from: NodeId,
         frames: Vec<Bytes>,
-    ) -> impl Future<Output = Result<(), NotUnderstood>> + Send;
+    ) -> impl Future<Output = Result<(), InvalidFrame>> + Send;
 
     /// Reports that a peer has accepted this node's outbound message stream, so messages can now be sent to it.
     fn connected(&self, peer: NodeId) -> impl Future<Output = ()> + Send;
@@ -87,11 +87,8 @@ pub trait Inbox: Clone + Send + Sync + 'static {
     fn control(&self, payload: Bytes) -> impl Future<Output = Bytes> + Send;
 
     /// Delivers frames from a peer's bulk lane, in order. They are not ordered relative to the message lane.
-    fn bulk(
-        &self,
-        from: NodeId,
-        frames: Vec<Bytes>,
-    ) -> impl Future<Output = Result<(), NotUnderstood>> + Send;
+    fn bulk(&self, from: NodeId, frames: Vec<Bytes>)
+    -> impl Future<Output = Result<(), InvalidFrame>> + Send;
 }
 
 /// The kind of traffic that a stream between two nodes carries.

@@ -7,9 +7,11 @@
 use super::body::KeepaliveBody;
 use super::control;
 use super::frame::{Decoder, FrameError};
-use super::handshake::{ADDRESS, CLUSTER, Hello, REFUSED, Refusal, check_protocol, hex, write_protocol};
+use super::handshake::{
+    ADDRESS, CLUSTER, HandshakeRejection, Hello, REFUSED, check_protocol, hex, write_protocol,
+};
 use super::inbound::Admission;
-use super::{Inbound, Inbox, LaneKind, LocalIdentity, NotUnderstood, PeerConfig};
+use super::{Inbound, Inbox, InvalidFrame, LaneKind, LocalIdentity, PeerConfig};
 use balsa_tls::Accepted;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Either, Full, Limited};
@@ -137,7 +139,7 @@ enum StreamEnd {
     Superseded,
     Silent,
     Broken(FrameError),
-    NotUnderstood(NotUnderstood),
+    InvalidFrame(InvalidFrame),
 }
 
 impl<I: Inbox> Server<I> {
@@ -147,7 +149,7 @@ impl<I: Inbox> Server<I> {
             match timeout(limit, balsa_tls::accept(stream, self.config.tls.as_ref())).await {
                 Ok(Ok(accepted)) => accepted,
                 Ok(Err(error)) if error.kind() == ErrorKind::InvalidData => {
-                    self.inbound.counters().refused.count(Refusal::Key);
+                    self.inbound.counters().refused.count(HandshakeRejection::Key);
                     return debug!(%from, %error, "refused a peer's TLS");
                 }
                 Ok(Err(error)) => return debug!(%from, %error, "a peer connection broke at once"),
@@ -185,7 +187,7 @@ impl<I: Inbox> Server<I> {
                 counters.count_broken(error);
                 warn!(peer = %from, lane, %error, "a peer's stream was damaged and was closed");
             }
-            StreamEnd::NotUnderstood(error) => {
+            StreamEnd::InvalidFrame(error) => {
                 counters.frames_unknown.fetch_add(1, Relaxed);
                 warn!(peer = %from, lane, %error, "a peer's stream had an unknown message and was closed");
             }
@@ -201,7 +203,7 @@ impl<I: Inbox> Server<I> {
     ) -> Result<PeerResponse, Infallible> {
         let answer = match (request.method(), request.uri().path()) {
             _ if lacks_key => Err((
-                Refusal::Key,
+                HandshakeRejection::Key,
                 "the members of this cluster have a key: start this node with --cluster-key".to_owned(),
             )),
             (&Method::POST, control::PATH) => self.control(request).await,
@@ -228,7 +230,7 @@ impl<I: Inbox> Server<I> {
         request: Request<Incoming>,
         from: IpAddr,
         hand_over: &mpsc::Sender<Admitted>,
-    ) -> Result<PeerResponse, (Refusal, String)> {
+    ) -> Result<PeerResponse, (HandshakeRejection, String)> {
         let local = *self.identity.borrow();
         let caller = request.headers().get(ADDRESS).and_then(|address| address.to_str().ok());
         if let (None, Some(caller)) = (local, caller) {
@@ -239,23 +241,28 @@ impl<I: Inbox> Server<I> {
         let accepted = Admitted { admission, body: request.into_body() };
         hand_over
             .try_send(accepted)
-            .map_err(|_| (Refusal::Malformed, "a second stream on one connection".to_owned()))?;
+            .map_err(|_| (HandshakeRejection::Malformed, "a second stream on one connection".to_owned()))?;
         let keepalive = Duration::from_millis(self.config.keepalive_interval_ms);
         let mut answer = Response::new(Either::Left(KeepaliveBody::new(keepalive)));
         write_protocol(answer.headers_mut());
         Ok(answer)
     }
 
-    async fn control(&self, request: Request<Incoming>) -> Result<PeerResponse, (Refusal, String)> {
+    async fn control(
+        &self,
+        request: Request<Incoming>,
+    ) -> Result<PeerResponse, (HandshakeRejection, String)> {
         check_protocol(request.headers())?;
         let limit_ms = self.config.request_timeout_ms;
         let body = Limited::new(request.into_body(), CONTROL_BYTES_MAX).collect();
         let payload = match timeout(Duration::from_millis(limit_ms), body).await {
             Ok(Ok(body)) => body.to_bytes(),
-            Ok(Err(error)) => return Err((Refusal::Malformed, format!("cannot read the request: {error}"))),
+            Ok(Err(error)) => {
+                return Err((HandshakeRejection::Malformed, format!("cannot read the request: {error}")));
+            }
             Err(_) => {
                 return Err((
-                    Refusal::Malformed,
+                    HandshakeRejection::Malformed,
                     format!("the request was not complete within {limit_ms} ms"),
                 ));
             }
@@ -307,7 +314,7 @@ impl<I: Inbox> Server<I> {
                     biased;
                     () = &mut superseded => return StreamEnd::Superseded,
                     delivered = self.deliver(&admission, frames) => if let Err(error) = delivered {
-                        return StreamEnd::NotUnderstood(error);
+                        return StreamEnd::InvalidFrame(error);
                     },
                     _ = connection.as_mut(), if !reader.connection_ended => return StreamEnd::Closed,
                 }
@@ -317,7 +324,7 @@ impl<I: Inbox> Server<I> {
         }
     }
 
-    async fn deliver(&self, admission: &Admission, frames: Vec<Bytes>) -> Result<(), NotUnderstood> {
+    async fn deliver(&self, admission: &Admission, frames: Vec<Bytes>) -> Result<(), InvalidFrame> {
         match admission.lane {
             LaneKind::Message => self.inbox.message(admission.from, frames).await,
             LaneKind::Bulk => self.inbox.bulk(admission.from, frames).await,
@@ -374,7 +381,7 @@ impl FrameReader {
     }
 }
 
-fn refused(refusal: Refusal, text: &str) -> PeerResponse {
+fn refused(refusal: HandshakeRejection, text: &str) -> PeerResponse {
     let mut answer = problem(refusal.status(), refusal.name(), text);
     answer.headers_mut().insert(REFUSED, HeaderValue::from_static(refusal.name()));
     answer

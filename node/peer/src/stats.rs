@@ -1,6 +1,6 @@
 //! Statistics of the peer transport. Counters only increase, and their metric labels come from fixed sets.
 
-use super::handshake::Refusal;
+use super::handshake::HandshakeRejection;
 use balsa_raft::NodeId;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -25,7 +25,7 @@ pub struct LaneStats {
     /// The number of dials that could not reach the peer.
     pub failed_dials: u64,
     /// The number of dials that the peer rejected, by reason. Reasons with a count of zero are omitted.
-    pub refused: Vec<(Refusal, u64)>,
+    pub refused: Vec<(HandshakeRejection, u64)>,
     /// The number of frames received from the peer.
     pub received_frames: u64,
     /// The total payload size of the received frames, in bytes.
@@ -53,7 +53,7 @@ pub struct InboundStats {
     /// The number of accepted streams.
     pub accepted: u64,
     /// The number of rejected streams and control calls, by reason. Reasons with a count of zero are omitted.
-    pub refused: Vec<(Refusal, u64)>,
+    pub refused: Vec<(HandshakeRejection, u64)>,
     /// The number of connections closed because the connection limit was reached.
     pub over_limit: u64,
     /// The number of streams closed because of an oversized frame.
@@ -68,17 +68,17 @@ pub struct InboundStats {
     pub superseded: u64,
 }
 
-/// One counter for each [`Refusal`] reason.
+/// One counter for each [`HandshakeRejection`] reason.
 #[derive(Debug, Default)]
-pub(super) struct RefusalCounters([AtomicU64; Refusal::ALL.len()]);
+pub(super) struct RejectionCounters([AtomicU64; HandshakeRejection::ALL.len()]);
 
-impl RefusalCounters {
-    pub(super) fn count(&self, refusal: Refusal) {
+impl RejectionCounters {
+    pub(super) fn count(&self, refusal: HandshakeRejection) {
         self.0[refusal.index()].fetch_add(1, Relaxed);
     }
 
-    pub(super) fn snapshot(&self) -> Vec<(Refusal, u64)> {
-        let counts = Refusal::ALL.map(|refusal| (refusal, self.0[refusal.index()].load(Relaxed)));
+    pub(super) fn snapshot(&self) -> Vec<(HandshakeRejection, u64)> {
+        let counts = HandshakeRejection::ALL.map(|refusal| (refusal, self.0[refusal.index()].load(Relaxed)));
         counts.into_iter().filter(|(_, count)| *count > 0).collect()
     }
 }

@@ -288,7 +288,7 @@ fn comparison(compare: Compare) -> Result<Comparison, EtcdError> {
 /// Returns the keys that a branch may put and the ranges that it may delete. Fails if any path through the branch
 /// writes a key twice, unless both writes are deletes.
 fn check_duplicates(
-    steps: &[balsa_store::command::Step],
+    steps: &[balsa_store::command::EtcdOp],
 ) -> Result<(BTreeSet<&Bytes>, Vec<&Span>), EtcdError> {
     let twice = || EtcdError::from(RejectReason::Twice);
     let kinds = || steps.iter().filter_map(|step| step.kind.as_ref());

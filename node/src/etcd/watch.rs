@@ -15,7 +15,9 @@ use super::messages::{Event, KeyValue, WatchCreateRequest, WatchRequest, WatchRe
 use super::protocol::Messages;
 use crate::service::Error;
 use crate::watch::hub::STOPPING;
-use crate::watch::{self, Cursor, EventKind, Filter, Head, Keys, Multiplex, News, RegisterError, Step};
+use crate::watch::{
+    self, ChangedWatches, Cursor, EventKind, Filter, Head, Keys, Multiplex, RegisterError, Step,
+};
 use balsa_store::HistoryError;
 use balsa_store::access::end_of_prefix;
 use balsa_store::command::{Permission, RejectReason, Span};
@@ -45,7 +47,7 @@ pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messag
         multiplex: Multiplex::default(),
         watches: BTreeMap::new(),
         next_id: 0,
-        news: News::default(),
+        news: ChangedWatches::default(),
         head,
         seen,
         refreshed: Instant::now(),
@@ -65,7 +67,7 @@ struct Session {
     multiplex: Multiplex,
     watches: BTreeMap<i64, Watch>,
     next_id: i64,
-    news: News,
+    news: ChangedWatches,
     head: Receiver<Head>,
     /// The hub's state when it last woke all watches.
     seen: Head,

@@ -19,7 +19,7 @@
 //! ```
 //! The next step is derived from the files on disk ([`next_step`]), so a rerun finishes an interrupted recovery.
 
-use super::successor::{Leap, RepairDir, Successor};
+use super::successor::{RepairDir, RevisionJump, Successor};
 use super::{RepairError, now_ms};
 use crate::config::Config;
 use crate::data_dir::DataDirLock;
@@ -59,7 +59,7 @@ struct RecoveryRecord {
     #[serde(default)]
     voters: Vec<u64>,
     /// The new cluster's starting index and revision. `None` until the whole log has been applied.
-    leap: Option<Leap>,
+    leap: Option<RevisionJump>,
 }
 
 /// The report of a recovery or of its dry run: the surviving member's state, and the new cluster if one was created.
@@ -147,7 +147,7 @@ struct CompletedSteps {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum RecoveryStep {
     ApplyLog,
-    Leap,
+    RevisionJump,
     MoveLog,
     MakeLog,
     Rename,
@@ -157,7 +157,7 @@ enum RecoveryStep {
 fn next_step(completed: CompletedSteps) -> RecoveryStep {
     match completed {
         CompletedSteps { leap_known: false, .. } => RecoveryStep::ApplyLog,
-        CompletedSteps { leapt: false, .. } => RecoveryStep::Leap,
+        CompletedSteps { leapt: false, .. } => RecoveryStep::RevisionJump,
         CompletedSteps { log_moved: false, .. } => RecoveryStep::MoveLog,
         CompletedSteps { has_log: false, .. } => RecoveryStep::MakeLog,
         CompletedSteps { renamed: false, .. } => RecoveryStep::Rename,
@@ -284,7 +284,7 @@ impl RecoveryJob<'_> {
         let step = next_step(self.completed(begun)?);
         match (step, begun.leap) {
             (RecoveryStep::ApplyLog, _) | (_, None) => self.apply_log(begun)?,
-            (RecoveryStep::Leap, Some(leap)) => begun.successor.leap(&self.0, leap)?,
+            (RecoveryStep::RevisionJump, Some(leap)) => begun.successor.leap(&self.0, leap)?,
             (RecoveryStep::MoveLog, _) => self.move_log(begun)?,
             (RecoveryStep::MakeLog, Some(leap)) => begun.successor.make_log(&self.0, leap)?,
             (RecoveryStep::Rename, _) => begun.successor.name(&self.0)?,
@@ -309,7 +309,7 @@ impl RecoveryJob<'_> {
                 "its revision is too high to start a new cluster above it: restore a backup instead".into(),
             )
         })?;
-        let leap = Leap::new(to, Term(recovered.hard_state.term.0 + 1));
+        let leap = RevisionJump::new(to, Term(recovered.hard_state.term.0 + 1));
         self.0.record(&RecoveryRecord { leap: Some(leap), ..begun.clone() })
     }
 

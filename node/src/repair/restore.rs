@@ -15,7 +15,7 @@
 //! interrupted restore.
 
 use super::incoming::Incoming;
-use super::successor::{Leap, RepairDir, Successor};
+use super::successor::{RepairDir, RevisionJump, Successor};
 use super::{RepairError, backup_file, now_ms};
 use crate::config::Config;
 use crate::data_dir::DataDirLock;
@@ -41,7 +41,7 @@ struct RestoreRecord {
     backup: Header,
     #[serde(flatten)]
     successor: Successor,
-    leap: Leap,
+    leap: RevisionJump,
     #[serde(default)]
     tokens: Tokens,
 }
@@ -132,7 +132,7 @@ struct CompletedSteps {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum RestoreStep {
     Install,
-    Leap,
+    RevisionJump,
     MakeLog,
     Name,
     End,
@@ -141,7 +141,7 @@ enum RestoreStep {
 fn next_step(completed: CompletedSteps) -> RestoreStep {
     match completed {
         CompletedSteps { installed: false, .. } => RestoreStep::Install,
-        CompletedSteps { leapt: false, .. } => RestoreStep::Leap,
+        CompletedSteps { leapt: false, .. } => RestoreStep::RevisionJump,
         CompletedSteps { has_log: false, .. } => RestoreStep::MakeLog,
         CompletedSteps { named: false, .. } => RestoreStep::Name,
         CompletedSteps { named: true, .. } => RestoreStep::End,
@@ -261,7 +261,7 @@ impl RestoreJob<'_> {
         let config = self.dir.config;
         let successor =
             Successor::mint(config.bootstrap_slot(), config.peer_address(), config.client_address());
-        let leap = Leap::new(to, FIRST_TERM);
+        let leap = RevisionJump::new(to, FIRST_TERM);
         self.dir.record(&RestoreRecord { backup: backup.clone(), successor, leap, tokens })
     }
 
@@ -280,7 +280,7 @@ impl RestoreJob<'_> {
         let step = next_step(self.completed(begun)?);
         match step {
             RestoreStep::Install => self.install(begun)?,
-            RestoreStep::Leap => begun.successor.leap(&self.dir, begun.leap)?,
+            RestoreStep::RevisionJump => begun.successor.leap(&self.dir, begun.leap)?,
             RestoreStep::MakeLog => begun.successor.make_log(&self.dir, begun.leap)?,
             RestoreStep::Name => begun.successor.name(&self.dir)?,
             RestoreStep::End => self.dir.forget()?,

@@ -36,15 +36,15 @@ pub(super) struct Successor {
 /// The log index, revision and term that the new cluster starts at. The index and revision are far above the old
 /// cluster's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Leap {
+pub(super) struct RevisionJump {
     pub(super) applied_index: u64,
     pub(super) revision: u64,
     pub(super) term: u64,
 }
 
-impl Leap {
-    pub(super) fn new(to: Succession, term: Term) -> Leap {
-        Leap { applied_index: to.applied_index, revision: to.revision, term: term.0 }
+impl RevisionJump {
+    pub(super) fn new(to: Succession, term: Term) -> RevisionJump {
+        RevisionJump { applied_index: to.applied_index, revision: to.revision, term: term.0 }
     }
 }
 
@@ -60,18 +60,18 @@ impl Successor {
     }
 
     /// Returns whether the store has already advanced to the index of `leap`.
-    pub(super) fn has_leapt(&self, dir: &RepairDir<'_>, leap: Leap) -> Result<bool, RepairError> {
+    pub(super) fn has_leapt(&self, dir: &RepairDir<'_>, leap: RevisionJump) -> Result<bool, RepairError> {
         Ok(dir.open_store()?.applied_index() == leap.applied_index)
     }
 
     /// Durably advances the store to the index and revision of `leap`.
-    pub(super) fn leap(&self, dir: &RepairDir<'_>, leap: Leap) -> Result<(), RepairError> {
+    pub(super) fn leap(&self, dir: &RepairDir<'_>, leap: RevisionJump) -> Result<(), RepairError> {
         let to = Succession { applied_index: leap.applied_index, revision: leap.revision };
         Ok(dir.open_store()?.succeed(to)?)
     }
 
     /// Creates an empty log that starts at the index of `leap`, with this node as the only voter.
-    pub(super) fn make_log(&self, dir: &RepairDir<'_>, leap: Leap) -> Result<(), RepairError> {
+    pub(super) fn make_log(&self, dir: &RepairDir<'_>, leap: RevisionJump) -> Result<(), RepairError> {
         let mut directory = Directory::default();
         directory.put(Member {
             id: self.new_node,

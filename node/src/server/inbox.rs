@@ -5,7 +5,7 @@ use crate::membership::ControlCall;
 use crate::shell::Arrival;
 use balsa_engine::snapshot_frame::SnapshotFrame;
 use balsa_engine::{Event, message};
-use balsa_peer::{Inbox, NotUnderstood};
+use balsa_peer::{Inbox, InvalidFrame};
 use balsa_raft::NodeId;
 use bytes::Bytes;
 use std::fmt::Display;
@@ -32,7 +32,7 @@ impl EngineInbox {
 }
 
 impl Inbox for EngineInbox {
-    async fn message(&self, from: NodeId, frames: Vec<Bytes>) -> Result<(), NotUnderstood> {
+    async fn message(&self, from: NodeId, frames: Vec<Bytes>) -> Result<(), InvalidFrame> {
         let messages = decode_all(frames, message::decode)?;
         let _ = self.inputs.send(Arrival::Messages(from, messages)).await; // fails only during shutdown
         Ok(())
@@ -58,7 +58,7 @@ impl Inbox for EngineInbox {
         reply.await.unwrap_or_default()
     }
 
-    async fn bulk(&self, from: NodeId, frames: Vec<Bytes>) -> Result<(), NotUnderstood> {
+    async fn bulk(&self, from: NodeId, frames: Vec<Bytes>) -> Result<(), InvalidFrame> {
         let bytes = frames.iter().map(Bytes::len).sum::<usize>().min(SNAPSHOT_BUFFER_BYTES);
         let wanted = u32::try_from(bytes).unwrap_or(u32::MAX);
         let frames = decode_all(frames, SnapshotFrame::decode)?;
@@ -72,9 +72,9 @@ impl Inbox for EngineInbox {
 fn decode_all<M, E: Display>(
     frames: Vec<Bytes>,
     decode: impl Fn(Bytes) -> Result<M, E>,
-) -> Result<Vec<M>, NotUnderstood> {
+) -> Result<Vec<M>, InvalidFrame> {
     let decoded = frames.into_iter().map(decode).collect::<Result<_, _>>();
-    decoded.map_err(|error| NotUnderstood(error.to_string()))
+    decoded.map_err(|error| InvalidFrame(error.to_string()))
 }
 
 #[cfg(test)]

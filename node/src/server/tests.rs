@@ -3,7 +3,7 @@
 use super::serve;
 use crate::config::{Config, Settings};
 use crate::membership::bootstrap::{ControlRequest, ControlResponse};
-use balsa_peer::{Inbound, Inbox, NotUnderstood, PeerConfig, serve_peers};
+use balsa_peer::{Inbound, Inbox, InvalidFrame, PeerConfig, serve_peers};
 use balsa_raft::NodeId;
 use bytes::Bytes;
 use std::net::SocketAddr;
@@ -14,10 +14,10 @@ use tokio::sync::{Notify, watch};
 
 /// A fake initial member that agrees to bootstrap but rejects `Begin`. It notifies the test when `Begin` arrives.
 #[derive(Clone, Default)]
-struct Reluctant(Arc<Notify>);
+struct RejectingMember(Arc<Notify>);
 
-impl Inbox for Reluctant {
-    async fn message(&self, _: NodeId, _: Vec<Bytes>) -> Result<(), NotUnderstood> {
+impl Inbox for RejectingMember {
+    async fn message(&self, _: NodeId, _: Vec<Bytes>) -> Result<(), InvalidFrame> {
         Ok(())
     }
     async fn connected(&self, _: NodeId) {}
@@ -34,7 +34,7 @@ impl Inbox for Reluctant {
         };
         serde_json::to_vec(&reply).unwrap().into()
     }
-    async fn bulk(&self, _: NodeId, _: Vec<Bytes>) -> Result<(), NotUnderstood> {
+    async fn bulk(&self, _: NodeId, _: Vec<Bytes>) -> Result<(), InvalidFrame> {
         Ok(())
     }
 }
@@ -45,7 +45,7 @@ async fn no_task_survives_shutdown() {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let listener = TcpListener::bind(any).await.unwrap();
     let initial_peers = format!("0=127.0.0.1:1,1={}", listener.local_addr().unwrap());
-    let other = Reluctant::default();
+    let other = RejectingMember::default();
     let (_identity, not_known) = watch::channel(None);
     let never = std::future::pending();
     let inbound = Inbound::default();

@@ -328,11 +328,11 @@ impl Driver {
                 }
             }
             Effect::Apply(committed) => self.apply(committed)?,
-            Effect::AnswerWrite(ticket, answer) => ticket.send(answer),
-            Effect::AnswerRead(ticket, answer) => {
+            Effect::ReplyWrite(ticket, answer) => ticket.send(answer),
+            Effect::ReplyRead(ticket, answer) => {
                 let _ = ticket.send(answer); // the client may have disconnected
             }
-            Effect::AnswerAdmin(ticket, answer) => {
+            Effect::ReplyAdmin(ticket, answer) => {
                 let _ = ticket.send(answer);
             }
             Effect::SetPeers(peers) => self.wiring.hub.set_peers(peers),
@@ -343,7 +343,7 @@ impl Driver {
             Effect::BeginSnapshot { to } => self.apply_lane.send(ApplyJob::BeginSnapshot { to }),
             Effect::StreamSnapshot { to, term, meta } => self.streams.start(to, term, meta),
             Effect::DropSnapshot { to } => self.streams.drop_one(to),
-            Effect::AnswerOffer { from, offer, decision } => {
+            Effect::ReplyOffer { from, offer, decision } => {
                 let id = offer.id;
                 let answer = match decision {
                     OfferDecision::Accept => {

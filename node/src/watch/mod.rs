@@ -2,7 +2,7 @@
 //! whose types it re-exports.
 //!
 //! The [`Hub`] runs the thread that fills the ring buffer of changes, confirms progress and cancels watches.
-//! [`Signal`](crate::shell::Signal) wakes that thread when the store publishes a new state. [`News`] tells a
+//! [`Signal`](crate::shell::Signal) wakes that thread when the store publishes a new state. [`ChangedWatches`] tells a
 //! multiplexed stream which of its watches to poll.
 //!
 //! While there are no watchers, the only cost for a write is one atomic load.
@@ -15,4 +15,4 @@ pub use balsa_watch::{
     Ring, Step,
 };
 pub use hub::{Head, Hub, HubConfig, RegisterError, Registration};
-pub use news::News;
+pub use news::ChangedWatches;

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 
 /// Tracks the watches of one stream, and reports which of them may have new events.
 #[derive(Default)]
-pub struct News {
+pub struct ChangedWatches {
     /// The groups, keyed by the address of their notifier. The registrations keep the notifier alive, so its address is
     /// not reused.
     groups: HashMap<usize, Group>,
@@ -23,7 +23,7 @@ struct Group {
     listener: AbortHandle,
 }
 
-impl News {
+impl ChangedWatches {
     /// Adds the watch `id`, and starts listening for changes to its keys.
     pub fn add(&mut self, id: i64, registration: Registration) {
         let notify = registration.notify();

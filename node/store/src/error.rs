@@ -53,7 +53,7 @@ pub enum StoreError {
         applied: u64,
     },
     /// Not fatal: the chunk was rejected, and the transfer can continue with the expected chunk.
-    #[error("a snapshot chunk was refused: {reason}")]
+    #[error("a snapshot chunk was rejected: {reason}")]
     BadChunk {
         /// The check that failed.
         reason: String,
@@ -62,7 +62,7 @@ pub enum StoreError {
 
 impl StoreError {
     /// Returns whether the disk is full. This is not fatal: nothing has changed, and the call can be retried later.
-    pub fn is_no_room(&self) -> bool {
+    pub fn is_disk_full(&self) -> bool {
         matches!(self, StoreError::Engine(RowStoreError { no_room: true, .. }))
     }
 

@@ -6,7 +6,8 @@ use std::alloc::System;
 use std::sync::Arc;
 
 use balsa_store::command::{
-    self, AcquireLock, Answer, Command, Compact, Expire, GrantLease, Operation, Put, ReleaseLock, RevokeLease,
+    self, AcquireLock, Command, CommandResult, Compact, Expire, GrantLease, Operation, Put, ReleaseLock,
+    RevokeLease,
 };
 use balsa_store::{MemoryRows, Store, StoreConfig};
 use bytes::Bytes;
@@ -31,7 +32,7 @@ struct Bench {
 }
 
 impl Bench {
-    fn apply(&mut self, operation: Operation) -> Answer {
+    fn apply(&mut self, operation: Operation) -> CommandResult {
         let entry = command::stamp(command::encode(&Command::of(operation)), self.now_ms);
         let reply = self.store.apply(self.store.applied_index() + 1, &entry).unwrap();
         self.store.publish();
@@ -45,7 +46,7 @@ impl Bench {
 
     /// Creates, reads and expires leases, keys and locks. Every round uses the same keys, so the state does not grow.
     fn round(&mut self) {
-        let Answer::LeaseLasts(shared) =
+        let CommandResult::LeaseActive(shared) =
             self.apply(Operation::GrantLease(GrantLease { ttl_ms: TTL_MS, number: 0 }))
         else {
             panic!("no lease")

@@ -3,10 +3,10 @@
 //! A cursor reads from the ring if it can. Otherwise it returns [`Next::Behind`], and its owner calls
 //! [`Cursor::read_history`] on a thread that may block on the disk.
 
-use crate::event::{Event, What};
+use crate::event::{Event, EventKind};
 use crate::filter::Filter;
 use crate::ring::{Item, Ring};
-use balsa_store::{Before, Change, Changed, PastError, Scan, Values, View};
+use balsa_store::{Before, Change, Changed, HistoryError, Scan, Values, View};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -148,8 +148,8 @@ impl Cursor {
 
     fn wants(&self, event: &Event) -> bool {
         let kind = match event.what {
-            What::Put(_) => self.filter.puts,
-            What::Delete => self.filter.deletes,
+            EventKind::Put(_) => self.filter.puts,
+            EventKind::Delete => self.filter.deletes,
         };
         kind && self.filter.keys.contain(&event.key)
     }
@@ -160,7 +160,7 @@ impl Cursor {
     }
 
     /// Reads the next events from history. May read the disk.
-    pub fn read_history(&mut self, view: &View) -> Result<(), PastError> {
+    pub fn read_history(&mut self, view: &View) -> Result<(), HistoryError> {
         if self.unfinished.is_empty() {
             match self.clearing.take() {
                 Some((revision, last_key)) => self.read_clear(view, revision, last_key)?,
@@ -172,14 +172,14 @@ impl Cursor {
         Ok(())
     }
 
-    fn read_changes(&mut self, view: &View) -> Result<(), PastError> {
+    fn read_changes(&mut self, view: &View) -> Result<(), HistoryError> {
         let keys = self.filter.keys.clone();
         let changes = view.changes(self.after, |key| keys.contain(key), ROWS_MAX, BYTES_MAX)?;
         self.page_through = changes.through;
         for Change { revision, what, before, nth } in changes.items {
             let (key, what) = match what {
-                Changed::Put { key, value } => (key, What::Put(value)),
-                Changed::Delete { key } => (key, What::Delete),
+                Changed::Put { key, value } => (key, EventKind::Put(value)),
+                Changed::Delete { key } => (key, EventKind::Delete),
                 Changed::Clear if self.filter.deletes => {
                     self.page_through = revision - 1;
                     self.clearing = Some((revision, None));
@@ -197,7 +197,7 @@ impl Cursor {
     }
 
     /// Adds previous values to the changes that have been read, and moves them to the page until it is full.
-    fn finish_events(&mut self, view: &View) -> Result<(), PastError> {
+    fn finish_events(&mut self, view: &View) -> Result<(), HistoryError> {
         let mut bytes = 0;
         while bytes < BYTES_MAX {
             let Some((mut event, before)) = self.unfinished.pop_front() else { break };
@@ -220,7 +220,12 @@ impl Cursor {
     }
 
     /// Reads the keys that existed before all were deleted.
-    fn read_clear(&mut self, view: &View, revision: u64, last_key: Option<Bytes>) -> Result<(), PastError> {
+    fn read_clear(
+        &mut self,
+        view: &View,
+        revision: u64,
+        last_key: Option<Bytes>,
+    ) -> Result<(), HistoryError> {
         let (start, end) = self.filter.keys.bounds();
         let start = last_key.map_or(start, Bound::Excluded);
         let (start, end) = (start.as_ref().map(|key| &key[..]), end.as_ref().map(|key| &key[..]));
@@ -233,7 +238,7 @@ impl Cursor {
         }
         let with_prev = self.filter.prev;
         let events = existing.items.into_iter().map(|(key, value)| {
-            Arc::new(Event::new(revision, key, What::Delete, with_prev.then_some(Some(value))))
+            Arc::new(Event::new(revision, key, EventKind::Delete, with_prev.then_some(Some(value))))
         });
         let events: Vec<Arc<Event>> = events.collect();
         self.page_through = if is_last { revision } else { revision - 1 };

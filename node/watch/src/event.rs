@@ -12,7 +12,7 @@ pub struct Event {
     /// The key.
     pub key: Bytes,
     /// The kind of change.
-    pub what: What,
+    pub what: EventKind,
     /// The previous value. `Some(None)` means that the key did not exist, and `None` that no watcher requested it.
     pub prev: Option<Option<Value>>,
     /// The order of this change within its revision, as in [`balsa_store::Change`].
@@ -23,7 +23,7 @@ pub struct Event {
 
 /// The kind of a change.
 #[derive(Clone, PartialEq, Debug)]
-pub enum What {
+pub enum EventKind {
     /// The key was written.
     Put(Value),
     /// The key was deleted.
@@ -32,7 +32,7 @@ pub enum What {
 
 impl Event {
     /// Creates an event.
-    pub fn new(revision: u64, key: Bytes, what: What, prev: Option<Option<Value>>) -> Event {
+    pub fn new(revision: u64, key: Bytes, what: EventKind, prev: Option<Option<Value>>) -> Event {
         Event { revision, key, what, prev, nth: 0, written: Default::default() }
     }
 
@@ -45,8 +45,8 @@ impl Event {
     pub fn bytes(&self) -> usize {
         let of = |value: &Value| value.value.len();
         let value = match &self.what {
-            What::Put(value) => of(value),
-            What::Delete => 0,
+            EventKind::Put(value) => of(value),
+            EventKind::Delete => 0,
         };
         let prev = self.prev.as_ref().and_then(Option::as_ref).map_or(0, of);
         256 + 3 * (self.key.len() + value + prev)

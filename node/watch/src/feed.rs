@@ -1,9 +1,9 @@
 //! The ring's single writer: reads new changes from the store, and groups them into batches.
 
-use crate::event::{Event, What};
+use crate::event::{Event, EventKind};
 use crate::filter::{Interests, Wanted};
 use crate::ring::{BATCHES_MAX, Batch, Item, Ring};
-use balsa_store::{Change, Changed, PastError, View};
+use balsa_store::{Change, Changed, HistoryError, View};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ const RING_BYTES_MAX: usize = 16 << 20;
 
 /// The result of [`Feed::follow`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fed {
+pub enum FeedResult {
     /// There are no new changes.
     Nothing,
     /// No watcher wants the new changes, so none has to be woken.
@@ -39,7 +39,7 @@ pub struct Feed {
     /// Number and memory of each batch in the ring, oldest first.
     held: VecDeque<(u64, usize)>,
     held_bytes: usize,
-    /// The count and memory of the batches added since [`Feed::is_half_on`] last returned `true`.
+    /// The count and memory of the batches added since [`Feed::is_half_replaced`] last returned `true`.
     since_half: (usize, usize),
 }
 
@@ -51,13 +51,13 @@ impl Feed {
 
     /// Returns whether half of the ring has been replaced since this last returned `true`. Idle watchers must then be woken,
     /// or they fall behind the ring.
-    pub fn is_half_on(&mut self) -> bool {
+    pub fn is_half_replaced(&mut self) -> bool {
         let (batches, bytes) = self.since_half;
-        let is_half_on = batches >= BATCHES_MAX / 2 || bytes >= RING_BYTES_MAX / 2;
-        if is_half_on {
+        let is_half_replaced = batches >= BATCHES_MAX / 2 || bytes >= RING_BYTES_MAX / 2;
+        if is_half_replaced {
             self.since_half = (0, 0);
         }
-        is_half_on
+        is_half_replaced
     }
 
     /// Skips to the revision of `view`. Cursors read older changes from history.
@@ -67,22 +67,27 @@ impl Feed {
 
     /// Skips changes that are no longer available, for example after a snapshot. Cursors that needed them read history,
     /// which reports the compaction.
-    fn skip_ahead(&mut self, view: &View) -> Fed {
+    fn skip_ahead(&mut self, view: &View) -> FeedResult {
         self.restart(view);
-        Fed::Leap
+        FeedResult::Leap
     }
 
     /// Puts the next batch of changes into the ring. Consecutive empty batches are merged, so that they do not push an idle
     /// watcher's next batch out of the ring.
-    pub fn follow(&mut self, ring: &Ring, view: &View, interests: &Interests) -> Result<Fed, PastError> {
+    pub fn follow(
+        &mut self,
+        ring: &Ring,
+        view: &View,
+        interests: &Interests,
+    ) -> Result<FeedResult, HistoryError> {
         if view.revision() <= self.through {
-            return Ok(Fed::Nothing);
+            return Ok(FeedResult::Nothing);
         }
         // Read this first, so that watchers that register from now on use history instead of this batch.
         let generation = interests.generation();
         let wanted = |key: &[u8]| interests.wanted(key) > Wanted::No;
-        let changes = match view.news(self.through, wanted, ROWS_MAX, BATCH_BYTES_MAX) {
-            Err(PastError::Compacted { .. }) => return Ok(self.skip_ahead(view)),
+        let changes = match view.recent_changes(self.through, wanted, ROWS_MAX, BATCH_BYTES_MAX) {
+            Err(HistoryError::Compacted { .. }) => return Ok(self.skip_ahead(view)),
             changes => changes?,
         };
         let after = self.through;
@@ -99,16 +104,16 @@ impl Feed {
                 _ => {}
             }
             let (key, what) = match what {
-                Changed::Put { key, value } => (key, What::Put(value)),
-                Changed::Delete { key } => (key, What::Delete),
+                Changed::Put { key, value } => (key, EventKind::Put(value)),
+                Changed::Delete { key } => (key, EventKind::Delete),
                 Changed::Clear => {
                     items.push(Item::Clear(revision));
                     continue;
                 }
             };
             let prev = match interests.wanted(&key) {
-                Wanted::WithPrev => match view.value_before_news(&key, revision) {
-                    Err(PastError::Compacted { .. }) => return Ok(self.skip_ahead(view)),
+                Wanted::WithPrev => match view.value_before_recent(&key, revision) {
+                    Err(HistoryError::Compacted { .. }) => return Ok(self.skip_ahead(view)),
                     prev => Some(prev?),
                 },
                 _ => None,
@@ -123,11 +128,11 @@ impl Feed {
                 items.push(Item::Large(revision));
             }
         }
-        let fed = if items.is_empty() { Fed::Quiet } else { Fed::News };
+        let fed = if items.is_empty() { FeedResult::Quiet } else { FeedResult::News };
         let is_extendable = |last: &Arc<Batch>| {
             last.items.is_empty() && last.through == after && last.generation == generation
         };
-        if fed == Fed::Quiet
+        if fed == FeedResult::Quiet
             && let Some(last) = ring.get(self.seq).filter(is_extendable)
         {
             ring.put(Batch { seq: self.seq, after: last.after, through: self.through, generation, items });

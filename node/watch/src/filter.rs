@@ -187,17 +187,17 @@ impl Interests {
     }
 
     /// Notifies the watchers of the keys that a batch changes.
-    pub fn tell(&self, batch: &Batch) {
+    pub fn notify(&self, batch: &Batch) {
         let mut to_notify = Vec::new();
         let mut table = self.lock();
         for item in &batch.items {
             match item {
                 Item::Event(event) => {
-                    table.for_each_group(&event.key, |group| group.tell(batch.seq, &mut to_notify))
+                    table.for_each_group(&event.key, |group| group.notify(batch.seq, &mut to_notify))
                 }
                 // Only history knows which keys these are.
                 Item::Clear(_) | Item::Large(_) => {
-                    table.for_all_groups(|group| group.tell(batch.seq, &mut to_notify));
+                    table.for_all_groups(|group| group.notify(batch.seq, &mut to_notify));
                     break;
                 }
             }
@@ -210,7 +210,7 @@ impl Interests {
 
     /// Notifies the watchers that have registered since the last call. A batch that was being prepared at that time may lack
     /// their changes, and they may have begun to wait before it was finished.
-    pub fn tell_newcomers(&self) {
+    pub fn notify_new_watchers(&self) {
         let newcomers = std::mem::take(&mut self.lock().newcomers);
         newcomers.iter().for_each(|news| news.notify_waiters());
     }
@@ -236,7 +236,7 @@ impl Table {
 }
 
 impl Group {
-    fn tell(&mut self, batch: u64, to_notify: &mut Vec<Arc<Notify>>) {
+    fn notify(&mut self, batch: u64, to_notify: &mut Vec<Arc<Notify>>) {
         if self.notified_batch != batch {
             self.notified_batch = batch;
             to_notify.push(Arc::clone(&self.news));
@@ -247,7 +247,7 @@ impl Group {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::event::{Event, What};
+    use crate::event::{Event, EventKind};
 
     fn filter(keys: Keys, prev: bool) -> Filter {
         Filter { keys, puts: true, deletes: true, prev }
@@ -311,10 +311,11 @@ mod tests {
             let watchers = [Keys::One(Bytes::from_static(b"a/x")), prefix(b"a/"), prefix(b"b/")];
             let watchers = watchers.map(|keys| interests.add(&filter(keys, false)).news);
             let mut heard = watchers.each_ref().map(|news| Box::pin(news.notified()));
-            interests.tell(&batch);
+            interests.notify(&batch);
             heard.each_mut().map(|heard| heard.as_mut().enable())
         };
-        let event = |key| Item::Event(Arc::new(Event::new(1, Bytes::from_static(key), What::Delete, None)));
+        let event =
+            |key| Item::Event(Arc::new(Event::new(1, Bytes::from_static(key), EventKind::Delete, None)));
         let batch = |seq, items| Batch { seq, after: 0, through: 1, generation: 1, items };
         assert_eq!(notified(batch(1, vec![event(b"a/x"), event(b"a/y")])), [true, true, false]);
         assert_eq!(notified(batch(2, vec![event(b"b/x")])), [false, false, true]);

@@ -32,8 +32,8 @@ pub mod multiplex;
 mod tests;
 
 pub use cursor::{Cursor, Next, Revision};
-pub use event::{Event, What};
-pub use feed::{Fed, Feed};
+pub use event::{Event, EventKind};
+pub use feed::{Feed, FeedResult};
 pub use filter::{Filter, Interest, Interests, Keys};
 pub use multiplex::{Multiplex, Step};
 pub use ring::Ring;

@@ -105,7 +105,7 @@ impl Multiplex {
     }
 
     /// Requests a progress notification for one watch.
-    pub fn ask_one(&mut self, id: i64) {
+    pub fn request_progress(&mut self, id: i64) {
         if let Some(watch) = self.watches.get_mut(&id) {
             watch.owes_progress = true;
             self.wake(id);
@@ -113,7 +113,7 @@ impl Multiplex {
     }
 
     /// Requests a progress notification for each watch that would resume from before `revision`.
-    pub fn ask_behind(&mut self, revision: u64) {
+    pub fn request_progress_if_behind(&mut self, revision: u64) {
         for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.resume_after < revision) {
             watch.owes_progress = true;
             self.due.insert(*id);
@@ -121,7 +121,7 @@ impl Multiplex {
     }
 
     /// Requests one progress notification for the whole stream, once all watches have reached `revision`.
-    pub fn ask_all(&mut self, revision: u64) {
+    pub fn request_stream_progress(&mut self, revision: u64) {
         (self.awaited, self.is_progress_round) =
             (Some(revision), self.is_progress_round && revision <= self.head.1);
     }

@@ -1,9 +1,9 @@
 //! Model-based tests: from the ring or from history, each watcher gets its changes exactly once, complete and in order.
 
-use crate::{Cursor, Fed, Feed, Filter, Interests, Keys, Next, Ring, What};
+use crate::{Cursor, EventKind, Feed, FeedResult, Filter, Interests, Keys, Next, Ring};
 use balsa_store::command::{self, Clear, Command, Compact, Delete, DeleteRange, Operation, Put, Value};
 use balsa_store::model::Model;
-use balsa_store::{MemoryRows, PastError, Store, StoreConfig};
+use balsa_store::{HistoryError, MemoryRows, Store, StoreConfig};
 use bytes::Bytes;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -160,7 +160,7 @@ impl World {
 
     fn follow(&mut self) -> bool {
         let fed = self.feed.follow(&self.ring, &self.store.reader().view(), &self.interests).unwrap();
-        fed != Fed::Nothing
+        fed != FeedResult::Nothing
     }
 
     /// Takes a step. Returns whether there was anything to do.
@@ -173,7 +173,7 @@ impl World {
             Next::Wait => return false,
             Next::Behind => match watcher.cursor.read_history(&view) {
                 Ok(()) => {}
-                Err(PastError::Compacted { oldest }) => {
+                Err(HistoryError::Compacted { oldest }) => {
                     assert!(watcher.cursor.after() < oldest, "only compacted revisions are refused");
                     watcher.is_over = true;
                 }
@@ -184,8 +184,8 @@ impl World {
                 for event in revision.events {
                     assert_eq!(event.revision, revision.revision);
                     let value = match &event.what {
-                        What::Put(value) => Some(value.clone()),
-                        What::Delete => None,
+                        EventKind::Put(value) => Some(value.clone()),
+                        EventKind::Delete => None,
                     };
                     let prev = if watcher.filter.prev { event.prev.clone() } else { None };
                     watcher.got.push(((event.revision, event.key.clone()), value, prev));
@@ -341,11 +341,11 @@ fn a_watcher_that_sleeps_while_other_keys_change_is_not_left_behind() {
     let generation = world.interests.add(&filter(b"cold")).generation;
     let mut cursor = Cursor::new(filter(b"cold"), 0, generation);
     for _ in 0..1_000 {
-        assert_eq!(put(&mut world, b"hot"), Fed::Quiet);
+        assert_eq!(put(&mut world, b"hot"), FeedResult::Quiet);
     }
-    assert_eq!(put(&mut world, b"cold"), Fed::News);
+    assert_eq!(put(&mut world, b"cold"), FeedResult::News);
     for _ in 0..1_000 {
-        assert_eq!(put(&mut world, b"hot"), Fed::Quiet);
+        assert_eq!(put(&mut world, b"hot"), FeedResult::Quiet);
     }
     // This comes from the ring, which has only three batches, not from history.
     let Next::Revision(revision) = cursor.next(&world.ring, world.feed.head()) else { panic!("left behind") };
@@ -353,12 +353,12 @@ fn a_watcher_that_sleeps_while_other_keys_change_is_not_left_behind() {
     assert!(matches!(cursor.next(&world.ring, world.feed.head()), Next::Wait));
     assert_eq!(cursor.after(), 2_001);
     // A cursor at the end of such a batch moves on when the batch is extended.
-    assert_eq!(put(&mut world, b"hot"), Fed::Quiet);
+    assert_eq!(put(&mut world, b"hot"), FeedResult::Quiet);
     assert!(matches!(cursor.next(&world.ring, world.feed.head()), Next::Wait));
     assert_eq!(cursor.after(), 2_002);
     // A new watcher of a previously unwatched key reads its past changes from history.
     let generation = world.interests.add(&filter(b"hot")).generation;
     let mut other = Cursor::new(filter(b"hot"), 2_001, generation);
     assert!(matches!(other.next(&world.ring, world.feed.head()), Next::Behind));
-    assert_eq!(put(&mut world, b"hot"), Fed::News);
+    assert_eq!(put(&mut world, b"hot"), FeedResult::News);
 }

@@ -11,15 +11,16 @@ use balsa_client::endpoints::Endpoints;
 use balsa_client::retry::RetryState;
 use balsa_client::session::{Session, Ticket};
 use balsa_store::command::{
-    AcquireLock, Answer, Can, DeleteRange, GrantLease, KeepLease, PutRole, ReleaseLock, RevokeLease, Role,
-    Rule, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest, TxnValue,
-};
-use balsa_store::command::{
-    Choice, Comparison, Given as Compared, Relation, Select, Span, StepDelete, StepKind, StepPut, Steps,
+    AcquireLock, CommandResult, DeleteRange, GrantLease, KeepLease, Permission, PutRole, ReleaseLock,
+    RevokeLease, Role, Rule, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest, TxnValue,
 };
 use balsa_store::command::{
     Clear, Command, Condition, ConditionKind, Delete, IdempotencyKey, Nothing, OpenSession, Operation, Put,
     RequestId, SessionRequest,
+};
+use balsa_store::command::{
+    CompareTarget as Compared, Comparison, Conditional, EtcdDelete, EtcdOpKind, EtcdPut, EtcdTxn, Relation,
+    Select, Span,
 };
 use bytes::Bytes;
 use std::sync::Arc;
@@ -235,7 +236,7 @@ impl Client {
 
     /// Returns a change of a role's permissions and members. Most permissions are granted, so that most requests succeed.
     fn role(&mut self) -> Operation {
-        let all = [Can::Read, Can::Write, Can::Lock];
+        let all = [Permission::Read, Permission::Write, Permission::Lock];
         let mut allow = Vec::new();
         for _ in 0..self.random.between(1, 3) {
             let prefix = *self.random.pick(&["", "key/", "key/", "key/1", "lock/"]);
@@ -259,7 +260,7 @@ impl Client {
         let ttl_ms = self.random.between(200, 8_000);
         let value = Bytes::from(format!("{operation} several"));
         match self.random.below(100) {
-            0..12 => Operation::Steps(self.steps(key, other, value, lease)),
+            0..12 => Operation::EtcdTxn(self.steps(key, other, value, lease)),
             12..30 => {
                 let condition = match self.random.below(4) {
                     0 => TxnTest::Exists(self.random.chance(500)),
@@ -318,7 +319,13 @@ impl Client {
 
     /// Returns a general transaction, usually the compare-and-swap of Kubernetes: set the key if it is unchanged, or else
     /// read it.
-    fn steps(&mut self, key: Bytes, other: Bytes, value: Bytes, lease: impl Fn(&mut Client) -> u64) -> Steps {
+    fn steps(
+        &mut self,
+        key: Bytes,
+        other: Bytes,
+        value: Bytes,
+        lease: impl Fn(&mut Client) -> u64,
+    ) -> EtcdTxn {
         let operand = match self.random.below(3) {
             0 => Compared::Revision(0),
             1 => Compared::Version(self.random.between(1, 4).cast_signed()),
@@ -330,22 +337,22 @@ impl Client {
             Comparison { span: Span::one(key.clone()), relation: relation as i32, given: Some(operand) };
         let lease = if self.random.chance(200) { lease(self) } else { 0 };
         let want_previous = self.random.chance(300);
-        let put = StepPut { key: key.clone(), value, lease, want_previous, ..StepPut::default() };
+        let put = EtcdPut { key: key.clone(), value, lease, want_previous, ..EtcdPut::default() };
         let range = Span { start: Bytes::from_static(b"key/"), end: Some(other.clone()) };
-        let read = |span| StepKind::Read(Select { span, limit: 3, ..Select::default() });
-        let mut then = vec![StepKind::Put(put).into(), read(range.clone()).into()];
+        let read = |span| EtcdOpKind::Read(Select { span, limit: 3, ..Select::default() });
+        let mut then = vec![EtcdOpKind::Put(put).into(), read(range.clone()).into()];
         if key != other && self.random.chance(300) {
-            then.push(StepKind::Delete(StepDelete { span: Span::one(other), want_previous }).into());
+            then.push(EtcdOpKind::Delete(EtcdDelete { span: Span::one(other), want_previous }).into());
         }
         let otherwise = vec![read(Span::one(key)).into(), read(range).into()];
-        Steps::of([StepKind::Choose(Choice { comparisons: vec![comparison], then, otherwise })])
+        EtcdTxn::of([EtcdOpKind::Choose(Conditional { comparisons: vec![comparison], then, otherwise })])
     }
 
     /// Remembers the leases and tokens that a response granted, for later operations.
-    pub fn note(&mut self, operation: &Operation, answer: &Answer) {
+    pub fn note(&mut self, operation: &Operation, answer: &CommandResult) {
         match (operation, answer) {
-            (_, Answer::LeaseLasts(lasts)) => self.grants.leases.push(lasts.lease),
-            (Operation::AcquireLock(request), Answer::LockPlace(granted)) => {
+            (_, CommandResult::LeaseActive(lasts)) => self.grants.leases.push(lasts.lease),
+            (Operation::AcquireLock(request), CommandResult::LockQueued(granted)) => {
                 self.grants.leases.push(granted.lease);
                 self.grants.locks.push((request.name.clone(), granted.token));
             }

@@ -8,11 +8,11 @@ use balsa_engine::boot::{self, BootConfig, BootError};
 use balsa_engine::directory::{Directory, Member};
 use balsa_engine::flush_stage::FlushStage;
 use balsa_engine::log_stage::LogStage;
-use balsa_engine::snapshot_send::Outgoing;
+use balsa_engine::snapshot_send::OutgoingSnapshot;
 use balsa_engine::status::ClusterId;
 use balsa_engine::storage::Space;
 use balsa_engine::{Engine, EngineConfig, LogJob, Tickets};
-use balsa_log::{Folder, LogConfig, LogIdentity, SimDisk};
+use balsa_log::{DiskDir, LogConfig, LogIdentity, SimDisk};
 use balsa_raft::membership::Membership;
 use balsa_raft::{Index, NodeId, Raft};
 use balsa_store::row_store::RowStore as _;
@@ -36,7 +36,7 @@ impl Tickets for Sim {
 /// A snapshot that is being sent to a peer.
 pub struct Sending {
     /// The transfer.
-    pub outgoing: Outgoing,
+    pub outgoing: OutgoingSnapshot,
     /// Incremented to cancel the scheduled steps.
     pub turn: u64,
     /// The time of the peer's last response.
@@ -272,7 +272,7 @@ impl SimNode {
                 booted.clock,
                 booted.apply.store().leader_hints(),
             ),
-            flush: FlushStage::new(booted.log.store_room()),
+            flush: FlushStage::new(booted.log.store_full_flag()),
             log: booted.log,
             log_queue: VecDeque::new(),
             log_running: VecDeque::new(),
@@ -304,7 +304,7 @@ impl SimNode {
 
     /// Returns the free space, unless the disk fails.
     pub fn space(&self) -> Option<Space> {
-        let Folder { disk, path } = folder(&self.disk);
+        let DiskDir { disk, path } = folder(&self.disk);
         Some(Space {
             free_bytes: disk.free_bytes(&path).ok()?,
             store_bytes: self.state.size_bytes(),
@@ -352,8 +352,8 @@ pub struct Settings {
 }
 
 /// Returns the data directory on a simulated disk.
-pub fn folder(disk: &SimDisk) -> Folder {
-    Folder { disk: disk.shared(), path: "/data".into() }
+pub fn folder(disk: &SimDisk) -> DiskDir {
+    DiskDir { disk: disk.shared(), path: "/data".into() }
 }
 
 /// Returns the peer address and the client address of a slot.

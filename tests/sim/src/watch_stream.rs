@@ -7,9 +7,9 @@ use super::network::Slot;
 use super::report::Report;
 use super::watchers::{Hub, check_events, draw_filter, wants};
 use crate::random::Random;
-use balsa_check::watch::{Changes, Watcher, Wrong};
+use balsa_check::watch::{Changes, GuaranteeViolation, Watcher};
 use balsa_store::command::Value;
-use balsa_store::{PastError, View};
+use balsa_store::{HistoryError, View};
 use balsa_watch::{Cursor, Filter, Multiplex, Revision, Step};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ impl WatchStream {
     }
 
     /// Takes some random steps, and checks everything that arrives.
-    pub fn turn(&mut self, input: &TurnInput<'_>, report: &mut Report) -> Result<(), Wrong> {
+    pub fn turn(&mut self, input: &TurnInput<'_>, report: &mut Report) -> Result<(), GuaranteeViolation> {
         self.connect(input);
         let newest = input.view.revision();
         for _ in 0..self.random.between(1, 30) {
@@ -62,8 +62,8 @@ impl WatchStream {
                     self.watches.insert(id, (draw_filter(&mut self.random), Watcher::new(after)));
                     self.open(id);
                 }
-                4..7 => self.multiplex.ask_all(newest),
-                7..9 => self.multiplex.ask_one(id),
+                4..7 => self.multiplex.request_stream_progress(newest),
+                7..9 => self.multiplex.request_progress(id),
                 9..14 => self.multiplex.wake(id),
                 14..20 => drop(self.hub.follow(input.view)),
                 _ => drop(self.step(input, report)?),
@@ -73,7 +73,11 @@ impl WatchStream {
     }
 
     /// Requests progress on an idle cluster. Returns whether all watches then report the node's revision.
-    pub fn catches_up(&mut self, input: &TurnInput<'_>, report: &mut Report) -> Result<bool, Wrong> {
+    pub fn catches_up(
+        &mut self,
+        input: &TurnInput<'_>,
+        report: &mut Report,
+    ) -> Result<bool, GuaranteeViolation> {
         self.connect(input);
         let newest = input.view.revision();
         for id in 0..IDS.cast_signed() {
@@ -83,7 +87,7 @@ impl WatchStream {
         }
         self.hub.follow_all(input.view);
         while self.step(input, report)? {}
-        self.multiplex.ask_all(newest);
+        self.multiplex.request_stream_progress(newest);
         while self.step(input, report)? {}
         Ok(self.watches.values().all(|(_, checker)| checker.complete() == newest))
     }
@@ -111,7 +115,7 @@ impl WatchStream {
     }
 
     /// Returns whether there was anything to do.
-    fn step(&mut self, input: &TurnInput<'_>, report: &mut Report) -> Result<bool, Wrong> {
+    fn step(&mut self, input: &TurnInput<'_>, report: &mut Report) -> Result<bool, GuaranteeViolation> {
         match self.multiplex.next(&self.hub.ring) {
             None => return Ok(self.multiplex.begin_round(self.hub.feed.head())),
             Some(Step::Events(id, events)) => {
@@ -136,7 +140,7 @@ impl WatchStream {
             Some(Step::ReadHistory(id)) => {
                 match self.multiplex.cursor(id).map(|cursor| cursor.read_history(input.view)) {
                     Some(Ok(())) => {}
-                    Some(Err(PastError::Compacted { .. })) => self.remove(id),
+                    Some(Err(HistoryError::Compacted { .. })) => self.remove(id),
                     other => panic!("cannot read history for watch {id}: {other:?}"),
                 }
             }

@@ -2,10 +2,10 @@
 
 use super::network::Slot;
 use crate::random::Random;
-use balsa_check::watch::{self, Changes, Wrong};
+use balsa_check::watch::{self, Changes, GuaranteeViolation};
 use balsa_store::command::Value;
-use balsa_store::{PastError, View};
-use balsa_watch::{Cursor, Fed, Feed, Filter, Interests, Keys, Next, Revision, Ring, What};
+use balsa_store::{HistoryError, View};
+use balsa_watch::{Cursor, EventKind, Feed, FeedResult, Filter, Interests, Keys, Next, Revision, Ring};
 use bytes::Bytes;
 
 /// A single-threaded replacement for the node's watch hub.
@@ -98,7 +98,7 @@ impl Watcher {
         view: &View,
         changes: &Changes<Bytes, Value>,
         steps: u64,
-    ) -> Result<Walked, Wrong> {
+    ) -> Result<Walked, GuaranteeViolation> {
         let mut walked = Walked::default();
         for _ in 0..steps {
             let Some(OpenWatch { cursor, .. }) = &mut self.at else { break };
@@ -106,7 +106,7 @@ impl Watcher {
                 Next::Wait => break,
                 Next::Behind => match cursor.read_history(view) {
                     Ok(()) => walked.from_history += 1,
-                    Err(PastError::Compacted { .. }) => {
+                    Err(HistoryError::Compacted { .. }) => {
                         walked.is_compacted = true;
                         break;
                     }
@@ -127,7 +127,7 @@ impl Watcher {
         hub: &mut Hub,
         view: &View,
         changes: &Changes<Bytes, Value>,
-    ) -> Result<Walked, Wrong> {
+    ) -> Result<Walked, GuaranteeViolation> {
         hub.follow_all(view);
         let walked = self.walk(hub, view, changes, u64::MAX)?;
         let Some(OpenWatch { cursor, .. }) = self.at.as_ref().filter(|_| !walked.is_compacted) else {
@@ -148,7 +148,7 @@ impl Hub {
     /// Prepares one batch of changes, if there is one.
     pub fn follow(&mut self, view: &View) -> bool {
         match self.feed.follow(&self.ring, view, &self.interests) {
-            Ok(fed) => fed != Fed::Nothing,
+            Ok(fed) => fed != FeedResult::Nothing,
             Err(error) => panic!("cannot read a node's changes: {error}"),
         }
     }
@@ -178,12 +178,12 @@ pub(crate) fn check_events(
     filter: &Filter,
     revision: &Revision,
     changes: &Changes<Bytes, Value>,
-) -> Result<(), Wrong> {
+) -> Result<(), GuaranteeViolation> {
     let wants = |key: &Bytes, is_put: bool| wants(filter, key, is_put);
     for event in &revision.events {
         let value = match &event.what {
-            What::Put(value) => Some(value),
-            What::Delete => None,
+            EventKind::Put(value) => Some(value),
+            EventKind::Delete => None,
         };
         checker.event(changes, wants, event.revision, &event.key, value)?;
         if let (true, Some(prev)) = (filter.prev, &event.prev) {

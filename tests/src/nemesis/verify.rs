@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::failure::{Context, Failure, Outcome, ensure};
 use balsa_check::history::Text;
 use balsa_check::json_lines::write_all;
-use balsa_check::watch::{Changes, Watcher, Wrong};
+use balsa_check::watch::{Changes, GuaranteeViolation, Watcher};
 use balsa_check::{History, Kind, Operation, Outcome as Known, Verdict, check, locks, picture, replay};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -126,7 +126,7 @@ fn as_reads(watched: &[Vec<ObservedEvent>]) -> impl Iterator<Item = Operation> {
     })
 }
 
-fn verify_watcher(changes: &Changes<Text, Text>, heard: &[ObservedEvent]) -> Result<(), Wrong> {
+fn verify_watcher(changes: &Changes<Text, Text>, heard: &[ObservedEvent]) -> Result<(), GuaranteeViolation> {
     let wants = |key: &Text, _: bool| key.starts_with(PREFIX);
     let mut watcher = Watcher::new(0);
     for one in heard {

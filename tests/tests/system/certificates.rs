@@ -96,7 +96,7 @@ async fn the_last_valid_certificate_is_served_until_it_expires() -> Outcome<()> 
 
     files.issue("next", &new, 3000);
     let next = fs::read(files.path("next.crt")).unwrap();
-    for (content, why) in [(&next[..200], "is incomplete"), (&next[..], "the key does not fit")] {
+    for (content, why) in [(&next[..200], "is incomplete"), (&next[..], "the key does not match")] {
         fs::write(files.path("tls.crt"), content).unwrap();
         eventually(why, WAIT_TIMEOUT, async || Ok(cluster.process(0).log().contains(why).then_some(())))
             .await?;

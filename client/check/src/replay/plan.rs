@@ -253,7 +253,7 @@ impl<'a> Plan<'a> {
                 _ => false,
             };
             if is_inconsistent {
-                wrong = Some((at, "its answer contradicts itself".to_owned()));
+                wrong = Some((at, "its response contradicts itself".to_owned()));
                 continue;
             }
             if let Some(seen) = operation.key_revision.filter(|seen| *seen > 0) {

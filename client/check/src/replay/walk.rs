@@ -391,7 +391,7 @@ impl<'a> Walk<'a> {
                 // The read saw the key absent at a time when the key must already have existed.
                 let made = plan.operation(creator).describe();
                 let why =
-                    format!("according to `{made}` and answers that came before its call, the key existed");
+                    format!("according to `{made}` and responses that came before its call, the key existed");
                 return Err(self.contradiction(at, Some(key), why));
             }
         }
@@ -419,7 +419,7 @@ impl<'a> Walk<'a> {
             return Ok(());
         }
         let why = format!(
-            "it was answered at {returned} ns, but must come after an operation that was called at {} ns or later",
+            "it returned at {returned} ns, but must come after an operation that was called at {} ns or later",
             self.now_ns
         );
         let certain = self.plan.known_ns[self.position] > returned;

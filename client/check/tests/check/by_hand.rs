@@ -141,7 +141,7 @@ fn those_that_looked_at_one_revision_may_be_recorded_in_any_order() {
     let (earlier, later) = (delete(22, 25), delete(30, 35));
     holds(&[put, next, &earlier, &later]);
     holds(&[put, next, &later, &earlier]);
-    fails(&[put, next, &later, &delete(1, 9)], "it was answered at 9 ns");
+    fails(&[put, next, &later, &delete(1, 9)], "it returned at 9 ns");
 }
 
 #[test]

@@ -164,10 +164,10 @@ impl Node {
                         }
                     }
                     Effect::Send { to, message } => self.sent.push((to, message)),
-                    Effect::AnswerAdmin(ticket, answer) => {
+                    Effect::ReplyAdmin(ticket, answer) => {
                         assert!(self.answers.insert(ticket, answer).is_none(), "{ticket} was answered twice");
                     }
-                    Effect::AnswerWrite(_, answer) => self.writes.push(answer),
+                    Effect::ReplyWrite(_, answer) => self.writes.push(answer),
                     Effect::SetPeers(peers) => self.peers = peers,
                     Effect::SetRemoved(nodes) => self.refused = nodes,
                     Effect::Removed { returned } => self.removed.push(returned),

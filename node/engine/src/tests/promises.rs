@@ -82,7 +82,7 @@ fn a_read_waits_until_its_index_is_applied() {
     });
     let reply = PeerMessage::ReadIndexReply { id: asked.expect("a question"), index: Some(Index(2)) };
     let may_read = |engine: &mut Engine<Numbers>| {
-        engine.finish().iter().any(|effect| matches!(effect, Effect::AnswerRead(8, Ok(()))))
+        engine.finish().iter().any(|effect| matches!(effect, Effect::ReplyRead(8, Ok(()))))
     };
     engine.handle(1, Event::Message { from: LEADER, message: reply });
     assert!(!may_read(&mut engine), "what was confirmed is not applied yet");

@@ -23,7 +23,7 @@ fn finish(engine: &mut Engine<Numbers>) -> (Option<u64>, Vec<Answered>) {
             Effect::Send { to: LEADER, message: PeerMessage::ReadIndex { id, term: TERM } } => {
                 asked = Some(id)
             }
-            Effect::AnswerRead(ticket, answer) => answered.push((ticket, answer)),
+            Effect::ReplyRead(ticket, answer) => answered.push((ticket, answer)),
             _ => {}
         }
     }

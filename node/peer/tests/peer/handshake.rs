@@ -1,7 +1,7 @@
 //! The handshake: mismatched streams are rejected and counted, and a newer stream supersedes an older one.
 
 use crate::support::{Event, Node, RawStream, config, frame, hello, until};
-use balsa_peer::{Refusal, Resolver};
+use balsa_peer::{HandshakeRejection, Resolver};
 use balsa_raft::NodeId;
 use bytes::Bytes;
 
@@ -9,11 +9,11 @@ use bytes::Bytes;
 async fn each_mismatch_is_refused_by_name_and_counted() {
     let mut node = Node::start(2).await;
     let cases = [
-        ("Balsa-Protocol", "7", 400, Refusal::Protocol, "peer protocol 1, not 7"),
-        ("Balsa-Cluster", "1", 409, Refusal::Cluster, "to cluster ba15a, not 1"),
-        ("Balsa-To", "3", 421, Refusal::Receiver, "this node is 2, not 3"),
-        ("Balsa-From", "2", 400, Refusal::Itself, "this node itself"),
-        ("Balsa-Incarnation", "x", 400, Refusal::Malformed, "balsa-incarnation"),
+        ("Balsa-Protocol", "7", 400, HandshakeRejection::Protocol, "peer protocol 1, not 7"),
+        ("Balsa-Cluster", "1", 409, HandshakeRejection::Cluster, "to cluster ba15a, not 1"),
+        ("Balsa-To", "3", 421, HandshakeRejection::Receiver, "this node is 2, not 3"),
+        ("Balsa-From", "2", 400, HandshakeRejection::Itself, "this node itself"),
+        ("Balsa-Incarnation", "x", 400, HandshakeRejection::Malformed, "balsa-incarnation"),
     ];
     for (name, value, status, refusal, words) in cases {
         for path in ["/peer/v1/stream", "/peer/v1/bulk"] {
@@ -42,15 +42,15 @@ async fn a_hub_counts_its_refusals_and_is_accepted_once_they_end() {
         let stats = node.hub.stats().remove(0);
         stats.message.refused.iter().any(|(r, count)| *r == reason && *count > 1)
     };
-    until("refused as not ready", || refused(&one, Refusal::NotReady)).await;
+    until("refused as not ready", || refused(&one, HandshakeRejection::NotReady)).await;
     let mut foreign = identity.expect("it had one");
     foreign.cluster += 1;
     two.identity.send_replace(Some(foreign));
-    until("refused for the cluster", || refused(&one, Refusal::Cluster)).await;
+    until("refused for the cluster", || refused(&one, HandshakeRejection::Cluster)).await;
     foreign.cluster -= 1;
     foreign.node = NodeId(3);
     two.identity.send_replace(Some(foreign));
-    until("refused for the receiver", || refused(&one, Refusal::Receiver)).await;
+    until("refused for the receiver", || refused(&one, HandshakeRejection::Receiver)).await;
     assert_eq!(one.event_now(), None, "nothing was connected");
     assert!(!one.hub.send(two.id, vec![Bytes::from_static(b"lost")]));
     two.identity.send_replace(identity);
@@ -80,12 +80,14 @@ async fn removed_node_keeps_open_streams_and_is_rejected_on_redial() {
     foreign.cluster += 1;
     two.identity.send_replace(Some(foreign));
     until("refused for the cluster", || {
-        one.hub.stats()[0].message.refused.iter().any(|(reason, _)| *reason == Refusal::Cluster)
+        one.hub.stats()[0].message.refused.iter().any(|(reason, _)| *reason == HandshakeRejection::Cluster)
     })
     .await;
     while one.event_now().is_some() {}
     until("refused again and again", || {
-        let refused = |(reason, count): &(Refusal, u64)| *reason == Refusal::Cluster && *count > 3;
+        let refused = |(reason, count): &(HandshakeRejection, u64)| {
+            *reason == HandshakeRejection::Cluster && *count > 3
+        };
         one.hub.stats()[0].message.refused.iter().any(refused)
     })
     .await;
@@ -107,7 +109,7 @@ async fn something_else_that_answers_200_is_foreign() {
     let mut one = Node::start(1).await;
     one.hub.set_peers(vec![(NodeId(2), address)]);
     until("refused as foreign", || {
-        one.hub.stats()[0].message.refused.iter().any(|(reason, _)| *reason == Refusal::Foreign)
+        one.hub.stats()[0].message.refused.iter().any(|(reason, _)| *reason == HandshakeRejection::Foreign)
     })
     .await;
     assert_eq!(one.event_now(), None);
@@ -146,7 +148,7 @@ async fn a_newer_stream_supersedes_an_older_one() {
     delivered(&mut node, "still third").await;
     let stats = node.inbound.stats();
     assert_eq!((stats.accepted, stats.superseded), (3, 2));
-    assert_eq!(stats.refused, [(Refusal::Superseded, 2)]);
+    assert_eq!(stats.refused, [(HandshakeRejection::Superseded, 2)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

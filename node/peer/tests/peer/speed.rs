@@ -2,7 +2,7 @@
 //! (`--nocapture`) rather than asserted.
 
 use crate::support::{Event, Node, numbered, until};
-use balsa_peer::{Inbound, Inbox, LocalIdentity, NotUnderstood, PeerHub, serve_peers};
+use balsa_peer::{Inbound, Inbox, InvalidFrame, LocalIdentity, PeerHub, serve_peers};
 use balsa_raft::NodeId;
 use bytes::Bytes;
 use std::sync::{Arc, OnceLock};
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 struct Echo(Arc<OnceLock<Arc<PeerHub>>>);
 
 impl Inbox for Echo {
-    async fn message(&self, from: NodeId, frames: Vec<Bytes>) -> Result<(), NotUnderstood> {
+    async fn message(&self, from: NodeId, frames: Vec<Bytes>) -> Result<(), InvalidFrame> {
         if let Some(hub) = self.0.get() {
             hub.send(from, frames);
         }
@@ -27,7 +27,7 @@ impl Inbox for Echo {
     async fn control(&self, payload: Bytes) -> Bytes {
         payload
     }
-    async fn bulk(&self, _: NodeId, _: Vec<Bytes>) -> Result<(), NotUnderstood> {
+    async fn bulk(&self, _: NodeId, _: Vec<Bytes>) -> Result<(), InvalidFrame> {
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! Test helpers: nodes whose inbox records every call, and raw streams for sending invalid input.
 
-use balsa_peer::{Inbound, Inbox, LocalIdentity, NotUnderstood, PeerConfig, PeerHub, Resolver, serve_peers};
+use balsa_peer::{Inbound, Inbox, InvalidFrame, LocalIdentity, PeerConfig, PeerHub, Resolver, serve_peers};
 use balsa_raft::NodeId;
 use bytes::Bytes;
 use std::future::Future;
@@ -47,10 +47,10 @@ async fn pass(gate: &watch::Receiver<bool>) {
 }
 
 impl Inbox for RecordingInbox {
-    async fn message(&self, from: NodeId, frames: Vec<Bytes>) -> Result<(), NotUnderstood> {
+    async fn message(&self, from: NodeId, frames: Vec<Bytes>) -> Result<(), InvalidFrame> {
         pass(&self.message_gate).await;
         if frames.contains(&GIBBERISH) {
-            return Err(NotUnderstood("gibberish".into()));
+            return Err(InvalidFrame("gibberish".into()));
         }
         self.tell(Event::Message(from, frames));
         Ok(())
@@ -73,7 +73,7 @@ impl Inbox for RecordingInbox {
         Bytes::from([b"re: ".as_slice(), &payload].concat())
     }
 
-    async fn bulk(&self, from: NodeId, frames: Vec<Bytes>) -> Result<(), NotUnderstood> {
+    async fn bulk(&self, from: NodeId, frames: Vec<Bytes>) -> Result<(), InvalidFrame> {
         pass(&self.bulk_gate).await;
         self.tell(Event::Bulk(from, frames));
         Ok(())

@@ -187,7 +187,7 @@ fn an_interrupted_recovery_can_be_set_aside() {
 fn resumes_after_any_step_with_the_same_identity() {
     let steps = [
         RecoveryStep::ApplyLog,
-        RecoveryStep::Leap,
+        RecoveryStep::RevisionJump,
         RecoveryStep::MoveLog,
         RecoveryStep::MakeLog,
         RecoveryStep::Rename,

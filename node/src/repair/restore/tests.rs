@@ -113,8 +113,13 @@ fn a_dry_run_only_reports_and_a_confirmed_run_creates_the_cluster() {
 
 #[test]
 fn resumes_after_any_step_with_the_same_identity() {
-    let steps =
-        [RestoreStep::Install, RestoreStep::Leap, RestoreStep::MakeLog, RestoreStep::Name, RestoreStep::End];
+    let steps = [
+        RestoreStep::Install,
+        RestoreStep::RevisionJump,
+        RestoreStep::MakeLog,
+        RestoreStep::Name,
+        RestoreStep::End,
+    ];
     for cut in 0..steps.len() {
         let (home, file) = home();
         let config = config(home.path());

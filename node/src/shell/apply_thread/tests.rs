@@ -5,7 +5,7 @@ use super::*;
 use balsa_engine::apply_stage::ApplyStage;
 use balsa_engine::snapshot_frame::Offer;
 use balsa_log::{DiskDir, SimDisk};
-use balsa_peer::{Inbound, Inbox, LocalIdentity, NotUnderstood, PeerConfig};
+use balsa_peer::{Inbound, Inbox, InvalidFrame, LocalIdentity, PeerConfig};
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Entry, EntryKind, Index, Term};
 use balsa_store::command::{self, Command, Operation, Put};
@@ -15,16 +15,16 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 #[derive(Clone)]
-struct Nobody;
+struct NoopInbox;
 
-impl Inbox for Nobody {
-    async fn message(&self, _: NodeId, _: Vec<Bytes>) -> Result<(), NotUnderstood> {
+impl Inbox for NoopInbox {
+    async fn message(&self, _: NodeId, _: Vec<Bytes>) -> Result<(), InvalidFrame> {
         Ok(())
     }
     async fn connected(&self, _: NodeId) {}
     async fn disconnected(&self, _: NodeId) {}
     async fn removed(&self, _: NodeId) {}
-    async fn bulk(&self, _: NodeId, _: Vec<Bytes>) -> Result<(), NotUnderstood> {
+    async fn bulk(&self, _: NodeId, _: Vec<Bytes>) -> Result<(), InvalidFrame> {
         Ok(())
     }
     async fn control(&self, _: Bytes) -> Bytes {
@@ -55,7 +55,7 @@ fn lane_with_headroom(overlay_bytes: usize, headroom_bytes: u64) -> Lane {
     let (flush_jobs, flushes) = std::sync::mpsc::channel();
     let local = LocalIdentity { cluster: 1, node: NodeId(1), incarnation: 1 };
     let (config, handle) = (PeerConfig::default(), runtime.handle().clone());
-    let hub = Arc::new(PeerHub::start(config, local, Nobody, Inbound::default(), handle.clone()));
+    let hub = Arc::new(PeerHub::start(config, local, NoopInbox, Inbound::default(), handle.clone()));
     let context =
         StreamContext { hub: hub.clone(), events: events.clone(), metrics: metrics.clone(), runtime: handle };
     let settings = StreamSettings { bytes_per_second: 1, timeout: Duration::from_secs(1), first_id: 1 };

@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{ALL, Access, Over, Rights};
-use crate::command::{Caller, Can, Forbidden, Operation, ReleaseLock};
+use super::{ALL, Access, Rights, Scope};
+use crate::command::{Caller, Forbidden, Operation, Permission, ReleaseLock};
 use crate::position::Position;
 use crate::tables::lease_table::{LeaseTable, LockRequest};
 
@@ -85,22 +85,22 @@ impl<'a> Effects<'a> {
     }
 
     fn check_deleted(&self, mut keys: impl Iterator<Item = Bytes>) -> Result<(), Forbidden> {
-        if self.rights.check(Can::Write, ALL).is_ok() {
+        if self.rights.check(Permission::Write, ALL).is_ok() {
             return Ok(());
         }
-        keys.try_for_each(|key| self.check_without_disclosure(Can::Write, &key))
+        keys.try_for_each(|key| self.check_without_disclosure(Permission::Write, &key))
     }
 
     fn check_released(&self, lease: u64) -> Result<(), Forbidden> {
         self.table
             .requests_of(lease)
-            .try_for_each(|(_, name)| self.check_without_disclosure(Can::Lock, &name))
+            .try_for_each(|(_, name)| self.check_without_disclosure(Permission::Lock, &name))
     }
 
     /// Checks a permission. The error names the key or lock only if the caller may read it.
-    fn check_without_disclosure(&self, can: Can, name: &[u8]) -> Result<(), Forbidden> {
-        self.rights.check(can, Over::One(name)).map_err(|missing| {
-            let may_read = self.rights.check(Can::Read, Over::One(name)).is_ok();
+    fn check_without_disclosure(&self, can: Permission, name: &[u8]) -> Result<(), Forbidden> {
+        self.rights.check(can, Scope::One(name)).map_err(|missing| {
+            let may_read = self.rights.check(Permission::Read, Scope::One(name)).is_ok();
             if may_read { missing } else { Forbidden::undisclosed(can) }
         })
     }

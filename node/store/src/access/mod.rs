@@ -16,8 +16,8 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use bytes::Bytes;
 
 use crate::command::{
-    AddToken, Caller, Can, Forbidden, Limit, Operation, PutRole, RevokeTokens, Role, Rule, Span, StepDelete,
-    StepKind, Steps, Txn, TxnOpKind, TxnTest,
+    AddToken, Caller, EtcdDelete, EtcdOpKind, EtcdTxn, Forbidden, Limit, Operation, Permission, PutRole,
+    RevokeTokens, Role, Rule, Span, Txn, TxnOpKind, TxnTest,
 };
 use crate::error::StoreError;
 use crate::format::rows::{self, TABLE_ROLES, TABLE_TOKENS};
@@ -62,7 +62,7 @@ pub struct Token {
 
 impl Token {
     /// Returns whether the token has expired.
-    pub fn has_ended(&self, now_ms: u64) -> bool {
+    pub fn has_expired(&self, now_ms: u64) -> bool {
         self.ends_ms != 0 && self.ends_ms <= now_ms
     }
 }
@@ -88,7 +88,7 @@ struct Member {
 static EVERYTHING: LazyLock<Arc<Rights>> = LazyLock::new(|| Arc::new(Rights::of([&everything()], None)));
 
 fn everything() -> Rule {
-    Rule { prefix: String::new(), can: vec![Can::Admin as i32] }
+    Rule { prefix: String::new(), can: vec![Permission::Admin as i32] }
 }
 
 /// Returns the built-in roles in their initial state.
@@ -189,7 +189,7 @@ impl Access {
         now_ms: u64,
     ) -> impl Iterator<Item = (&'a str, &'a Token)> {
         let valid =
-            self.tokens.iter().filter(move |(_, token)| token.name == name && !token.has_ended(now_ms));
+            self.tokens.iter().filter(move |(_, token)| token.name == name && !token.has_expired(now_ms));
         valid.map(|(id, token)| (id.as_str(), token))
     }
 
@@ -216,9 +216,9 @@ impl Access {
         };
         match operation {
             Operation::GrantLease(_) if position.level() < EFFECTS_LEVEL => {
-                rights.check(Can::Write, Over::Any).err()
+                rights.check(Permission::Write, Scope::Any).err()
             }
-            _ => rights.judge(operation).err(),
+            _ => rights.authorize(operation).err(),
         }
     }
 
@@ -236,8 +236,8 @@ impl Access {
         } else {
             Arc::clone(&self.anonymous)
         };
-        rights.check(Can::Lock, Over::One(&request.name)).is_ok()
-            && (request.key.is_empty() || rights.check(Can::Write, Over::One(&request.key)).is_ok())
+        rights.check(Permission::Lock, Scope::One(&request.name)).is_ok()
+            && (request.key.is_empty() || rights.check(Permission::Write, Scope::One(&request.key)).is_ok())
     }
 
     /// Returns whether the caller's token has been revoked or has expired.
@@ -246,7 +246,7 @@ impl Access {
     }
 
     fn is_valid(&self, id: &str, name: &str, now_ms: u64) -> bool {
-        self.tokens.get(id).is_some_and(|token| token.name == name && !token.has_ended(now_ms))
+        self.tokens.get(id).is_some_and(|token| token.name == name && !token.has_expired(now_ms))
     }
 
     /// Sets or removes a role. Returns whether it existed, and its new row. Removing a built-in role only resets it:
@@ -278,7 +278,7 @@ impl Access {
         now_ms: u64,
         added_at: Option<u64>,
     ) -> Result<(Token, Vec<String>), Limit> {
-        let old = |token: &Token| token.has_ended(now_ms.saturating_sub(EXPIRED_TOKEN_RETENTION_MS));
+        let old = |token: &Token| token.has_expired(now_ms.saturating_sub(EXPIRED_TOKEN_RETENTION_MS));
         let old = self.tokens.iter().filter(|(_, token)| old(token)).map(|(id, _)| id.clone());
         let old: Vec<String> = old.collect();
         if self.tokens.len() - old.len() >= TOKENS_MAX {
@@ -378,11 +378,11 @@ impl Spans {
         self.0.get(after.checked_sub(1)?).filter(|(_, end)| end.as_ref().is_none_or(|end| start < &end[..]))
     }
 
-    fn have(&self, over: &Over<'_>) -> bool {
+    fn have(&self, over: &Scope<'_>) -> bool {
         match over {
-            Over::Any => !self.0.is_empty(),
-            Over::One(key) => self.span_from(key).is_some(),
-            Over::Range(start, end) => self.span_from(start).is_some_and(|(_, last)| match (last, end) {
+            Scope::Any => !self.0.is_empty(),
+            Scope::One(key) => self.span_from(key).is_some(),
+            Scope::Range(start, end) => self.span_from(start).is_some_and(|(_, last)| match (last, end) {
                 (None, _) => true,
                 (Some(_), None) => false,
                 (Some(last), Some(end)) => end <= &&last[..],
@@ -393,7 +393,7 @@ impl Spans {
 
 /// The keys on which a permission is required.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Over<'a> {
+pub enum Scope<'a> {
     /// At least one key, no matter which.
     Any,
     /// A key, or the name of a lock.
@@ -402,32 +402,32 @@ pub enum Over<'a> {
     Range(&'a [u8], Option<&'a [u8]>),
 }
 
-impl<'a> From<&'a Span> for Over<'a> {
-    fn from(span: &'a Span) -> Over<'a> {
+impl<'a> From<&'a Span> for Scope<'a> {
+    fn from(span: &'a Span) -> Scope<'a> {
         match &span.end {
-            None => Over::One(&span.start),
-            Some(end) => Over::Range(&span.start, (!end.is_empty()).then_some(end)),
+            None => Scope::One(&span.start),
+            Some(end) => Scope::Range(&span.start, (!end.is_empty()).then_some(end)),
         }
     }
 }
 
 /// All keys.
-pub const ALL: Over<'static> = Over::Range(b"", None);
+pub const ALL: Scope<'static> = Scope::Range(b"", None);
 
 impl Rights {
     fn of<'a>(rules: impl IntoIterator<Item = &'a Rule>, account: Option<&Account<'_>>) -> Rights {
         let rules: Vec<Rule> = rules.into_iter().filter_map(|rule| rule_for(rule, account)).collect();
-        let spans = |can: Can| {
+        let spans = |can: Permission| {
             let allows =
-                |rule: &&Rule| rule.can.iter().any(|it| *it == can as i32 || *it == Can::Admin as i32);
+                |rule: &&Rule| rule.can.iter().any(|it| *it == can as i32 || *it == Permission::Admin as i32);
             Spans::of(rules.iter().filter(allows).map(|rule| rule.prefix.clone()))
         };
         Rights {
-            is_admin: spans(Can::Admin).have(&ALL),
+            is_admin: spans(Permission::Admin).have(&ALL),
             roles: Vec::new(),
-            read: spans(Can::Read),
-            write: spans(Can::Write),
-            lock: spans(Can::Lock),
+            read: spans(Permission::Read),
+            write: spans(Permission::Write),
+            lock: spans(Permission::Lock),
             rules,
         }
     }
@@ -448,60 +448,60 @@ impl Rights {
     }
 
     /// Checks that the caller has a permission on these keys.
-    pub fn check(&self, can: Can, over: Over<'_>) -> Result<(), Forbidden> {
+    pub fn check(&self, can: Permission, over: Scope<'_>) -> Result<(), Forbidden> {
         let may = self.is_admin
             || match can {
-                Can::Read => self.read.have(&over),
-                Can::Write => self.write.have(&over),
-                Can::Lock => self.lock.have(&over),
-                Can::Admin => false,
-                Can::Anything => {
-                    [&self.read, &self.write, &self.lock].iter().any(|spans| spans.have(&Over::Any))
+                Permission::Read => self.read.have(&over),
+                Permission::Write => self.write.have(&over),
+                Permission::Lock => self.lock.have(&over),
+                Permission::Admin => false,
+                Permission::Anything => {
+                    [&self.read, &self.write, &self.lock].iter().any(|spans| spans.have(&Scope::Any))
                 }
             };
         if may { Ok(()) } else { Err(missing(can, over)) }
     }
 
     /// Authorizes an operation. The ownership of leases and sessions is checked later, when the operation is applied.
-    pub fn judge(&self, operation: &Operation) -> Result<(), Forbidden> {
+    pub fn authorize(&self, operation: &Operation) -> Result<(), Forbidden> {
         if self.is_admin {
             return Ok(());
         }
         let changes = |key: &[u8], and_reads: bool| {
-            self.check(Can::Write, Over::One(key))?;
-            if and_reads { self.check(Can::Read, Over::One(key)) } else { Ok(()) }
+            self.check(Permission::Write, Scope::One(key))?;
+            if and_reads { self.check(Permission::Read, Scope::One(key)) } else { Ok(()) }
         };
         match operation {
             Operation::Put(put) => changes(&put.key, put.want_previous),
             Operation::Delete(delete) => changes(&delete.key, delete.want_previous),
-            Operation::Clear(_) => self.check(Can::Write, ALL),
+            Operation::Clear(_) => self.check(Permission::Write, ALL),
             Operation::DeleteRange(range) => {
-                self.check(Can::Write, Over::Range(&range.start, range.end.as_deref()))
+                self.check(Permission::Write, Scope::Range(&range.start, range.end.as_deref()))
             }
             Operation::Txn(txn) => self.authorize_txn(txn),
-            Operation::Steps(steps) => self.judge_steps(steps),
-            Operation::GrantLease(_) => {
-                self.check(Can::Lock, Over::Any).or_else(|_| self.check(Can::Write, Over::Any))
-            }
+            Operation::EtcdTxn(steps) => self.authorize_etcd_txn(steps),
+            Operation::GrantLease(_) => self
+                .check(Permission::Lock, Scope::Any)
+                .or_else(|_| self.check(Permission::Write, Scope::Any)),
             Operation::OpenSession(_) | Operation::KeepLease(_) | Operation::RevokeLease(_) => {
-                self.check(Can::Anything, Over::Any)
+                self.check(Permission::Anything, Scope::Any)
             }
             Operation::AcquireLock(acquire) => {
-                self.check(Can::Lock, Over::One(&acquire.name))?;
+                self.check(Permission::Lock, Scope::One(&acquire.name))?;
                 if acquire.key.is_empty() { Ok(()) } else { changes(&acquire.key, false) }
             }
-            Operation::ReleaseLock(release) => self.check(Can::Lock, Over::One(&release.name)),
+            Operation::ReleaseLock(release) => self.check(Permission::Lock, Scope::One(&release.name)),
             Operation::Compact(_)
             | Operation::SetFeatureLevel(_)
             | Operation::Expire(_)
             | Operation::PutRole(_)
             | Operation::AddToken(_)
-            | Operation::RevokeTokens(_) => self.check(Can::Admin, ALL),
+            | Operation::RevokeTokens(_) => self.check(Permission::Admin, ALL),
         }
     }
 
-    /// Authorizes steps. Read-only steps need the same permissions, although they bypass the log.
-    pub fn judge_steps(&self, steps: &Steps) -> Result<(), Forbidden> {
+    /// Authorizes an etcd transaction. A read-only one needs the same permissions, although it bypasses the log.
+    pub fn authorize_etcd_txn(&self, steps: &EtcdTxn) -> Result<(), Forbidden> {
         let mut result = Ok(());
         steps.each(&mut |step| {
             if result.is_ok()
@@ -513,19 +513,19 @@ impl Rights {
         result
     }
 
-    fn authorize_step(&self, step: &StepKind) -> Result<(), Forbidden> {
+    fn authorize_step(&self, step: &EtcdOpKind) -> Result<(), Forbidden> {
         match step {
-            StepKind::Read(select) => self.check(Can::Read, (&select.span).into()),
-            StepKind::Put(put) => {
-                self.check(Can::Write, Over::One(&put.key))?;
-                if put.want_previous { self.check(Can::Read, Over::One(&put.key)) } else { Ok(()) }
+            EtcdOpKind::Read(select) => self.check(Permission::Read, (&select.span).into()),
+            EtcdOpKind::Put(put) => {
+                self.check(Permission::Write, Scope::One(&put.key))?;
+                if put.want_previous { self.check(Permission::Read, Scope::One(&put.key)) } else { Ok(()) }
             }
-            StepKind::Delete(StepDelete { span, want_previous }) => {
-                self.check(Can::Write, span.into())?;
-                if *want_previous { self.check(Can::Read, span.into()) } else { Ok(()) }
+            EtcdOpKind::Delete(EtcdDelete { span, want_previous }) => {
+                self.check(Permission::Write, span.into())?;
+                if *want_previous { self.check(Permission::Read, span.into()) } else { Ok(()) }
             }
-            StepKind::Choose(choice) => {
-                choice.comparisons.iter().try_for_each(|it| self.check(Can::Read, (&it.span).into()))
+            EtcdOpKind::Choose(choice) => {
+                choice.comparisons.iter().try_for_each(|it| self.check(Permission::Read, (&it.span).into()))
             }
         }
     }
@@ -533,17 +533,21 @@ impl Rights {
     /// Authorizes both branches, because the caller controls which one runs.
     fn authorize_txn(&self, txn: &Txn) -> Result<(), Forbidden> {
         for condition in &txn.conditions {
-            let can = if matches!(condition.test, Some(TxnTest::Lock(_))) { Can::Lock } else { Can::Read };
-            self.check(can, Over::One(&condition.subject))?;
+            let can = if matches!(condition.test, Some(TxnTest::Lock(_))) {
+                Permission::Lock
+            } else {
+                Permission::Read
+            };
+            self.check(can, Scope::One(&condition.subject))?;
         }
         for op in txn.then.iter().chain(&txn.otherwise) {
             match &op.kind {
                 None => {}
-                Some(TxnOpKind::Get(key)) => self.check(Can::Read, Over::One(key))?,
-                Some(TxnOpKind::Put(put)) => self.check(Can::Write, Over::One(&put.key))?,
-                Some(TxnOpKind::Delete(key)) => self.check(Can::Write, Over::One(key))?,
+                Some(TxnOpKind::Get(key)) => self.check(Permission::Read, Scope::One(key))?,
+                Some(TxnOpKind::Put(put)) => self.check(Permission::Write, Scope::One(&put.key))?,
+                Some(TxnOpKind::Delete(key)) => self.check(Permission::Write, Scope::One(key))?,
                 Some(TxnOpKind::Range(range)) => {
-                    self.check(Can::Read, Over::Range(&range.start, range.end.as_deref()))?;
+                    self.check(Permission::Read, Scope::Range(&range.start, range.end.as_deref()))?;
                 }
             }
         }
@@ -551,12 +555,12 @@ impl Rights {
     }
 }
 
-fn missing(can: Can, over: Over<'_>) -> Forbidden {
+fn missing(can: Permission, over: Scope<'_>) -> Forbidden {
     let own = Bytes::copy_from_slice;
     let (start, end) = match over {
-        Over::Any => (Bytes::new(), None),
-        Over::One(key) => (own(key), Some([key, &[0]].concat().into())),
-        Over::Range(start, end) => (own(start), end.map(own)),
+        Scope::Any => (Bytes::new(), None),
+        Scope::One(key) => (own(key), Some([key, &[0]].concat().into())),
+        Scope::Range(start, end) => (own(start), end.map(own)),
     };
     Forbidden { can: can as i32, start, end }
 }
@@ -565,7 +569,7 @@ fn missing(can: Can, over: Over<'_>) -> Forbidden {
 mod tests {
     use super::*;
 
-    fn rule(prefix: &str, can: &[Can]) -> Rule {
+    fn rule(prefix: &str, can: &[Permission]) -> Rule {
         Rule { prefix: prefix.to_owned(), can: can.iter().map(|can| *can as i32).collect() }
     }
 
@@ -600,7 +604,7 @@ mod tests {
             ("c", Some("d"), false),
         ] {
             assert_eq!(
-                all.have(&Over::Range(start.as_bytes(), end.map(str::as_bytes))),
+                all.have(&Scope::Range(start.as_bytes(), end.map(str::as_bytes))),
                 held,
                 "{start} {end:?}"
             );
@@ -613,30 +617,33 @@ mod tests {
         assert!(open.rights_of("web").is_admin());
         open.put_role(&PutRole { name: ANONYMOUS.into(), role: None }).unwrap();
         for (name, may) in [(ANONYMOUS, false), ("web", false), ("root", true), ("local", true)] {
-            assert_eq!(open.rights_of(name).check(Can::Read, Over::One(b"a")).is_ok(), may, "{name}");
+            assert_eq!(open.rights_of(name).check(Permission::Read, Scope::One(b"a")).is_ok(), may, "{name}");
         }
         let some = access(&[
-            (ANONYMOUS, role(&[rule("public/", &[Can::Read])], &[])),
-            ("shop", role(&[rule("shop/", &[Can::Write])], &["web"])),
+            (ANONYMOUS, role(&[rule("public/", &[Permission::Read])], &[])),
+            ("shop", role(&[rule("shop/", &[Permission::Write])], &["web"])),
             (ADMIN, role(&[], &["ops"])),
         ]);
         assert!(some.rights_of("ops").is_admin());
         let web = some.rights_of("web");
         assert_eq!(web.roles(), [ANONYMOUS, "shop"]);
-        assert!(web.check(Can::Read, Over::One(b"public/a")).is_ok());
-        assert!(web.check(Can::Write, Over::One(b"public/a")).is_err());
-        assert!(web.check(Can::Read, Over::One(b"shop/a")).is_err(), "who may write need not see");
+        assert!(web.check(Permission::Read, Scope::One(b"public/a")).is_ok());
+        assert!(web.check(Permission::Write, Scope::One(b"public/a")).is_err());
+        assert!(web.check(Permission::Read, Scope::One(b"shop/a")).is_err(), "who may write need not see");
     }
 
     #[test]
     fn one_role_gives_each_namespace_its_own_keys() {
         let access = access(&[
             (ANONYMOUS, Role::default()),
-            ("own", role(&[rule("{namespace}/{account}/", &[Can::Read])], &["kubernetes:*/*", "plain"])),
-            ("ci", role(&[rule("builds/", &[Can::Read])], &["kubernetes:ci/*"])),
+            (
+                "own",
+                role(&[rule("{namespace}/{account}/", &[Permission::Read])], &["kubernetes:*/*", "plain"]),
+            ),
+            ("ci", role(&[rule("builds/", &[Permission::Read])], &["kubernetes:ci/*"])),
         ]);
         let reads = |name: &str, key: &str| {
-            access.rights_of(name).check(Can::Read, Over::One(key.as_bytes())).is_ok()
+            access.rights_of(name).check(Permission::Read, Scope::One(key.as_bytes())).is_ok()
         };
         assert!(reads("kubernetes:shop/web", "shop/web/a") && !reads("kubernetes:shop/web", "shop/db/a"));
         assert!(reads("kubernetes:ci/run", "builds/1") && !reads("kubernetes:shop/web", "builds/1"));
@@ -651,7 +658,7 @@ mod tests {
         };
         let mut before = access(&[(ANONYMOUS, Role::default())]);
         for team in 0..100 {
-            let allow = (0..10).map(|nth| rule(&format!("{team}/{nth}/"), &[Can::Read])).collect();
+            let allow = (0..10).map(|nth| rule(&format!("{team}/{nth}/"), &[Permission::Read])).collect();
             let members = (0..100).map(|nth| format!("user-{team}-{nth}")).collect();
             before.roles.insert(format!("team-{team}"), Role { allow, members });
         }
@@ -659,8 +666,10 @@ mod tests {
             before.tokens.insert(id.to_string(), Token { name: name.clone(), ..Token::default() });
         }
         before.index_members();
-        let put =
-            PutRole { name: "new".into(), role: Some(role(&[rule("new/", &[Can::Read])], &["user-7-7"])) };
+        let put = PutRole {
+            name: "new".into(),
+            role: Some(role(&[rule("new/", &[Permission::Read])], &["user-7-7"])),
+        };
 
         let started = cpu_time();
         let mut after = before.clone(); // Readers keep the previous state.
@@ -675,8 +684,10 @@ mod tests {
 
     #[test]
     fn a_command_is_authorized_again_only_after_an_access_change() {
-        let mut access =
-            access(&[(ANONYMOUS, Role::default()), ("shop", role(&[rule("a", &[Can::Write])], &["web"]))]);
+        let mut access = access(&[
+            (ANONYMOUS, Role::default()),
+            ("shop", role(&[rule("a", &[Permission::Write])], &["web"])),
+        ]);
         let add = AddToken { id: "1".into(), name: "web".into(), digest: Bytes::new(), ttl_ms: 0 };
         access.add_token(&add, 5, None).unwrap();
         let put = |key: &'static str| {
@@ -713,7 +724,7 @@ mod tests {
             ttl_ms,
         };
         let (token, _) = access.add_token(&add(0, 10), 100, None).unwrap();
-        assert!(!token.has_ended(109) && token.has_ended(110));
+        assert!(!token.has_expired(109) && token.has_expired(110));
         for id in 1..TOKENS_MAX {
             access.add_token(&add(id, 0), 100, None).unwrap();
         }

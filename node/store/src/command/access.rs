@@ -19,7 +19,7 @@ pub struct Caller {
 /// A permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
-pub enum Can {
+pub enum Permission {
     /// Read keys.
     Read = 0,
     /// Set and delete keys.
@@ -50,7 +50,7 @@ pub struct Rule {
     #[prost(string, tag = "1")]
     pub prefix: String,
     /// The granted permissions.
-    #[prost(enumeration = "Can", repeated, tag = "2")]
+    #[prost(enumeration = "Permission", repeated, tag = "2")]
     pub can: Vec<i32>,
 }
 
@@ -112,7 +112,7 @@ pub struct AccessChanged {
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct Forbidden {
     /// The missing permission.
-    #[prost(enumeration = "Can", tag = "1")]
+    #[prost(enumeration = "Permission", tag = "1")]
     pub can: i32,
     /// The first key or lock name on which the permission is needed.
     #[prost(bytes = "bytes", tag = "2")]
@@ -124,7 +124,7 @@ pub struct Forbidden {
 
 impl Forbidden {
     /// Reports a missing permission on a key or lock whose name the caller may not learn. The range is empty.
-    pub fn undisclosed(can: Can) -> Forbidden {
+    pub fn undisclosed(can: Permission) -> Forbidden {
         Forbidden { can: can as i32, start: Bytes::new(), end: Some(Bytes::new()) }
     }
 

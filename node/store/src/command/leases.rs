@@ -8,7 +8,7 @@ pub struct GrantLease {
     /// The time to live, in milliseconds of cluster time.
     #[prost(uint64, tag = "1")]
     pub ttl_ms: u64,
-    /// The lease's number, which must satisfy [`super::may_be_chosen`], or 0 to use the entry's index.
+    /// The lease's number, which must satisfy [`super::is_client_lease_id`], or 0 to use the entry's index.
     #[prost(uint64, tag = "2")]
     pub number: u64,
 }
@@ -75,14 +75,14 @@ pub struct ReleaseLock {
     /// The lock's name.
     #[prost(bytes = "bytes", tag = "1")]
     pub name: Bytes,
-    /// The token, from [`LockPlace::token`].
+    /// The token, from [`LockQueued::token`].
     #[prost(uint64, tag = "2")]
     pub token: u64,
 }
 
 /// A lease was granted or renewed.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct LeaseLasts {
+pub struct LeaseActive {
     /// The lease's number.
     #[prost(uint64, tag = "1")]
     pub lease: u64,
@@ -93,7 +93,7 @@ pub struct LeaseLasts {
 
 /// A lease was revoked.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct LeaseEnded {
+pub struct LeaseRevoked {
     /// The lease's number.
     #[prost(uint64, tag = "1")]
     pub lease: u64,
@@ -132,7 +132,7 @@ pub struct Expired {
 
 /// A lock request was added to the lock's queue. The first request in the queue holds the lock.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct LockPlace {
+pub struct LockQueued {
     /// The fencing token.
     #[prost(uint64, tag = "1")]
     pub token: u64,
@@ -174,7 +174,7 @@ pub struct LockReleased {
 
 /// A limit was reached. The command had no effect.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct LimitMet {
+pub struct LimitReached {
     /// The limit that was reached.
     #[prost(enumeration = "Limit", tag = "1")]
     pub limit: i32,

@@ -12,13 +12,13 @@ use prost::Message;
 use crate::level::{FEATURE_LEVEL, FIRST_LEVEL};
 
 mod access;
+mod etcd_txn;
 mod leases;
-mod steps;
 mod txn;
 
 pub use access::*;
+pub use etcd_txn::*;
 pub use leases::*;
-pub use steps::*;
 pub use txn::*;
 
 /// The size of the feature level and the timestamp.
@@ -66,10 +66,10 @@ pub fn level_of(encoded: &[u8]) -> u32 {
 
 /// Returns whether an encoded command needs disk space. Deletions, expiry and compaction do not, unless their recorded
 /// reply contains values. Returns `false` for bytes that are not a command.
-pub fn needs_room(encoded: &[u8]) -> bool {
+pub fn needs_space(encoded: &[u8]) -> bool {
     let command = encoded.get(HEADER_BYTES..).and_then(|command| Command::decode(command).ok());
     let Some(Command { request, operation: Some(operation), .. }) = command else { return false };
-    operation.needs_room() || (request.is_some() && operation.returns_values())
+    operation.needs_space() || (request.is_some() && operation.returns_values())
 }
 
 /// Decodes the output of [`encode`] and [`stamp`] into the timestamp and the command. Values share the memory of
@@ -170,7 +170,7 @@ pub struct IdempotencyKey {
 /// A request within a session (Raft thesis 6.3).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SessionRequest {
-    /// The session's number, from [`Answer::SessionOpened`].
+    /// The session's number, from [`CommandResult::SessionOpened`].
     #[prost(uint64, tag = "1")]
     pub session: u64,
     /// The request's number within the session, from 1.
@@ -240,7 +240,7 @@ pub enum Operation {
     RevokeTokens(RevokeTokens),
     /// Runs a general transaction.
     #[prost(message, tag = "31")]
-    Steps(Steps),
+    EtcdTxn(EtcdTxn),
 }
 
 impl Operation {
@@ -249,20 +249,20 @@ impl Operation {
         match self {
             Operation::Delete(delete) => delete.want_previous,
             Operation::Txn(txn) => txn.reads(),
-            Operation::Steps(steps) => steps.any(|kind| match kind {
-                StepKind::Read(_) => true,
-                StepKind::Delete(delete) => delete.want_previous,
-                StepKind::Put(_) | StepKind::Choose(_) => false,
+            Operation::EtcdTxn(steps) => steps.any(|kind| match kind {
+                EtcdOpKind::Read(_) => true,
+                EtcdOpKind::Delete(delete) => delete.want_previous,
+                EtcdOpKind::Put(_) | EtcdOpKind::Choose(_) => false,
             }),
             _ => false,
         }
     }
 
-    fn needs_room(&self) -> bool {
+    fn needs_space(&self) -> bool {
         match self {
             Operation::Put(_) | Operation::GrantLease(_) | Operation::AcquireLock(_) => true,
             Operation::Txn(txn) => txn.puts(),
-            Operation::Steps(steps) => steps.any(|kind| matches!(kind, StepKind::Put(_))),
+            Operation::EtcdTxn(steps) => steps.any(|kind| matches!(kind, EtcdOpKind::Put(_))),
             Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_) => false, // Small and limited in number.
             Operation::Delete(_)
             | Operation::Clear(_)
@@ -301,7 +301,7 @@ impl Operation {
             Operation::PutRole(_)
             | Operation::AddToken(_)
             | Operation::RevokeTokens(_)
-            | Operation::Steps(_) => 3,
+            | Operation::EtcdTxn(_) => 3,
             Operation::Put(_)
             | Operation::Delete(_)
             | Operation::Clear(_)
@@ -421,18 +421,18 @@ pub struct SetFeatureLevel {
 pub struct Reply {
     /// The outcome. After decoding, `None` means that this build does not know it.
     #[prost(
-        oneof = "Answer",
+        oneof = "CommandResult",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34"
     )]
-    pub answer: Option<Answer>,
+    pub answer: Option<CommandResult>,
     /// Whether this is the recorded reply to an earlier, identical request. Always `false` on disk.
     #[prost(bool, tag = "15")]
     pub replayed: bool,
 }
 
-/// The outcome of a command. It is recorded for retries, unless it is a rejection ([`Answer::is_refusal`]).
+/// The outcome of a command. It is recorded for retries, unless it is a rejection ([`CommandResult::is_rejection`]).
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Answer {
+pub enum CommandResult {
     /// The key was set.
     #[prost(message, tag = "1")]
     Put(PutDone),
@@ -471,10 +471,10 @@ pub enum Answer {
     RangeDeleted(RangeDeleted),
     /// The lease was granted or renewed.
     #[prost(message, tag = "22")]
-    LeaseLasts(LeaseLasts),
+    LeaseActive(LeaseActive),
     /// The lease was revoked.
     #[prost(message, tag = "23")]
-    LeaseEnded(LeaseEnded),
+    LeaseRevoked(LeaseRevoked),
     /// Rejected: the lease does not exist.
     #[prost(message, tag = "24")]
     NoLease(NoLease),
@@ -483,7 +483,7 @@ pub enum Answer {
     Expired(Expired),
     /// The lock request was granted or queued.
     #[prost(message, tag = "26")]
-    LockPlace(LockPlace),
+    LockQueued(LockQueued),
     /// Rejected: the lock is already held.
     #[prost(message, tag = "27")]
     LockBusy(LockBusy),
@@ -492,53 +492,53 @@ pub enum Answer {
     LockReleased(LockReleased),
     /// Rejected: the transaction is invalid, or would read too much.
     #[prost(message, tag = "29")]
-    TxnRefused(TxnRefused),
+    TxnRejected(TxnRejected),
     /// Rejected: a limit was reached.
     #[prost(message, tag = "30")]
-    LimitMet(LimitMet),
+    LimitReached(LimitReached),
     /// Roles or tokens were changed.
     #[prost(message, tag = "31")]
     AccessChanged(AccessChanged),
     /// Rejected: the caller lacks a permission.
     #[prost(message, tag = "32")]
     Forbidden(Forbidden),
-    /// The steps were run.
+    /// An etcd transaction was executed.
     #[prost(message, tag = "33")]
-    Steps(StepsDone),
+    EtcdTxn(EtcdTxnDone),
     /// Rejected: the command is not valid in the current state.
     #[prost(message, tag = "34")]
-    Refused(Refused),
+    Rejection(Rejection),
 }
 
-impl Answer {
+impl CommandResult {
     /// Returns whether the command was rejected. A rejected command has no effect, and its retry is evaluated again.
-    pub fn is_refusal(&self) -> bool {
+    pub fn is_rejection(&self) -> bool {
         match self {
-            Answer::SessionExpired(_)
-            | Answer::RequestMismatch(_)
-            | Answer::ReplyTableFull(_)
-            | Answer::NoLease(_)
-            | Answer::LockBusy(_)
-            | Answer::TxnRefused(_)
-            | Answer::LimitMet(_)
-            | Answer::Forbidden(_)
-            | Answer::Refused(_) => true,
-            Answer::Put(_)
-            | Answer::Delete(_)
-            | Answer::Clear(_)
-            | Answer::PreconditionFailed(_)
-            | Answer::SessionOpened(_)
-            | Answer::Compacted(_)
-            | Answer::FeatureLevel(_)
-            | Answer::Txn(_)
-            | Answer::RangeDeleted(_)
-            | Answer::LeaseLasts(_)
-            | Answer::LeaseEnded(_)
-            | Answer::Expired(_)
-            | Answer::LockPlace(_)
-            | Answer::LockReleased(_)
-            | Answer::AccessChanged(_)
-            | Answer::Steps(_) => false,
+            CommandResult::SessionExpired(_)
+            | CommandResult::RequestMismatch(_)
+            | CommandResult::ReplyTableFull(_)
+            | CommandResult::NoLease(_)
+            | CommandResult::LockBusy(_)
+            | CommandResult::TxnRejected(_)
+            | CommandResult::LimitReached(_)
+            | CommandResult::Forbidden(_)
+            | CommandResult::Rejection(_) => true,
+            CommandResult::Put(_)
+            | CommandResult::Delete(_)
+            | CommandResult::Clear(_)
+            | CommandResult::PreconditionFailed(_)
+            | CommandResult::SessionOpened(_)
+            | CommandResult::Compacted(_)
+            | CommandResult::FeatureLevel(_)
+            | CommandResult::Txn(_)
+            | CommandResult::RangeDeleted(_)
+            | CommandResult::LeaseActive(_)
+            | CommandResult::LeaseRevoked(_)
+            | CommandResult::Expired(_)
+            | CommandResult::LockQueued(_)
+            | CommandResult::LockReleased(_)
+            | CommandResult::AccessChanged(_)
+            | CommandResult::EtcdTxn(_) => false,
         }
     }
 }

@@ -257,7 +257,7 @@ pub struct TxnItem {
 
 /// A transaction was rejected.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct TxnRefused {
+pub struct TxnRejected {
     /// The path of the invalid field in the request, such as `/then/2/put/key`.
     #[prost(string, tag = "1")]
     pub path: String,
@@ -270,8 +270,8 @@ impl Txn {
     /// Rejects a transaction that is invalid in any state: it is too long, writes a key twice or has an unknown part.
     ///
     /// The messages are part of the reply, and so of the digest. Changing them would make nodes diverge.
-    pub fn check(&self) -> Result<(), TxnRefused> {
-        let reject = |path: String, why: &str| Err(TxnRefused { path, why: why.to_owned() });
+    pub fn check(&self) -> Result<(), TxnRejected> {
+        let reject = |path: String, why: &str| Err(TxnRejected { path, why: why.to_owned() });
         if self.conditions.len() > TXN_OPS_MAX {
             return reject("/if".into(), "there are more than 128 conditions");
         }

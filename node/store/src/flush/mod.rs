@@ -61,7 +61,7 @@ impl FlushJob {
     /// Writes the overlay durably, and returns the row store's new applied index. Does nothing if a snapshot has
     /// replaced the overlay's state in the meantime.
     ///
-    /// If the disk is full ([`StoreError::is_no_room`]), nothing is written, and the job must be run again later. Any
+    /// If the disk is full ([`StoreError::is_disk_full`]), nothing is written, and the job must be run again later. Any
     /// other failure is fatal to the node and is not retried.
     pub fn run(&self) -> Result<u64, StoreError> {
         drop(self.retired.take());
@@ -69,7 +69,7 @@ impl FlushJob {
             match self.write() {
                 Ok(durable) => run.ended = Stage::Ended(Some(durable)),
                 Err(error) => {
-                    if error.is_no_room() {
+                    if error.is_disk_full() {
                         run.ended = Stage::Waiting;
                     }
                     return Err(error);

@@ -91,19 +91,19 @@ mod tests {
     #[test]
     fn abandon_waits_for_a_running_flush_and_cancels_a_pending_one() {
         let progress = Progress::default();
-        let has_ended = AtomicBool::new(false);
+        let has_expired = AtomicBool::new(false);
         let (started, is_started) = channel();
         thread::scope(|scope| {
             scope.spawn(|| {
                 let run = progress.begin().expect("nobody called it off");
                 started.send(()).unwrap();
                 thread::yield_now();
-                has_ended.store(true, Ordering::SeqCst);
+                has_expired.store(true, Ordering::SeqCst);
                 drop(run);
             });
             is_started.recv().unwrap();
             progress.abandon();
-            assert!(has_ended.load(Ordering::SeqCst));
+            assert!(has_expired.load(Ordering::SeqCst));
         });
         assert!(progress.outcome().is_none(), "it ended without an outcome");
 

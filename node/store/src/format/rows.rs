@@ -214,7 +214,7 @@ pub(crate) struct HistoryRow {
     /// Other keys changed at revision [`HistoryRow::previous`] too.
     #[prost(bool, tag = "9")]
     pub(crate) previous_shared: bool,
-    /// The number of the step that made the change ([`crate::Change::nth`]).
+    /// The number of the operation that made the change ([`crate::Change::nth`]).
     #[prost(uint32, tag = "10")]
     pub(crate) nth: u32,
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Model;
-use super::batch::ModelPlace;
+use super::batch::ModelLockRequest;
 use crate::access::{ADMIN, ANONYMOUS, end_of_prefix};
 use crate::command::{
-    AccessChanged, Answer, Caller, Can, Command, Forbidden, Operation, Role, Rule, Span, StepKind, TxnOpKind,
-    TxnTest,
+    AccessChanged, Caller, Command, CommandResult, EtcdOpKind, Forbidden, Operation, Permission, Role, Rule,
+    Span, TxnOpKind, TxnTest,
 };
 use crate::level::EFFECTS_LEVEL;
 
@@ -25,11 +25,11 @@ pub struct ModelToken {
 }
 
 /// A permission and the range on which it is required. Without a range, any key is enough.
-type Need = (Can, Option<(Bytes, Option<Bytes>)>);
+type Need = (Permission, Option<(Bytes, Option<Bytes>)>);
 
 /// Returns the built-in roles.
 pub(super) fn built_in_roles() -> BTreeMap<String, Role> {
-    let all = Rule { prefix: String::new(), can: vec![Can::Admin as i32] };
+    let all = Rule { prefix: String::new(), can: vec![Permission::Admin as i32] };
     [ANONYMOUS, ADMIN]
         .map(|name| (name.to_owned(), Role { allow: vec![all.clone()], members: Vec::new() }))
         .into()
@@ -53,7 +53,7 @@ impl Model {
         }
         if matches!(operation, Operation::GrantLease(_))
             && self.checks_effects()
-            && self.may(name, Can::Lock, &None)
+            && self.may(name, Permission::Lock, &None)
         {
             return None;
         }
@@ -82,64 +82,67 @@ impl Model {
         let name = command.caller.as_ref().map_or(ANONYMOUS, |caller| self.authenticated(caller));
         let keys_of = |lease: u64| {
             let attached = self.leases.get(&lease).into_iter().flat_map(|lease| &lease.keys);
-            attached.filter(|(_, revision)| **revision > self.cleared).map(|(key, _)| (Can::Write, key))
+            attached
+                .filter(|(_, revision)| **revision > self.cleared)
+                .map(|(key, _)| (Permission::Write, key))
         };
         let locks_of = |lease: u64, owner: &str| {
             let is_foreign = owner.is_empty() || owner != caller_name;
             let mut locks = BTreeMap::new();
             for (lock, queue) in &self.locks {
                 let requests = queue.iter().filter(|(_, request)| is_foreign && request.lease == lease);
-                locks.extend(requests.map(|(token, _)| (*token, (Can::Lock, lock))));
+                locks.extend(requests.map(|(token, _)| (*token, (Permission::Lock, lock))));
             }
             locks.into_values()
         };
-        let needs: Vec<(Can, &Bytes)> = match command.operation.as_ref().filter(|_| self.checks_effects())? {
-            Operation::RevokeLease(revoke) => {
-                let owner = &self.leases.get(&revoke.lease).filter(|lease| !lease.ended)?.owner;
-                if (!owner.is_empty() && owner == caller_name) || self.is_admin(caller_name) {
-                    keys_of(revoke.lease).chain(locks_of(revoke.lease, owner)).collect()
-                } else {
-                    locks_of(revoke.lease, owner).filter(|_| owner.is_empty()).collect()
+        let needs: Vec<(Permission, &Bytes)> =
+            match command.operation.as_ref().filter(|_| self.checks_effects())? {
+                Operation::RevokeLease(revoke) => {
+                    let owner = &self.leases.get(&revoke.lease).filter(|lease| !lease.ended)?.owner;
+                    if (!owner.is_empty() && owner == caller_name) || self.is_admin(caller_name) {
+                        keys_of(revoke.lease).chain(locks_of(revoke.lease, owner)).collect()
+                    } else {
+                        locks_of(revoke.lease, owner).filter(|_| owner.is_empty()).collect()
+                    }
                 }
-            }
-            Operation::ReleaseLock(release) => {
-                let request =
-                    self.locks.get(&release.name)?.get(&release.token).filter(|request| request.held)?;
-                if request.lease == release.token {
-                    keys_of(request.lease).chain(locks_of(request.lease, &request.owner)).collect()
-                } else {
-                    keys_of(request.lease).filter(|(_, key)| **key == request.key).collect()
+                Operation::ReleaseLock(release) => {
+                    let request =
+                        self.locks.get(&release.name)?.get(&release.token).filter(|request| request.held)?;
+                    if request.lease == release.token {
+                        keys_of(request.lease).chain(locks_of(request.lease, &request.owner)).collect()
+                    } else {
+                        keys_of(request.lease).filter(|(_, key)| **key == request.key).collect()
+                    }
                 }
-            }
-            _ => return None,
-        };
+                _ => return None,
+            };
         let (can, key) = needs.into_iter().find(|(can, key)| !self.may_access_key(name, *can, key))?;
-        if !self.may_access_key(name, Can::Read, key) {
+        if !self.may_access_key(name, Permission::Read, key) {
             return Some(Forbidden::undisclosed(can));
         }
         Some(Forbidden { can: can as i32, start: key.clone(), end: Some([key, &b"\0"[..]].concat().into()) })
     }
 
     /// Returns the prefixes on which a name has a permission.
-    fn prefixes(&self, name: &str, can: Can) -> Vec<&[u8]> {
+    fn prefixes(&self, name: &str, can: Permission) -> Vec<&[u8]> {
         let is_member = |role: &Role| role.members.iter().any(|member| member == name);
         let roles = self.roles.iter().filter(|(role, content)| *role == ANONYMOUS || is_member(content));
         let rules = roles.flat_map(|(_, role)| &role.allow);
         let allows =
-            |rule: &&Rule| rule.can.contains(&(can as i32)) || rule.can.contains(&(Can::Admin as i32));
+            |rule: &&Rule| rule.can.contains(&(can as i32)) || rule.can.contains(&(Permission::Admin as i32));
         rules.filter(allows).map(|rule| rule.prefix.as_bytes()).collect()
     }
 
     pub(super) fn is_admin(&self, name: &str) -> bool {
-        matches!(name, "root" | "local") || self.prefixes(name, Can::Admin).contains(&&b""[..])
+        matches!(name, "root" | "local") || self.prefixes(name, Permission::Admin).contains(&&b""[..])
     }
 
-    pub(super) fn may_access_key(&self, name: &str, can: Can, key: &Bytes) -> bool {
+    pub(super) fn may_access_key(&self, name: &str, can: Permission, key: &Bytes) -> bool {
         self.may(name, can, &Some((key.clone(), Some([key, &b"\0"[..]].concat().into()))))
     }
 
     /// Returns whether a waiter is still authorized to hold the lock.
-    pub(super) fn may_hold(&self, name: &Bytes, index: u64, request: &ModelPlace) -> bool {
+    pub(super) fn may_hold(&self, name: &Bytes, index: u64, request: &ModelLockRequest) -> bool {
         let mut valid = self.tokens.iter().filter(|(_, token)| self.is_valid(token, &request.owner));
         let has_token = valid.any(|(id, token)| {
             *id == request.token_id || (request.token_id.is_empty() && token.added_at < index)
@@ -147,16 +150,18 @@ impl Model {
         let needs_no_token =
             matches!(&request.owner[..], "root" | "local") || request.owner.starts_with("kubernetes:");
         let principal = if has_token || needs_no_token { &request.owner } else { ANONYMOUS };
-        self.may_access_key(principal, Can::Lock, name)
-            && (request.key.is_empty() || self.may_access_key(principal, Can::Write, &request.key))
+        self.may_access_key(principal, Permission::Lock, name)
+            && (request.key.is_empty() || self.may_access_key(principal, Permission::Write, &request.key))
     }
 
-    fn may(&self, name: &str, can: Can, range: &Option<(Bytes, Option<Bytes>)>) -> bool {
+    fn may(&self, name: &str, can: Permission, range: &Option<(Bytes, Option<Bytes>)>) -> bool {
         let some = |can| !self.prefixes(name, can).is_empty();
         match (can, range) {
             _ if self.is_admin(name) => true,
-            (Can::Admin, _) => false,
-            (Can::Anything, _) => some(Can::Read) || some(Can::Write) || some(Can::Lock),
+            (Permission::Admin, _) => false,
+            (Permission::Anything, _) => {
+                some(Permission::Read) || some(Permission::Write) || some(Permission::Lock)
+            }
             (_, None) => some(can),
             (_, Some((start, end))) => {
                 let prefixes = self.prefixes(name, can);
@@ -177,7 +182,7 @@ impl Model {
         }
     }
 
-    pub(super) fn change_access(&mut self, index: u64, operation: &Operation) -> Answer {
+    pub(super) fn change_access(&mut self, index: u64, operation: &Operation) -> CommandResult {
         self.access = index;
         let existed = match operation {
             Operation::PutRole(put) => {
@@ -215,56 +220,58 @@ impl Model {
             }
             other => panic!("{other:?} changes neither roles nor tokens"),
         };
-        Answer::AccessChanged(AccessChanged { existed })
+        CommandResult::AccessChanged(AccessChanged { existed })
     }
 }
 
 fn needs(operation: &Operation) -> Vec<Need> {
     let one = |can, key: &Bytes| (can, Some((key.clone(), Some([key, &b"\0"[..]].concat().into()))));
     let write = |key: &Bytes, reads: bool| {
-        let mut needs = vec![one(Can::Write, key)];
-        needs.extend(reads.then(|| one(Can::Read, key)));
+        let mut needs = vec![one(Permission::Write, key)];
+        needs.extend(reads.then(|| one(Permission::Read, key)));
         needs
     };
     match operation {
         Operation::Put(put) => write(&put.key, put.want_previous),
         Operation::Delete(delete) => write(&delete.key, delete.want_previous),
-        Operation::Clear(_) => vec![(Can::Write, Some((Bytes::new(), None)))],
-        Operation::DeleteRange(range) => vec![(Can::Write, Some((range.start.clone(), range.end.clone())))],
-        Operation::GrantLease(_) => vec![(Can::Write, None)],
+        Operation::Clear(_) => vec![(Permission::Write, Some((Bytes::new(), None)))],
+        Operation::DeleteRange(range) => {
+            vec![(Permission::Write, Some((range.start.clone(), range.end.clone())))]
+        }
+        Operation::GrantLease(_) => vec![(Permission::Write, None)],
         Operation::OpenSession(_) | Operation::KeepLease(_) | Operation::RevokeLease(_) => {
-            vec![(Can::Anything, None)]
+            vec![(Permission::Anything, None)]
         }
         Operation::AcquireLock(acquire) => {
-            let mut needs = vec![one(Can::Lock, &acquire.name)];
-            needs.extend((!acquire.key.is_empty()).then(|| one(Can::Write, &acquire.key)));
+            let mut needs = vec![one(Permission::Lock, &acquire.name)];
+            needs.extend((!acquire.key.is_empty()).then(|| one(Permission::Write, &acquire.key)));
             needs
         }
-        Operation::ReleaseLock(release) => vec![one(Can::Lock, &release.name)],
+        Operation::ReleaseLock(release) => vec![one(Permission::Lock, &release.name)],
         Operation::Txn(txn) => {
             let conditions = txn.conditions.iter().map(|condition| match condition.test {
-                Some(TxnTest::Lock(_)) => one(Can::Lock, &condition.subject),
-                _ => one(Can::Read, &condition.subject),
+                Some(TxnTest::Lock(_)) => one(Permission::Lock, &condition.subject),
+                _ => one(Permission::Read, &condition.subject),
             });
             let ops = txn.then.iter().chain(&txn.otherwise).filter_map(|op| op.kind.as_ref());
             let ops = ops.map(|op| match op {
-                TxnOpKind::Get(key) => one(Can::Read, key),
-                TxnOpKind::Put(put) => one(Can::Write, &put.key),
-                TxnOpKind::Delete(key) => one(Can::Write, key),
-                TxnOpKind::Range(range) => (Can::Read, Some((range.start.clone(), range.end.clone()))),
+                TxnOpKind::Get(key) => one(Permission::Read, key),
+                TxnOpKind::Put(put) => one(Permission::Write, &put.key),
+                TxnOpKind::Delete(key) => one(Permission::Write, key),
+                TxnOpKind::Range(range) => (Permission::Read, Some((range.start.clone(), range.end.clone()))),
             });
             conditions.chain(ops).collect()
         }
-        Operation::Steps(steps) => {
+        Operation::EtcdTxn(steps) => {
             let mut needs = Vec::new();
             steps.each(&mut |step| needs.extend(step.kind.iter().flat_map(needs_of_step)));
             needs
         }
-        _ => vec![(Can::Admin, Some((Bytes::new(), None)))],
+        _ => vec![(Permission::Admin, Some((Bytes::new(), None)))],
     }
 }
 
-fn needs_of_step(step: &StepKind) -> Vec<Need> {
+fn needs_of_step(step: &EtcdOpKind) -> Vec<Need> {
     let span = |can, span: &Span| {
         let end = match &span.end {
             None => Some([&span.start, &b"\0"[..]].concat().into()),
@@ -273,14 +280,16 @@ fn needs_of_step(step: &StepKind) -> Vec<Need> {
         (can, Some((span.start.clone(), end)))
     };
     let write = |keys: &Span, reads: bool| {
-        let mut needs = vec![span(Can::Write, keys)];
-        needs.extend(reads.then(|| span(Can::Read, keys)));
+        let mut needs = vec![span(Permission::Write, keys)];
+        needs.extend(reads.then(|| span(Permission::Read, keys)));
         needs
     };
     match step {
-        StepKind::Read(select) => vec![span(Can::Read, &select.span)],
-        StepKind::Put(put) => write(&Span::one(put.key.clone()), put.want_previous),
-        StepKind::Delete(delete) => write(&delete.span, delete.want_previous),
-        StepKind::Choose(choice) => choice.comparisons.iter().map(|it| span(Can::Read, &it.span)).collect(),
+        EtcdOpKind::Read(select) => vec![span(Permission::Read, &select.span)],
+        EtcdOpKind::Put(put) => write(&Span::one(put.key.clone()), put.want_previous),
+        EtcdOpKind::Delete(delete) => write(&delete.span, delete.want_previous),
+        EtcdOpKind::Choose(choice) => {
+            choice.comparisons.iter().map(|it| span(Permission::Read, &it.span)).collect()
+        }
     }
 }

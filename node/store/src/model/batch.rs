@@ -6,9 +6,10 @@ use bytes::Bytes;
 
 use super::Model;
 use crate::command::{
-    AcquireLock, Answer, Can, Expired, LeaseEnded, LeaseLasts, Limit, LimitMet, LockBusy, LockPlace,
-    LockReleased, NoLease, Operation, RangeDeleted, TXN_RESULT_BYTES_MAX, Txn, TxnDone, TxnGot, TxnItem,
-    TxnItems, TxnOpKind, TxnRefused, TxnResultKind, TxnTest, Unfit, Value,
+    AcquireLock, CommandResult, Expired, LeaseActive, LeaseRevoked, Limit, LimitReached, LockBusy,
+    LockQueued, LockReleased, NoLease, Operation, Permission, RangeDeleted, RejectReason,
+    TXN_RESULT_BYTES_MAX, Txn, TxnDone, TxnGot, TxnItem, TxnItems, TxnOpKind, TxnRejected, TxnResultKind,
+    TxnTest, Value,
 };
 use crate::store::txn::{results, value_matches};
 
@@ -31,7 +32,7 @@ pub struct ModelLease {
 
 /// A request in a lock's queue.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ModelPlace {
+pub struct ModelLockRequest {
     /// The lease that the request is attached to.
     pub lease: u64,
     /// The time to live of that lease.
@@ -54,10 +55,15 @@ pub struct ModelPlace {
 pub(super) type Write = Option<(Bytes, Option<String>, u64)>;
 
 impl Model {
-    pub(super) fn operate_batch(&mut self, index: u64, operation: &Operation, caller_name: &str) -> Answer {
+    pub(super) fn operate_batch(
+        &mut self,
+        index: u64,
+        operation: &Operation,
+        caller_name: &str,
+    ) -> CommandResult {
         match operation {
             Operation::Txn(txn) => self.txn(txn, caller_name),
-            Operation::Steps(steps) => self.steps(steps, caller_name),
+            Operation::EtcdTxn(steps) => self.steps(steps, caller_name),
             Operation::DeleteRange(range) => {
                 let in_range = |key: &&Bytes| range.end.as_ref().is_none_or(|end| *key < end);
                 let keys: Vec<Bytes> = self
@@ -70,15 +76,15 @@ impl Model {
                 let next = keys.get(range.limit as usize).cloned();
                 let writes = keys.into_iter().take(range.limit as usize).map(|key| (key, None)).collect();
                 let deleted = self.write(writes).len() as u64;
-                Answer::RangeDeleted(RangeDeleted { deleted, next, revision: self.revision })
+                CommandResult::RangeDeleted(RangeDeleted { deleted, next, revision: self.revision })
             }
             Operation::GrantLease(grant) => {
                 let lease = if grant.number == 0 { index } else { grant.number };
                 if self.leases.contains_key(&lease) {
-                    return Answer::Refused(Unfit::LeaseExists.into());
+                    return CommandResult::Rejection(RejectReason::LeaseExists.into());
                 }
                 match self.begin_lease(lease, grant.ttl_ms, false, caller_name) {
-                    Ok(()) => Answer::LeaseLasts(LeaseLasts { lease, ttl_ms: grant.ttl_ms }),
+                    Ok(()) => CommandResult::LeaseActive(LeaseActive { lease, ttl_ms: grant.ttl_ms }),
                     Err(limit) => limit_reached(limit),
                 }
             }
@@ -90,7 +96,7 @@ impl Model {
                             lease.owner = caller_name.to_owned();
                         }
                         lease.deadline_ms = now_ms + lease.ttl_ms;
-                        Answer::LeaseLasts(LeaseLasts { lease: keep.lease, ttl_ms: lease.ttl_ms })
+                        CommandResult::LeaseActive(LeaseActive { lease: keep.lease, ttl_ms: lease.ttl_ms })
                     }
                     None => no_lease(keep.lease, ""),
                 }
@@ -102,7 +108,11 @@ impl Model {
                 let mut writes = BTreeMap::new();
                 self.end_lease(revoke.lease, &mut (revoke.keys_max as usize), &mut writes);
                 let deleted = self.write(writes).len() as u64;
-                Answer::LeaseEnded(LeaseEnded { lease: revoke.lease, deleted, revision: self.revision })
+                CommandResult::LeaseRevoked(LeaseRevoked {
+                    lease: revoke.lease,
+                    deleted,
+                    revision: self.revision,
+                })
             }
             Operation::Expire(expire) => {
                 let (mut writes, mut key_budget, mut ended) = (BTreeMap::new(), expire.limit as usize, 0);
@@ -119,7 +129,7 @@ impl Model {
                     ended += 1;
                 }
                 let deleted = self.write(writes).len() as u64;
-                Answer::Expired(Expired { ended, deleted, revision: self.revision })
+                CommandResult::Expired(Expired { ended, deleted, revision: self.revision })
             }
             Operation::AcquireLock(acquire) => self.acquire(index, acquire, caller_name),
             Operation::ReleaseLock(release) => {
@@ -131,7 +141,7 @@ impl Model {
                     self.leave_queue(release.token, &mut writes);
                 }
                 self.write(writes);
-                Answer::LockReleased(LockReleased { released, held, revision: self.revision })
+                CommandResult::LockReleased(LockReleased { released, held, revision: self.revision })
             }
             other => panic!("{other:?} changes one thing"),
         }
@@ -153,7 +163,7 @@ impl Model {
     fn may_use(&self, lease: u64, caller_name: &str) -> bool {
         let may_write = |lease: &ModelLease| {
             let mut keys = lease.keys.iter().filter(|(_, attached)| **attached > self.cleared);
-            keys.all(|(key, _)| self.may_access_key(caller_name, Can::Write, key))
+            keys.all(|(key, _)| self.may_access_key(caller_name, Permission::Write, key))
         };
         let is_usable = |lease: &ModelLease| match &lease.owner[..] {
             "" => may_write(lease),
@@ -200,7 +210,7 @@ impl Model {
         lease: u64,
         ttl_ms: u64,
         caller_name: &str,
-    ) -> Result<u64, Answer> {
+    ) -> Result<u64, CommandResult> {
         if lease == 0 && ttl_ms == 0 {
             return Ok(0);
         }
@@ -295,7 +305,7 @@ impl Model {
     }
 
     /// Returns all lock requests in token order.
-    fn requests(&self) -> impl Iterator<Item = (u64, ModelPlace)> + use<> {
+    fn requests(&self) -> impl Iterator<Item = (u64, ModelLockRequest)> + use<> {
         let all = self.locks.values().flatten().map(|(token, request)| (*token, request.clone()));
         all.collect::<BTreeMap<_, _>>().into_iter()
     }
@@ -304,7 +314,7 @@ impl Model {
         self.locks.get(name)?.keys().next().copied()
     }
 
-    fn acquire(&mut self, index: u64, acquire: &AcquireLock, caller_name: &str) -> Answer {
+    fn acquire(&mut self, index: u64, acquire: &AcquireLock, caller_name: &str) -> CommandResult {
         let ttl_ms = match acquire.lease {
             0 => acquire.ttl_ms,
             lease if self.usable(lease, caller_name) => self.leases[&lease].ttl_ms,
@@ -313,10 +323,10 @@ impl Model {
         let queue = self.locks.get(&acquire.name);
         let ahead = queue.map_or(0, BTreeMap::len) as u64;
         if let (0, Some(token)) = (acquire.wait_ms, self.holder(&acquire.name)) {
-            return Answer::LockBusy(LockBusy { token });
+            return CommandResult::LockBusy(LockBusy { token });
         }
         let request_bytes = acquire.name.len() + acquire.key.len() + acquire.value.len();
-        let bytes = |(name, queue): (&Bytes, &BTreeMap<u64, ModelPlace>)| {
+        let bytes = |(name, queue): (&Bytes, &BTreeMap<u64, ModelLockRequest>)| {
             queue.values().map(|request| name.len() + request.key.len() + request.value.len()).sum::<usize>()
         };
         let bytes: usize = self.locks.iter().map(bytes).sum();
@@ -329,7 +339,7 @@ impl Model {
         let wait_until_ms = self.time_ms + acquire.wait_ms;
         let (key, value) = (acquire.key.clone(), acquire.value.clone());
         let owner = caller_name.to_owned();
-        let request = ModelPlace {
+        let request = ModelLockRequest {
             lease,
             ttl_ms,
             wait_until_ms,
@@ -345,7 +355,7 @@ impl Model {
             self.hold(&acquire.name, index, &mut writes);
         }
         self.write(writes);
-        Answer::LockPlace(LockPlace { token: index, lease, ttl_ms, ahead, revision: self.revision })
+        CommandResult::LockQueued(LockQueued { token: index, lease, ttl_ms, ahead, revision: self.revision })
     }
 
     fn hold(&mut self, name: &Bytes, token: u64, writes: &mut BTreeMap<Bytes, Write>) {
@@ -412,9 +422,9 @@ impl Model {
         }
     }
 
-    fn txn(&mut self, txn: &Txn, caller_name: &str) -> Answer {
+    fn txn(&mut self, txn: &Txn, caller_name: &str) -> CommandResult {
         if let Err(rejected) = txn.check() {
-            return Answer::TxnRefused(rejected);
+            return CommandResult::TxnRejected(rejected);
         }
         let holds = |condition: &crate::command::TxnCondition| match &condition.test {
             Some(TxnTest::Lock(token)) => self.holder(&condition.subject) == Some(*token),
@@ -453,7 +463,7 @@ impl Model {
             };
             if bytes > TXN_RESULT_BYTES_MAX {
                 let why = format!("the reads up to here give more than {TXN_RESULT_BYTES_MAX} bytes");
-                return Answer::TxnRefused(TxnRefused { path: format!("/{branch}/{at}"), why });
+                return CommandResult::TxnRejected(TxnRejected { path: format!("/{branch}/{at}"), why });
             }
             reads.insert(at, read);
         }
@@ -477,7 +487,7 @@ impl Model {
         }
         let deleted = self.write(writes);
         let results = results(ops, reads, |key| deleted.contains(key));
-        Answer::Txn(TxnDone { succeeded, revision: self.revision, results })
+        CommandResult::Txn(TxnDone { succeeded, revision: self.revision, results })
     }
 
     /// Returns the tokens in a lock's queue, in order. The first one holds the lock.
@@ -486,12 +496,12 @@ impl Model {
     }
 }
 
-pub(super) fn limit_reached(limit: Limit) -> Answer {
-    Answer::LimitMet(LimitMet { limit: limit as i32 })
+pub(super) fn limit_reached(limit: Limit) -> CommandResult {
+    CommandResult::LimitReached(LimitReached { limit: limit as i32 })
 }
 
-pub(super) fn no_lease(lease: u64, path: &str) -> Answer {
-    Answer::NoLease(NoLease { lease, path: path.to_owned() })
+pub(super) fn no_lease(lease: u64, path: &str) -> CommandResult {
+    CommandResult::NoLease(NoLease { lease, path: path.to_owned() })
 }
 
 impl Model {

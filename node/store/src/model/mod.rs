@@ -8,17 +8,17 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::command::{
-    Answer, ClearDone, Command, Compact, Condition, ConditionKind, DeleteDone, Nothing, Operation,
+    ClearDone, Command, CommandResult, Compact, Condition, ConditionKind, DeleteDone, Nothing, Operation,
     PreconditionFailed, PutDone, Reply, RequestId, Role, SessionOpened, SetFeatureLevel, Value,
 };
 use crate::config::StoreConfig;
 
 mod access;
 mod batch;
-mod steps;
+mod etcd_txn;
 
 pub use access::ModelToken;
-pub use batch::{ModelLease, ModelPlace};
+pub use batch::{ModelLease, ModelLockRequest};
 
 /// The reference model of the store.
 #[derive(Debug, Clone)]
@@ -35,7 +35,7 @@ pub struct Model {
     /// Leases by number.
     pub leases: BTreeMap<u64, ModelLease>,
     /// The queues of locks by name and token. The first request holds the lock.
-    pub locks: BTreeMap<Bytes, BTreeMap<u64, ModelPlace>>,
+    pub locks: BTreeMap<Bytes, BTreeMap<u64, ModelLockRequest>>,
     /// The oldest readable revision.
     pub compacted: u64,
     /// Cluster time, in milliseconds.
@@ -117,7 +117,7 @@ impl Model {
 
         if let Some(missing) = self.missing_permission(command).or_else(|| self.missing_for_effects(command))
         {
-            return answer(Answer::Forbidden(missing));
+            return answer(CommandResult::Forbidden(missing));
         }
         let caller_name = command.caller.as_ref().map_or("", |caller| &caller.name);
         let rejected = match &command.request {
@@ -125,7 +125,7 @@ impl Model {
             Some(RequestId::Key(id)) => match self.replies.get(&id.key) {
                 Some(recorded) => Some(recorded.answer_to(&id.fingerprint)),
                 None if self.replies.len() >= self.config.reply_limit => {
-                    Some(answer(Answer::ReplyTableFull(Nothing {})))
+                    Some(answer(CommandResult::ReplyTableFull(Nothing {})))
                 }
                 None => None,
             },
@@ -134,7 +134,7 @@ impl Model {
                 let is_usable =
                     |session: &&mut ModelSession| session.owner.is_empty() || session.owner == caller_name;
                 match self.sessions.get_mut(&id.session).filter(is_usable) {
-                    None => Some(answer(Answer::SessionExpired(Nothing {}))),
+                    None => Some(answer(CommandResult::SessionExpired(Nothing {}))),
                     Some(session) => {
                         let before = session.replies.len();
                         session.used_ms = now_ms;
@@ -143,11 +143,11 @@ impl Model {
                         let recorded = recorded - (before - session.replies.len());
                         match session.replies.get(&id.sequence) {
                             _ if id.sequence < session.lowest_unfinished => {
-                                Some(answer(Answer::SessionExpired(Nothing {})))
+                                Some(answer(CommandResult::SessionExpired(Nothing {})))
                             }
                             Some(recorded) => Some(recorded.answer_to(&id.fingerprint)),
                             None if recorded >= self.config.session_reply_limit => {
-                                Some(answer(Answer::ReplyTableFull(Nothing {})))
+                                Some(answer(CommandResult::ReplyTableFull(Nothing {})))
                             }
                             None => None,
                         }
@@ -167,7 +167,7 @@ impl Model {
         {
             request.token_id.clone_from(&caller.token);
         }
-        if reply.answer.as_ref().is_some_and(Answer::is_refusal) {
+        if reply.answer.as_ref().is_some_and(CommandResult::is_rejection) {
             return reply;
         }
         match &command.request {
@@ -208,7 +208,7 @@ impl Model {
         self.past.entry(key.clone()).or_default().insert(self.revision, value);
     }
 
-    fn operate(&mut self, index: u64, operation: &Operation, caller_name: &str) -> Answer {
+    fn operate(&mut self, index: u64, operation: &Operation, caller_name: &str) -> CommandResult {
         match operation {
             Operation::Put(put) => {
                 let current = self.keys.get(&put.key).cloned();
@@ -224,7 +224,7 @@ impl Model {
                 };
                 self.revision += 1;
                 self.set(&put.key, put.value.clone(), put.content_type.clone(), lease);
-                Answer::Put(PutDone {
+                CommandResult::Put(PutDone {
                     revision: self.revision,
                     previous: current.filter(|_| put.want_previous),
                 })
@@ -238,7 +238,7 @@ impl Model {
                     self.revision += 1;
                     self.unset(&delete.key);
                 }
-                Answer::Delete(DeleteDone {
+                CommandResult::Delete(DeleteDone {
                     deleted: current.is_some(),
                     revision: self.revision,
                     previous: current.filter(|_| delete.want_previous),
@@ -253,7 +253,7 @@ impl Model {
                 for key in std::mem::take(&mut self.keys).into_keys() {
                     self.record_history(&key, None);
                 }
-                Answer::Clear(ClearDone { deleted, revision: self.revision })
+                CommandResult::Clear(ClearDone { deleted, revision: self.revision })
             }
             Operation::OpenSession(_) => {
                 let has_quota = self.checks_effects() && !self.is_admin(caller_name);
@@ -263,7 +263,7 @@ impl Model {
                     .filter(|session| has_quota && session.owner == caller_name)
                     .count();
                 if self.sessions.len() + reserved >= self.config.session_limit {
-                    return Answer::ReplyTableFull(Nothing {});
+                    return CommandResult::ReplyTableFull(Nothing {});
                 }
                 let session = ModelSession {
                     owner: caller_name.to_owned(),
@@ -271,7 +271,7 @@ impl Model {
                     ..ModelSession::default()
                 };
                 self.sessions.insert(index, session);
-                Answer::SessionOpened(SessionOpened { session: index })
+                CommandResult::SessionOpened(SessionOpened { session: index })
             }
             Operation::Compact(compact) => {
                 self.compacted = compact.revision.min(self.revision).max(self.compacted);
@@ -280,11 +280,11 @@ impl Model {
                         past.range(..=self.compacted).next_back().map_or(0, |(revision, _)| *revision);
                     *past = past.split_off(&oldest);
                 }
-                Answer::Compacted(Compact::at(self.compacted))
+                CommandResult::Compacted(Compact::at(self.compacted))
             }
             Operation::SetFeatureLevel(set) => {
                 self.feature_level = self.feature_level.max(set.level);
-                Answer::FeatureLevel(SetFeatureLevel { level: self.feature_level })
+                CommandResult::FeatureLevel(SetFeatureLevel { level: self.feature_level })
             }
             access @ (Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_)) => {
                 self.change_access(index, access)
@@ -299,21 +299,21 @@ impl Recorded {
         if self.fingerprint == fingerprint {
             Reply { answer: self.reply.answer.clone(), replayed: true }
         } else {
-            answer(Answer::RequestMismatch(Nothing {}))
+            answer(CommandResult::RequestMismatch(Nothing {}))
         }
     }
 }
 
-fn answer(answer: Answer) -> Reply {
+fn answer(answer: CommandResult) -> Reply {
     Reply { answer: Some(answer), replayed: false }
 }
 
-fn failed_precondition(condition: &Option<Condition>, current: Option<&Value>) -> Option<Answer> {
+fn failed_precondition(condition: &Option<Condition>, current: Option<&Value>) -> Option<CommandResult> {
     let current_revision = current.map_or(0, |value| value.revision);
     let holds = match condition.as_ref()?.kind.as_ref()? {
         ConditionKind::Revision(revision) => current.is_some() && current_revision == *revision,
         ConditionKind::Exists(_) => current.is_some(),
         ConditionKind::Absent(_) => current.is_none(),
     };
-    (!holds).then_some(Answer::PreconditionFailed(PreconditionFailed { current_revision }))
+    (!holds).then_some(CommandResult::PreconditionFailed(PreconditionFailed { current_revision }))
 }

@@ -138,7 +138,7 @@ pub(crate) struct OverlayRow {
     pub(crate) shared: bool,
     /// The lease that the key is attached to, or 0 for none.
     pub(crate) lease: u64,
-    /// The number of the step that made the change ([`crate::Change::nth`]).
+    /// The number of the operation that made the change ([`crate::Change::nth`]).
     pub(crate) nth: u32,
     pub(crate) content_type: Option<String>,
     pub(crate) value: Bytes,

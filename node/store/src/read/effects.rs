@@ -2,8 +2,8 @@
 
 use super::view::View;
 use crate::access::effects::Effects;
-use crate::access::{ALL, Over};
-use crate::command::{Caller, Can, Forbidden, Operation};
+use crate::access::{ALL, Scope};
+use crate::command::{Caller, Forbidden, Operation, Permission};
 use crate::level::EFFECTS_LEVEL;
 
 impl View {
@@ -19,7 +19,7 @@ impl View {
             return false;
         }
         let effects = Effects::new(table, access, position, caller);
-        let may_write = |over| effects.rights.check(Can::Write, over).is_ok();
+        let may_write = |over| effects.rights.check(Permission::Write, over).is_ok();
         match operation {
             // A queue entry below this level records only the name, which identifies the token as long as there is just one.
             Operation::AcquireLock(acquire) if acquire.wait_ms > 0 && !access.anonymous().is_admin() => {
@@ -36,13 +36,13 @@ impl View {
                         !may_write(ALL)
                     } else {
                         !request.key.is_empty()
-                            && effects.rights.check(Can::Write, Over::One(&request.key)).is_err()
+                            && effects.rights.check(Permission::Write, Scope::One(&request.key)).is_err()
                     };
                     request.owner != effects.name && may_delete_more
                 })
             }
             // An entry without a caller is always authorized again when it is applied.
-            Operation::GrantLease(_) => caller.is_none() && !may_write(Over::Any),
+            Operation::GrantLease(_) => caller.is_none() && !may_write(Scope::Any),
             Operation::OpenSession(_) => {
                 !effects.rights.is_admin() && 2 * self.stats().sessions >= self.stats().session_limit
             }

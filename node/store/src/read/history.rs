@@ -21,7 +21,7 @@ use crate::row_store::RowSnapshot;
 
 /// An error from a historical read.
 #[derive(Debug, thiserror::Error)]
-pub enum PastError {
+pub enum HistoryError {
     /// The revision has been compacted.
     #[error("the revision has been compacted; the oldest readable one is {oldest}")]
     Compacted {
@@ -48,8 +48,8 @@ pub struct Change {
     pub what: Changed,
     /// The key's previous change, if known. Pass it to [`View::value_before`].
     pub before: Option<Before>,
-    /// The number of the step that made the change, if it was part of [`Steps`](crate::command::Steps). The changes of
-    /// one revision are sorted by key, not by step.
+    /// The number of the operation that made the change, if it was part of [`EtcdTxn`](crate::command::EtcdTxn). The changes of
+    /// one revision are sorted by key, not by operation.
     pub nth: u32,
 }
 
@@ -117,7 +117,7 @@ pub struct Changes {
 
 impl View {
     /// Returns the value of a key at a revision, or `None` if it did not exist.
-    pub fn get_at(&self, key: &[u8], revision: u64) -> Result<Option<Value>, PastError> {
+    pub fn get_at(&self, key: &[u8], revision: u64) -> Result<Option<Value>, HistoryError> {
         Ok(self.value_at(key, self.read_point(revision)?)?)
     }
 
@@ -133,7 +133,7 @@ impl View {
         key: &[u8],
         revision: u64,
         before: Option<Before>,
-    ) -> Result<Option<Value>, PastError> {
+    ) -> Result<Option<Value>, HistoryError> {
         let Some(Before(at)) = before else { return self.get_at(key, revision - 1) };
         let read_point = self.read_point(revision - 1)?;
         let found = layers::change_at(&*self.state.layers.row_store, key, at, Values::Wanted)?;
@@ -149,12 +149,12 @@ impl View {
         scan: Scan<'_>,
         limit: usize,
         bytes_max: usize,
-    ) -> Result<Page, PastError> {
+    ) -> Result<Page, HistoryError> {
         Ok(Page::collect(self.scan_at(revision, scan)?, limit, bytes_max)?)
     }
 
     /// Counts up to `limit` keys at a revision.
-    pub fn count_at(&self, revision: u64, scan: Scan<'_>, limit: usize) -> Result<Count, PastError> {
+    pub fn count_at(&self, revision: u64, scan: Scan<'_>, limit: usize) -> Result<Count, HistoryError> {
         Ok(Count::of(self.scan_at(revision, Scan { values: Values::LeftOut, ..scan })?, limit)?)
     }
 
@@ -162,7 +162,7 @@ impl View {
         &self,
         revision: u64,
         scan: Scan<'_>,
-    ) -> Result<Box<dyn Iterator<Item = ScanItem> + '_>, PastError> {
+    ) -> Result<Box<dyn Iterator<Item = ScanItem> + '_>, HistoryError> {
         let (read_point, Scan { start, end, order, values }) = (self.read_point(revision)?, scan);
         Ok(match order {
             Order::Ascending => {
@@ -182,20 +182,20 @@ impl View {
         wanted: impl Fn(&[u8]) -> bool,
         rows_max: usize,
         bytes_max: usize,
-    ) -> Result<Changes, PastError> {
+    ) -> Result<Changes, HistoryError> {
         self.check_readable(after)?;
-        self.news(after, wanted, rows_max, bytes_max)
+        self.recent_changes(after, wanted, rows_max, bytes_max)
     }
 
     /// Returns changes like [`View::changes`], for watchers that are nearly caught up. It succeeds even if `after` has
     /// been compacted, as long as all later changes are still in memory.
-    pub fn news(
+    pub fn recent_changes(
         &self,
         after: u64,
         wanted: impl Fn(&[u8]) -> bool,
         rows_max: usize,
         bytes_max: usize,
-    ) -> Result<Changes, PastError> {
+    ) -> Result<Changes, HistoryError> {
         let newest = self.revision();
         let in_memory = after < newest && self.first_in_memory().is_some_and(|first| first <= after + 1);
         if !in_memory {
@@ -225,8 +225,8 @@ impl View {
         Ok(page.finish())
     }
 
-    /// Returns the value that a key had before a change returned by [`View::news`].
-    pub fn value_before_news(&self, key: &[u8], revision: u64) -> Result<Option<Value>, PastError> {
+    /// Returns the value that a key had before a change returned by [`View::recent_changes`].
+    pub fn value_before_recent(&self, key: &[u8], revision: u64) -> Result<Option<Value>, HistoryError> {
         if self.first_in_memory().is_none_or(|first| first > revision) {
             return self.get_at(key, revision - 1);
         }
@@ -243,18 +243,18 @@ impl View {
     }
 
     /// Checks that the state at a revision, and the changes after it, can be read.
-    fn check_readable(&self, revision: u64) -> Result<(), PastError> {
+    fn check_readable(&self, revision: u64) -> Result<(), HistoryError> {
         let (oldest, newest) = (self.compacted_revision(), self.revision());
         if revision < oldest {
-            return Err(PastError::Compacted { oldest });
+            return Err(HistoryError::Compacted { oldest });
         }
         if revision > newest {
-            return Err(PastError::Future { newest });
+            return Err(HistoryError::Future { newest });
         }
         Ok(())
     }
 
-    fn read_point(&self, revision: u64) -> Result<ReadPoint, PastError> {
+    fn read_point(&self, revision: u64) -> Result<ReadPoint, HistoryError> {
         self.check_readable(revision)?;
         Ok(self.read_point_unchecked(revision)?)
     }

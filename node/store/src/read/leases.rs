@@ -39,7 +39,7 @@ pub struct LockInfo {
 
 /// The status of a lock request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LockStanding {
+pub enum LockStatus {
     /// The request is first in the queue, and holds the lock.
     Held,
     /// Other requests are ahead of it.
@@ -91,13 +91,13 @@ impl View {
     }
 
     /// Returns the status of a lock request.
-    pub fn lock_standing(&self, name: &Bytes, token: u64) -> LockStanding {
+    pub fn lock_standing(&self, name: &Bytes, token: u64) -> LockStatus {
         let table = &self.state.table;
         let first = table.requests.lower_bound(Bound::Included(&(name.clone(), 0)));
         match first {
-            Some(first) if *first.key() == (name.clone(), token) => LockStanding::Held,
-            _ if table.requests.contains_key(&(name.clone(), token)) => LockStanding::Waits,
-            _ => LockStanding::Gone,
+            Some(first) if *first.key() == (name.clone(), token) => LockStatus::Held,
+            _ if table.requests.contains_key(&(name.clone(), token)) => LockStatus::Waits,
+            _ => LockStatus::Gone,
         }
     }
 

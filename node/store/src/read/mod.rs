@@ -3,6 +3,6 @@
 pub(crate) mod view;
 
 mod effects;
+pub(crate) mod etcd_txn;
 pub(crate) mod history;
 pub(crate) mod leases;
-pub(crate) mod steps;

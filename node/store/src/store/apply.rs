@@ -11,7 +11,7 @@ use super::Store;
 use super::batch::{limit_reached, no_lease, system_tables_and_leases};
 use crate::access::effects::Effects;
 use crate::command::{
-    AccessChanged, Answer, Caller, ClearDone, Compact, Condition, ConditionKind, Delete, DeleteDone,
+    AccessChanged, Caller, ClearDone, CommandResult, Compact, Condition, ConditionKind, Delete, DeleteDone,
     Forbidden, Nothing, Operation, PreconditionFailed, Put, PutDone, Reply, SessionOpened, SetFeatureLevel,
 };
 use crate::error::{ApplyError, StoreError};
@@ -26,7 +26,7 @@ use crate::tables::system_rows::SystemTables;
 impl Reply {
     /// Returns whether the reply is recorded for retries. A rejected request is evaluated again on every attempt.
     pub(crate) fn is_recorded(&self) -> bool {
-        self.answer.as_ref().is_some_and(|answer| !answer.is_refusal())
+        self.answer.as_ref().is_some_and(|answer| !answer.is_rejection())
     }
 }
 
@@ -77,7 +77,7 @@ impl Store {
             return Err(ApplyError::Unknown { index, what: "a condition" });
         }
         match operation {
-            Operation::Steps(steps) if !steps.is_known() => {
+            Operation::EtcdTxn(steps) if !steps.is_known() => {
                 return Err(ApplyError::Unknown { index, what: "a step" });
             }
             Operation::SetFeatureLevel(SetFeatureLevel { level }) if *level > FEATURE_LEVEL => {
@@ -93,7 +93,7 @@ impl Store {
             Operation::Compact(compact) => Ok(self.compact(compact)),
             Operation::SetFeatureLevel(set) => Ok(self.set_feature_level(set)),
             Operation::Txn(txn) => self.run_txn(txn, caller_name),
-            Operation::Steps(steps) => self.run_steps(steps, caller_name),
+            Operation::EtcdTxn(steps) => self.run_steps(steps, caller_name),
             Operation::DeleteRange(range) => self.delete_range(range),
             Operation::GrantLease(grant) => Ok(self.grant_lease(index, grant, caller_name)),
             Operation::KeepLease(keep) => Ok(self.keep_lease(keep, caller_name)),
@@ -119,10 +119,12 @@ impl Store {
         }
     }
 
-    fn put(&mut self, index: u64, put: &Put, caller_name: &str) -> Result<Answer, StoreError> {
+    fn put(&mut self, index: u64, put: &Put, caller_name: &str) -> Result<CommandResult, StoreError> {
         if put.is_blind() {
             return Ok(match self.lease_for_put(index, put, caller_name) {
-                Ok(lease) => Answer::Put(PutDone { revision: self.put_blind(put, lease), previous: None }),
+                Ok(lease) => {
+                    CommandResult::Put(PutDone { revision: self.put_blind(put, lease), previous: None })
+                }
                 Err(rejected) => rejected,
             });
         }
@@ -145,11 +147,11 @@ impl Store {
         self.active.key_count.delta += i64::from(current.is_none());
         self.insert_put(put, lease, counters, Some(last_change));
         let previous = current.filter(|_| put.want_previous).map(Resolved::into_value);
-        Ok(Answer::Put(PutDone { revision, previous }))
+        Ok(CommandResult::Put(PutDone { revision, previous }))
     }
 
     /// Returns the lease to attach the key to (0 for none), or the reply that rejects the put.
-    fn lease_for_put(&mut self, index: u64, put: &Put, caller_name: &str) -> Result<u64, Answer> {
+    fn lease_for_put(&mut self, index: u64, put: &Put, caller_name: &str) -> Result<u64, CommandResult> {
         if put.lease == 0 && put.ttl_ms == 0 {
             return Ok(0);
         }
@@ -265,7 +267,7 @@ impl Store {
         entry.insert_entry(Newest { revision, deleted, shared, counters, chain });
     }
 
-    fn delete(&mut self, delete: &Delete) -> Result<Answer, StoreError> {
+    fn delete(&mut self, delete: &Delete) -> Result<CommandResult, StoreError> {
         let current = self.current(&delete.key, Values::if_wanted(delete.want_previous))?;
         let current = current.filter(|row| row.is_live(self.position.last_clear));
         if let Some(failed) = failed_precondition(delete.condition.as_ref(), current.as_ref()) {
@@ -273,7 +275,7 @@ impl Store {
         }
         let Some(row) = current else {
             let revision = self.position.revision;
-            return Ok(Answer::Delete(DeleteDone { deleted: false, revision, previous: None }));
+            return Ok(CommandResult::Delete(DeleteDone { deleted: false, revision, previous: None }));
         };
         self.active.key_count.delta -= 1;
         self.insert(
@@ -291,12 +293,12 @@ impl Store {
         );
         let revision = self.position.revision;
         let previous = delete.want_previous.then(|| row.into_value());
-        Ok(Answer::Delete(DeleteDone { deleted: true, revision, previous }))
+        Ok(CommandResult::Delete(DeleteDone { deleted: true, revision, previous }))
     }
 
     /// Deletes all keys by writing one marker that hides all older changes. Counting the deleted keys needs one lookup
     /// for each key that a blind put has set since the last flush.
-    fn clear(&mut self) -> Result<Answer, StoreError> {
+    fn clear(&mut self) -> Result<CommandResult, StoreError> {
         let deleted = self.count_live_keys()?;
         if deleted > 0 {
             let previous = self.position.last_clear;
@@ -310,7 +312,7 @@ impl Store {
             self.active.row_bytes += ROW_BYTES;
             self.active.key_count.record_clear();
         }
-        Ok(Answer::Clear(ClearDone { deleted, revision: self.position.revision }))
+        Ok(CommandResult::Clear(ClearDone { deleted, revision: self.position.revision }))
     }
 
     /// Returns the exact number of keys.
@@ -335,7 +337,7 @@ impl Store {
         self.active.key_count.apply_to(frozen.apply_to(self.durable.live_keys, 0), 0)
     }
 
-    fn open_session(&mut self, index: u64, caller_name: &str) -> Result<Answer, StoreError> {
+    fn open_session(&mut self, index: u64, caller_name: &str) -> Result<CommandResult, StoreError> {
         let has_quota = self.checks_effects() && !self.access.rights_of(caller_name).is_admin();
         let mut system = SystemTables {
             active: &mut self.active.system,
@@ -346,23 +348,23 @@ impl Store {
         let opened =
             self.sessions.open_session(&mut system, self.position.time_ms, index, caller_name, has_quota)?;
         Ok(if opened {
-            Answer::SessionOpened(SessionOpened { session: index })
+            CommandResult::SessionOpened(SessionOpened { session: index })
         } else {
-            Answer::ReplyTableFull(Nothing {})
+            CommandResult::ReplyTableFull(Nothing {})
         })
     }
 
-    fn compact(&mut self, compact: &Compact) -> Answer {
+    fn compact(&mut self, compact: &Compact) -> CommandResult {
         let revision = compact.revision.min(self.position.revision).max(self.position.compacted);
         self.position.compacted = revision;
         if compact.is_regular {
             self.position.client_compacts_until_ms = self.position.time_ms + CLIENT_COMPACTION_WINDOW_MS;
         }
-        Answer::Compacted(Compact::at(revision))
+        CommandResult::Compacted(Compact::at(revision))
     }
 
     /// Applies a change to roles or tokens.
-    fn change_access(&mut self, index: u64, operation: &Operation) -> Result<Answer, StoreError> {
+    fn change_access(&mut self, index: u64, operation: &Operation) -> Result<CommandResult, StoreError> {
         let (now_ms, checks_effects) = (self.position.time_ms, self.checks_effects());
         let access = Arc::make_mut(&mut self.access);
         let system = &mut self.active.system;
@@ -413,18 +415,18 @@ impl Store {
             _ => 0,
         };
         self.position.access = index;
-        Ok(Answer::AccessChanged(AccessChanged { existed }))
+        Ok(CommandResult::AccessChanged(AccessChanged { existed }))
     }
 
-    fn set_feature_level(&mut self, set: &SetFeatureLevel) -> Answer {
+    fn set_feature_level(&mut self, set: &SetFeatureLevel) -> CommandResult {
         let level = set.level.max(self.position.feature_level);
         self.position.feature_level = level;
-        Answer::FeatureLevel(SetFeatureLevel { level })
+        CommandResult::FeatureLevel(SetFeatureLevel { level })
     }
 }
 
 /// Returns the reply for a failed precondition, or `None` if the condition holds.
-fn failed_precondition(condition: Option<&Condition>, current: Option<&Resolved>) -> Option<Answer> {
+fn failed_precondition(condition: Option<&Condition>, current: Option<&Resolved>) -> Option<CommandResult> {
     let holds = match condition.and_then(|condition| condition.kind.as_ref()) {
         None => true,
         Some(ConditionKind::Revision(revision)) => current.is_some_and(|row| row.revision == *revision),
@@ -432,5 +434,5 @@ fn failed_precondition(condition: Option<&Condition>, current: Option<&Resolved>
         Some(ConditionKind::Absent(_)) => current.is_none(),
     };
     let current_revision = current.map_or(0, |row| row.revision);
-    (!holds).then_some(Answer::PreconditionFailed(PreconditionFailed { current_revision }))
+    (!holds).then_some(CommandResult::PreconditionFailed(PreconditionFailed { current_revision }))
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::Store;
-use crate::command::{Answer, DeleteRange, Limit, LimitMet, NoLease, RangeDeleted};
+use crate::command::{CommandResult, DeleteRange, Limit, LimitReached, NoLease, RangeDeleted};
 use crate::error::StoreError;
 use crate::mvcc::layers::{Resolved, Values};
 use crate::mvcc::overlay::{Counters, OverlayRow};
@@ -39,7 +39,7 @@ pub(crate) type Staging = BTreeMap<Bytes, Staged>;
 struct Effective {
     key: Bytes,
     staged: Staged,
-    /// The number of the step that made the change.
+    /// The number of the operation that made the change.
     nth: u32,
     /// The key's newest change so far, which may be a deletion.
     current: Option<Resolved>,
@@ -69,7 +69,7 @@ impl Store {
         self.write_in_order(staged.into_iter().map(|(key, change)| (key, change, 0)).collect())
     }
 
-    /// Writes changes like [`Store::write_staged`]. They must be sorted by key, and each carries the number of the step
+    /// Writes changes like [`Store::write_staged`]. They must be sorted by key, and each carries the number of the operation
     /// that made it.
     pub(crate) fn write_in_order(
         &mut self,
@@ -128,18 +128,18 @@ impl Store {
         Ok(deleted)
     }
 
-    pub(crate) fn delete_range(&mut self, range: &DeleteRange) -> Result<Answer, StoreError> {
+    pub(crate) fn delete_range(&mut self, range: &DeleteRange) -> Result<CommandResult, StoreError> {
         let (keys, next) = self.keys_in(&range.start, range.end.as_ref(), range.limit as usize)?;
         let deleted = self.write_staged(keys.into_iter().map(|key| (key, Staged::Delete)).collect())?;
         let (deleted, revision) = (deleted.len() as u64, self.position.revision);
-        Ok(Answer::RangeDeleted(RangeDeleted { deleted, next, revision }))
+        Ok(CommandResult::RangeDeleted(RangeDeleted { deleted, next, revision }))
     }
 }
 
-pub(crate) fn limit_reached(limit: Limit) -> Answer {
-    Answer::LimitMet(LimitMet { limit: limit as i32 })
+pub(crate) fn limit_reached(limit: Limit) -> CommandResult {
+    CommandResult::LimitReached(LimitReached { limit: limit as i32 })
 }
 
-pub(crate) fn no_lease(lease: u64) -> Answer {
-    Answer::NoLease(NoLease { lease, path: String::new() })
+pub(crate) fn no_lease(lease: u64) -> CommandResult {
+    CommandResult::NoLease(NoLease { lease, path: String::new() })
 }

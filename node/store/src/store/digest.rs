@@ -8,7 +8,7 @@
 use prost::Message;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use crate::command::{AcquireLock, Answer, Operation, Reply, Value};
+use crate::command::{AcquireLock, CommandResult, Operation, Reply, Value};
 
 /// Returns the digest after a command. `scratch` only saves an allocation.
 pub(crate) fn advance(
@@ -79,7 +79,7 @@ fn add_operation(out: &mut Vec<u8>, operation: &Operation) {
         Operation::PutRole(put) => message(out, 28, put),
         Operation::AddToken(add) => message(out, 29, add),
         Operation::RevokeTokens(revoke) => message(out, 30, revoke),
-        Operation::Steps(steps) => message(out, 31, steps),
+        Operation::EtcdTxn(steps) => message(out, 31, steps),
     }
 }
 
@@ -87,56 +87,56 @@ fn add_reply(out: &mut Vec<u8>, reply: &Reply) {
     out.push(u8::from(reply.replayed));
     match &reply.answer {
         None => out.push(0),
-        Some(Answer::Put(done)) => {
+        Some(CommandResult::Put(done)) => {
             out.push(1);
             number(out, done.revision);
             add_value(out, done.previous.as_ref());
         }
-        Some(Answer::Delete(done)) => {
+        Some(CommandResult::Delete(done)) => {
             out.push(2);
             out.push(u8::from(done.deleted));
             number(out, done.revision);
             add_value(out, done.previous.as_ref());
         }
-        Some(Answer::Clear(done)) => {
+        Some(CommandResult::Clear(done)) => {
             out.push(3);
             number(out, done.deleted);
             number(out, done.revision);
         }
-        Some(Answer::PreconditionFailed(failed)) => {
+        Some(CommandResult::PreconditionFailed(failed)) => {
             out.push(4);
             number(out, failed.current_revision);
         }
-        Some(Answer::SessionOpened(opened)) => {
+        Some(CommandResult::SessionOpened(opened)) => {
             out.push(5);
             number(out, opened.session);
         }
-        Some(Answer::SessionExpired(_)) => out.push(6),
-        Some(Answer::RequestMismatch(_)) => out.push(7),
-        Some(Answer::ReplyTableFull(_)) => out.push(8),
-        Some(Answer::Compacted(compact)) => {
+        Some(CommandResult::SessionExpired(_)) => out.push(6),
+        Some(CommandResult::RequestMismatch(_)) => out.push(7),
+        Some(CommandResult::ReplyTableFull(_)) => out.push(8),
+        Some(CommandResult::Compacted(compact)) => {
             out.push(9);
             number(out, compact.revision);
         }
-        Some(Answer::FeatureLevel(set)) => {
+        Some(CommandResult::FeatureLevel(set)) => {
             out.push(10);
             number(out, u64::from(set.level));
         }
-        Some(Answer::Txn(done)) => message(out, 20, done),
-        Some(Answer::RangeDeleted(done)) => message(out, 21, done),
-        Some(Answer::LeaseLasts(lasts)) => message(out, 22, lasts),
-        Some(Answer::LeaseEnded(ended)) => message(out, 23, ended),
-        Some(Answer::NoLease(none)) => message(out, 24, none),
-        Some(Answer::Expired(expired)) => message(out, 25, expired),
-        Some(Answer::LockPlace(place)) => message(out, 26, place),
-        Some(Answer::LockBusy(busy)) => message(out, 27, busy),
-        Some(Answer::LockReleased(released)) => message(out, 28, released),
-        Some(Answer::TxnRefused(rejected)) => message(out, 29, rejected),
-        Some(Answer::LimitMet(limit_reached)) => message(out, 30, limit_reached),
-        Some(Answer::AccessChanged(changed)) => message(out, 31, changed),
-        Some(Answer::Forbidden(missing)) => message(out, 32, missing),
-        Some(Answer::Steps(done)) => message(out, 33, done),
-        Some(Answer::Refused(rejected)) => message(out, 34, rejected),
+        Some(CommandResult::Txn(done)) => message(out, 20, done),
+        Some(CommandResult::RangeDeleted(done)) => message(out, 21, done),
+        Some(CommandResult::LeaseActive(lasts)) => message(out, 22, lasts),
+        Some(CommandResult::LeaseRevoked(ended)) => message(out, 23, ended),
+        Some(CommandResult::NoLease(none)) => message(out, 24, none),
+        Some(CommandResult::Expired(expired)) => message(out, 25, expired),
+        Some(CommandResult::LockQueued(place)) => message(out, 26, place),
+        Some(CommandResult::LockBusy(busy)) => message(out, 27, busy),
+        Some(CommandResult::LockReleased(released)) => message(out, 28, released),
+        Some(CommandResult::TxnRejected(rejected)) => message(out, 29, rejected),
+        Some(CommandResult::LimitReached(limit_reached)) => message(out, 30, limit_reached),
+        Some(CommandResult::AccessChanged(changed)) => message(out, 31, changed),
+        Some(CommandResult::Forbidden(missing)) => message(out, 32, missing),
+        Some(CommandResult::EtcdTxn(done)) => message(out, 33, done),
+        Some(CommandResult::Rejection(rejected)) => message(out, 34, rejected),
     }
 }
 
@@ -167,7 +167,7 @@ mod tests {
         advance(&mut vec![9; 3], before, index, time_ms, "", operation, reply)
     }
 
-    fn reply_with(answer: Answer) -> Reply {
+    fn reply_with(answer: CommandResult) -> Reply {
         Reply { answer: Some(answer), replayed: false }
     }
 
@@ -227,13 +227,13 @@ mod tests {
             Operation::RevokeTokens(RevokeTokens { id: "a".into(), name: String::new() }),
             Operation::RevokeTokens(RevokeTokens { id: String::new(), name: "a".into() }),
             Operation::GrantLease(GrantLease { ttl_ms: 1, number: 1 << 60 }),
-            Operation::Steps(Steps::default()),
-            Operation::Steps(Steps { revision_min: 1, ..Steps::default() }),
-            Operation::Steps(Steps::of([StepKind::Put(StepPut::default())])),
+            Operation::EtcdTxn(EtcdTxn::default()),
+            Operation::EtcdTxn(EtcdTxn { revision_min: 1, ..EtcdTxn::default() }),
+            Operation::EtcdTxn(EtcdTxn::of([EtcdOpKind::Put(EtcdPut::default())])),
         ]
     }
 
-    fn answers() -> Vec<Answer> {
+    fn answers() -> Vec<CommandResult> {
         let value =
             Value { value: "1".into(), revision: 1, create_revision: 1, version: 1, ..Value::default() };
         let values = [
@@ -244,72 +244,73 @@ mod tests {
             Some(Value { version: 2, ..value.clone() }),
             Some(value),
         ];
-        let puts =
-            values.iter().map(|previous| Answer::Put(PutDone { revision: 1, previous: previous.clone() }));
+        let puts = values
+            .iter()
+            .map(|previous| CommandResult::Put(PutDone { revision: 1, previous: previous.clone() }));
         let deletes = values.iter().map(|previous| {
-            Answer::Delete(DeleteDone { deleted: true, revision: 1, previous: previous.clone() })
+            CommandResult::Delete(DeleteDone { deleted: true, revision: 1, previous: previous.clone() })
         });
-        let mut answers: Vec<Answer> = puts.chain(deletes).collect();
+        let mut answers: Vec<CommandResult> = puts.chain(deletes).collect();
         answers.extend([
-            Answer::Put(PutDone { revision: 2, previous: None }),
-            Answer::Delete(DeleteDone { deleted: true, revision: 2, previous: None }),
-            Answer::Delete(DeleteDone { deleted: false, revision: 1, previous: None }),
-            Answer::SessionExpired(Nothing {}),
-            Answer::RequestMismatch(Nothing {}),
-            Answer::ReplyTableFull(Nothing {}),
+            CommandResult::Put(PutDone { revision: 2, previous: None }),
+            CommandResult::Delete(DeleteDone { deleted: true, revision: 2, previous: None }),
+            CommandResult::Delete(DeleteDone { deleted: false, revision: 1, previous: None }),
+            CommandResult::SessionExpired(Nothing {}),
+            CommandResult::RequestMismatch(Nothing {}),
+            CommandResult::ReplyTableFull(Nothing {}),
         ]);
         // The remaining reply types, with one field varied at a time.
         for number in [1, 2] {
             answers.extend([
-                Answer::Clear(ClearDone { deleted: number, revision: 9 }),
-                Answer::Clear(ClearDone { deleted: 9, revision: number }),
-                Answer::PreconditionFailed(PreconditionFailed { current_revision: number }),
-                Answer::SessionOpened(SessionOpened { session: number }),
-                Answer::Compacted(Compact::at(number)),
-                Answer::FeatureLevel(SetFeatureLevel { level: number as u32 }),
-                Answer::Txn(TxnDone { succeeded: number == 1, revision: 9, results: vec![] }),
-                Answer::Txn(TxnDone { succeeded: true, revision: number, results: vec![] }),
-                Answer::Txn(TxnDone {
+                CommandResult::Clear(ClearDone { deleted: number, revision: 9 }),
+                CommandResult::Clear(ClearDone { deleted: 9, revision: number }),
+                CommandResult::PreconditionFailed(PreconditionFailed { current_revision: number }),
+                CommandResult::SessionOpened(SessionOpened { session: number }),
+                CommandResult::Compacted(Compact::at(number)),
+                CommandResult::FeatureLevel(SetFeatureLevel { level: number as u32 }),
+                CommandResult::Txn(TxnDone { succeeded: number == 1, revision: 9, results: vec![] }),
+                CommandResult::Txn(TxnDone { succeeded: true, revision: number, results: vec![] }),
+                CommandResult::Txn(TxnDone {
                     succeeded: true,
                     revision: 8,
                     results: vec![TxnResult { kind: Some(TxnResultKind::Delete(number == 1)) }],
                 }),
-                Answer::RangeDeleted(RangeDeleted { deleted: number, next: None, revision: 9 }),
-                Answer::RangeDeleted(RangeDeleted { deleted: 9, next: None, revision: number }),
-                Answer::RangeDeleted(RangeDeleted {
+                CommandResult::RangeDeleted(RangeDeleted { deleted: number, next: None, revision: 9 }),
+                CommandResult::RangeDeleted(RangeDeleted { deleted: 9, next: None, revision: number }),
+                CommandResult::RangeDeleted(RangeDeleted {
                     deleted: 9,
                     next: Some(vec![number as u8].into()),
                     revision: 9,
                 }),
-                Answer::LeaseLasts(LeaseLasts { lease: number, ttl_ms: 9 }),
-                Answer::LeaseLasts(LeaseLasts { lease: 9, ttl_ms: number }),
-                Answer::LeaseEnded(LeaseEnded { lease: number, deleted: 9, revision: 9 }),
-                Answer::LeaseEnded(LeaseEnded { lease: 9, deleted: number, revision: 9 }),
-                Answer::LeaseEnded(LeaseEnded { lease: 9, deleted: 9, revision: number }),
-                Answer::NoLease(NoLease { lease: number, path: String::new() }),
-                Answer::NoLease(NoLease { lease: 9, path: number.to_string() }),
-                Answer::Expired(Expired { ended: number, deleted: 9, revision: 9 }),
-                Answer::Expired(Expired { ended: 9, deleted: number, revision: 9 }),
-                Answer::Expired(Expired { ended: 9, deleted: 9, revision: number }),
-                Answer::LockBusy(LockBusy { token: number }),
-                Answer::LockReleased(LockReleased { released: true, held: number == 1, revision: 9 }),
-                Answer::LockReleased(LockReleased { released: number == 1, held: false, revision: 8 }),
-                Answer::LockReleased(LockReleased { released: true, held: true, revision: number }),
-                Answer::TxnRefused(TxnRefused { path: number.to_string(), why: String::new() }),
-                Answer::TxnRefused(TxnRefused { path: String::new(), why: number.to_string() }),
-                Answer::LimitMet(LimitMet { limit: number as i32 }),
-                Answer::AccessChanged(AccessChanged { existed: number }),
-                Answer::Forbidden(Forbidden { can: number as i32, ..Forbidden::default() }),
-                Answer::Steps(StepsDone { revision: number, results: Vec::new() }),
-                Answer::Refused(Refused { why: number as i32 }),
+                CommandResult::LeaseActive(LeaseActive { lease: number, ttl_ms: 9 }),
+                CommandResult::LeaseActive(LeaseActive { lease: 9, ttl_ms: number }),
+                CommandResult::LeaseRevoked(LeaseRevoked { lease: number, deleted: 9, revision: 9 }),
+                CommandResult::LeaseRevoked(LeaseRevoked { lease: 9, deleted: number, revision: 9 }),
+                CommandResult::LeaseRevoked(LeaseRevoked { lease: 9, deleted: 9, revision: number }),
+                CommandResult::NoLease(NoLease { lease: number, path: String::new() }),
+                CommandResult::NoLease(NoLease { lease: 9, path: number.to_string() }),
+                CommandResult::Expired(Expired { ended: number, deleted: 9, revision: 9 }),
+                CommandResult::Expired(Expired { ended: 9, deleted: number, revision: 9 }),
+                CommandResult::Expired(Expired { ended: 9, deleted: 9, revision: number }),
+                CommandResult::LockBusy(LockBusy { token: number }),
+                CommandResult::LockReleased(LockReleased { released: true, held: number == 1, revision: 9 }),
+                CommandResult::LockReleased(LockReleased { released: number == 1, held: false, revision: 8 }),
+                CommandResult::LockReleased(LockReleased { released: true, held: true, revision: number }),
+                CommandResult::TxnRejected(TxnRejected { path: number.to_string(), why: String::new() }),
+                CommandResult::TxnRejected(TxnRejected { path: String::new(), why: number.to_string() }),
+                CommandResult::LimitReached(LimitReached { limit: number as i32 }),
+                CommandResult::AccessChanged(AccessChanged { existed: number }),
+                CommandResult::Forbidden(Forbidden { can: number as i32, ..Forbidden::default() }),
+                CommandResult::EtcdTxn(EtcdTxnDone { revision: number, results: Vec::new() }),
+                CommandResult::Rejection(Rejection { why: number as i32 }),
             ]);
-            let place = LockPlace { token: 9, lease: 9, ttl_ms: 9, ahead: 9, revision: 9 };
+            let place = LockQueued { token: 9, lease: 9, ttl_ms: 9, ahead: 9, revision: 9 };
             answers.extend([
-                Answer::LockPlace(LockPlace { token: number, ..place }),
-                Answer::LockPlace(LockPlace { lease: number, ..place }),
-                Answer::LockPlace(LockPlace { ttl_ms: number, ..place }),
-                Answer::LockPlace(LockPlace { ahead: number, ..place }),
-                Answer::LockPlace(LockPlace { revision: number, ..place }),
+                CommandResult::LockQueued(LockQueued { token: number, ..place }),
+                CommandResult::LockQueued(LockQueued { lease: number, ..place }),
+                CommandResult::LockQueued(LockQueued { ttl_ms: number, ..place }),
+                CommandResult::LockQueued(LockQueued { ahead: number, ..place }),
+                CommandResult::LockQueued(LockQueued { revision: number, ..place }),
             ]);
         }
         answers

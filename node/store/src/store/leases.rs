@@ -2,20 +2,20 @@
 
 use super::Store;
 use super::batch::{Staged, Staging, limit_reached, no_lease, system_tables_and_leases};
-use crate::access::Over;
+use crate::access::Scope;
 use crate::command::{
-    AcquireLock, Answer, Can, Expire, Expired, GrantLease, KeepLease, LeaseEnded, LeaseLasts, LockBusy,
-    LockPlace, LockReleased, ReleaseLock, RevokeLease, Unfit,
+    AcquireLock, CommandResult, Expire, Expired, GrantLease, KeepLease, LeaseActive, LeaseRevoked, LockBusy,
+    LockQueued, LockReleased, Permission, RejectReason, ReleaseLock, RevokeLease,
 };
 use crate::error::StoreError;
 use crate::tables::lease_table::{Lease, LeaseKind, LockRequest};
 use crate::tables::leases::Due;
 
 impl Store {
-    pub(crate) fn grant_lease(&mut self, index: u64, grant: &GrantLease, caller_name: &str) -> Answer {
+    pub(crate) fn grant_lease(&mut self, index: u64, grant: &GrantLease, caller_name: &str) -> CommandResult {
         let lease = if grant.number == 0 { index } else { grant.number };
         if self.leases.table.lease(lease).is_some() {
-            return Answer::Refused(Unfit::LeaseExists.into());
+            return CommandResult::Rejection(RejectReason::LeaseExists.into());
         }
         if let Err(limit) = self.leases.check_lease_limit() {
             return limit_reached(limit);
@@ -23,7 +23,7 @@ impl Store {
         let now_ms = self.position.time_ms;
         let (mut system, leases) = system_tables_and_leases!(self);
         leases.grant(&mut system, now_ms, lease, grant.ttl_ms, LeaseKind::Granted, caller_name);
-        Answer::LeaseLasts(LeaseLasts { lease, ttl_ms: grant.ttl_ms })
+        CommandResult::LeaseActive(LeaseActive { lease, ttl_ms: grant.ttl_ms })
     }
 
     /// Returns whether a caller may use a lease. It must be an administrator, own the lease, or, if the lease has no
@@ -37,7 +37,7 @@ impl Store {
             || owner.is_empty()
                 && (self.leases.attached(number, usize::MAX).iter())
                     .filter(|(_, revision)| *revision > last_clear)
-                    .all(|(key, _)| rights.check(Can::Write, Over::One(key)).is_ok())
+                    .all(|(key, _)| rights.check(Permission::Write, Scope::One(key)).is_ok())
     }
 
     /// Returns the lease if this caller may attach keys and locks to it.
@@ -45,24 +45,24 @@ impl Store {
         self.leases.usable(number).filter(|lease| self.may_use(number, &lease.owner, caller_name))
     }
 
-    pub(crate) fn keep_lease(&mut self, keep: &KeepLease, caller_name: &str) -> Answer {
+    pub(crate) fn keep_lease(&mut self, keep: &KeepLease, caller_name: &str) -> CommandResult {
         let (now_ms, lease) = (self.position.time_ms, keep.lease);
         let Some(found) =
             self.leases.active(lease).filter(|found| self.may_use(lease, &found.owner, caller_name))
         else {
             return no_lease(lease);
         };
-        let lasts = LeaseLasts { lease, ttl_ms: found.ttl_ms };
+        let lasts = LeaseActive { lease, ttl_ms: found.ttl_ms };
         let (mut system, leases) = system_tables_and_leases!(self);
         leases.keep(&mut system, now_ms, lease, found, caller_name);
-        Answer::LeaseLasts(lasts)
+        CommandResult::LeaseActive(lasts)
     }
 
     pub(crate) fn revoke_lease(
         &mut self,
         revoke: &RevokeLease,
         caller_name: &str,
-    ) -> Result<Answer, StoreError> {
+    ) -> Result<CommandResult, StoreError> {
         let lease = revoke.lease;
         if !self.leases.active(lease).is_some_and(|found| self.may_use(lease, &found.owner, caller_name)) {
             return Ok(no_lease(lease));
@@ -70,11 +70,11 @@ impl Store {
         let mut staged = Staging::new();
         self.end_lease(lease, &mut (revoke.keys_max as usize), &mut staged);
         let deleted = self.write_staged(staged)?.len() as u64;
-        Ok(Answer::LeaseEnded(LeaseEnded { lease, deleted, revision: self.position.revision }))
+        Ok(CommandResult::LeaseRevoked(LeaseRevoked { lease, deleted, revision: self.position.revision }))
     }
 
     /// Expires the leases and waiting lock requests that are due at the entry's timestamp, in deadline order.
-    pub(crate) fn expire_due(&mut self, expire: &Expire) -> Result<Answer, StoreError> {
+    pub(crate) fn expire_due(&mut self, expire: &Expire) -> Result<CommandResult, StoreError> {
         let now_ms = self.position.time_ms;
         let limit = expire.limit as usize;
         let (mut staged, mut key_budget, mut ended) = (Staging::new(), limit, 0);
@@ -92,7 +92,7 @@ impl Store {
         }
         let deleted = self.write_staged(staged)?.len() as u64;
         let (ended, revision) = (ended as u64, self.position.revision);
-        Ok(Answer::Expired(Expired { ended, deleted, revision }))
+        Ok(CommandResult::Expired(Expired { ended, deleted, revision }))
     }
 
     /// Ends a lease, releases its locks and deletes up to `key_budget` of its keys. Returns whether no keys are left.
@@ -140,7 +140,7 @@ impl Store {
         acquire: &AcquireLock,
         caller_name: &str,
         token_id: &str,
-    ) -> Result<Answer, StoreError> {
+    ) -> Result<CommandResult, StoreError> {
         let ttl_ms = match acquire.lease {
             0 => acquire.ttl_ms,
             lease => match self.usable_lease(lease, caller_name) {
@@ -150,7 +150,7 @@ impl Store {
         };
         let ahead = self.leases.table.queue_length(&acquire.name);
         if let (0, Some((token, _))) = (acquire.wait_ms, self.leases.holder(&acquire.name)) {
-            return Ok(Answer::LockBusy(LockBusy { token }));
+            return Ok(CommandResult::LockBusy(LockBusy { token }));
         }
         // An older build would not store the ID, and the members would later disagree about the waiter.
         let token_id = if self.checks_effects() { token_id.to_owned() } else { String::new() };
@@ -171,10 +171,10 @@ impl Store {
         }
         self.write_staged(staged)?;
         let revision = self.position.revision;
-        Ok(Answer::LockPlace(LockPlace { token: index, lease, ttl_ms, ahead, revision }))
+        Ok(CommandResult::LockQueued(LockQueued { token: index, lease, ttl_ms, ahead, revision }))
     }
 
-    pub(crate) fn release_lock(&mut self, release: &ReleaseLock) -> Result<Answer, StoreError> {
+    pub(crate) fn release_lock(&mut self, release: &ReleaseLock) -> Result<CommandResult, StoreError> {
         let token = release.token;
         let released = self.leases.lock_of(token).is_some_and(|name| name == release.name);
         let held = released && self.leases.holder(&release.name).is_some_and(|(first, _)| first == token);
@@ -183,7 +183,7 @@ impl Store {
             self.remove_lock_request(token, &mut staged);
         }
         self.write_staged(staged)?;
-        Ok(Answer::LockReleased(LockReleased { released, held, revision: self.position.revision }))
+        Ok(CommandResult::LockReleased(LockReleased { released, held, revision: self.position.revision }))
     }
 
     /// Removes a lock request. If it held the lock, grants the lock to the next authorized waiter.

@@ -15,8 +15,8 @@
 
 mod apply;
 mod batch;
+mod etcd_txn;
 mod leases;
-mod steps;
 pub(crate) mod txn;
 
 mod ages;
@@ -31,7 +31,7 @@ use bytes::Bytes;
 
 use self::ages::RevisionAges;
 use crate::access::Access;
-use crate::command::{self, Answer, Caller, Command, Nothing, Operation, Reply, RequestId};
+use crate::command::{self, Caller, Command, CommandResult, Nothing, Operation, Reply, RequestId};
 use crate::config::StoreConfig;
 use crate::error::{ApplyError, StoreError};
 use crate::flush::frozen::{Frozen, KeyCountDelta};
@@ -194,7 +194,7 @@ impl Store {
     }
 
     /// Applies a command like [`Store::apply`], but only if that cannot block on the disk. This holds for a blind put,
-    /// a lease grant or keep-alive, and steps on a few recently written keys. Otherwise, changes nothing and returns
+    /// a lease grant or keep-alive, and etcd transactions on a few recently written keys. Otherwise, changes nothing and returns
     /// `None`.
     pub fn apply_in_memory(&mut self, index: u64, entry: &Bytes) -> Result<Option<Reply>, ApplyError> {
         let (time_ms, command) = decode(index, entry)?;
@@ -203,7 +203,7 @@ impl Store {
             && match &command.operation {
                 Some(Operation::Put(put)) => put.is_blind(),
                 Some(Operation::GrantLease(_) | Operation::KeepLease(_)) => true,
-                Some(Operation::Steps(steps)) => self.has_in_memory(steps),
+                Some(Operation::EtcdTxn(steps)) => self.has_in_memory(steps),
                 _ => false,
             };
         if !is_blind || self.replies.has_expired(now_ms) || self.sessions.has_expired(now_ms) {
@@ -223,7 +223,7 @@ impl Store {
         let rejected = self.missing_permission(caller.as_ref(), &operation);
         let caller_name = caller.as_ref().map_or("", |caller| &caller.name);
         let reply = match rejected {
-            Some(missing) => rejection(Answer::Forbidden(missing)),
+            Some(missing) => rejection(CommandResult::Forbidden(missing)),
             None => self.apply_request(index, request, &operation, caller.as_ref())?,
         };
         self.ages.sample(self.position.time_ms, self.position.revision, self.config.history_age_ms);
@@ -289,9 +289,9 @@ impl Store {
         match admission {
             Admission::New => {}
             Admission::Replay(reply) => return Ok(Reply { replayed: true, ..reply }),
-            Admission::Mismatch => return Ok(rejection(Answer::RequestMismatch(Nothing {}))),
-            Admission::Full => return Ok(rejection(Answer::ReplyTableFull(Nothing {}))),
-            Admission::Expired => return Ok(rejection(Answer::SessionExpired(Nothing {}))),
+            Admission::Mismatch => return Ok(rejection(CommandResult::RequestMismatch(Nothing {}))),
+            Admission::Full => return Ok(rejection(CommandResult::ReplyTableFull(Nothing {}))),
+            Admission::Expired => return Ok(rejection(CommandResult::SessionExpired(Nothing {}))),
         }
         let reply = self.apply_operation(index, operation, caller)?;
         if reply.is_recorded() {
@@ -318,8 +318,8 @@ impl Store {
 
     /// Returns the tokens of the lock requests that were queued, granted or removed since the last call, possibly with
     /// duplicates. After a snapshot is installed, any other request may have changed too.
-    pub fn take_moved_places(&mut self) -> Vec<u64> {
-        self.leases.take_moved_places()
+    pub fn take_changed_lock_requests(&mut self) -> Vec<u64> {
+        self.leases.take_changed_lock_requests()
     }
 
     /// Publishes the current layers without advancing the published position.
@@ -531,6 +531,6 @@ fn decode(index: u64, entry: &Bytes) -> Result<(u64, Command), ApplyError> {
     command::decode(entry).map_err(|source| ApplyError::Undecodable { index, source })
 }
 
-fn rejection(answer: Answer) -> Reply {
+fn rejection(answer: CommandResult) -> Reply {
     Reply { answer: Some(answer), replayed: false }
 }

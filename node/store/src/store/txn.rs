@@ -9,8 +9,9 @@ use bytes::Bytes;
 use super::Store;
 use super::batch::{Staged, Staging, limit_reached};
 use crate::command::{
-    Answer, NoLease, Nothing, TXN_RANGE_ITEMS_MAX, TXN_RESULT_BYTES_MAX, Txn, TxnCondition, TxnDone, TxnGot,
-    TxnItem, TxnItems, TxnOp, TxnOpKind, TxnRange, TxnRefused, TxnResult, TxnResultKind, TxnTest, Value,
+    CommandResult, NoLease, Nothing, TXN_RANGE_ITEMS_MAX, TXN_RESULT_BYTES_MAX, Txn, TxnCondition, TxnDone,
+    TxnGot, TxnItem, TxnItems, TxnOp, TxnOpKind, TxnRange, TxnRejected, TxnResult, TxnResultKind, TxnTest,
+    Value,
 };
 use crate::error::StoreError;
 use crate::mvcc::layers::{Resolved, Values};
@@ -53,9 +54,9 @@ impl Store {
         Ok(current.map(Resolved::into_value))
     }
 
-    pub(crate) fn run_txn(&mut self, txn: &Txn, caller_name: &str) -> Result<Answer, StoreError> {
+    pub(crate) fn run_txn(&mut self, txn: &Txn, caller_name: &str) -> Result<CommandResult, StoreError> {
         if let Err(rejected) = txn.check() {
-            return Ok(Answer::TxnRefused(rejected));
+            return Ok(CommandResult::TxnRejected(rejected));
         }
         let mut succeeded = true;
         for condition in &txn.conditions {
@@ -64,7 +65,7 @@ impl Store {
         let (branch, ops) = if succeeded { ("then", &txn.then) } else { ("else", &txn.otherwise) };
         let reads = match self.read(branch, ops)? {
             Ok(reads) => reads,
-            Err(rejected) => return Ok(Answer::TxnRefused(rejected)),
+            Err(rejected) => return Ok(CommandResult::TxnRejected(rejected)),
         };
         let mut staged = Staging::new();
         let mut leased = 0;
@@ -73,7 +74,7 @@ impl Store {
                 Some(TxnOpKind::Put(put)) => {
                     if put.lease != 0 && self.usable_lease(put.lease, caller_name).is_none() {
                         let path = format!("/{branch}/{at}/put/lease");
-                        return Ok(Answer::NoLease(NoLease { lease: put.lease, path }));
+                        return Ok(CommandResult::NoLease(NoLease { lease: put.lease, path }));
                     }
                     leased += usize::from(put.lease != 0);
                     let (value, content_type) = (put.value.clone(), put.content_type.clone());
@@ -90,7 +91,7 @@ impl Store {
         }
         let deleted = self.write_staged(staged)?;
         let results = results(ops, reads, |key| deleted.contains(key));
-        Ok(Answer::Txn(TxnDone { succeeded, revision: self.position.revision, results }))
+        Ok(CommandResult::Txn(TxnDone { succeeded, revision: self.position.revision, results }))
     }
 
     fn holds(&self, condition: &TxnCondition) -> Result<bool, StoreError> {
@@ -108,7 +109,7 @@ impl Store {
         &self,
         branch: &str,
         ops: &[TxnOp],
-    ) -> Result<Result<BTreeMap<usize, TxnResultKind>, TxnRefused>, StoreError> {
+    ) -> Result<Result<BTreeMap<usize, TxnResultKind>, TxnRejected>, StoreError> {
         let mut bytes = 0;
         let mut reads = BTreeMap::new();
         for (at, op) in ops.iter().enumerate() {
@@ -131,7 +132,7 @@ impl Store {
             if bytes > TXN_RESULT_BYTES_MAX {
                 let path = format!("/{branch}/{at}");
                 let why = format!("the reads up to here give more than {TXN_RESULT_BYTES_MAX} bytes");
-                return Ok(Err(TxnRefused { path, why }));
+                return Ok(Err(TxnRejected { path, why }));
             }
             reads.insert(at, read);
         }

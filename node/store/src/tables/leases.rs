@@ -50,7 +50,7 @@ pub(crate) struct Leases {
     lock_of: HashMap<u64, Bytes>,
     /// The total size of all lock requests, in bytes.
     request_bytes: usize,
-    /// The tokens of requests that were queued, granted or removed since the last call of `take_moved_places`.
+    /// The tokens of requests that were queued, granted or removed since the last call of `take_changed_lock_requests`.
     moved_places: Vec<u64>,
 }
 
@@ -319,8 +319,8 @@ impl Leases {
         Some(request)
     }
 
-    /// Implements [`crate::Store::take_moved_places`].
-    pub(crate) fn take_moved_places(&mut self) -> Vec<u64> {
+    /// Implements [`crate::Store::take_changed_lock_requests`].
+    pub(crate) fn take_changed_lock_requests(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.moved_places)
     }
 

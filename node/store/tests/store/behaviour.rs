@@ -5,9 +5,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use balsa_store::command::{
-    self, AcquireLock, Answer, Command, Condition, ConditionKind, DeleteRange, Expire, GrantLease, KeepLease,
-    Nothing, OpenSession, Operation, Put, ReleaseLock, Reply, RevokeLease, SetFeatureLevel, Txn, TxnOp,
-    TxnOpKind,
+    self, AcquireLock, Command, CommandResult, Condition, ConditionKind, DeleteRange, Expire, GrantLease,
+    KeepLease, Nothing, OpenSession, Operation, Put, ReleaseLock, Reply, RevokeLease, SetFeatureLevel, Txn,
+    TxnOp, TxnOpKind,
 };
 use balsa_store::row_store::RowStore;
 use balsa_store::{ApplyError, FEATURE_LEVEL, MemoryRows, Scan, Store, StoreConfig, StoreError};
@@ -28,7 +28,7 @@ impl Bench {
         Bench { row_store, store, config }
     }
 
-    fn apply(&mut self, time_ms: u64, command: &Command) -> Answer {
+    fn apply(&mut self, time_ms: u64, command: &Command) -> CommandResult {
         self.reply(time_ms, command).answer.unwrap()
     }
 
@@ -63,9 +63,9 @@ impl Bench {
     }
 }
 
-fn deleted(answer: Answer) -> u64 {
+fn deleted(answer: CommandResult) -> u64 {
     match answer {
-        Answer::Clear(done) => done.deleted,
+        CommandResult::Clear(done) => done.deleted,
         other => panic!("{other:?} is not the answer to a clear"),
     }
 }
@@ -149,7 +149,7 @@ fn a_reply_is_kept_for_exactly_its_ttl() {
         assert_eq!(again, Reply { replayed: true, ..first.clone() });
         assert_eq!(
             bench.apply(time_ms, &with_key("k", "g", put("a", "1"))),
-            Answer::RequestMismatch(Nothing {})
+            CommandResult::RequestMismatch(Nothing {})
         );
     }
     assert_eq!(bench.store.position().revision, 1);
@@ -166,20 +166,23 @@ fn expired_replies_are_invisible_before_they_are_removed() {
     let mut bench = Bench::new(many);
     let request = |n: u64| with_key(&format!("k{n}"), "f", put("a", "1"));
     for n in 0..300 {
-        assert!(matches!(bench.apply(0, &request(n)), Answer::Put(_)));
+        assert!(matches!(bench.apply(0, &request(n)), CommandResult::Put(_)));
     }
     let open = command(Operation::OpenSession(OpenSession {}));
     let first = bench.store.applied_index() + 1;
     for n in 0..300 {
-        assert!(matches!(bench.apply(0, &open), Answer::SessionOpened(_)));
-        assert!(matches!(bench.apply(0, &with_session(first + 2 * n, 1, 1, put("a", "1"))), Answer::Put(_)));
+        assert!(matches!(bench.apply(0, &open), CommandResult::SessionOpened(_)));
+        assert!(matches!(
+            bench.apply(0, &with_session(first + 2 * n, 1, 1, put("a", "1"))),
+            CommandResult::Put(_)
+        ));
     }
     bench.flush().unwrap();
     // The last of many sessions that expire at the same time.
     let last = with_session(first + 2 * 299, 1, 1, put("a", "1"));
-    assert_eq!(bench.apply(1000, &last), Answer::SessionExpired(Nothing {}));
+    assert_eq!(bench.apply(1000, &last), CommandResult::SessionExpired(Nothing {}));
     assert!(!bench.reply(1000, &request(299)).replayed);
-    assert!(matches!(bench.apply(1000, &open), Answer::SessionOpened(_)));
+    assert!(matches!(bench.apply(1000, &open), CommandResult::SessionOpened(_)));
     // None is left in the end, either in memory or in the row store.
     for _ in 0..10 {
         bench.apply(5000, &command(put("a", "1")));
@@ -241,20 +244,21 @@ fn a_full_reply_table_rejects_instead_of_evicting() {
     let mut bench = Bench::new(small_config());
     let request = |n: u64| with_key(&format!("k{n}"), "f", put("a", &n.to_string()));
     for n in 0..4 {
-        assert!(matches!(bench.apply(n * 10, &request(n)), Answer::Put(_)));
+        assert!(matches!(bench.apply(n * 10, &request(n)), CommandResult::Put(_)));
     }
-    assert_eq!(bench.apply(900, &request(4)), Answer::ReplyTableFull(Nothing {}));
+    assert_eq!(bench.apply(900, &request(4)), CommandResult::ReplyTableFull(Nothing {}));
     assert_eq!(bench.store.position().revision, 4, "a refused request is not applied");
     assert!((0..4).all(|n| bench.reply(900, &request(n)).replayed));
-    assert!(matches!(bench.apply(900, &command(put("a", "plain"))), Answer::Put(_)), "others go on");
-    assert!(matches!(bench.apply(1000, &request(4)), Answer::Put(_)), "the first has expired");
-    assert_eq!(bench.apply(1000, &request(5)), Answer::ReplyTableFull(Nothing {}));
+    assert!(matches!(bench.apply(900, &command(put("a", "plain"))), CommandResult::Put(_)), "others go on");
+    assert!(matches!(bench.apply(1000, &request(4)), CommandResult::Put(_)), "the first has expired");
+    assert_eq!(bench.apply(1000, &request(5)), CommandResult::ReplyTableFull(Nothing {}));
 }
 
 #[test]
 fn replies_and_sessions_outlive_a_restart() {
     let mut bench = Bench::new(small_config());
-    let Answer::SessionOpened(opened) = bench.apply(0, &command(Operation::OpenSession(OpenSession {})))
+    let CommandResult::SessionOpened(opened) =
+        bench.apply(0, &command(Operation::OpenSession(OpenSession {})))
     else {
         panic!("no session was opened")
     };
@@ -289,24 +293,24 @@ fn replies_and_sessions_outlive_a_restart() {
 fn a_session_rejects_requests_with_dropped_replies() {
     let mut bench = Bench::new(small_config());
     let open = command(Operation::OpenSession(OpenSession {}));
-    let Answer::SessionOpened(opened) = bench.apply(0, &open) else { panic!("no session was opened") };
+    let CommandResult::SessionOpened(opened) = bench.apply(0, &open) else { panic!("no session was opened") };
     let request = |sequence, lowest| with_session(opened.session, sequence, lowest, put("a", "1"));
     for sequence in 1..=3 {
-        assert!(matches!(bench.apply(0, &request(sequence, 1)), Answer::Put(_)));
+        assert!(matches!(bench.apply(0, &request(sequence, 1)), CommandResult::Put(_)));
     }
     assert!(bench.reply(0, &request(2, 1)).replayed);
-    assert!(matches!(bench.apply(0, &request(4, 3)), Answer::Put(_)));
+    assert!(matches!(bench.apply(0, &request(4, 3)), CommandResult::Put(_)));
     for sequence in [1, 2] {
-        assert_eq!(bench.apply(0, &request(sequence, 1)), Answer::SessionExpired(Nothing {}));
+        assert_eq!(bench.apply(0, &request(sequence, 1)), CommandResult::SessionExpired(Nothing {}));
     }
     assert!(bench.reply(700, &request(3, 1)).replayed);
-    assert!(matches!(bench.apply(1499, &request(5, 3)), Answer::Put(_)), "use keeps it alive");
-    assert_eq!(bench.apply(2299, &request(6, 3)), Answer::SessionExpired(Nothing {}));
-    assert_eq!(bench.apply(2299, &request(6, 3)), Answer::SessionExpired(Nothing {}));
+    assert!(matches!(bench.apply(1499, &request(5, 3)), CommandResult::Put(_)), "use keeps it alive");
+    assert_eq!(bench.apply(2299, &request(6, 3)), CommandResult::SessionExpired(Nothing {}));
+    assert_eq!(bench.apply(2299, &request(6, 3)), CommandResult::SessionExpired(Nothing {}));
     assert_eq!(bench.store.position().revision, 5);
     // The limit of sessions can be reached, but not exceeded.
-    assert!((0..3).all(|_| matches!(bench.apply(2300, &open), Answer::SessionOpened(_))));
-    assert_eq!(bench.apply(2300, &open), Answer::ReplyTableFull(Nothing {}));
+    assert!((0..3).all(|_| matches!(bench.apply(2300, &open), CommandResult::SessionOpened(_))));
+    assert_eq!(bench.apply(2300, &open), CommandResult::ReplyTableFull(Nothing {}));
 }
 
 #[test]
@@ -353,7 +357,7 @@ fn compaction_is_proposed_with_slack_and_is_monotonic() {
     bench.do_all([put("a", "one more")]);
     assert_eq!(bench.store.wants_compaction(), Some(3));
     let compacted = |answer| match answer {
-        Answer::Compacted(compacted) => compacted.revision,
+        CommandResult::Compacted(compacted) => compacted.revision,
         other => panic!("{other:?} is not the answer to a compaction"),
     };
     assert_eq!(compacted(bench.apply(0, &command(compact(3)))), 3);
@@ -511,7 +515,7 @@ fn retries_of_every_operation_are_deduplicated() {
     let text = |of: &'static str| Bytes::from_static(of.as_bytes());
     let lock = AcquireLock { name: text("lock"), ttl_ms: 900, wait_ms: 900, ..AcquireLock::default() };
     let absent = Condition { kind: Some(ConditionKind::Absent(Nothing {})) };
-    let Answer::LeaseLasts(lasts) =
+    let CommandResult::LeaseActive(lasts) =
         bench.apply(0, &command(Operation::GrantLease(GrantLease { ttl_ms: 900, number: 0 })))
     else {
         panic!("no lease was granted")
@@ -573,7 +577,7 @@ fn a_rejected_request_is_evaluated_again() {
     for _ in 0..2 {
         for request in &requests {
             let reply = bench.reply(0, request);
-            assert!(!reply.replayed && reply.answer.as_ref().unwrap().is_refusal(), "{reply:?}");
+            assert!(!reply.replayed && reply.answer.as_ref().unwrap().is_rejection(), "{reply:?}");
         }
     }
     assert_eq!(bench.store.stats().reply_entries, 0);
@@ -581,8 +585,8 @@ fn a_rejected_request_is_evaluated_again() {
         Operation::ReleaseLock(ReleaseLock { name: text("lock"), token: 1 }),
         Operation::RevokeLease(RevokeLease { lease: 2, keys_max: 9 }),
     ]);
-    assert!(matches!(bench.apply(0, &requests[0]), Answer::LockPlace(_)));
-    assert!(matches!(bench.apply(0, &requests[1]), Answer::LeaseLasts(_)));
+    assert!(matches!(bench.apply(0, &requests[0]), CommandResult::LockQueued(_)));
+    assert!(matches!(bench.apply(0, &requests[1]), CommandResult::LeaseActive(_)));
 }
 
 #[test]
@@ -688,7 +692,7 @@ fn dropped_history_of_cleared_keys_is_not_reported_as_corruption() {
         assert!(view.range(Bound::Unbounded, Bound::Unbounded, 100, 1 << 20).unwrap().items.is_empty());
         let gone = command::Delete { key: text("k19"), want_previous: true, ..command::Delete::default() };
         assert!(
-            matches!(bench.apply(0, &command(Operation::Delete(gone))), Answer::Delete(done) if !done.deleted)
+            matches!(bench.apply(0, &command(Operation::Delete(gone))), CommandResult::Delete(done) if !done.deleted)
         );
     }
     assert!(without_history > 1, "the rows of the keys went with the history");
@@ -760,10 +764,13 @@ fn the_session_reply_limit_rejects_until_a_session_expires() {
     });
     let request = |session, sequence| with_session(session, sequence, 1, put("a", "1"));
     for sequence in 1..=5 {
-        assert!(matches!(bench.apply(100, &request(first, sequence)), Answer::Put(_)));
+        assert!(matches!(bench.apply(100, &request(first, sequence)), CommandResult::Put(_)));
     }
-    assert_eq!(bench.apply(800, &request(second, 1)), Answer::ReplyTableFull(Nothing {}));
-    assert!(matches!(bench.apply(900, &request(second, 1)), Answer::Put(_)), "the first session has expired");
+    assert_eq!(bench.apply(800, &request(second, 1)), CommandResult::ReplyTableFull(Nothing {}));
+    assert!(
+        matches!(bench.apply(900, &request(second, 1)), CommandResult::Put(_)),
+        "the first session has expired"
+    );
 }
 
 /// Otherwise the table would be full here, and accept writes on the other nodes.

@@ -34,7 +34,7 @@ fn a_flush_on_a_full_disk_loses_nothing_and_resumes() {
     let job = store.force_rotate().unwrap();
     row_store.set_full(true);
     for _ in 0..3 {
-        assert!(job.run().unwrap_err().is_no_room());
+        assert!(job.run().unwrap_err().is_disk_full());
     }
     assert_eq!(store.durable_index(), 0);
     assert_eq!(get(&store, "key").as_deref(), Some(&b"old"[..]));
@@ -71,8 +71,11 @@ fn a_snapshot_cancels_a_flush_that_waits_for_space() {
     put(&mut store, "gone", "old");
     let job = store.force_rotate().unwrap();
     row_store.set_full(true);
-    assert!(job.run().unwrap_err().is_no_room());
-    assert!(store.begin_install().is_err_and(|error| error.is_no_room()), "a snapshot finds no room either");
+    assert!(job.run().unwrap_err().is_disk_full());
+    assert!(
+        store.begin_install().is_err_and(|error| error.is_disk_full()),
+        "a snapshot finds no room either"
+    );
 
     row_store.set_full(false);
     let (mut source, mut sink) = (sender.begin_snapshot(), store.begin_install().unwrap());
@@ -104,7 +107,7 @@ fn a_flush_that_may_not_fit_is_not_tried() {
     let job = store.force_rotate().unwrap();
     for free in [0, twice / 2, twice] {
         row_store.free.store(free, Ordering::Relaxed);
-        assert!(job.run().unwrap_err().is_no_room(), "{free} bytes are left");
+        assert!(job.run().unwrap_err().is_disk_full(), "{free} bytes are left");
     }
     assert_eq!(row_store.tried.load(Ordering::Relaxed), 0);
     row_store.free.store(twice + (2 << 20), Ordering::Relaxed);
@@ -142,7 +145,7 @@ fn a_flush_that_waits_for_space_does_not_pin_replaced_files() {
     let row_store = MemoryRows::new();
     let (mut store, job) = about_to_flush(&row_store);
     row_store.set_full(true);
-    assert!(job.run().unwrap_err().is_no_room());
+    assert!(job.run().unwrap_err().is_disk_full());
     let replaced = row_store.compact();
     assert!(replaced.upgrade().is_some(), "the store reads them");
     store.renew_view();

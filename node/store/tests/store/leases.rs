@@ -7,12 +7,12 @@ use std::thread;
 use std::time::Instant;
 
 use balsa_store::command::{
-    self, AcquireLock, Answer, Choice, Clear, Command, Compact, Delete, DeleteRange, Expire, GrantLease,
-    KeepLease, LockPlace, OpenSession, Operation, Put, ReleaseLock, RevokeLease, SetFeatureLevel, StepDelete,
-    StepKind, StepPut, Steps, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnRefused,
-    TxnResultKind, TxnTest,
+    self, AcquireLock, Clear, Command, CommandResult, Compact, Conditional, Delete, DeleteRange, EtcdDelete,
+    EtcdOpKind, EtcdPut, EtcdTxn, Expire, GrantLease, KeepLease, LockQueued, OpenSession, Operation, Put,
+    ReleaseLock, RevokeLease, SetFeatureLevel, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange,
+    TxnRejected, TxnResultKind, TxnTest,
 };
-use balsa_store::{LockStanding, MemoryRows, Store, StoreConfig};
+use balsa_store::{LockStatus, MemoryRows, Store, StoreConfig};
 use bytes::Bytes;
 
 use crate::common::{command, put, text};
@@ -34,7 +34,7 @@ impl Bench {
         Bench { row_store, store, now_ms: 0 }
     }
 
-    fn apply(&mut self, operation: Operation) -> Answer {
+    fn apply(&mut self, operation: Operation) -> CommandResult {
         let entry = command::stamp(command::encode(&command(operation)), self.now_ms);
         let reply = self.store.apply(self.store.applied_index() + 1, &entry).unwrap();
         self.store.publish();
@@ -45,25 +45,25 @@ impl Bench {
     fn pass(&mut self, ms: u64) -> (u64, u64) {
         self.now_ms += ms;
         match self.apply(Operation::Expire(Expire { limit: 100 })) {
-            Answer::Expired(expired) => (expired.ended, expired.deleted),
+            CommandResult::Expired(expired) => (expired.ended, expired.deleted),
             other => panic!("{other:?}"),
         }
     }
 
     fn grant(&mut self, ttl_ms: u64) -> u64 {
         match self.apply(Operation::GrantLease(GrantLease { ttl_ms, number: 0 })) {
-            Answer::LeaseLasts(lasts) => lasts.lease,
+            CommandResult::LeaseActive(lasts) => lasts.lease,
             other => panic!("{other:?}"),
         }
     }
 
-    fn put_leased(&mut self, key: &str, lease: u64, ttl_ms: u64) -> Answer {
+    fn put_leased(&mut self, key: &str, lease: u64, ttl_ms: u64) -> CommandResult {
         self.apply(Operation::Put(Put { key: text(key), value: text("1"), lease, ttl_ms, ..Put::default() }))
     }
 
-    fn acquire(&mut self, asked: AcquireLock) -> LockPlace {
+    fn acquire(&mut self, asked: AcquireLock) -> LockQueued {
         match self.apply(Operation::AcquireLock(asked)) {
-            Answer::LockPlace(place) => place,
+            CommandResult::LockQueued(place) => place,
             other => panic!("{other:?}"),
         }
     }
@@ -107,9 +107,9 @@ fn a_lease_and_its_keys_expire_at_the_deadline() {
     assert_eq!(bench.store.position().revision, before + 1, "its keys go at one revision");
     assert_eq!((bench.value("a"), bench.value("c")), (None, Some(text("1"))));
     let late = bench.apply(Operation::KeepLease(KeepLease { lease }));
-    assert!(matches!(late, Answer::NoLease(_)), "{late:?}");
+    assert!(matches!(late, CommandResult::NoLease(_)), "{late:?}");
     let late = bench.put_leased("a", lease, 0);
-    assert!(matches!(late, Answer::NoLease(_)), "{late:?}");
+    assert!(matches!(late, CommandResult::NoLease(_)), "{late:?}");
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn a_revoked_lease_is_gone_at_once_however_many_keys_it_has() {
     }
     bench.flush();
     let revoked = bench.apply(Operation::RevokeLease(RevokeLease { lease, keys_max: 2 }));
-    assert!(matches!(&revoked, Answer::LeaseEnded(ended) if ended.deleted == 2), "{revoked:?}");
+    assert!(matches!(&revoked, CommandResult::LeaseRevoked(ended) if ended.deleted == 2), "{revoked:?}");
     assert!(bench.store.reader().view().lease(lease).is_none());
     assert_eq!(bench.store.leader_hints().due_ms, Some(0), "the rest is due");
     bench.reopen();
@@ -147,20 +147,23 @@ fn locks_are_fifo_and_their_tokens_increase() {
     let first = bench.acquire(asks("lock", 0));
     assert_eq!((first.ahead, first.lease), (0, first.token));
     let busy = bench.apply(Operation::AcquireLock(asks("lock", 0)));
-    assert!(matches!(&busy, Answer::LockBusy(busy) if busy.token == first.token), "{busy:?}");
+    assert!(matches!(&busy, CommandResult::LockBusy(busy) if busy.token == first.token), "{busy:?}");
     let second = bench.acquire(asks("lock", 10_000));
     let third = bench.acquire(asks("lock", 10_000));
     assert_eq!((second.ahead, third.ahead), (1, 2));
     assert_eq!(bench.queue("lock"), [first.token, second.token, third.token]);
     let release = |token| Operation::ReleaseLock(ReleaseLock { name: text("lock"), token });
     let released = bench.apply(release(first.token));
-    assert!(matches!(&released, Answer::LockReleased(done) if done.released && done.held), "{released:?}");
+    assert!(
+        matches!(&released, CommandResult::LockReleased(done) if done.released && done.held),
+        "{released:?}"
+    );
     assert_eq!(bench.queue("lock"), [second.token, third.token]);
     bench.reopen();
     assert_eq!(bench.pass(1_000), (1, 0), "the second died");
     assert_eq!(bench.queue("lock"), [third.token]);
     let again = bench.apply(release(second.token));
-    assert!(matches!(&again, Answer::LockReleased(done) if !done.released), "{again:?}");
+    assert!(matches!(&again, CommandResult::LockReleased(done) if !done.released), "{again:?}");
     assert_eq!(bench.store.stats().leases, 1);
 }
 
@@ -217,18 +220,24 @@ fn a_transaction_writes_all_at_one_revision_or_nothing() {
     };
     let before = bench.store.position().revision;
     let done = bench.apply(Operation::Txn(fenced(lock.token)));
-    let Answer::Txn(done) = done else { panic!("{done:?}") };
+    let CommandResult::Txn(done) = done else { panic!("{done:?}") };
     assert!(done.succeeded && done.revision == before + 1, "{done:?}");
     let view = bench.store.reader().view();
     let (a, b) = (view.get(b"a").unwrap().unwrap(), view.get(b"b").unwrap().unwrap());
     assert_eq!((a.revision, a.version, b.revision, b.version), (before + 1, 2, before + 1, 1));
     bench.pass(1_000);
     let done = bench.apply(Operation::Txn(fenced(lock.token)));
-    assert!(matches!(&done, Answer::Txn(done) if !done.succeeded && done.revision == before + 1), "{done:?}");
+    assert!(
+        matches!(&done, CommandResult::Txn(done) if !done.succeeded && done.revision == before + 1),
+        "{done:?}"
+    );
 
     let twice = Txn { then: vec![set("a"), set("a")], ..Txn::default() };
     let refused = bench.apply(Operation::Txn(twice));
-    assert!(matches!(&refused, Answer::TxnRefused(refused) if refused.path == "/then/1"), "{refused:?}");
+    assert!(
+        matches!(&refused, CommandResult::TxnRejected(refused) if refused.path == "/then/1"),
+        "{refused:?}"
+    );
 }
 
 #[test]
@@ -238,7 +247,7 @@ fn a_transaction_succeeds_only_if_all_conditions_hold() {
     let exists = |exists| TxnCondition { subject: text("a"), test: Some(TxnTest::Exists(exists)) };
     for conditions in [[true, true], [true, false], [false, true], [false, false]] {
         let txn = Txn { conditions: conditions.map(exists).into(), ..Txn::default() };
-        let Answer::Txn(done) = bench.apply(Operation::Txn(txn)) else { panic!() };
+        let CommandResult::Txn(done) = bench.apply(Operation::Txn(txn)) else { panic!() };
         assert_eq!(done.succeeded, conditions == [true, true], "{conditions:?}");
     }
 }
@@ -259,13 +268,13 @@ fn a_transaction_that_reads_too_much_is_rejected_without_effect() {
         let then = [vec![set()], reads].concat();
         let refused = bench.apply(Operation::Txn(Txn { then, ..Txn::default() }));
         assert!(
-            matches!(&refused, Answer::TxnRefused(TxnRefused { path, .. }) if path == "/then/3"),
+            matches!(&refused, CommandResult::TxnRejected(TxnRejected { path, .. }) if path == "/then/3"),
             "{refused:?}"
         );
     }
     assert_eq!((bench.value("a"), bench.store.position().revision), (None, before));
     let then = vec![set(), get("k0"), range("k2", 9)];
-    assert!(matches!(bench.apply(Operation::Txn(Txn { then, ..Txn::default() })), Answer::Txn(_)));
+    assert!(matches!(bench.apply(Operation::Txn(Txn { then, ..Txn::default() })), CommandResult::Txn(_)));
 }
 
 #[test]
@@ -277,7 +286,9 @@ fn the_limit_of_a_range_read_is_clamped() {
     for (limit, wanted) in [(0, 1), (1, 1), (1_000, 1_000), (5_000, 1_000)] {
         let range = TxnOpKind::Range(TxnRange { start: text("k"), end: None, limit });
         let then = vec![TxnOp { kind: Some(range) }];
-        let Answer::Txn(done) = bench.apply(Operation::Txn(Txn { then, ..Txn::default() })) else { panic!() };
+        let CommandResult::Txn(done) = bench.apply(Operation::Txn(Txn { then, ..Txn::default() })) else {
+            panic!()
+        };
         let Some(TxnResultKind::Range(found)) = &done.results[0].kind else { panic!("{done:?}") };
         assert_eq!((found.items.len(), found.more), (wanted, true), "limit {limit}");
     }
@@ -313,8 +324,8 @@ fn each_command_reports_its_level_and_whether_it_needs_disk_space() {
     let op = |kind| TxnOp { kind: Some(kind) };
     let set = || vec![op(TxnOpKind::Put(TxnPut::default()))];
     let gone = || vec![op(TxnOpKind::Delete(Bytes::new())), op(TxnOpKind::Get(Bytes::new()))];
-    let otherwise = Steps::of([StepKind::Put(StepPut::default())]).steps;
-    let chosen = Choice { otherwise, ..Choice::default() };
+    let otherwise = EtcdTxn::of([EtcdOpKind::Put(EtcdPut::default())]).steps;
+    let chosen = Conditional { otherwise, ..Conditional::default() };
     let table = [
         (Operation::Put(Put::default()), 1, true),
         (Operation::Put(Put { lease: 1, ..Put::default() }), 2, true),
@@ -335,15 +346,15 @@ fn each_command_reports_its_level_and_whether_it_needs_disk_space() {
         (Operation::AcquireLock(AcquireLock::default()), 2, true),
         (Operation::ReleaseLock(ReleaseLock::default()), 2, false),
         (Operation::GrantLease(GrantLease { ttl_ms: 1, number: 1 << 60 }), 3, true),
-        (Operation::Steps(Steps::of([StepKind::Delete(StepDelete::default())])), 3, false),
-        (Operation::Steps(Steps::of([StepKind::Choose(chosen)])), 3, true),
+        (Operation::EtcdTxn(EtcdTxn::of([EtcdOpKind::Delete(EtcdDelete::default())])), 3, false),
+        (Operation::EtcdTxn(EtcdTxn::of([EtcdOpKind::Choose(chosen)])), 3, true),
     ];
-    for (operation, level, needs_room) in table {
+    for (operation, level, needs_space) in table {
         let encoded = command::encode(&Command::of(operation.clone()));
-        let found = (command::level_of(&encoded), command::needs_room(&encoded));
-        assert_eq!(found, (level, needs_room), "{operation:?}");
+        let found = (command::level_of(&encoded), command::needs_space(&encoded));
+        assert_eq!(found, (level, needs_space), "{operation:?}");
     }
-    assert!(!command::needs_room(b"no command"));
+    assert!(!command::needs_space(b"no command"));
 }
 
 #[test]
@@ -363,7 +374,7 @@ fn the_ttl_lease_of_a_key_cannot_be_shared() {
     bench.put_leased("a", 0, 1_000);
     let lease = bench.store.applied_index();
     let refused = bench.put_leased("b", lease, 0);
-    assert!(matches!(refused, Answer::NoLease(_)), "{refused:?}");
+    assert!(matches!(refused, CommandResult::NoLease(_)), "{refused:?}");
 }
 
 #[test]
@@ -405,7 +416,7 @@ fn concurrent_readers_never_miss_an_entry_that_is_being_updated() {
     let waiting = AtomicU64::new(0);
     thread::scope(|scope| {
         scope.spawn(|| {
-            let _over = Over(&is_over);
+            let _over = SetOnDrop(&is_over);
             for _ in 0..20_000 {
                 bench.apply(Operation::KeepLease(KeepLease { lease }));
                 bench.put_leased("leased", lease, 0);
@@ -425,16 +436,16 @@ fn concurrent_readers_never_miss_an_entry_that_is_being_updated() {
             let token = waiting.load(Ordering::SeqCst);
             let standing = view.lock_standing(&text("lock"), token);
             let is_there =
-                token == 0 || waiting.load(Ordering::SeqCst) != token || standing != LockStanding::Gone;
+                token == 0 || waiting.load(Ordering::SeqCst) != token || standing != LockStatus::Gone;
             assert!(is_there, "a place is not there while it comes to hold the lock");
         }
     });
 }
 
 /// Sets the flag when it is dropped, even by a panic.
-struct Over<'a>(&'a AtomicBool);
+struct SetOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
     }
@@ -451,14 +462,14 @@ fn lock_requests_are_bounded_in_bytes_and_do_not_pin_their_entries() {
         value: value.clone(),
         ..AcquireLock::default()
     };
-    let answers: Vec<Answer> =
+    let answers: Vec<CommandResult> =
         (0..64).map(|number| bench.apply(Operation::AcquireLock(asked(number)))).collect();
-    assert!(answers[..63].iter().all(|answer| matches!(answer, Answer::LockPlace(_))));
-    assert!(matches!(answers[63], Answer::LimitMet(_)), "{:?}", answers[63]);
+    assert!(answers[..63].iter().all(|answer| matches!(answer, CommandResult::LockQueued(_))));
+    assert!(matches!(answers[63], CommandResult::LimitReached(_)), "{:?}", answers[63]);
     let kept = bench.store.reader().view().lock(b"lock-0").next().unwrap().shown.1;
     assert!(kept == value && kept.as_ptr() != value.as_ptr());
     bench.pass(1_000);
-    assert!(matches!(bench.apply(Operation::AcquireLock(asked(64))), Answer::LockPlace(_)));
+    assert!(matches!(bench.apply(Operation::AcquireLock(asked(64))), CommandResult::LockQueued(_)));
 }
 
 #[test]
@@ -506,15 +517,15 @@ fn the_limits_on_leased_keys_and_lock_requests_are_exact() {
         let then = keys.iter().map(put).map(|put| TxnOp { kind: Some(TxnOpKind::Put(put)) }).collect();
         Operation::Txn(Txn { then, ..Txn::default() })
     };
-    assert!(matches!(bench.apply(puts(&["a", "b", "c", "d"])), Answer::LimitMet(_)));
-    assert!(matches!(bench.apply(puts(&["a", "b", "c"])), Answer::Txn(_)));
-    assert!(matches!(bench.put_leased("d", lease, 0), Answer::LimitMet(_)));
-    assert!(matches!(bench.put_leased("d", 0, 0), Answer::Put(_)), "others go on");
+    assert!(matches!(bench.apply(puts(&["a", "b", "c", "d"])), CommandResult::LimitReached(_)));
+    assert!(matches!(bench.apply(puts(&["a", "b", "c"])), CommandResult::Txn(_)));
+    assert!(matches!(bench.put_leased("d", lease, 0), CommandResult::LimitReached(_)));
+    assert!(matches!(bench.put_leased("d", 0, 0), CommandResult::Put(_)), "others go on");
 
     for name in ["one", "two"] {
         bench.acquire(asks(name, 0));
     }
-    assert!(matches!(bench.apply(Operation::AcquireLock(asks("three", 0))), Answer::LimitMet(_)));
+    assert!(matches!(bench.apply(Operation::AcquireLock(asks("three", 0))), CommandResult::LimitReached(_)));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Succession: a state that continues as a new cluster loses nothing, and all new numbers are higher.
 
-use balsa_store::command::{Answer, OpenSession, Operation, encode, stamp};
+use balsa_store::command::{CommandResult, OpenSession, Operation, encode, stamp};
 use balsa_store::{MemoryRows, SUCCESSION_STEP, Store, Succession};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ fn a_succession_keeps_keys_replies_and_sessions_and_advances_all_numbers() {
         assert!(reply.replayed, "{reply:?}");
     }
     let reply = store.apply(next + 3, &entry(&command(put("a", "4")), 30)).unwrap();
-    let Some(Answer::Put(done)) = reply.answer else { panic!("{reply:?}") };
+    let Some(CommandResult::Put(done)) = reply.answer else { panic!("{reply:?}") };
     assert_eq!(done.revision, to.revision + 1);
     // Old rows are still removed.
     store.flush().unwrap();

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use balsa_store::command::{
-    Answer, Clear, Command, Condition, ConditionKind, Delete, DeleteRange, Expire, GrantLease, KeepLease,
-    Nothing, OpenSession, Operation, Put, Select, Span, StepDelete, StepKind, StepPut, Steps, Txn,
+    Clear, Command, CommandResult, Condition, ConditionKind, Delete, DeleteRange, EtcdDelete, EtcdOpKind,
+    EtcdPut, EtcdTxn, Expire, GrantLease, KeepLease, Nothing, OpenSession, Operation, Put, Select, Span, Txn,
     TxnCondition, TxnOp, TxnOpKind, TxnTest,
 };
 use balsa_store::{Order, Scan, Store, StoreConfig, Values, command};
@@ -43,11 +43,11 @@ impl Bench {
         bench
     }
 
-    fn apply(&mut self, operation: Operation) -> Answer {
+    fn apply(&mut self, operation: Operation) -> CommandResult {
         self.apply_command(&command(operation))
     }
 
-    fn apply_command(&mut self, command: &Command) -> Answer {
+    fn apply_command(&mut self, command: &Command) -> CommandResult {
         let entry = command::stamp(command::encode(command), self.now_ms);
         let reply = self.store.apply(self.store.applied_index() + 1, &entry).unwrap();
         self.store.publish();
@@ -102,7 +102,7 @@ fn deletions_and_conditions_read_no_values() {
     bench.apply(Operation::Txn(Txn { conditions: vec![condition], then, ..Txn::default() }));
     bench.check("a transaction");
     let range = DeleteRange { start: text("k"), end: None, limit: 100 };
-    let Answer::RangeDeleted(done) = bench.apply(Operation::DeleteRange(range)) else { panic!() };
+    let CommandResult::RangeDeleted(done) = bench.apply(Operation::DeleteRange(range)) else { panic!() };
     assert_eq!((done.deleted, done.next), (18, None));
     bench.check("the deletion of a range");
 }
@@ -111,7 +111,9 @@ fn deletions_and_conditions_read_no_values() {
 fn ending_a_lease_reads_no_values() {
     let mut bench = Bench::new(true);
     bench.now_ms = 1_000;
-    let Answer::Expired(expired) = bench.apply(Operation::Expire(Expire { limit: 100 })) else { panic!() };
+    let CommandResult::Expired(expired) = bench.apply(Operation::Expire(Expire { limit: 100 })) else {
+        panic!()
+    };
     assert_eq!((expired.ended, expired.deleted), (1, 20));
     bench.check("the end of a lease");
 }
@@ -167,21 +169,21 @@ fn apply_in_memory_never_reads_the_disk() {
 #[test]
 fn steps_are_applied_in_memory_if_the_overlay_has_their_keys() {
     let mut bench = Bench::new(true);
-    let put = |key| StepKind::Put(StepPut { key: text(key), want_previous: true, ..StepPut::default() });
+    let put = |key| EtcdOpKind::Put(EtcdPut { key: text(key), want_previous: true, ..EtcdPut::default() });
     let delete =
-        |end| StepKind::Delete(StepDelete { span: Span { start: text("k01"), end }, want_previous: true });
+        |end| EtcdOpKind::Delete(EtcdDelete { span: Span { start: text("k01"), end }, want_previous: true });
     bench.apply(Operation::Put(Put { key: text("k00"), value: text("1"), ..Put::default() }));
-    bench.apply(Operation::Steps(Steps::of([put("k01")])));
+    bench.apply(Operation::EtcdTxn(EtcdTxn::of([put("k01")])));
     bench.read.store(0, Ordering::Relaxed);
     for (steps, in_memory) in [
-        (Steps::of([put("k01")]), true),
-        (Steps::of([delete(None)]), true),
-        (Steps::of([put("k01")]), true),
-        (Steps::of([put("k00")]), false), // A blind put does not know its version.
-        (Steps::of([put("k01"), put("k02")]), false),
-        (Steps::of([delete(Some(text("l")))]), false),
+        (EtcdTxn::of([put("k01")]), true),
+        (EtcdTxn::of([delete(None)]), true),
+        (EtcdTxn::of([put("k01")]), true),
+        (EtcdTxn::of([put("k00")]), false), // A blind put does not know its version.
+        (EtcdTxn::of([put("k01"), put("k02")]), false),
+        (EtcdTxn::of([delete(Some(text("l")))]), false),
     ] {
-        let entry = command::stamp(command::encode(&command(Operation::Steps(steps.clone()))), 0);
+        let entry = command::stamp(command::encode(&command(Operation::EtcdTxn(steps.clone()))), 0);
         let reply = bench.store.apply_in_memory(bench.store.applied_index() + 1, &entry).unwrap();
         assert_eq!((reply.is_some(), bench.read.load(Ordering::Relaxed)), (in_memory, 0), "{steps:?}");
     }
@@ -199,8 +201,8 @@ fn steps_delete_no_more_keys_than_fit_into_memory() {
     }
     let mut delete = |ranges: &[(&str, &str)]| {
         let spans = ranges.iter().map(|(start, end)| Span { start: text(start), end: Some(text(end)) });
-        let steps = spans.map(|span| StepKind::Delete(StepDelete { span, want_previous: false }));
-        matches!(bench.apply(Operation::Steps(Steps::of(steps))), Answer::Steps(_))
+        let steps = spans.map(|span| EtcdOpKind::Delete(EtcdDelete { span, want_previous: false }));
+        matches!(bench.apply(Operation::EtcdTxn(EtcdTxn::of(steps))), CommandResult::EtcdTxn(_))
     };
     assert!(!delete(&[("x", "y")]) && !delete(&[("x", "x2"), ("x2", "y")]));
     assert!(delete(&[("x", "x2")]) && delete(&[("x", "y")]));
@@ -219,9 +221,9 @@ fn steps_keep_no_more_values_than_fit_into_memory() {
     }
     for (keys, fits) in [(65, false), (10, true)] {
         let keep =
-            |number| StepKind::Put(StepPut { key: key(number), keep_value: true, ..StepPut::default() });
-        let answer = bench.apply(Operation::Steps(Steps::of((0..keys).map(keep))));
-        assert_eq!(matches!(answer, Answer::Steps(_)), fits);
+            |number| EtcdOpKind::Put(EtcdPut { key: key(number), keep_value: true, ..EtcdPut::default() });
+        let answer = bench.apply(Operation::EtcdTxn(EtcdTxn::of((0..keys).map(keep))));
+        assert_eq!(matches!(answer, CommandResult::EtcdTxn(_)), fits);
     }
 }
 
@@ -232,12 +234,12 @@ fn writing_steps_start_no_range_after_a_million_keys() {
         bench.apply(put(&format!("x{number}"), "1"));
     }
     let span = Span { start: text("x"), end: Some(text("y")) };
-    let count = StepKind::Read(Select { span, count_only: true, ..Select::default() });
+    let count = EtcdOpKind::Read(Select { span, count_only: true, ..Select::default() });
     // The second time, the counts are cached.
     for (ranges, fits) in [(101, false), (100, true), (101, false)] {
-        let write = StepKind::Put(StepPut { key: text("a"), ..StepPut::default() });
-        let steps = Steps::of(std::iter::repeat_n(count.clone(), ranges).chain([write]));
-        assert_eq!(matches!(bench.apply(Operation::Steps(steps)), Answer::Steps(_)), fits);
+        let write = EtcdOpKind::Put(EtcdPut { key: text("a"), ..EtcdPut::default() });
+        let steps = EtcdTxn::of(std::iter::repeat_n(count.clone(), ranges).chain([write]));
+        assert_eq!(matches!(bench.apply(Operation::EtcdTxn(steps)), CommandResult::EtcdTxn(_)), fits);
     }
 }
 

@@ -25,9 +25,9 @@ use balsa_engine::LogJob;
 use balsa_engine::request::WriteError;
 use balsa_raft::membership::Membership;
 use balsa_raft::{Entry, EntryKind, Index, NodeId, Raft, Term};
-use balsa_store::command::{self, Answer, Command, Operation, Reply, RequestId, Value};
+use balsa_store::command::{self, Command, CommandResult, Operation, Reply, RequestId, Value};
 use balsa_store::model::Model;
-use balsa_store::{MemoryRows, Order, PastError, Scan, Store, StoreConfig, View};
+use balsa_store::{HistoryError, MemoryRows, Order, Scan, Store, StoreConfig, View};
 use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
@@ -235,16 +235,16 @@ impl Oracle {
             Ok(stored) => stored,
             Err(error) => violated!("the reference store fails at {index}: {error}"),
         };
-        if let Some(Answer::Expired(expired)) = &reply.answer {
+        if let Some(CommandResult::Expired(expired)) = &reply.answer {
             self.expired += expired.ended;
             self.expired_keys += expired.deleted;
         }
-        if let Some(Answer::LockReleased(released)) = &reply.answer {
+        if let Some(CommandResult::LockReleased(released)) = &reply.answer {
             self.locks_released += u64::from(released.held);
         }
         if let (Some(caller), Some(operation)) = (&command.caller, &command.operation)
-            && !matches!(reply.answer, Some(Answer::Forbidden(_)))
-            && let Err(missing) = view.access().rights_of(&caller.name).judge(operation)
+            && !matches!(reply.answer, Some(CommandResult::Forbidden(_)))
+            && let Err(missing) = view.access().rights_of(&caller.name).authorize(operation)
         {
             violated!(
                 "{} changes something at {index} that its roles do not allow: {missing:?}",
@@ -268,7 +268,7 @@ impl Oracle {
 
     fn record_point(&mut self, operation: u64, index: u64, reply: Reply) -> Result<(), Violation> {
         let points = self.points.entry(operation).or_default();
-        let effective = !reply.replayed && !is_refusal(&reply);
+        let effective = !reply.replayed && !is_rejection(&reply);
         if let Some(begun) = self.begun.get_mut(&operation) {
             if begun.denied && effective {
                 violated!("operation {operation} was answered 'not applied', but is committed at {index}");
@@ -343,13 +343,13 @@ impl Oracle {
         if !points.iter().any(|(_, expected)| matches(expected)) {
             violated!("operation {operation} was answered {reply:?}; the model says {expected:?}");
         }
-        if is_refusal(reply) {
+        if is_rejection(reply) {
             return Ok(());
         }
-        if !matches(expected) && !is_refusal(expected) {
+        if !matches(expected) && !is_rejection(expected) {
             violated!("operation {operation} was answered {reply:?}; its first effect was {expected:?}");
         }
-        let at = points.iter().find(|(_, reply)| !is_refusal(reply)).map_or(*index, |(index, _)| *index);
+        let at = points.iter().find(|(_, reply)| !is_rejection(reply)).map_or(*index, |(index, _)| *index);
         if at <= begun.floor {
             violated!(
                 "operation {operation} took place at {at}, but an operation that had ended before it began took place at {}",
@@ -465,7 +465,7 @@ impl Oracle {
     pub fn check_history(&mut self, key: &Bytes, view: &View) -> Result<bool, Violation> {
         let (oldest, newest) = (view.compacted_revision(), view.revision());
         if oldest > 0
-            && !matches!(view.get_at(key, oldest - 1), Err(PastError::Compacted { oldest: told }) if told == oldest)
+            && !matches!(view.get_at(key, oldest - 1), Err(HistoryError::Compacted { oldest: told }) if told == oldest)
         {
             violated!("revision {} can be read, although {oldest} is the oldest", oldest - 1);
         }
@@ -543,8 +543,8 @@ fn is_committed(committed: &[Committed], index: u64, term: Term) -> bool {
 }
 
 /// Returns whether a reply is a rejection at apply time, which has no effect and is not recorded.
-fn is_refusal(reply: &Reply) -> bool {
-    reply.answer.as_ref().is_some_and(Answer::is_refusal)
+fn is_rejection(reply: &Reply) -> bool {
+    reply.answer.as_ref().is_some_and(CommandResult::is_rejection)
 }
 
 /// Returns the operation that a command belongs to. Clients put its number into the fingerprint or the value.

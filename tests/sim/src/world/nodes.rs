@@ -193,9 +193,9 @@ impl World {
                 self.oracle.committed(id, committed.iter().map(|committed| &committed.entry))?;
                 self.apply(slot, committed.into())
             }
-            Effect::AnswerWrite(ticket, answer) => self.write_answered(ticket, answer),
-            Effect::AnswerRead(ticket, answer) => self.read_answered(slot, ticket, answer),
-            Effect::AnswerAdmin(ticket, answer) => self.admin_answered(ticket, answer),
+            Effect::ReplyWrite(ticket, answer) => self.write_answered(ticket, answer),
+            Effect::ReplyRead(ticket, answer) => self.read_answered(slot, ticket, answer),
+            Effect::ReplyAdmin(ticket, answer) => self.admin_answered(ticket, answer),
             Effect::SetPeers(peers) => {
                 self.connections_dirty = true;
                 self.process(slot).peers = Some(peers.into_iter().map(|(id, _)| id).collect());
@@ -216,7 +216,7 @@ impl World {
                 self.process(slot).outgoing.remove(&to);
                 Ok(())
             }
-            Effect::AnswerOffer { from, offer, decision } => {
+            Effect::ReplyOffer { from, offer, decision } => {
                 self.trace.line(
                     self.now,
                     format_args!(

@@ -37,7 +37,7 @@ enum AttemptError {
 fn authorize(command: Command, name: &str, view: &View) -> Result<Command, Forbidden> {
     let judged_at = view.position().access;
     if let Some(operation) = &command.operation {
-        view.access().rights_of(name).judge(operation)?;
+        view.access().rights_of(name).authorize(operation)?;
     }
     let caller = command::Caller { name: name.to_owned(), token: String::new(), judged_at };
     Ok(Command { caller: (judged_at != 0).then_some(caller), ..command })
@@ -223,7 +223,7 @@ impl World {
             }
         };
         self.oracle.write_answered(operation, &reply)?;
-        if !matches!(reply.answer, Some(Answer::SessionOpened(_))) {
+        if !matches!(reply.answer, Some(CommandResult::SessionOpened(_))) {
             self.liveness.wrote(client, operation);
         }
         if let Some(time) = self.pending_crash_of_all.take() {
@@ -232,25 +232,25 @@ impl World {
             self.ends_after(0, move |world| world.take_all_down(time))?;
         }
         match &reply.answer {
-            Some(Answer::SessionExpired(_)) => {
+            Some(CommandResult::SessionExpired(_)) => {
                 self.report.saw("session expired");
                 return self
                     .attempt_ended(client, AttemptError::Failed(Code::SessionExpired, Outcome::Unknown));
             }
-            Some(Answer::ReplyTableFull(_)) => {
+            Some(CommandResult::ReplyTableFull(_)) => {
                 self.report.saw("reply table full");
                 return self
                     .attempt_ended(client, AttemptError::Failed(Code::ReplyTableFull, Outcome::NotApplied));
             }
-            Some(Answer::SessionOpened(opened)) => {
+            Some(CommandResult::SessionOpened(opened)) => {
                 if let Some(group) = opens {
                     self.sessions[group] = Some(Session::new(opened.session));
                 }
             }
-            Some(Answer::PreconditionFailed(_)) => self.report.saw("precondition failed"),
-            Some(Answer::Forbidden(_)) => self.report.saw("write forbidden when applied"),
-            Some(Answer::AccessChanged(_)) => self.report.saw("role changed"),
-            Some(answer) if answer.is_refusal() => self.report.saw("lease, lock or transaction refused"),
+            Some(CommandResult::PreconditionFailed(_)) => self.report.saw("precondition failed"),
+            Some(CommandResult::Forbidden(_)) => self.report.saw("write forbidden when applied"),
+            Some(CommandResult::AccessChanged(_)) => self.report.saw("role changed"),
+            Some(answer) if answer.is_rejection() => self.report.saw("lease, lock or transaction refused"),
             Some(answer) => {
                 if let Some(in_flight) = &self.clients[client].in_flight
                     && let Request::Write(operation) = &in_flight.request

@@ -179,8 +179,12 @@ impl World {
         }
         let Process { writer, outgoing, .. } = self.process(slot);
         writer.carry_out(job, |store, to| {
-            let begin =
-                || Sending { outgoing: Outgoing::new(id, store.begin_snapshot()), turn: 0, heard: now, cuts };
+            let begin = || Sending {
+                outgoing: OutgoingSnapshot::new(id, store.begin_snapshot()),
+                turn: 0,
+                heard: now,
+                cuts,
+            };
             outgoing.entry(to).or_insert_with(begin).outgoing.index()
         })
     }

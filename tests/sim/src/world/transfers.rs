@@ -147,15 +147,15 @@ impl World {
         let Some(sending) = self.process(sender).outgoing.get_mut(&receiver) else { return Ok(()) };
         let heard = sending.outgoing.handle(answer);
         match heard.map_err(|error| Violation(format!("cannot continue a snapshot: {error}")))? {
-            Heard::Nothing => {}
-            Heard::GoOn { resumed } => {
+            SendOutcome::Nothing => {}
+            SendOutcome::Continue { resumed } => {
                 if resumed {
                     self.report.saw("snapshot resumed");
                 }
                 self.plan_sending(sender, receiver, MILLI);
             }
-            Heard::Installed => return self.sending_ended(sender, receiver, true),
-            Heard::Over(_) => {
+            SendOutcome::Installed => return self.sending_ended(sender, receiver, true),
+            SendOutcome::Failed(_) => {
                 self.report.saw("snapshot refused");
                 return self.sending_ended(sender, receiver, false);
             }

@@ -1,7 +1,7 @@
 //! Scheduling of watchers: their choice of node, lost connections, and delivery.
 
 use super::*;
-use balsa_check::watch::Wrong;
+use balsa_check::watch::GuaranteeViolation;
 use balsa_engine::request::ReadError;
 
 /// The reason why a watcher needs a ReadIndex confirmation.
@@ -66,7 +66,7 @@ impl World {
         &mut self,
         number: usize,
         slot: Slot,
-        act: fn(&mut WatchStream, &TurnInput<'_>, &mut Report) -> Result<T, Wrong>,
+        act: fn(&mut WatchStream, &TurnInput<'_>, &mut Report) -> Result<T, GuaranteeViolation>,
     ) -> Result<Option<T>, Violation> {
         let node = &self.nodes[slot];
         let (Some(stream), Some(process)) = (self.streams.get_mut(number), &node.process) else {
@@ -152,7 +152,7 @@ impl World {
     fn walked(
         &mut self,
         watcher: usize,
-        walked: Result<crate::watchers::Walked, Wrong>,
+        walked: Result<crate::watchers::Walked, GuaranteeViolation>,
     ) -> Result<(), Violation> {
         let walked = walked.map_err(|wrong| Violation(format!("watcher {watcher}: {wrong}")))?;
         self.report.saw_times("watch event", walked.revisions);

@@ -183,8 +183,9 @@ async fn an_empty_disk_does_not_bootstrap_when_the_mark_exists() -> Outcome<()> 
         WAIT_TIMEOUT,
         async || {
             let seen = cluster.cluster_view(0).await?;
-            Ok(seen
-                .filter(|seen| seen.waiting_for.as_ref().is_some_and(|waits| waits.contains("bootstrapped here"))))
+            Ok(seen.filter(|seen| {
+                seen.waiting_for.as_ref().is_some_and(|waits| waits.contains("bootstrapped here"))
+            }))
         },
     )
     .await?;

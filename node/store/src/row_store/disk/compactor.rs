@@ -150,7 +150,7 @@ struct Worker {
 
 impl Worker {
     fn run(mut self) {
-        balsa_background::give_way();
+        balsa_background::lower_thread_priority();
         while !self.shared.is_stopping() {
             match self.round() {
                 Ok(true) => continue,

@@ -5,7 +5,9 @@ use std::ops::Bound;
 
 use balsa_store::command::Value;
 use balsa_store::model::Model;
-use balsa_store::{Change, Changed, LeaseInfo, LeaseKind, LockStanding, Order, PastError, Scan, Store, View};
+use balsa_store::{
+    Change, Changed, HistoryError, LeaseInfo, LeaseKind, LockStatus, Order, Scan, Store, View,
+};
 use bytes::Bytes;
 
 /// Compares the applied leases and locks, taking only published clears into account.
@@ -42,10 +44,10 @@ pub(crate) fn check_leases(store: &Store, model: &Model, cleared: u64) {
         assert_eq!(queue, wanted.collect::<Vec<_>>(), "{name}");
         assert_eq!(view.lock_length(name.as_bytes()), queue.len() as u64, "{name}");
         for (at, (token, ..)) in queue.iter().enumerate() {
-            let wanted = if at == 0 { LockStanding::Held } else { LockStanding::Waits };
+            let wanted = if at == 0 { LockStatus::Held } else { LockStatus::Waits };
             assert_eq!(view.lock_standing(&text(name), *token), wanted, "{name}");
         }
-        assert_eq!(view.lock_standing(&text(name), 9999), LockStanding::Gone, "{name}");
+        assert_eq!(view.lock_standing(&text(name), 9999), LockStatus::Gone, "{name}");
         held.extend(queue.first().map(|(token, ..)| (text(name), *token)));
     }
     assert_eq!(view.locks_above(b"", 10), held);
@@ -149,11 +151,14 @@ fn check_past(view: &View, model: &Model) {
     }
     if oldest > 0 {
         let refused = view.get_at(b"a", oldest - 1);
-        assert!(matches!(refused, Err(PastError::Compacted { oldest: at }) if at == oldest), "{refused:?}");
+        assert!(
+            matches!(refused, Err(HistoryError::Compacted { oldest: at }) if at == oldest),
+            "{refused:?}"
+        );
         let refused = view.changes(oldest - 1, |_| true, 10, 10);
-        assert!(matches!(refused, Err(PastError::Compacted { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(HistoryError::Compacted { .. })), "{refused:?}");
     }
-    assert!(matches!(view.get_at(b"a", newest + 1), Err(PastError::Future { .. })));
+    assert!(matches!(view.get_at(b"a", newest + 1), Err(HistoryError::Future { .. })));
 
     // All changes in pages of three, and those of one key in pages limited by bytes.
     for (only, rows_max, bytes_max) in [(None, 3, usize::MAX), (Some("a"), usize::MAX, 10)] {

@@ -4,11 +4,11 @@ use super::{command, text};
 
 use balsa_store::FEATURE_LEVEL;
 use balsa_store::command::{
-    AcquireLock, AddToken, Caller, Can, Choice, Clear, Command, Compact, Comparison, Condition,
-    ConditionKind, Delete, DeleteRange, Expire, Given, GrantLease, IdempotencyKey, KeepLease, Nothing,
-    OpenSession, Operation, Put, PutRole, ReleaseLock, RequestId, RevokeLease, RevokeTokens, Role, Rule,
-    Select, SessionRequest, SetFeatureLevel, Span, Step as TxnStep, StepDelete, StepKind, StepPut, Steps,
-    Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest, TxnValue,
+    AcquireLock, AddToken, Caller, Clear, Command, Compact, CompareTarget, Comparison, Condition,
+    ConditionKind, Conditional, Delete, DeleteRange, EtcdDelete, EtcdOp, EtcdOpKind, EtcdPut, EtcdTxn,
+    Expire, GrantLease, IdempotencyKey, KeepLease, Nothing, OpenSession, Operation, Permission, Put, PutRole,
+    ReleaseLock, RequestId, RevokeLease, RevokeTokens, Role, Rule, Select, SessionRequest, SetFeatureLevel,
+    Span, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest, TxnValue,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -128,7 +128,7 @@ fn any_span() -> impl Strategy<Value = Span> {
     (any_key(), end).prop_map(|(start, end)| Span { start, end })
 }
 
-fn any_steps() -> impl Strategy<Value = Steps> {
+fn any_steps() -> impl Strategy<Value = EtcdTxn> {
     let bound = || prop_oneof![4 => Just(0i64), 1 => 1i64..40];
     let sorted = (0i32..5, 0i32..3, prop_oneof![2 => Just(0u64), 1 => 1u64..4]);
     let read =
@@ -142,7 +142,7 @@ fn any_steps() -> impl Strategy<Value = Steps> {
             created_to,
         )| {
             let (revision_from, revision_to) = (from, to);
-            StepKind::Read(Select {
+            EtcdOpKind::Read(Select {
                 span,
                 revision,
                 limit,
@@ -160,32 +160,32 @@ fn any_steps() -> impl Strategy<Value = Steps> {
     let flags = (prop::bool::weighted(0.2), prop::bool::weighted(0.2), any::<bool>());
     let put = (any_key(), any_value(), prop_oneof![3 => Just(0u64), 1 => 1u64..5], flags).prop_map(
         |(key, value, lease, (keep_value, keep_lease, want_previous))| {
-            StepKind::Put(StepPut { key, value, lease, keep_value, keep_lease, want_previous })
+            EtcdOpKind::Put(EtcdPut { key, value, lease, keep_value, keep_lease, want_previous })
         },
     );
     let delete = (any_span(), any::<bool>())
-        .prop_map(|(span, want_previous)| StepKind::Delete(StepDelete { span, want_previous }));
+        .prop_map(|(span, want_previous)| EtcdOpKind::Delete(EtcdDelete { span, want_previous }));
     let given = prop_oneof![
-        (-1i64..4).prop_map(Given::Version),
-        (-1i64..40).prop_map(Given::Created),
-        (0i64..40).prop_map(Given::Revision),
-        "[a-z]{0,2}".prop_map(|value| Given::Value(text(&value))),
-        (0i64..5).prop_map(Given::Lease),
+        (-1i64..4).prop_map(CompareTarget::Version),
+        (-1i64..40).prop_map(CompareTarget::Created),
+        (0i64..40).prop_map(CompareTarget::Revision),
+        "[a-z]{0,2}".prop_map(|value| CompareTarget::Value(text(&value))),
+        (0i64..5).prop_map(CompareTarget::Lease),
     ];
     let comparison = (any_span(), 0i32..4, given)
         .prop_map(|(span, relation, given)| Comparison { span, relation, given: Some(given) })
         .boxed();
     let step = prop_oneof![3 => put, 2 => delete, 3 => read].boxed();
-    let steps = |step: BoxedStrategy<StepKind>| prop::collection::vec(step.prop_map(TxnStep::from), 0..4);
-    let choice = move |step: BoxedStrategy<StepKind>| {
+    let steps = |step: BoxedStrategy<EtcdOpKind>| prop::collection::vec(step.prop_map(EtcdOp::from), 0..4);
+    let choice = move |step: BoxedStrategy<EtcdOpKind>| {
         (prop::collection::vec(comparison.clone(), 0..3), steps(step.clone()), steps(step)).prop_map(
-            |(comparisons, then, otherwise)| StepKind::Choose(Choice { comparisons, then, otherwise }),
+            |(comparisons, then, otherwise)| EtcdOpKind::Choose(Conditional { comparisons, then, otherwise }),
         )
     };
     let nested = prop_oneof![5 => step.clone(), 1 => choice(step.clone())].boxed();
     let outer = prop_oneof![1 => step, 3 => choice(nested)];
     (outer, prop_oneof![9 => Just(0u64), 1 => 1u64..20])
-        .prop_map(|(step, revision_min)| Steps { revision_min, ..Steps::of([step]) })
+        .prop_map(|(step, revision_min)| EtcdTxn { revision_min, ..EtcdTxn::of([step]) })
 }
 
 fn any_operation() -> impl Strategy<Value = Operation> {
@@ -213,7 +213,7 @@ fn any_operation() -> impl Strategy<Value = Operation> {
                 })
             }),
         6 => any_txn().prop_map(Operation::Txn),
-        9 => any_steps().prop_map(Operation::Steps),
+        9 => any_steps().prop_map(Operation::EtcdTxn),
         2 => (any_key(), prop::option::of(any_key()), 1u32..4)
             .prop_map(|(start, end, limit)| Operation::DeleteRange(DeleteRange { start, end, limit })),
         3 => (50u64..900, prop_oneof![3 => Just(0u64), 1 => (1u64 << 60)..(1u64 << 60) + 3])
@@ -239,7 +239,12 @@ const NAMES: [&str; 4] = ["web", "db", "ops", "root"];
 fn any_change_of_access() -> impl Strategy<Value = Operation> {
     let name = || prop::sample::select(NAMES.to_vec()).prop_map(str::to_owned);
     let id = || prop::sample::select(vec!["1", "2"]).prop_map(str::to_owned);
-    let cans = vec![Can::Read as i32, Can::Write as i32, Can::Lock as i32, Can::Admin as i32];
+    let cans = vec![
+        Permission::Read as i32,
+        Permission::Write as i32,
+        Permission::Lock as i32,
+        Permission::Admin as i32,
+    ];
     let can = prop::collection::vec(prop::sample::select(cans), 0..3);
     let prefix = prop::sample::select(vec!["", "a", "a\0", "b", "b/", "lock", "lock/"]);
     let rule = (prefix, can).prop_map(|(prefix, can)| Rule { prefix: prefix.to_owned(), can });

@@ -8,12 +8,12 @@ use super::text;
 use std::sync::Arc;
 
 use balsa_store::command::{
-    self, Answer, Command, Operation, Reply, RequestId, Step as TxnStep, StepKind, StepPut, TxnOpKind,
+    self, Command, CommandResult, EtcdOp, EtcdOpKind, EtcdPut, Operation, Reply, RequestId, TxnOpKind,
     TxnTest,
 };
 use balsa_store::model::Model;
 use balsa_store::row_store::RowStore;
-use balsa_store::{FlushJob, LockStanding, MemoryRows, StagedSnapshot, Store, StoreConfig, View};
+use balsa_store::{FlushJob, LockStatus, MemoryRows, StagedSnapshot, Store, StoreConfig, View};
 use bytes::Bytes;
 
 /// The storage of a rig, with its behaviour on power failure.
@@ -154,9 +154,9 @@ impl<D: Disk> Rig<D> {
         let index = self.log.len() as u64;
         let wanted = self.model.apply(index, time_ms, command);
         let before = self.standings(index);
-        self.store().take_moved_places();
+        self.store().take_changed_lock_requests();
         let reply = self.store().apply(index, &entry).unwrap();
-        let moved = self.store().take_moved_places();
+        let moved = self.store().take_changed_lock_requests();
         for (after, before) in self.standings(index).into_iter().zip(before) {
             assert!(after == before || moved.contains(&after.0), "whoever waits sleeps on: {after:?}");
         }
@@ -165,10 +165,12 @@ impl<D: Disk> Rig<D> {
         assert_eq!(other, wanted, "entry {index} without flushes: {command:?}");
         assert!(entry.is_unique(), "a part of entry {index} keeps all of it in memory");
         match &reply.answer {
-            Some(Answer::SessionOpened(opened)) if !reply.replayed => self.sessions.push(opened.session),
-            Some(Answer::Put(_)) if !reply.replayed && gives_lease(command) => self.leases.push(index),
-            Some(Answer::LeaseLasts(lasts)) => self.leases.push(lasts.lease),
-            Some(Answer::LockPlace(place)) => {
+            Some(CommandResult::SessionOpened(opened)) if !reply.replayed => {
+                self.sessions.push(opened.session)
+            }
+            Some(CommandResult::Put(_)) if !reply.replayed && gives_lease(command) => self.leases.push(index),
+            Some(CommandResult::LeaseActive(lasts)) => self.leases.push(lasts.lease),
+            Some(CommandResult::LockQueued(place)) => {
                 self.leases.push(place.lease);
                 self.tokens.push(place.token);
             }
@@ -179,7 +181,7 @@ impl<D: Disk> Rig<D> {
     }
 
     /// Returns the status of every lock request so far, and of the request that this entry may create.
-    fn standings(&self, index: u64) -> Vec<(u64, [LockStanding; 2])> {
+    fn standings(&self, index: u64) -> Vec<(u64, [LockStatus; 2])> {
         let view = self.store.as_ref().unwrap().reader().view();
         let standing = |token| ["lock", "lock/a"].map(|name| view.lock_standing(&text(name), token));
         self.tokens.iter().copied().chain([index]).map(|token| (token, standing(token))).collect()
@@ -211,7 +213,7 @@ impl<D: Disk> Rig<D> {
                     }
                 }
             }
-            Some(Operation::Steps(steps)) => each_put(&mut steps.steps, &|put| lease(&mut put.lease)),
+            Some(Operation::EtcdTxn(steps)) => each_put(&mut steps.steps, &|put| lease(&mut put.lease)),
             _ => {}
         }
     }
@@ -310,11 +312,11 @@ fn gives_lease(command: &Command) -> bool {
     matches!(&command.operation, Some(Operation::Put(put)) if put.ttl_ms != 0)
 }
 
-fn each_put(steps: &mut [TxnStep], change: &impl Fn(&mut StepPut)) {
+fn each_put(steps: &mut [EtcdOp], change: &impl Fn(&mut EtcdPut)) {
     for step in steps {
         match &mut step.kind {
-            Some(StepKind::Put(put)) => change(put),
-            Some(StepKind::Choose(choice)) => {
+            Some(EtcdOpKind::Put(put)) => change(put),
+            Some(EtcdOpKind::Choose(choice)) => {
                 each_put(&mut choice.then, change);
                 each_put(&mut choice.otherwise, change);
             }

@@ -181,7 +181,7 @@ fn a_nearly_full_disk_has_space_again_after_a_clear() {
             let start = Instant::now();
             let index = loop {
                 match job.run() {
-                    Err(error) if error.is_no_room() && start.elapsed() < Duration::from_secs(60) => {
+                    Err(error) if error.is_disk_full() && start.elapsed() < Duration::from_secs(60) => {
                         store.renew_view();
                         std::thread::sleep(COMPACTION_POLL);
                     }

@@ -7,10 +7,11 @@ use bytes::Bytes;
 use super::Model;
 use super::batch::{Write, limit_reached, no_lease};
 use crate::command::{
-    Answer, Chosen, Refused, Select, Selected, Span, Step, StepDeleted, StepKind, StepPut, StepPutDone,
-    StepResult, StepResultKind, Steps, StepsDone, TXN_RESULT_BYTES_MAX, TxnItem, Unfit, Value,
+    CommandResult, ConditionalDone, EtcdDeleteDone, EtcdOp, EtcdOpKind, EtcdOpResult, EtcdOpResultKind,
+    EtcdPut, EtcdPutDone, EtcdTxn, EtcdTxnDone, RejectReason, Rejection, Select, Selected, Span,
+    TXN_RESULT_BYTES_MAX, TxnItem, Value,
 };
-use crate::read::steps::{Selection, Selector, compare_key};
+use crate::read::etcd_txn::{Selection, Selector, compare_key};
 
 /// The state of a running transaction: a copy of all keys, and the writes so far.
 struct Executor<'a> {
@@ -22,7 +23,7 @@ struct Executor<'a> {
 }
 
 impl Model {
-    pub(super) fn steps(&mut self, steps: &Steps, caller_name: &str) -> Answer {
+    pub(super) fn steps(&mut self, steps: &EtcdTxn, caller_name: &str) -> CommandResult {
         self.revision = self.revision.max(steps.revision_min);
         let mut executor = Executor {
             before: self,
@@ -41,11 +42,11 @@ impl Model {
             return limit_reached(limit);
         }
         self.write(writes);
-        Answer::Steps(StepsDone { revision: self.revision, results })
+        CommandResult::EtcdTxn(EtcdTxnDone { revision: self.revision, results })
     }
 
-    fn chosen_branch<'a>(&self, step: &'a Step) -> Option<(bool, &'a [Step])> {
-        let Some(StepKind::Choose(choice)) = &step.kind else { return None };
+    fn chosen_branch<'a>(&self, step: &'a EtcdOp) -> Option<(bool, &'a [EtcdOp])> {
+        let Some(EtcdOpKind::Choose(choice)) = &step.kind else { return None };
         let held = choice.comparisons.iter().all(|comparison| {
             let given = comparison.given.as_ref().unwrap_or_else(|| panic!("an unknown comparison"));
             let values = self
@@ -63,27 +64,27 @@ impl Model {
     }
 }
 
-fn unfit(why: Unfit) -> Answer {
-    Answer::Refused(Refused::from(why))
+fn unfit(why: RejectReason) -> CommandResult {
+    CommandResult::Rejection(Rejection::from(why))
 }
 
 impl Executor<'_> {
-    /// Validates the chosen steps against the state before the transaction.
-    fn check(&self, steps: &[Step]) -> Result<(), Answer> {
+    /// Validates the chosen operations against the state before the transaction.
+    fn check(&self, steps: &[EtcdOp]) -> Result<(), CommandResult> {
         let Model { revision, compacted, keys, .. } = self.before;
         for step in steps {
             match &step.kind {
-                Some(StepKind::Read(select)) if select.revision > *revision => {
-                    return Err(unfit(Unfit::Future));
+                Some(EtcdOpKind::Read(select)) if select.revision > *revision => {
+                    return Err(unfit(RejectReason::Future));
                 }
-                Some(StepKind::Read(select))
+                Some(EtcdOpKind::Read(select))
                     if ![0, *revision].contains(&select.revision) && select.revision <= *compacted =>
                 {
-                    return Err(unfit(Unfit::Compacted));
+                    return Err(unfit(RejectReason::Compacted));
                 }
-                Some(StepKind::Put(put)) => {
+                Some(EtcdOpKind::Put(put)) => {
                     if (put.keep_value || put.keep_lease) && !keys.contains_key(&put.key) {
-                        return Err(unfit(Unfit::NoKey));
+                        return Err(unfit(RejectReason::NoKey));
                     }
                     if put.lease != 0 && !put.keep_lease && !self.before.usable(put.lease, self.caller_name) {
                         return Err(no_lease(put.lease, ""));
@@ -102,19 +103,19 @@ impl Executor<'_> {
         self.before.revision + u64::from(!self.writes.is_empty())
     }
 
-    fn run(&mut self, steps: &[Step]) -> Result<Vec<StepResult>, Answer> {
+    fn run(&mut self, steps: &[EtcdOp]) -> Result<Vec<EtcdOpResult>, CommandResult> {
         let mut results = Vec::new();
         for step in steps {
             let kind = match &step.kind {
-                Some(StepKind::Read(select)) => StepResultKind::Read(self.read(select)?),
-                Some(StepKind::Put(put)) => StepResultKind::Put(self.put(put)?),
-                Some(StepKind::Delete(delete)) => {
+                Some(EtcdOpKind::Read(select)) => EtcdOpResultKind::Read(self.read(select)?),
+                Some(EtcdOpKind::Put(put)) => EtcdOpResultKind::Put(self.put(put)?),
+                Some(EtcdOpKind::Delete(delete)) => {
                     let existing = self.in_span(&delete.span);
                     let deleted = existing.len() as u64;
                     let mut previous = Vec::new();
                     for (key, value) in existing {
                         if self.writes.contains_key(&key) {
-                            return Err(unfit(Unfit::Twice));
+                            return Err(unfit(RejectReason::Twice));
                         }
                         self.keys.remove(&key);
                         self.writes.insert(key.clone(), None);
@@ -123,23 +124,23 @@ impl Executor<'_> {
                             previous.push(TxnItem { key, value: Some(value) });
                         }
                     }
-                    StepResultKind::Delete(StepDeleted { deleted, previous })
+                    EtcdOpResultKind::Delete(EtcdDeleteDone { deleted, previous })
                 }
                 _ => {
                     let (held, steps) =
                         self.before.chosen_branch(step).unwrap_or_else(|| panic!("an unknown step"));
-                    StepResultKind::Choose(Chosen { held, results: self.run(steps)? })
+                    EtcdOpResultKind::Choose(ConditionalDone { held, results: self.run(steps)? })
                 }
             };
-            let revision = if matches!(kind, StepResultKind::Choose(_)) { 0 } else { self.revision() };
-            results.push(StepResult { revision, kind: Some(kind) });
+            let revision = if matches!(kind, EtcdOpResultKind::Choose(_)) { 0 } else { self.revision() };
+            results.push(EtcdOpResult { revision, kind: Some(kind) });
         }
         Ok(results)
     }
 
-    fn charge_item(&mut self, key: &[u8], value: &Value) -> Result<(), Answer> {
-        self.bytes += crate::read::steps::item_bytes(key, value);
-        if self.bytes > TXN_RESULT_BYTES_MAX { Err(unfit(Unfit::TooLarge)) } else { Ok(()) }
+    fn charge_item(&mut self, key: &[u8], value: &Value) -> Result<(), CommandResult> {
+        self.bytes += crate::read::etcd_txn::item_bytes(key, value);
+        if self.bytes > TXN_RESULT_BYTES_MAX { Err(unfit(RejectReason::TooLarge)) } else { Ok(()) }
     }
 
     fn in_span(&self, span: &Span) -> Vec<(Bytes, Value)> {
@@ -147,9 +148,9 @@ impl Executor<'_> {
         found.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 
-    fn put(&mut self, put: &StepPut) -> Result<StepPutDone, Answer> {
+    fn put(&mut self, put: &EtcdPut) -> Result<EtcdPutDone, CommandResult> {
         if self.writes.contains_key(&put.key) {
-            return Err(unfit(Unfit::Twice));
+            return Err(unfit(RejectReason::Twice));
         }
         let before = self.keys.get(&put.key).cloned();
         let revision = self.before.revision + 1;
@@ -177,12 +178,12 @@ impl Executor<'_> {
         }
         self.writes.insert(put.key.clone(), Some((new.value.clone(), new.content_type.clone(), new.lease)));
         self.keys.insert(put.key.clone(), new);
-        let Some(previous) = before.filter(|_| put.want_previous) else { return Ok(StepPutDone::default()) };
+        let Some(previous) = before.filter(|_| put.want_previous) else { return Ok(EtcdPutDone::default()) };
         self.charge_item(&put.key, &previous)?;
-        Ok(StepPutDone { previous: Some(TxnItem { key: put.key.clone(), value: Some(previous) }) })
+        Ok(EtcdPutDone { previous: Some(TxnItem { key: put.key.clone(), value: Some(previous) }) })
     }
 
-    fn read(&mut self, select: &Select) -> Result<Selected, Answer> {
+    fn read(&mut self, select: &Select) -> Result<Selected, CommandResult> {
         let found = match select.revision {
             0 => self.in_span(&select.span),
             revision => {

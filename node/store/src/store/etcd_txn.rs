@@ -1,29 +1,35 @@
-//! Applies general transactions: runs their steps on the applied state, and commits the buffered writes as one batch.
+//! Applies general transactions: runs their operations on the applied state, and commits the buffered writes as one batch.
 
 use bytes::Bytes;
 
 use super::Store;
 use super::batch::{Staged, limit_reached};
-use crate::command::{Answer, NoLease, Step, Steps, StepsDone, Value};
+use crate::command::{CommandResult, EtcdOp, EtcdTxn, EtcdTxnDone, NoLease, Value};
 use crate::error::StoreError;
 use crate::mvcc::overlay::Counters;
-use crate::read::steps::{StepsError, Write};
+use crate::read::etcd_txn::{EtcdTxnError, Write};
 use crate::read::view::View;
 
 impl Store {
-    pub(crate) fn run_steps(&mut self, steps: &Steps, caller_name: &str) -> Result<Answer, StoreError> {
+    pub(crate) fn run_steps(
+        &mut self,
+        steps: &EtcdTxn,
+        caller_name: &str,
+    ) -> Result<CommandResult, StoreError> {
         self.position.revision = self.position.revision.max(steps.revision_min);
         let before = self.applied_view();
         match self.run_on(&before, &steps.steps, caller_name) {
             Ok(answer) => Ok(answer),
-            Err(StepsError::Unfit(reason)) => Ok(Answer::Refused(reason.into())),
-            Err(StepsError::NoLease(lease)) => Ok(Answer::NoLease(NoLease { lease, path: String::new() })),
-            Err(StepsError::Store(error)) => Err(error),
+            Err(EtcdTxnError::RejectReason(reason)) => Ok(CommandResult::Rejection(reason.into())),
+            Err(EtcdTxnError::NoLease(lease)) => {
+                Ok(CommandResult::NoLease(NoLease { lease, path: String::new() }))
+            }
+            Err(EtcdTxnError::Store(error)) => Err(error),
         }
     }
 
-    /// Returns whether the active overlay can serve every read of these steps.
-    pub(crate) fn has_in_memory(&self, steps: &Steps) -> bool {
+    /// Returns whether the active overlay can serve every read of these operations.
+    pub(crate) fn has_in_memory(&self, steps: &EtcdTxn) -> bool {
         let is_known = |key: &Bytes| {
             let newest = self.layers.active.newest(key, u64::MAX);
             newest.is_some_and(|(_, row)| matches!(row.counters, Counters::Known { .. }))
@@ -31,7 +37,12 @@ impl Store {
         steps.few_keys().is_some_and(|keys| keys.into_iter().all(is_known))
     }
 
-    fn run_on(&mut self, before: &View, steps: &[Step], caller_name: &str) -> Result<Answer, StepsError> {
+    fn run_on(
+        &mut self,
+        before: &View,
+        steps: &[EtcdOp],
+        caller_name: &str,
+    ) -> Result<CommandResult, EtcdTxnError> {
         let (results, written) =
             before.run_logged(steps, &|lease| self.usable_lease(lease, caller_name).is_some())?;
         let leased =
@@ -47,6 +58,6 @@ impl Store {
             (key, change, step)
         });
         self.write_in_order(staged.collect())?;
-        Ok(Answer::Steps(StepsDone { revision: self.position.revision, results }))
+        Ok(CommandResult::EtcdTxn(EtcdTxnDone { revision: self.position.revision, results }))
     }
 }

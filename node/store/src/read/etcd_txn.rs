@@ -1,20 +1,20 @@
-//! Execution of [`Steps`], the general transactions behind etcd's API.
+//! Execution of [`EtcdTxn`], the general transactions behind etcd's API.
 //!
-//! The first pass evaluates all comparisons against the state before the transaction, and plans the steps to run. The
+//! The first pass evaluates all comparisons against the state before the transaction, and plans the operations to run. The
 //! second pass runs them in order and buffers their writes. Execution never changes the store: the write path commits
-//! the buffered writes, and read-only steps run on a published view without going through the log ([`View::run`]).
+//! the buffered writes, and read-only operations run on a published view without going through the log ([`View::run`]).
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::history::{PastError, Scan};
+use super::history::{HistoryError, Scan};
 use super::view::View;
 use crate::command::{
-    Choice, Chosen, Comparison, Given, Relation, Select, Selected, SortBy, SortOrder, Span, Step, StepDelete,
-    StepDeleted, StepKind, StepPut, StepPutDone, StepResult, StepResultKind, Steps, StepsDone,
-    TXN_RESULT_BYTES_MAX, TxnItem, Unfit, Value, lease_id,
+    CompareTarget, Comparison, Conditional, ConditionalDone, EtcdDelete, EtcdDeleteDone, EtcdOp, EtcdOpKind,
+    EtcdOpResult, EtcdOpResultKind, EtcdPut, EtcdPutDone, EtcdTxn, EtcdTxnDone, RejectReason, Relation,
+    Select, Selected, SortBy, SortOrder, Span, TXN_RESULT_BYTES_MAX, TxnItem, Value, lease_id,
 };
 use crate::error::StoreError;
 use crate::mvcc::layers::Values;
@@ -42,12 +42,12 @@ fn buffered_bytes(key: &[u8], value: Option<&Value>) -> usize {
     BUFFERED_KEY_BYTES + key.len() + value.map_or(0, |value| value.value.len())
 }
 
-/// An error that prevented steps from running.
+/// An error that prevented operations from running.
 #[derive(Debug, thiserror::Error)]
-pub enum StepsError {
-    /// The steps are not valid in the current state.
-    #[error("the steps do not fit the state: {0:?}")]
-    Unfit(Unfit),
+pub enum EtcdTxnError {
+    /// The operations are not valid in the current state.
+    #[error("the transaction is invalid in the current state: {0:?}")]
+    RejectReason(RejectReason),
     /// The lease does not exist, or the caller may not use it.
     #[error("lease {0} cannot be used")]
     NoLease(u64),
@@ -56,43 +56,43 @@ pub enum StepsError {
     Store(#[from] StoreError),
 }
 
-impl From<PastError> for StepsError {
-    fn from(error: PastError) -> StepsError {
+impl From<HistoryError> for EtcdTxnError {
+    fn from(error: HistoryError) -> EtcdTxnError {
         match error {
-            PastError::Compacted { .. } => StepsError::Unfit(Unfit::Compacted),
-            PastError::Future { .. } => StepsError::Unfit(Unfit::Future),
-            PastError::Store(error) => StepsError::Store(error),
+            HistoryError::Compacted { .. } => EtcdTxnError::RejectReason(RejectReason::Compacted),
+            HistoryError::Future { .. } => EtcdTxnError::RejectReason(RejectReason::Future),
+            HistoryError::Store(error) => EtcdTxnError::Store(error),
         }
     }
 }
 
 /// A buffered write to one key.
 pub(crate) struct Write {
-    /// The number of the step that made the write.
+    /// The number of the operation that made the write.
     pub(crate) step: u32,
     /// The new value, or `None` for a deletion.
     pub(crate) value: Option<Value>,
 }
 
 impl View {
-    /// Runs the steps of a log entry, and returns their results and their uncommitted writes. `has_lease` tells whether the
+    /// Runs the operations of a log entry, and returns their results and their uncommitted writes. `has_lease` tells whether the
     /// caller may attach keys to a lease.
     pub(crate) fn run_logged(
         &self,
-        steps: &[Step],
+        steps: &[EtcdOp],
         has_lease: &dyn Fn(u64) -> bool,
-    ) -> Result<(Vec<StepResult>, BTreeMap<Bytes, Write>), StepsError> {
+    ) -> Result<(Vec<EtcdOpResult>, BTreeMap<Bytes, Write>), EtcdTxnError> {
         let mut run = Executor { keys_left: SCANNED_KEYS_MAX, ..Executor::new(self, TXN_RESULT_BYTES_MAX) };
         let planned = run.plan(steps, has_lease)?;
         let results = run.steps(&planned)?;
         Ok((results, run.written))
     }
 
-    /// Runs read-only steps. The results are limited to `bytes_max` bytes; a page in key order is cut short to fit.
-    pub fn run(&self, steps: &Steps, bytes_max: usize) -> Result<StepsDone, StepsError> {
+    /// Runs read-only operations. The results are limited to `bytes_max` bytes; a page in key order is cut short to fit.
+    pub fn run(&self, steps: &EtcdTxn, bytes_max: usize) -> Result<EtcdTxnDone, EtcdTxnError> {
         let mut run = Executor { ends_pages_early: true, ..Executor::new(self, bytes_max) };
         let planned = run.plan(&steps.steps, &|_| false)?;
-        Ok(StepsDone { revision: self.revision(), results: run.steps(&planned)? })
+        Ok(EtcdTxnDone { revision: self.revision(), results: run.steps(&planned)? })
     }
 
     /// Returns the oldest revision at which a watch can start.
@@ -100,35 +100,35 @@ impl View {
         self.compacted_revision() + 1
     }
 
-    /// Checks that steps can read at a revision. 0 stands for the newest revision, which is always readable.
-    pub fn check_revision(&self, revision: u64) -> Result<(), Unfit> {
+    /// Checks that operations can read at a revision. 0 stands for the newest revision, which is always readable.
+    pub fn check_revision(&self, revision: u64) -> Result<(), RejectReason> {
         if revision > self.revision() {
-            return Err(Unfit::Future);
+            return Err(RejectReason::Future);
         }
         if revision != 0 && revision < self.first_revision().min(self.revision()) {
-            return Err(Unfit::Compacted);
+            return Err(RejectReason::Compacted);
         }
         Ok(())
     }
 }
 
-/// A step that will run. For a choice, this holds the outcome and the steps of the chosen branch.
+/// An operation that will run. For a conditional, this holds the outcome and the operations of the chosen branch.
 enum PlannedStep<'a> {
     Read(&'a Select),
-    Put(&'a StepPut),
-    Delete(&'a StepDelete),
+    Put(&'a EtcdPut),
+    Delete(&'a EtcdDelete),
     Choose(bool, Vec<PlannedStep<'a>>),
 }
 
 /// Evaluates a comparison for one key. `None` stands for an absent key.
-pub(crate) fn compare_key(relation: Relation, given: &Given, value: Option<&Value>) -> bool {
+pub(crate) fn compare_key(relation: Relation, given: &CompareTarget, value: Option<&Value>) -> bool {
     let number = |of: fn(&Value) -> i64| value.map_or(0, of);
     let order = match given {
-        Given::Version(given) => number(|value| value.version.cast_signed()).cmp(given),
-        Given::Created(given) => number(|value| value.create_revision.cast_signed()).cmp(given),
-        Given::Revision(given) => number(|value| value.revision.cast_signed()).cmp(given),
-        Given::Lease(given) => number(|value| lease_id(value.lease)).cmp(given),
-        Given::Value(given) => match value {
+        CompareTarget::Version(given) => number(|value| value.version.cast_signed()).cmp(given),
+        CompareTarget::Created(given) => number(|value| value.create_revision.cast_signed()).cmp(given),
+        CompareTarget::Revision(given) => number(|value| value.revision.cast_signed()).cmp(given),
+        CompareTarget::Lease(given) => number(|value| lease_id(value.lease)).cmp(given),
+        CompareTarget::Value(given) => match value {
             Some(value) => value.value.cmp(given),
             None => return false,
         },
@@ -151,7 +151,7 @@ struct Pages<'a> {
 
 impl<'a> Pages<'a> {
     /// Returns the next page of at most `keys_max` keys. An empty page marks the end.
-    fn next(&mut self, values: Values, keys_max: usize) -> Result<Vec<(Bytes, Value)>, PastError> {
+    fn next(&mut self, values: Values, keys_max: usize) -> Result<Vec<(Bytes, Value)>, HistoryError> {
         let Some((start, end)) = &self.left else { return Ok(Vec::new()) };
         let scan = Scan { values, ..Scan::new(start.as_ref().map(|key| &key[..]), *end) };
         let page = self.view.page_at(self.revision, scan, keys_max.min(PAGE_KEYS), PAGE_BYTES)?;
@@ -162,7 +162,7 @@ impl<'a> Pages<'a> {
     }
 
     /// Counts the remaining keys.
-    fn count(self) -> Result<u64, PastError> {
+    fn count(self) -> Result<u64, HistoryError> {
         let Some((start, end)) = &self.left else { return Ok(0) };
         let scan = Scan::new(start.as_ref().map(|key| &key[..]), *end);
         Ok(self.view.count_at(self.revision, scan, usize::MAX)?.keys as u64)
@@ -187,7 +187,7 @@ struct Executor<'a> {
     /// The memory usage of `written`, as counted by [`buffered_bytes`].
     buffered_bytes: usize,
     has_changed: bool,
-    /// The number of steps that have started.
+    /// The number of operations that have started.
     steps: u32,
     /// The remaining size budget for results.
     bytes_left: usize,
@@ -211,37 +211,37 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Evaluates all choices, and validates the chosen steps in order against the state before the transaction.
+    /// Evaluates all conditionals, and validates the chosen operations in order against the state before the transaction.
     fn plan<'s>(
         &mut self,
-        steps: &'s [Step],
+        steps: &'s [EtcdOp],
         has_lease: &dyn Fn(u64) -> bool,
-    ) -> Result<Vec<PlannedStep<'s>>, StepsError> {
+    ) -> Result<Vec<PlannedStep<'s>>, EtcdTxnError> {
         let kinds = steps.iter().filter_map(|step| step.kind.as_ref());
         kinds.map(|kind| self.plan_step(kind, has_lease)).collect()
     }
 
     fn plan_step<'s>(
         &mut self,
-        kind: &'s StepKind,
+        kind: &'s EtcdOpKind,
         has_lease: &dyn Fn(u64) -> bool,
-    ) -> Result<PlannedStep<'s>, StepsError> {
+    ) -> Result<PlannedStep<'s>, EtcdTxnError> {
         Ok(match kind {
-            StepKind::Read(select) => {
-                self.before.check_revision(select.revision).map_err(StepsError::Unfit)?;
+            EtcdOpKind::Read(select) => {
+                self.before.check_revision(select.revision).map_err(EtcdTxnError::RejectReason)?;
                 PlannedStep::Read(select)
             }
-            StepKind::Put(put) => {
+            EtcdOpKind::Put(put) => {
                 if (put.keep_value || put.keep_lease) && self.before.get(&put.key)?.is_none() {
-                    return Err(StepsError::Unfit(Unfit::NoKey));
+                    return Err(EtcdTxnError::RejectReason(RejectReason::NoKey));
                 }
                 if put.lease != 0 && !put.keep_lease && !has_lease(put.lease) {
-                    return Err(StepsError::NoLease(put.lease));
+                    return Err(EtcdTxnError::NoLease(put.lease));
                 }
                 PlannedStep::Put(put)
             }
-            StepKind::Delete(delete) => PlannedStep::Delete(delete),
-            StepKind::Choose(Choice { comparisons, then, otherwise }) => {
+            EtcdOpKind::Delete(delete) => PlannedStep::Delete(delete),
+            EtcdOpKind::Choose(Conditional { comparisons, then, otherwise }) => {
                 let mut held = true;
                 for comparison in comparisons {
                     held = held && self.holds(comparison)?;
@@ -252,14 +252,14 @@ impl<'a> Executor<'a> {
     }
 
     /// Returns whether a comparison holds for every key in its range. An empty range is compared as one absent key.
-    fn holds(&mut self, comparison: &Comparison) -> Result<bool, StepsError> {
+    fn holds(&mut self, comparison: &Comparison) -> Result<bool, EtcdTxnError> {
         let Comparison { span, given, .. } = comparison;
         let Some(given) = given else { return Ok(false) };
         let compare = |value: Option<&Value>| compare_key(comparison.relation(), given, value);
         if span.end.is_none() {
             return Ok(compare(self.before.get(&span.start)?.as_ref()));
         }
-        let values = Values::if_wanted(matches!(given, Given::Value(_)));
+        let values = Values::if_wanted(matches!(given, CompareTarget::Value(_)));
         let mut pages = self.pages(self.before.revision(), span)?;
         let mut page = pages.next(values, PAGE_KEYS)?;
         if page.is_empty() {
@@ -276,12 +276,12 @@ impl<'a> Executor<'a> {
     }
 
     /// Starts to scan a range, unless earlier ranges have used up the key budget.
-    fn pages<'s>(&self, revision: u64, span: &'s Span) -> Result<Pages<'s>, StepsError>
+    fn pages<'s>(&self, revision: u64, span: &'s Span) -> Result<Pages<'s>, EtcdTxnError>
     where
         'a: 's,
     {
         if self.keys_left == 0 {
-            return Err(StepsError::Unfit(Unfit::TooLarge));
+            return Err(EtcdTxnError::RejectReason(RejectReason::TooLarge));
         }
         Ok(Pages { view: self.before, revision, left: bounds(span) })
     }
@@ -291,12 +291,14 @@ impl<'a> Executor<'a> {
         self.keys_left = self.keys_left.saturating_sub(keys);
     }
 
-    /// Buffers a write of the current step. `None` deletes the key.
-    fn write(&mut self, key: Bytes, value: Option<Value>) -> Result<(), StepsError> {
+    /// Buffers a write of the current operation. `None` deletes the key.
+    fn write(&mut self, key: Bytes, value: Option<Value>) -> Result<(), EtcdTxnError> {
         self.buffered_bytes += buffered_bytes(&key, value.as_ref());
         match self.written.insert(key, Write { step: self.steps, value }) {
-            Some(_) => Err(StepsError::Unfit(Unfit::Twice)),
-            None if self.buffered_bytes > BUFFERED_BYTES_MAX => Err(StepsError::Unfit(Unfit::TooLarge)),
+            Some(_) => Err(EtcdTxnError::RejectReason(RejectReason::Twice)),
+            None if self.buffered_bytes > BUFFERED_BYTES_MAX => {
+                Err(EtcdTxnError::RejectReason(RejectReason::TooLarge))
+            }
             None => Ok(()),
         }
     }
@@ -307,20 +309,20 @@ impl<'a> Executor<'a> {
         from.take_while(|(key, _)| span.contains(key)).map(|(key, write)| (key, &write.value))
     }
 
-    fn steps(&mut self, planned: &[PlannedStep<'_>]) -> Result<Vec<StepResult>, StepsError> {
+    fn steps(&mut self, planned: &[PlannedStep<'_>]) -> Result<Vec<EtcdOpResult>, EtcdTxnError> {
         let mut results = Vec::with_capacity(planned.len());
         for step in planned {
             self.steps += 1;
             let kind = match step {
-                PlannedStep::Read(select) => StepResultKind::Read(self.read(select)?),
-                PlannedStep::Put(put) => StepResultKind::Put(self.put(put)?),
-                PlannedStep::Delete(delete) => StepResultKind::Delete(self.delete(delete)?),
+                PlannedStep::Read(select) => EtcdOpResultKind::Read(self.read(select)?),
+                PlannedStep::Put(put) => EtcdOpResultKind::Put(self.put(put)?),
+                PlannedStep::Delete(delete) => EtcdOpResultKind::Delete(self.delete(delete)?),
                 PlannedStep::Choose(held, steps) => {
-                    StepResultKind::Choose(Chosen { held: *held, results: self.steps(steps)? })
+                    EtcdOpResultKind::Choose(ConditionalDone { held: *held, results: self.steps(steps)? })
                 }
             };
             let revision = if matches!(step, PlannedStep::Choose(..)) { 0 } else { self.revision() };
-            results.push(StepResult { revision, kind: Some(kind) });
+            results.push(EtcdOpResult { revision, kind: Some(kind) });
         }
         Ok(results)
     }
@@ -330,7 +332,7 @@ impl<'a> Executor<'a> {
         self.before.revision() + u64::from(self.has_changed)
     }
 
-    fn value_of(&self, key: &Bytes) -> Result<Option<Value>, StepsError> {
+    fn value_of(&self, key: &Bytes) -> Result<Option<Value>, EtcdTxnError> {
         match self.written.get(key) {
             Some(write) => Ok(write.value.clone()),
             None => Ok(self.before.get(key)?),
@@ -339,16 +341,16 @@ impl<'a> Executor<'a> {
 
     /// Builds a result item and charges it to the budget. Bytes from the command are copied, so that the result does
     /// not keep the command in memory.
-    fn item(&mut self, key: &[u8], mut value: Value) -> Result<TxnItem, StepsError> {
+    fn item(&mut self, key: &[u8], mut value: Value) -> Result<TxnItem, EtcdTxnError> {
         let left = self.bytes_left.checked_sub(item_bytes(key, &value));
-        self.bytes_left = left.ok_or(StepsError::Unfit(Unfit::TooLarge))?;
+        self.bytes_left = left.ok_or(EtcdTxnError::RejectReason(RejectReason::TooLarge))?;
         if value.revision > self.before.revision() {
             value.value = Bytes::copy_from_slice(&value.value);
         }
         Ok(TxnItem { key: Bytes::copy_from_slice(key), value: Some(value) })
     }
 
-    fn put(&mut self, put: &StepPut) -> Result<StepPutDone, StepsError> {
+    fn put(&mut self, put: &EtcdPut) -> Result<EtcdPutDone, EtcdTxnError> {
         let before = self.before.get(&put.key)?;
         self.has_changed = true;
         let revision = self.revision();
@@ -362,10 +364,10 @@ impl<'a> Executor<'a> {
         let new = Value { value, content_type, revision, create_revision, version, lease };
         self.write(put.key.clone(), Some(new))?;
         let previous = before.filter(|_| put.want_previous).map(|previous| self.item(&put.key, previous));
-        Ok(StepPutDone { previous: previous.transpose()? })
+        Ok(EtcdPutDone { previous: previous.transpose()? })
     }
 
-    fn delete(&mut self, delete: &StepDelete) -> Result<StepDeleted, StepsError> {
+    fn delete(&mut self, delete: &EtcdDelete) -> Result<EtcdDeleteDone, EtcdTxnError> {
         let existing = match &delete.span.end {
             None => {
                 let value = self.value_of(&delete.span.start)?;
@@ -382,11 +384,11 @@ impl<'a> Executor<'a> {
                 previous.push(self.item(&key, value)?);
             }
         }
-        Ok(StepDeleted { deleted, previous })
+        Ok(EtcdDeleteDone { deleted, previous })
     }
 
     /// Returns the keys of a span, including the buffered writes.
-    fn keys_in(&mut self, span: &Span, values: Values) -> Result<BTreeMap<Bytes, Value>, StepsError> {
+    fn keys_in(&mut self, span: &Span, values: Values) -> Result<BTreeMap<Bytes, Value>, EtcdTxnError> {
         let mut found = BTreeMap::new();
         let mut bytes = self.buffered_bytes;
         let mut pages = self.pages(self.before.revision(), span)?;
@@ -398,7 +400,7 @@ impl<'a> Executor<'a> {
             self.charge_keys(page.len() as u64);
             bytes += page.iter().map(|(key, value)| buffered_bytes(key, Some(value))).sum::<usize>();
             if bytes > BUFFERED_BYTES_MAX {
-                return Err(StepsError::Unfit(Unfit::TooLarge));
+                return Err(EtcdTxnError::RejectReason(RejectReason::TooLarge));
             }
             found.extend(page);
         }
@@ -412,7 +414,7 @@ impl<'a> Executor<'a> {
     }
 
     /// Counts the keys in a span, given that `seen` keys have been scanned and `rest` have not.
-    fn count(&self, span: &Span, revision: u64, seen: u64, rest: Pages<'_>) -> Result<u64, StepsError> {
+    fn count(&self, span: &Span, revision: u64, seen: u64, rest: Pages<'_>) -> Result<u64, EtcdTxnError> {
         if rest.left.is_none() {
             return Ok(seen);
         }
@@ -425,7 +427,7 @@ impl<'a> Executor<'a> {
     }
 
     /// Reads a range that has no buffered writes, page by page.
-    fn read_unchanged(&mut self, select: &Select) -> Result<Selection, StepsError> {
+    fn read_unchanged(&mut self, select: &Select) -> Result<Selection, EtcdTxnError> {
         let revision = if select.revision == 0 { self.before.revision() } else { select.revision };
         let mut selector = Selector::new(select);
         let mut pages = self.pages(revision, &select.span)?;
@@ -442,7 +444,7 @@ impl<'a> Executor<'a> {
             if self.ends_pages_early && select.limit > 0 && is_by_key(select) {
                 selector.limit_to_bytes(self.bytes_left);
             } else if selector.bytes > self.bytes_left.max(BUFFERED_BYTES_MAX) {
-                return Err(StepsError::Unfit(Unfit::TooLarge));
+                return Err(EtcdTxnError::RejectReason(RejectReason::TooLarge));
             }
         }
         selector.count = self.count(&select.span, revision, selector.count, pages)?;
@@ -455,7 +457,7 @@ impl<'a> Executor<'a> {
         Ok(selector.finish())
     }
 
-    fn read(&mut self, select: &Select) -> Result<Selected, StepsError> {
+    fn read(&mut self, select: &Select) -> Result<Selected, EtcdTxnError> {
         let (span, selector) = (&select.span, Selector::new(select));
         let Selection { items, count, more } = match (select.revision, &span.end) {
             (0, None) => selector.of(self.value_of(&span.start)?.map(|value| (span.start.clone(), value))),
@@ -624,7 +626,7 @@ fn passes_filter(select: &Select, value: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{lease_of_id, may_be_chosen};
+    use crate::command::{is_client_lease_id, lease_of_id};
 
     fn value(text: &'static str, revision: u64, create_revision: u64, version: u64) -> Value {
         Value { value: text.into(), revision, create_revision, version, lease: 7, ..Value::default() }
@@ -636,17 +638,17 @@ mod tests {
         let own = lease_id(7);
         // Each operand, and how an existing and an absent key compare with it.
         let table = [
-            (Given::Version(2), Some(0), Some(-1)),
-            (Given::Version(-1), Some(1), Some(1)),
-            (Given::Created(3), Some(0), Some(-1)),
-            (Given::Created(4), Some(-1), Some(-1)),
-            (Given::Revision(5), Some(0), Some(-1)),
-            (Given::Revision(0), Some(1), Some(0)),
-            (Given::Lease(own), Some(0), Some(1)), // Small lease numbers have negative IDs.
-            (Given::Lease(0), Some(-1), Some(0)),
-            (Given::Value("b".into()), Some(0), None),
-            (Given::Value("a".into()), Some(1), None),
-            (Given::Value("bb".into()), Some(-1), None),
+            (CompareTarget::Version(2), Some(0), Some(-1)),
+            (CompareTarget::Version(-1), Some(1), Some(1)),
+            (CompareTarget::Created(3), Some(0), Some(-1)),
+            (CompareTarget::Created(4), Some(-1), Some(-1)),
+            (CompareTarget::Revision(5), Some(0), Some(-1)),
+            (CompareTarget::Revision(0), Some(1), Some(0)),
+            (CompareTarget::Lease(own), Some(0), Some(1)), // Small lease numbers have negative IDs.
+            (CompareTarget::Lease(0), Some(-1), Some(0)),
+            (CompareTarget::Value("b".into()), Some(0), None),
+            (CompareTarget::Value("a".into()), Some(1), None),
+            (CompareTarget::Value("bb".into()), Some(-1), None),
         ];
         for (given, present_order, absent_order) in table {
             for (value, order) in [(Some(&present), present_order), (None, absent_order)] {
@@ -665,9 +667,9 @@ mod tests {
             assert_eq!((lease_id(lease), lease_of_id(id)), (id, lease));
         }
         for id in [1, 7, 1 << 53, i64::MAX, -5, i64::MIN] {
-            assert!(may_be_chosen(lease_of_id(id)), "{id}");
+            assert!(is_client_lease_id(lease_of_id(id)), "{id}");
         }
-        assert!(!may_be_chosen(lease_of_id(i64::MIN + 7)), "that is entry 7");
+        assert!(!is_client_lease_id(lease_of_id(i64::MIN + 7)), "that is entry 7");
     }
 
     #[test]

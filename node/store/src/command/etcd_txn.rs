@@ -1,47 +1,47 @@
-//! General transactions, which implement etcd's API. Steps run in order at one revision, and each sees the writes of
-//! earlier steps.
+//! General transactions, which implement etcd's API. Operations run in order at one revision, and each sees the writes of
+//! earlier operations.
 
 use bytes::Bytes;
 
 use super::TxnItem;
 
-/// A general transaction. A single write is a transaction with one step.
+/// A general transaction. A single write is a transaction with one operation.
 ///
 /// Comparisons and reads at an explicit revision see the state before the transaction.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Steps {
-    /// The steps, in order.
+pub struct EtcdTxn {
+    /// The operations, in order.
     #[prost(message, repeated, tag = "1")]
-    pub steps: Vec<Step>,
+    pub steps: Vec<EtcdOp>,
     /// The store's revision is raised to at least this value first. This serves clients that treat revision 0 as
     /// "unknown".
     #[prost(uint64, tag = "2")]
     pub revision_min: u64,
 }
 
-/// A step.
+/// One operation of an [`EtcdTxn`].
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Step {
-    /// The kind of step. After decoding, `None` means that this build does not know it.
-    #[prost(oneof = "StepKind", tags = "1, 2, 3, 4")]
-    pub kind: Option<StepKind>,
+pub struct EtcdOp {
+    /// The kind of operation. After decoding, `None` means that this build does not know it.
+    #[prost(oneof = "EtcdOpKind", tags = "1, 2, 3, 4")]
+    pub kind: Option<EtcdOpKind>,
 }
 
-/// The kinds of step.
+/// The kinds of operation.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum StepKind {
+pub enum EtcdOpKind {
     /// Reads keys.
     #[prost(message, tag = "1")]
     Read(Select),
     /// Sets a key.
     #[prost(message, tag = "2")]
-    Put(StepPut),
+    Put(EtcdPut),
     /// Deletes keys.
     #[prost(message, tag = "3")]
-    Delete(StepDelete),
+    Delete(EtcdDelete),
     /// Runs one of two branches.
     #[prost(message, tag = "4")]
-    Choose(Choice),
+    Choose(Conditional),
 }
 
 /// A key, or a range of keys.
@@ -138,7 +138,7 @@ pub enum SortOrder {
 
 /// Sets a key.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct StepPut {
+pub struct EtcdPut {
     /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
@@ -161,7 +161,7 @@ pub struct StepPut {
 
 /// Deletes keys.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct StepDelete {
+pub struct EtcdDelete {
     /// The keys to delete.
     #[prost(message, required, tag = "1")]
     pub span: Span,
@@ -172,16 +172,16 @@ pub struct StepDelete {
 
 /// Runs `then` if all comparisons hold, and `otherwise` if not.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Choice {
+pub struct Conditional {
     /// The comparisons, all of which must hold.
     #[prost(message, repeated, tag = "1")]
     pub comparisons: Vec<Comparison>,
-    /// The steps to run if all comparisons hold.
+    /// The operations to run if all comparisons hold.
     #[prost(message, repeated, tag = "2")]
-    pub then: Vec<Step>,
-    /// The steps to run if any comparison fails.
+    pub then: Vec<EtcdOp>,
+    /// The operations to run if any comparison fails.
     #[prost(message, repeated, tag = "3")]
-    pub otherwise: Vec<Step>,
+    pub otherwise: Vec<EtcdOp>,
 }
 
 /// Compares a field of each key in a range with an operand. In an empty range, numeric fields are 0, and every
@@ -195,8 +195,8 @@ pub struct Comparison {
     #[prost(enumeration = "Relation", tag = "2")]
     pub relation: i32,
     /// The field and its operand. After decoding, `None` means that this build does not know the field.
-    #[prost(oneof = "Given", tags = "3, 4, 5, 6, 7")]
-    pub given: Option<Given>,
+    #[prost(oneof = "CompareTarget", tags = "3, 4, 5, 6, 7")]
+    pub given: Option<CompareTarget>,
 }
 
 /// A comparison operator.
@@ -215,7 +215,7 @@ pub enum Relation {
 
 /// The field to compare, with its operand.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Given {
+pub enum CompareTarget {
     /// The key's version.
     #[prost(int64, tag = "3")]
     Version(i64),
@@ -253,47 +253,47 @@ fn flip_top_bit(number: u64) -> u64 {
 }
 
 /// Returns whether a client may choose this lease number, which is the case if it cannot be a log index.
-pub fn may_be_chosen(lease: u64) -> bool {
+pub fn is_client_lease_id(lease: u64) -> bool {
     lease >= INDEX_LIMIT
 }
 
-/// All steps were run.
+/// All operations were run.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct StepsDone {
+pub struct EtcdTxnDone {
     /// The store's revision.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// One result for each step.
+    /// One result for each operation.
     #[prost(message, repeated, tag = "2")]
-    pub results: Vec<StepResult>,
+    pub results: Vec<EtcdOpResult>,
 }
 
-/// The result of a step.
+/// The result of an operation.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct StepResult {
-    /// The store's revision after this step; 0 for choices.
+pub struct EtcdOpResult {
+    /// The store's revision after this operation; 0 for conditionals.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
     /// The kind of result. After decoding, `None` means that this build does not know it.
-    #[prost(oneof = "StepResultKind", tags = "2, 3, 4, 5")]
-    pub kind: Option<StepResultKind>,
+    #[prost(oneof = "EtcdOpResultKind", tags = "2, 3, 4, 5")]
+    pub kind: Option<EtcdOpResultKind>,
 }
 
 /// The kinds of result.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum StepResultKind {
+pub enum EtcdOpResultKind {
     /// The result of a read.
     #[prost(message, tag = "2")]
     Read(Selected),
     /// The key was set.
     #[prost(message, tag = "3")]
-    Put(StepPutDone),
+    Put(EtcdPutDone),
     /// The keys were deleted.
     #[prost(message, tag = "4")]
-    Delete(StepDeleted),
+    Delete(EtcdDeleteDone),
     /// The results of the chosen branch.
     #[prost(message, tag = "5")]
-    Choose(Chosen),
+    Choose(ConditionalDone),
 }
 
 /// The keys that were read.
@@ -312,7 +312,7 @@ pub struct Selected {
 
 /// The key was set.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct StepPutDone {
+pub struct EtcdPutDone {
     /// The key with its previous value, if requested and present.
     #[prost(message, optional, tag = "1")]
     pub previous: Option<TxnItem>,
@@ -320,7 +320,7 @@ pub struct StepPutDone {
 
 /// The keys were deleted.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct StepDeleted {
+pub struct EtcdDeleteDone {
     /// The number of keys that existed.
     #[prost(uint64, tag = "1")]
     pub deleted: u64,
@@ -329,29 +329,29 @@ pub struct StepDeleted {
     pub previous: Vec<TxnItem>,
 }
 
-/// A choice was made.
+/// The result of a [`Conditional`].
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Chosen {
+pub struct ConditionalDone {
     /// Whether all comparisons held.
     #[prost(bool, tag = "1")]
     pub held: bool,
-    /// One result for each step that was run.
+    /// One result for each operation that was run.
     #[prost(message, repeated, tag = "2")]
-    pub results: Vec<StepResult>,
+    pub results: Vec<EtcdOpResult>,
 }
 
-/// Steps or a lease grant were rejected. The command had no effect.
+/// A transaction or a lease grant were rejected. The command had no effect.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Refused {
+pub struct Rejection {
     /// The reason.
-    #[prost(enumeration = "Unfit", tag = "1")]
+    #[prost(enumeration = "RejectReason", tag = "1")]
     pub why: i32,
 }
 
-/// The reasons why steps or a lease grant can be invalid in the current state.
+/// The reasons why a transaction or a lease grant can be invalid in the current state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
-pub enum Unfit {
+pub enum RejectReason {
     /// A put keeps the value or lease of a key that does not exist.
     NoKey = 0,
     /// A revision has been compacted.
@@ -362,40 +362,40 @@ pub enum Unfit {
     TooLarge = 3,
     /// A lease with this number already exists.
     LeaseExists = 4,
-    /// A step writes a key that an earlier one has written.
+    /// An operation writes a key that an earlier one has written.
     Twice = 5,
 }
 
-impl From<Unfit> for Refused {
-    fn from(why: Unfit) -> Refused {
-        Refused { why: why as i32 }
+impl From<RejectReason> for Rejection {
+    fn from(why: RejectReason) -> Rejection {
+        Rejection { why: why as i32 }
     }
 }
 
-impl Steps {
-    /// Creates a transaction from a list of steps.
-    pub fn of(steps: impl IntoIterator<Item = StepKind>) -> Steps {
-        Steps { steps: steps.into_iter().map(Step::from).collect(), revision_min: 0 }
+impl EtcdTxn {
+    /// Creates a transaction from a list of operations.
+    pub fn of(steps: impl IntoIterator<Item = EtcdOpKind>) -> EtcdTxn {
+        EtcdTxn { steps: steps.into_iter().map(EtcdOp::from).collect(), revision_min: 0 }
     }
 
-    /// Calls `visit` for every step, including those in both branches of each choice.
-    pub fn each<'a>(&'a self, visit: &mut dyn FnMut(&'a Step)) {
+    /// Calls `visit` for every operation, including those in both branches of each conditional.
+    pub fn each<'a>(&'a self, visit: &mut dyn FnMut(&'a EtcdOp)) {
         each(&self.steps, visit);
     }
 
-    /// Returns whether any step, in any branch, matches the predicate.
-    pub(crate) fn any(&self, predicate: impl Fn(&StepKind) -> bool) -> bool {
+    /// Returns whether any operation, in any branch, matches the predicate.
+    pub(crate) fn any(&self, predicate: impl Fn(&EtcdOpKind) -> bool) -> bool {
         let mut found = false;
         self.each(&mut |step| found |= step.kind.as_ref().is_some_and(&predicate));
         found
     }
 
-    /// Returns whether any step may change keys.
+    /// Returns whether any operation may change keys.
     pub fn changes(&self) -> bool {
-        self.any(|kind| matches!(kind, StepKind::Put(_) | StepKind::Delete(_)))
+        self.any(|kind| matches!(kind, EtcdOpKind::Put(_) | EtcdOpKind::Delete(_)))
     }
 
-    /// Returns the keys that the steps access, if they are a few single keys at the current revision. Such steps are
+    /// Returns the keys that the operations access, if they are a few single keys at the current revision. Such operations are
     /// cheap.
     pub fn few_keys(&self) -> Option<Vec<&Bytes>> {
         const KEYS_MAX: usize = 8;
@@ -404,10 +404,12 @@ impl Steps {
         }
         let mut keys = Vec::new();
         self.each(&mut |step| match &step.kind {
-            Some(StepKind::Read(select)) => keys.push(single(&select.span).filter(|_| select.revision == 0)),
-            Some(StepKind::Put(put)) => keys.push(Some(&put.key)),
-            Some(StepKind::Delete(delete)) => keys.push(single(&delete.span)),
-            Some(StepKind::Choose(choice)) => {
+            Some(EtcdOpKind::Read(select)) => {
+                keys.push(single(&select.span).filter(|_| select.revision == 0))
+            }
+            Some(EtcdOpKind::Put(put)) => keys.push(Some(&put.key)),
+            Some(EtcdOpKind::Delete(delete)) => keys.push(single(&delete.span)),
+            Some(EtcdOpKind::Choose(choice)) => {
                 keys.extend(choice.comparisons.iter().map(|it| single(&it.span)))
             }
             None => {}
@@ -415,13 +417,13 @@ impl Steps {
         if keys.len() <= KEYS_MAX { keys.into_iter().collect() } else { None }
     }
 
-    /// Returns whether this build knows every step and comparison.
+    /// Returns whether this build knows every operation and comparison.
     pub(crate) fn is_known(&self) -> bool {
         let mut known = true;
         self.each(&mut |step| {
             known &= match &step.kind {
                 None => false,
-                Some(StepKind::Choose(choice)) => choice.comparisons.iter().all(|it| it.given.is_some()),
+                Some(EtcdOpKind::Choose(choice)) => choice.comparisons.iter().all(|it| it.given.is_some()),
                 Some(_) => true,
             }
         });
@@ -429,18 +431,18 @@ impl Steps {
     }
 }
 
-fn each<'a>(steps: &'a [Step], visit: &mut dyn FnMut(&'a Step)) {
+fn each<'a>(steps: &'a [EtcdOp], visit: &mut dyn FnMut(&'a EtcdOp)) {
     for step in steps {
         visit(step);
-        if let Some(StepKind::Choose(choice)) = &step.kind {
+        if let Some(EtcdOpKind::Choose(choice)) = &step.kind {
             each(&choice.then, visit);
             each(&choice.otherwise, visit);
         }
     }
 }
 
-impl From<StepKind> for Step {
-    fn from(kind: StepKind) -> Step {
-        Step { kind: Some(kind) }
+impl From<EtcdOpKind> for EtcdOp {
+    fn from(kind: EtcdOpKind) -> EtcdOp {
+        EtcdOp { kind: Some(kind) }
     }
 }
