@@ -51,12 +51,12 @@ mod tests {
     use balsa_wire::problem::all_codes;
     use std::path::Path;
 
-    const RENEW: &str = "BALSA_RENEW_OPENAPI=1 cargo test -p balsa-node --test api openapi";
+    const RENEW: &str = "BALSA_BLESS=1 cargo test -p balsa-node --test api openapi";
 
     #[test]
     fn the_document_matches_the_code() {
         let written = format!("{:#}\n", document());
-        if std::env::var_os("BALSA_RENEW_OPENAPI").is_some() {
+        if std::env::var_os("BALSA_BLESS").is_some() {
             let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/openapi.json");
             std::fs::write(path, written).unwrap();
             return;
