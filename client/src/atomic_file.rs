@@ -70,9 +70,10 @@ impl AtomicFile {
                 let partial = PathBuf::from(partial);
                 let file = take_partial(&partial, mode)?;
                 if let Some(former) = former {
-                    file.set_permissions(former.permissions())?; // never widen access to the file
+                    file.set_permissions(former.permissions())?; // never widen access to the replaced file
                 }
-                let _ = balsa_background::set_direct(&file, true); // falls back to the page cache if unsupported
+                // Falls back to the page cache if `O_DIRECT` is unsupported.
+                let _ = balsa_background::set_direct(&file, true);
                 (destination, Some(partial), file)
             }
         };
@@ -83,7 +84,7 @@ impl AtomicFile {
     /// Syncs the file to disk and renames it to its final name.
     pub fn finish(mut self) -> io::Result<()> {
         let Some(partial) = self.partial.clone() else { return self.write_chunk() };
-        balsa_background::set_direct(&self.file, false)?; // the last chunk may have an unaligned length
+        balsa_background::set_direct(&self.file, false)?; // disable `O_DIRECT`: the last chunk may be unaligned
         self.write_chunk()?;
         self.file.sync_all()?;
         std::fs::rename(partial, &self.destination)?;
@@ -101,7 +102,7 @@ impl AtomicFile {
             return self.file.write_all(piece);
         }
         match self.file.write_all_at(piece, self.written) {
-            // The file system allows `O_DIRECT`, but not with this alignment.
+            // The file system supports `O_DIRECT`, but rejects the alignment of this write.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 balsa_background::set_direct(&self.file, false)?;
                 self.file.write_all_at(piece, self.written)?;
@@ -121,7 +122,7 @@ impl AtomicFile {
 fn resolve_symlinks(destination: &Path) -> io::Result<PathBuf> {
     let mut destination = destination.to_owned();
     for _ in 0..LINKS_MAX {
-        let Ok(named) = std::fs::read_link(&destination) else { return Ok(destination) }; // not a link
+        let Ok(named) = std::fs::read_link(&destination) else { return Ok(destination) }; // not a symbolic link
         destination = destination.parent().unwrap_or(Path::new("")).join(named);
     }
     Err(io::Error::other("too many levels of symbolic links"))
@@ -133,7 +134,8 @@ fn take_partial(path: &Path, mode: u32) -> io::Result<File> {
     use rustix::fs::{FlockOperation, flock};
     loop {
         let file = File::options().create(true).truncate(false).write(true).mode(mode).open(path)?;
-        // Only contention is an error: some file systems do not support locks.
+        // Fail only if another process holds the file lock. Other errors are ignored, because some file systems do not
+        // support locks.
         if flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(rustix::io::Errno::WOULDBLOCK) {
             let why = format!("another process is writing {}", path.display());
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
@@ -163,7 +165,7 @@ impl Write for AtomicFile {
         Ok(taken)
     }
 
-    /// Does nothing, because the file only becomes visible in [`AtomicFile::finish`].
+    /// Flushing does nothing, because the file only becomes visible in [`AtomicFile::finish`].
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }

@@ -24,7 +24,7 @@ pub struct Backup {
     endpoint: String,
     reader: Reader,
     header: Header,
-    /// The bytes that were read to parse the header. The first call to [`Backup::next`] returns them.
+    /// The bytes that were read to parse the backup's header. The first call to [`Backup::next`] returns them.
     first: Option<Bytes>,
 }
 
@@ -56,12 +56,12 @@ impl Backup {
         &self.header
     }
 
-    /// Returns the number of bytes received so far.
+    /// Returns the number of backup bytes received so far.
     pub fn arrived_bytes(&self) -> u64 {
         self.reader.taken()
     }
 
-    /// Returns the next chunk, verified as far as possible, or `None` once the backup is complete and valid.
+    /// Returns the backup's next chunk, verified as far as possible, or `None` once the backup is complete and valid.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ReadError> {
         if let Some(first) = self.first.take() {
             return Ok(Some(first));
@@ -113,7 +113,7 @@ pub fn verify(file: &Path) -> Result<BackupAnswer, VerifyError> {
     verify_from(File::open(file).map_err(VerifyError::Unreadable)?)
 }
 
-/// Verifies a backup from any reader, like [`verify`].
+/// Verifies a whole backup from any reader, and returns its header and size.
 pub(crate) fn verify_from(mut file: impl io::Read) -> Result<BackupAnswer, VerifyError> {
     let (mut reader, mut buffer, mut header) = (Reader::default(), vec![0; READ_BYTES], None);
     loop {

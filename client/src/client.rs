@@ -140,7 +140,7 @@ impl Builder {
 /// A node's response to `GET /v1/cluster`, both parsed and as raw JSON.
 pub(crate) struct NodeStatus {
     pub(crate) state: ClusterAnswer,
-    /// The complete JSON response, which may have fields that `ClusterAnswer` lacks.
+    /// The node's complete JSON status response, which may have fields that `ClusterAnswer` lacks.
     #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the command line prints it"))]
     pub(crate) raw: Value,
 }
@@ -196,7 +196,8 @@ impl Client {
         if first.state.role == Role::Leader || first.state.leader.is_none() {
             return Ok(first);
         }
-        // The first response named the leader, so the client now prefers the leader's endpoint.
+        // The first status response named the leader, so the client now prefers the leader's endpoint for a second
+        // read.
         match self.read_status().await {
             Ok(second) if second.state.role == Role::Leader => Ok(second),
             _ => Ok(first),
@@ -208,7 +209,7 @@ impl Client {
         self.read("/v1/cluster".to_owned()).await
     }
 
-    /// Adds a node as a learner.
+    /// Adds a node to the cluster as a learner (a non-voting member).
     pub async fn add_member(&self, member: &AddMember) -> Result<MembershipAnswer, WriteError> {
         self.change(Method::POST, "/v1/cluster/members".to_owned(), member).await
     }
@@ -245,7 +246,8 @@ impl Client {
         self.write_within(request, self.timeout).await
     }
 
-    /// Sends a write like [`Client::write`], but with the given timeout instead of the client's.
+    /// Sends a write with retries and parses the JSON response, using the given timeout instead of the client's
+    /// default.
     pub(crate) async fn write_within<T: DeserializeOwned>(
         &self,
         request: &Request,

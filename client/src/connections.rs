@@ -24,7 +24,7 @@ use tower::{BoxError, Service, ServiceExt, service_fn};
 /// The maximum number of calls per endpoint that may open a new connection at once. A pool therefore grows by at most
 /// this many connections per round trip.
 const FIRST_CALLS_MAX: usize = 4;
-/// The maximum number of urgent calls per endpoint that may bypass the queue at once.
+/// The maximum number of urgent calls per endpoint that may bypass the queue for connections at once.
 const URGENT_CALLS_MAX: usize = 8;
 /// The maximum number of endpoints with a connection pool. When it is reached, all pools are discarded.
 const POOLS_MAX: usize = 64;
@@ -41,7 +41,8 @@ pub(crate) enum Scheme {
 }
 
 impl Scheme {
-    /// Returns HTTPS that trusts these certificates (PEM), or by default those configured on this machine.
+    /// Returns the HTTPS scheme, trusting the given CA certificates (PEM), or by default those configured on this
+    /// machine.
     #[cfg(feature = "tls")]
     pub(crate) fn encrypted(certificates: Option<Vec<u8>>) -> Result<Scheme, SetupError> {
         let given = |certificates| Ok(TrustRoots { certificates, file: None });
@@ -59,11 +60,12 @@ impl Scheme {
 pub(crate) struct Connections {
     pub(crate) is_encrypted: bool,
     timeouts: ConnectTimeouts,
-    /// Also set for plain HTTP, because reqwest would otherwise load the system's root certificates.
+    /// The TLS configuration. It is set even for plain HTTP, because reqwest would otherwise load the system's root
+    /// certificates.
     #[cfg(feature = "tls")]
     tls: rustls::ClientConfig,
     dns: Dns,
-    /// One pool per endpoint, so that an unresponsive endpoint does not block calls to the others.
+    /// One connection pool per endpoint, so that an unresponsive endpoint does not block calls to other endpoints.
     pools: Mutex<HashMap<String, Arc<Pool>>>,
 }
 
@@ -83,7 +85,8 @@ struct Pool {
 #[derive(Default)]
 pub(crate) struct Permit {
     pool: Option<Arc<Pool>>,
-    /// A permit of `first_calls` or `urgent_calls`, held until the response headers arrive.
+    /// A permit of the semaphore `first_calls` or `urgent_calls`, which limit calls that may open a connection. It is
+    /// held until the response headers arrive.
     until_answered: Option<OwnedSemaphorePermit>,
 }
 
@@ -131,7 +134,7 @@ impl Connections {
         Ok(pool.http.as_ref().map_err(|error| unusable(describe(error)))?.request(method, url))
     }
 
-    /// Returns the connector of this endpoint.
+    /// Returns the connector that applies this endpoint's connect timeout and handshake limit.
     pub(crate) fn connector(&self, endpoint: &str) -> Arc<Connector> {
         Arc::clone(&self.pool(endpoint).connector)
     }
@@ -143,7 +146,8 @@ impl Connections {
         let first_call = tokio::select! {
             biased;
             Ok(urgent) = Arc::clone(&pool.urgent_calls).acquire_owned(), if is_urgent => {
-                // May borrow a connection, so it adds no idle permit.
+                // An urgent call may borrow an idle connection that is already counted, so it adds no idle permit when
+                // it finishes.
                 return Permit { pool: None, until_answered: Some(urgent) };
             }
             Ok(free) = pool.free.acquire() => {
@@ -172,8 +176,8 @@ impl Connections {
         pools.entry(endpoint.to_owned()).or_insert(Arc::new(pool)).clone()
     }
 
-    /// Builds a client that sends each request once, and only to its endpoint. Redirects, retries and proxies would hide
-    /// whether a write reached a node.
+    /// Builds an HTTP client that sends each request once, and only to its endpoint. Redirects, retries and proxies
+    /// would hide whether a write reached a node.
     fn http_client(&self, connector: Arc<Connector>) -> reqwest::Result<Client> {
         let builder = Client::builder()
             .redirect(reqwest::redirect::Policy::none())
@@ -201,7 +205,7 @@ pub(crate) fn describe(error: &reqwest::Error) -> String {
     cause.to_string().split(" (os error").next().unwrap_or_default().to_owned()
 }
 
-/// Wraps reqwest's connector service in the limits of `connector`.
+/// Wraps reqwest's connector service in the connect timeout and handshake limit of `connector`.
 fn with_limits<To: Send + 'static, S>(
     inner: S,
     connector: Arc<Connector>,
@@ -253,12 +257,12 @@ mod tests {
         let started = std::time::Instant::now();
         let error = send().await.unwrap_err();
         assert!(error.is_connect() && started.elapsed() >= connections.timeouts.initial, "{error:?}");
-        // The name is looked up again by now, and the live address accepts the connection and closes it.
+        // The retry starts with the host's second address, whose listener accepts the connection and closes it.
         let error = send().await.unwrap_err();
         assert!(!error.is_connect(), "{error:?}");
     }
 
-    /// Takes all permits that are available without waiting.
+    /// Takes all connection permits that are available without waiting.
     async fn permits(connections: &Connections, is_urgent: bool) -> Vec<Permit> {
         let mut permits = Vec::new();
         while let Ok(permit) =

@@ -36,7 +36,8 @@ pub(crate) struct Connector {
 #[derive(Debug)]
 struct Backoff {
     timeout: Duration,
-    /// When the timeout last expired. Connection attempts that were in progress then count as the same failure.
+    /// When the connect timeout last expired. Connection attempts that were in progress at that time count as the same
+    /// failure.
     expired: Option<Instant>,
 }
 
@@ -62,7 +63,7 @@ impl Connector {
         self.dns.address_count(&self.host)
     }
 
-    /// Runs a connection attempt within the limits.
+    /// Runs a connection attempt within the connect timeout and the limit on concurrent TLS handshakes.
     pub(crate) async fn connect<T>(
         &self,
         connecting: impl Future<Output = Result<T, BoxError>>,
@@ -70,7 +71,7 @@ impl Connector {
         let timed_out = || io::Error::from(io::ErrorKind::TimedOut);
         let (started, limit) = (Instant::now(), self.timeout());
         let _permit = match &self.handshakes {
-            // Wait for a permit for at most half of the connect timeout, to leave time for the handshake.
+            // Wait for a TLS handshake permit for at most half of the connect timeout, to leave time for the handshake.
             Some(handshakes) => {
                 Some(timeout(limit / 2, handshakes.acquire()).await.map_err(|_| timed_out())?)
             }
@@ -131,7 +132,7 @@ mod tests {
             tokio::time::sleep(3 * INITIAL).await;
             Ok(())
         };
-        // The timeouts are 1, 2 and 4 times the initial one.
+        // Successive connect timeouts are 1, 2 and 4 times the initial timeout.
         let mut failures = 0;
         while connector.connect(slow()).await.is_err() {
             failures += 1;

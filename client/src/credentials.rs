@@ -25,7 +25,7 @@ pub(crate) enum Token {
     /// The client is anonymous.
     #[default]
     None,
-    /// A fixed token.
+    /// A fixed bearer token.
     Given(String),
     /// A token file, and its cached contents.
     File(PathBuf, Mutex<CachedToken>),
@@ -83,7 +83,7 @@ impl Token {
     }
 
     /// Extends the message of a 401 error if the client withheld its token because the connection is unencrypted. The
-    /// node cannot know that.
+    /// node cannot know that a token was withheld.
     pub(crate) fn explain(&self, problem: &mut Problem, endpoint: &str, is_encrypted: bool) {
         if problem.status == 401 && !matches!(self, Token::None) && !is_encrypted && !is_local(endpoint) {
             problem.detail += &format!(

@@ -33,14 +33,14 @@ pub(crate) struct Dns {
 
 #[derive(Default, Debug)]
 struct Host {
-    /// The addresses from the last successful lookup.
+    /// The addresses from the host's last successful DNS lookup.
     addresses: Vec<SocketAddr>,
     /// The addresses at which connecting timed out, oldest first. They are tried last.
     demoted: Vec<SocketAddr>,
     answered: Option<Instant>,
-    /// The error of the last lookup, if it failed.
+    /// The error of the host's last DNS lookup, if it failed.
     error: Option<String>,
-    /// Set while a lookup is in progress. The lookup closes this channel when it finishes.
+    /// A channel that is present while a DNS lookup is in progress. The lookup closes the channel when it finishes.
     lookup: Option<watch::Receiver<()>>,
 }
 
@@ -60,7 +60,7 @@ impl Dns {
         Dns { hosts: Arc::default(), lookup }
     }
 
-    /// Moves the first address of `host` to the end, also in the results of later lookups.
+    /// Moves the first address of `host` to the end of its address list, also in the results of later DNS lookups.
     pub(crate) fn demote_first_address(&self, host: &str) {
         if let Some(known) = self.hosts().get_mut(host)
             && let Some(&first) = known.addresses.first()
@@ -109,7 +109,7 @@ impl Dns {
         Ok(known.addresses.clone())
     }
 
-    /// Starts a lookup in a separate task, so that it completes even if the connection attempt is cancelled.
+    /// Starts a DNS lookup in a separate task, so that it completes even if the connection attempt is cancelled.
     fn begin(&self, host: String) -> watch::Receiver<()> {
         let (ended, lookup) = watch::channel(());
         let dns = self.clone();

@@ -13,11 +13,12 @@
 
 use std::time::{Duration, Instant};
 
-/// The maximum number of endpoints learned from leader hints. Beyond it, the oldest is evicted.
+/// The maximum number of endpoints learned from the leader hints in responses. Beyond this limit, the oldest learned
+/// endpoint is evicted.
 const LEARNED_MAX: usize = 16;
 /// How long an endpoint is avoided after its first failure. The time doubles with each consecutive failure.
 const AVOID_FIRST: Duration = Duration::from_millis(200);
-/// The longest time that an endpoint is avoided.
+/// The longest time that an endpoint is avoided after failures.
 const AVOID_MAX: Duration = Duration::from_secs(10);
 
 /// The known endpoints of a cluster, with their health and the current leader hint.
@@ -50,8 +51,8 @@ enum State {
 }
 
 impl Endpoints {
-    /// Creates the state for the `given` endpoints, at least one, as `host:port`. `start` is the index of the first one
-    /// to use, modulo their number.
+    /// Creates the endpoint selection state for the `given` endpoints (at least one, each `host:port`). `start` is the
+    /// index of the first endpoint to use, modulo the number of endpoints.
     pub fn new(given: Vec<String>, start: usize) -> Endpoints {
         assert!(!given.is_empty(), "a client without endpoints");
         let nodes: Vec<_> = given.into_iter().map(|address| Endpoint::new(address, State::Usable)).collect();
@@ -143,7 +144,7 @@ impl Endpoints {
         node.failures = node.failures.saturating_add(1);
         node.avoid_until = Some(now + wait);
         if learned {
-            node.state = State::Unusable; // a learned endpoint must be probed again before use
+            node.state = State::Unusable; // an endpoint from a leader hint must be probed again before use
         }
     }
 

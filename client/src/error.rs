@@ -57,7 +57,7 @@ impl Cause {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("the read failed: {cause}")]
 pub struct ReadError {
-    /// The reason why the last attempt failed.
+    /// The reason why the last attempt of the read failed.
     pub cause: Cause,
 }
 
@@ -86,7 +86,7 @@ impl WriteError {
         }
     }
 
-    /// Returns the reason why the last attempt failed.
+    /// Returns the reason why the last attempt of the write failed.
     pub fn cause(&self) -> &Cause {
         match self {
             WriteError::NotApplied(cause) | WriteError::Applied(cause) | WriteError::Unknown(cause) => cause,
@@ -113,7 +113,7 @@ pub enum BuildError {
     /// No endpoint was given.
     #[error("no endpoint was given; use one or more, as in http://127.0.0.1:3000,http://127.0.0.1:3001")]
     NoEndpoint,
-    /// This text is not a valid endpoint.
+    /// The given text is not a valid endpoint address.
     #[error("{}", not_an_endpoint(.0))]
     Endpoint(String),
     /// The HTTP client could not be set up, for example because its token or CA certificates are unusable.
@@ -121,7 +121,8 @@ pub enum BuildError {
     Http(String),
 }
 
-/// An error from loading credentials or configuring TLS. Paths are masked, because users paste secrets in their place.
+/// An error from loading credentials or configuring TLS. File paths in the message are masked, because users sometimes
+/// paste a secret where a path is expected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SetupError {
     #[error("either all endpoints begin with https://, or none")]

@@ -15,7 +15,7 @@ use reqwest::Method;
 use std::time::Duration;
 
 impl Client {
-    /// Grants a lease. It is not kept alive automatically; see [`Client::session`] for that.
+    /// Grants a lease that is not renewed automatically. For automatic renewal, use [`Client::session`].
     pub async fn grant_lease(&self, ttl: Duration) -> Result<LeaseAnswer, WriteError> {
         let body = GrantLease { ttl: duration_text(ttl) };
         self.write(&with_json(Method::POST, "/v1/leases".to_owned(), Retry::Deduplicated, &body)?).await
@@ -56,7 +56,7 @@ impl Client {
         self.read(after.map_or("/v1/leases".to_owned(), |after| format!("/v1/leases?after={after}"))).await
     }
 
-    /// Returns a lock's holder and its number of waiters.
+    /// Returns a lock's holder and the number of clients that are waiting for the lock.
     pub async fn lock_state(&self, name: &str) -> Result<LockState, ReadError> {
         self.read(lock_target(name)).await
     }

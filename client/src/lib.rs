@@ -33,7 +33,8 @@
 //!
 //! The client has no cache and does not duplicate the store's rules: every value comes from a node.
 
-// These modules do no I/O and are not part of the API. They are public so that the simulator and other tests run the same logic.
+// The state machine modules do no I/O and are not part of the API. They are public so that the simulator and other
+// tests run the same logic as the real client.
 #[doc(hidden)]
 pub mod endpoints;
 #[doc(hidden)]

@@ -18,7 +18,7 @@ impl Client {
 
     /// Deletes all keys that start with `prefix`, in batches. An empty prefix is rejected; use [`Client::clear`] instead.
     pub fn delete_prefix(&self, prefix: impl Into<String>) -> DeleteRange {
-        // An empty prefix is left out, so that the node rejects the request.
+        // An empty prefix is left out of the query, so that the node rejects the request instead of deleting every key.
         let prefix = prefix.into();
         let query = if prefix.is_empty() { Vec::new() } else { vec![("prefix", prefix)] };
         DeleteRange { client: self.clone(), query }
@@ -72,7 +72,7 @@ impl Range {
         self.with("keys_only", "true")
     }
 
-    /// Sets the maximum number of items per page.
+    /// Sets the maximum number of items in each page of the range's results.
     pub fn limit(self, items: u32) -> Range {
         self.with("limit", items.to_string())
     }
@@ -87,7 +87,7 @@ impl Range {
         self.with("consistency", "stale")
     }
 
-    /// Fetches the next page, or returns `None` after the last one.
+    /// Fetches the next page of the range's results, or returns `None` after the last page.
     pub async fn page(&mut self) -> Result<Option<RangeAnswer>, ReadError> {
         if self.is_over {
             return Ok(None);
@@ -125,7 +125,8 @@ impl Range {
 
     async fn fetch<T: DeserializeOwned>(&self, more: &[(&'static str, String)]) -> Result<T, ReadError> {
         let cursor = self.cursor.iter().map(|cursor| ("cursor", cursor.clone()));
-        // The cursor already encodes the revision, so later pages omit that parameter.
+        // The pagination cursor already encodes the revision, so requests for later pages omit the `revision`
+        // parameter.
         let query =
             self.query.iter().filter(|(name, _)| self.cursor.is_none() || *name != "revision").cloned();
         let target = target("/v1/kv", query.chain(cursor).chain(more.iter().cloned()));

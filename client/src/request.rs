@@ -32,7 +32,8 @@ impl Client {
 
     /// Sets a key to raw bytes with a content type such as `text/plain`.
     pub fn put_raw(&self, key: impl Into<String>, content_type: &str, bytes: impl Into<Bytes>) -> Put {
-        // Reject JSON here: for that content type, the node expects the body to have the form `{"value": ...}`.
+        // Reject `application/json` for raw values: with that content type, the node expects the body to have the form
+        // `{"value": ...}`.
         let is_json = content_type.split(';').next().is_some_and(|kind| kind.trim() == "application/json");
         let body = if is_json {
             Err(Cause::Invalid("use `put` for a JSON value".to_owned()))

@@ -22,7 +22,7 @@ pub const KEY_MEMORY: Duration = Duration::from_secs(9 * 60);
 pub enum Attempt {
     /// A complete 2xx or 304 response arrived.
     Success,
-    /// The status was 2xx, but the connection broke while the body was read.
+    /// The response status was 2xx, but the connection broke while the body was read.
     HalfSuccess(Cause),
     /// A node returned a problem document.
     Problem(Box<Problem>),
@@ -30,7 +30,7 @@ pub enum Attempt {
     Foreign {
         /// The HTTP status of the response.
         status: u16,
-        /// The error to report.
+        /// The error to report to the caller if the request is not retried.
         cause: Cause,
     },
     /// No connection could be opened, so nothing was sent.
@@ -57,7 +57,7 @@ pub enum Step {
     NewSession,
     /// Stop retrying, and return an error to the caller.
     Fail {
-        /// Whether the write was applied.
+        /// Whether the write was applied, not applied, or has an unknown outcome.
         outcome: Outcome,
         /// The reason why the last attempt failed.
         cause: Cause,
@@ -78,13 +78,13 @@ pub enum EndpointFault {
 pub struct RetryState {
     /// Whether the request is safe to send twice: it is idempotent, or the cluster deduplicates it.
     repeatable: bool,
-    /// The number of endpoints left to try while every response has come from a server that is not a Balsa node.
-    /// Unlimited after any other result.
+    /// The number of endpoints left to try, as long as every response has come from a server that is not a Balsa node.
+    /// After any other kind of result, the number is unlimited.
     other_endpoints: usize,
     /// An error code that ends the call without a retry.
     gives_up_at: Option<Code>,
     retries: u32,
-    /// The combined outcome of the attempts so far.
+    /// The combined outcome of the call's attempts so far: not applied, applied or unknown.
     outcome: Outcome,
     last: Cause,
 }
@@ -123,7 +123,8 @@ impl RetryState {
             Attempt::Queued(cause) => self.retry(cause, EndpointFault::Declined, random),
             Attempt::Broken(cause) => self.retry_in_doubt(cause, EndpointFault::Failed, random),
             Attempt::Foreign { status, cause } if status >= 500 => {
-                self.retry_in_doubt(cause, EndpointFault::Declined, random) // probably a proxy that lost its node
+                // Probably a proxy that cannot reach its node.
+                self.retry_in_doubt(cause, EndpointFault::Declined, random)
             }
             Attempt::Foreign { cause: cause @ Cause::Invalid(_), .. } => self.fail(cause),
             Attempt::Foreign { status, cause } => {
@@ -150,7 +151,7 @@ impl RetryState {
         self.outcome != Outcome::NotApplied
     }
 
-    /// Returns whether at least one attempt has failed and all attempts were certainly not applied.
+    /// Returns whether at least one attempt of the request has failed, and every attempt was certainly not applied.
     pub fn is_sure_after_retries(&self) -> bool {
         self.retries > 0 && self.outcome == Outcome::NotApplied
     }
@@ -159,12 +160,13 @@ impl RetryState {
         let (code, status, outcome) = (problem.code, problem.status, problem.outcome);
         let cause = Cause::Problem(problem);
         match code {
-            // A failed precondition is recorded when the write is applied, so this result holds for all attempts.
+            // The cluster records a failed precondition as the write's final response, so the result holds for all
+            // attempts of the write.
             Code::PreconditionFailed => Step::Fail { outcome: Outcome::NotApplied, cause },
             _ if self.gives_up_at == Some(code) => self.fail(cause),
             Code::SessionExpired if self.outcome == Outcome::NotApplied => Step::NewSession,
             Code::Removed => self.retry(cause, EndpointFault::Failed, random),
-            // The change was not applied, because another membership change must finish first.
+            // The membership change was not applied, because another one must finish first.
             Code::MembershipBusy => self.retry(cause, EndpointFault::Declined, random),
             Code::RequestTimeout | Code::IncompleteBody => self.retry(cause, EndpointFault::Declined, random),
             _ if status >= 500 && code != Code::StorageFull => match outcome {
@@ -194,8 +196,8 @@ impl RetryState {
         if !self.repeatable && self.outcome != Outcome::NotApplied {
             return self.fail(cause);
         }
-        // A node's report that the cluster has no quorum explains more than the silence of a later attempt, which the
-        // deadline may have cut short at a healthy node.
+        // Prefer a node's report that the cluster has no quorum over the timeout of a later attempt, which the deadline
+        // may have cut short at a healthy node.
         let names_root_cause =
             matches!(self.last.code(), Some(Code::NoLeader | Code::NotConfirmed | Code::OutcomeUnknown));
         if !names_root_cause || !matches!(cause, Cause::NoAnswer { .. }) {

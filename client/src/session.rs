@@ -49,14 +49,15 @@ impl Session {
         Ticket { session: Arc::clone(self), sequence }
     }
 
-    // Ignoring mutex poisoning is safe, because no update of the window can panic halfway.
+    // Ignoring mutex poisoning is safe, because no update of the window of sequence numbers can panic halfway.
     fn with<T>(&self, change: impl FnOnce(&mut Window) -> T) -> T {
         change(&mut self.window.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl Ticket {
-    /// Returns the `Balsa-Session` header for the next attempt: session, sequence number and lowest unfinished number.
+    /// Returns the `Balsa-Session` header for a write's next attempt: the session ID, the write's sequence number, and
+    /// the lowest unfinished sequence number.
     pub fn header(&self) -> String {
         let lowest = self.session.with(|window| window.unfinished.first().copied());
         let lowest = lowest.unwrap_or(self.sequence);

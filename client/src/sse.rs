@@ -54,7 +54,7 @@ impl Parser {
                 self.has_data = true;
                 self.event.data.push_str(value);
             }
-            _ => {} // a comment or an unknown field
+            _ => {} // ignore comment lines and unknown fields
         }
         None
     }

@@ -27,8 +27,8 @@ use std::time::{Duration, Instant};
 const CONNECT_TIMEOUT_INITIAL: Duration = Duration::from_secs(1);
 /// The longest URL that the `http` crate accepts.
 const URL_BYTES_MAX: usize = 65_534;
-/// The timeout sent to the node is this much shorter than the attempt's, so that the node's error response arrives in
-/// time.
+/// The timeout sent to the node is shorter than the client's attempt timeout by this margin, so that the node's error
+/// response arrives in time.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
 /// The bounds of the timeout for one attempt. An attempt is shorter than the whole call, so that a hung node leaves
 /// time to try another.
@@ -98,7 +98,7 @@ pub(crate) struct Transport {
 /// A session that is opened on first use. The mutex is held while opening, so that concurrent writes open only one.
 type OpenSession = tokio::sync::Mutex<Option<Arc<Session>>>;
 
-/// The state of a request between its attempts.
+/// The state that is kept between the retries of a request.
 pub(crate) struct CallState {
     retry_state: RetryState,
     write_id: WriteId,
@@ -145,7 +145,7 @@ impl Transport {
         self.resume(&mut progress, request, deadline).await
     }
 
-    /// Creates the state for [`Transport::resume`], opening a session if the request needs one.
+    /// Creates a request's retry state for [`Transport::resume`], opening a client session if the request needs one.
     pub(crate) async fn prepare(
         self: &Arc<Self>,
         request: &Request,
@@ -164,7 +164,8 @@ impl Transport {
         deadline: Instant,
     ) -> Result<BufferedResponse, CallFailure> {
         let timeout = deadline.saturating_duration_since(Instant::now());
-        // Shorten the attempts of a short call, so that it can still try several nodes.
+        // If the call's overall timeout is short, shorten each attempt too, so that the call can still try several
+        // nodes.
         let attempt_timeout = self.attempt_timeout.min(attempt_timeout(timeout));
         loop {
             let endpoint = self.with_endpoints(|endpoints| endpoints.choose(Instant::now()).to_owned());
@@ -179,7 +180,7 @@ impl Transport {
                 return Err(retry_state.at_deadline());
             }
             let limit = match request.retry {
-                Retry::Unsafe => left, // a timed-out attempt is not retried, so it gets all the time
+                Retry::Unsafe => left, // cannot be retried after a timeout, so use all remaining time
                 _ => left.min(attempt_timeout + request.server_wait + upload_time(request)),
             };
             let (attempt, answer) = self.attempt(&endpoint, request, write_id, limit, left).await;
@@ -265,7 +266,8 @@ impl Transport {
 
     /// Builds the HTTP request for this endpoint, with the caller's credentials.
     fn build_request(&self, endpoint: &str, request: &Request) -> Result<RequestBuilder, Attempt> {
-        // URL parsers resolve these segments even if they are percent-encoded, so the request would reach another resource.
+        // URL parsers resolve `.` and `..` path segments even if they are percent-encoded, so the request would reach
+        // another resource.
         let path = request.target.split('?').next().unwrap_or_default();
         if let Some(name) = path.split('/').find(|segment| matches!(*segment, "." | "..")) {
             return Err(invalid(format!("the name `{name}` cannot be written in a URL; use another one")));
@@ -283,9 +285,10 @@ impl Transport {
         Ok(builder.body(request.body.clone()))
     }
 
-    /// Sends a request, waits for the response headers, and records their leader hint.
+    /// Sends a request, waits for the response headers, and records the leader address that they name.
     async fn begin(self: &Arc<Self>, builder: RequestBuilder, endpoint: &str) -> Result<Response, Attempt> {
-        // Validate first: after `execute`, `is_builder` does not prove that nothing was sent, because a redirect can cause it.
+        // Validate the request before sending it. After `execute`, reqwest's `is_builder` error does not prove that
+        // nothing was sent, because a redirect can also cause that error.
         let (client, request) = builder.build_split();
         let request =
             request.map_err(|error| invalid(format!("the request cannot be sent: {}", describe(&error))))?;
@@ -340,8 +343,8 @@ impl Transport {
         }
     }
 
-    /// Makes one attempt. `limit` bounds the wait for the response headers and for each chunk of the body, and `left`
-    /// bounds the whole attempt.
+    /// Makes one attempt to send a request. `limit` bounds the wait for the response headers and for each chunk of the
+    /// body, and `left` bounds the whole attempt.
     async fn attempt(
         self: &Arc<Self>,
         endpoint: &str,
@@ -509,7 +512,7 @@ impl Transport {
     }
 
     async fn open_session(self: &Arc<Self>, deadline: Instant) -> Result<Arc<Session>, CallFailure> {
-        // Retrying is harmless: any surplus session expires unused.
+        // Retrying the request that opens a session is harmless: any surplus session expires unused.
         let request = plain(Method::POST, "/v1/sessions".to_owned(), Retry::Idempotent);
         let retry_state = self.retry_state(true).giving_up_at(Code::ReplyTableFull);
         let mut progress = CallState { retry_state, write_id: WriteId::None };
@@ -565,7 +568,7 @@ async fn read_body(
     Err(timed_out(endpoint))
 }
 
-/// Returns the result of a request that cannot be sent to any endpoint.
+/// Returns the attempt result for an invalid request, which cannot be sent to any endpoint.
 fn invalid(why: String) -> Attempt {
     Attempt::Foreign { status: 400, cause: Cause::Invalid(why) }
 }
@@ -751,7 +754,7 @@ mod tests {
         let long = Duration::from_secs(20);
         let doubt = Attempt::Broken(Cause::Deadline);
         assert_eq!(resume_after(doubt, long, Duration::ZERO).await, (Outcome::Unknown, 0));
-        // With an expired key, no retry follows the first attempt that may have been applied.
+        // Once the idempotency key has expired, no retry follows the first attempt that may have been applied.
         let none = Attempt::NotSent(Cause::Deadline);
         assert_eq!(resume_after(none, long, Duration::ZERO).await, (Outcome::Unknown, 1));
     }

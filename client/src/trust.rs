@@ -23,7 +23,7 @@ pub(crate) struct TrustRoots {
     pub(crate) file: Option<PathBuf>,
 }
 
-/// Builds the TLS configuration. With `None`, for plain HTTP, it trusts no certificate.
+/// Builds the TLS configuration. If `trusted` is `None`, as for plain HTTP, the configuration trusts no certificate.
 pub(crate) fn tls_config(trusted: Option<&TrustRoots>) -> Result<ClientConfig, SetupError> {
     let provider = Arc::new(ring::default_provider());
     let config =
@@ -85,7 +85,8 @@ impl ReloadingVerifier {
 fn is_about_issuer(error: &Error) -> bool {
     match error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => true,
-        // rustls passes this error of webpki through without a variant of its own.
+        // rustls has no error variant for a CA certificate that is used as a server certificate, so match the text of
+        // webpki's error.
         Error::InvalidCertificate(CertificateError::Other(other)) => other.to_string() == "CaUsedAsEndEntity",
         _ => false,
     }
@@ -101,8 +102,9 @@ impl ServerCertVerifier for ReloadingVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match self.now().verify_server_cert(end_entity, intermediates, name, ocsp, now) {
-            // Like Go and OpenSSL, accept a server certificate that is itself in the trust store, such as the self-signed one of
-            // `openssl req -x509`. webpki reports these two errors only after it has checked the validity period.
+            // Like Go and OpenSSL, accept a server certificate that is itself in the trust store, such as the
+            // self-signed one of `openssl req -x509`. webpki reports an unknown issuer or a misused CA certificate only
+            // after it has checked the validity period.
             Err(error) if is_about_issuer(&error) && self.contains(end_entity) => {
                 verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
                 Ok(ServerCertVerified::assertion())

@@ -8,13 +8,14 @@ use crate::search::{Found, Span, search};
 use crate::verdict::{CheckMethod, Verdict, Violation};
 use std::collections::BTreeMap;
 
-/// The maximum number of states in the search of one key. Each takes a few hundred bytes.
+/// The maximum number of states in the linearizability search of one key. Each state takes a few hundred bytes.
 pub const MAX_STATES: usize = 4_000_000;
 
-/// The limit of states in the first pass, so that an expensive key does not delay finding a violation on another key.
+/// The maximum number of search states per key in the first pass, so that an expensive key does not delay finding a
+/// violation on another key.
 const FIRST_STATES: usize = 200_000;
 
-/// Checks a history without using its revisions.
+/// Checks a history for linearizability by searching for a valid order, without using its revisions.
 pub fn check(history: &History) -> Verdict {
     let all: Vec<usize> =
         (0..history.operations.len()).filter(|&at| history.operations[at].counts()).collect();
@@ -44,7 +45,8 @@ pub fn check(history: &History) -> Verdict {
             let Some(mut model) = KeyModel::new(operations) else { return no_revisions() };
             match search_model(&mut model, history, &places, Some(key), max_states) {
                 None => {}
-                // Continue, because a violation on another key would be more informative.
+                // This key is undecided. Check the remaining keys, because a violation on one of them would be more
+                // informative.
                 Some(verdict @ Verdict::Undecided(_)) => {
                     undecided = Some(verdict);
                     left.insert(key, places);
@@ -62,7 +64,7 @@ fn no_revisions() -> Verdict {
     Verdict::Undecided("a condition names a revision, but not every response contains one".to_owned())
 }
 
-/// Returns `None` if linearizable.
+/// Searches for a valid order of the operations under a model. Returns `None` if they are linearizable.
 fn search_model<M: Model>(
     model: &mut M,
     history: &History,

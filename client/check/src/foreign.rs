@@ -7,7 +7,7 @@ use crate::history::{Condition, History, Kind, Operation, Outcome, Text};
 use crate::json_lines::FormatError;
 use std::collections::BTreeMap;
 
-/// One event of a log.
+/// One event of a recorded history: a call or a response.
 struct Event {
     client: u64,
     what: EventKind,
@@ -44,7 +44,7 @@ pub fn register(text: &str) -> Result<History, FormatError> {
                 let (from, to) = value.strip_prefix('[')?.strip_suffix(']')?.split_once(' ')?;
                 (Kind::Put { key, value: to.into() }, Some(Condition::Value(from.into())))
             }
-            // A timeout does not repeat the request.
+            // The log line of a timed-out compare-and-swap does not repeat the request's arguments.
             ":cas" if what == EventKind::Unknown => (Kind::Put { key, value: value.into() }, None),
             _ => return None,
         };

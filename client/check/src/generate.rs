@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 /// The kind of history to generate.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The seed for all random choices.
+    /// The seed for all random choices of the history generator.
     pub seed: u64,
-    /// The number of operations.
+    /// The number of operations to generate.
     pub operations: usize,
-    /// The number of keys.
+    /// The number of distinct keys in the generated history.
     pub keys: u64,
     /// The number of concurrent clients; at least 1.
     pub clients: usize,
@@ -23,7 +23,7 @@ pub struct Options {
     pub unknown_per_mille: u64,
     /// Whether responses contain revisions, and conditions may name them.
     pub revisions: bool,
-    /// How many operations in a thousand are clears.
+    /// How many operations in a thousand are clears, which delete all keys.
     pub clears_per_mille: u64,
     /// How many operations in a thousand are transactions.
     pub txns_per_mille: u64,
@@ -37,7 +37,7 @@ impl Random {
     }
 }
 
-/// Nanoseconds between the effects of two operations.
+/// Nanoseconds between the effects of two consecutive generated operations.
 const STEP_NS: u64 = 1_000;
 
 struct Run {
@@ -48,7 +48,7 @@ struct Run {
     written: u64,
 }
 
-/// Generates a history.
+/// Generates a random linearizable history.
 pub fn generate(options: Options) -> History {
     let mut run = Run {
         random: Random(SplitMix64::seed_from_u64(options.seed)),
@@ -57,7 +57,7 @@ pub fn generate(options: Options) -> History {
         revision: 0,
         written: 0,
     };
-    // The time at which each client is free again.
+    // The time at which each simulated client can start its next operation.
     let mut clients: Vec<(u64, u64)> = (0..options.clients.max(1) as u64).map(|client| (client, 0)).collect();
     let mut operations = Vec::with_capacity(options.operations);
     let mut instant_ns = 0;
@@ -111,7 +111,7 @@ impl Run {
         }
     }
 
-    /// Returns random steps that write each key at most once.
+    /// Returns random transaction steps that write each key at most once.
     fn steps(&mut self) -> Vec<Step> {
         let mut steps: Vec<Step> = Vec::new();
         for _ in 0..self.random.below(4) {
@@ -147,7 +147,7 @@ impl Run {
         }
     }
 
-    /// Executes a transaction, and records its response.
+    /// Executes a transaction on the model store, and records its response.
     fn answer_txn(&mut self, txn: &mut Txn) {
         let holds = txn.conditions.iter().all(|(key, condition)| self.holds(key, condition));
         txn.succeeded = Some(holds);
@@ -196,7 +196,7 @@ impl Run {
         operation
     }
 
-    /// Executes an operation, and records its response.
+    /// Executes an operation on the model store, and records its response.
     fn answer(&mut self, operation: &mut Operation) {
         let now = operation.key().and_then(|key| self.store.get(key)).cloned();
         let seen = now.as_ref().map_or(0, |(_, revision)| *revision);
@@ -233,7 +233,7 @@ impl Run {
         }
         if self.options.revisions {
             operation.key_revision = looked.then_some(seen);
-            // Some reads also contain the exact revision, which a simulator would know.
+            // Some generated reads also report the store's exact revision, which a simulator would know.
             if !looked || self.random.below(4) == 0 {
                 operation.revision = Some(self.revision);
             }

@@ -12,24 +12,24 @@ pub type Text = Arc<str>;
 pub struct History {
     /// The revision at which the history begins. The store was empty then.
     pub from_revision: u64,
-    /// All operations that may have changed the store since then, and any number of reads.
+    /// All operations that may have changed the store since `from_revision`, and any number of reads.
     pub operations: Vec<Operation>,
 }
 
 /// An operation of a client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
-    /// The client's number, only for display.
+    /// The number of the client that issued the operation, only for display.
     pub client: u64,
     /// The request, and its response if there was one.
     pub kind: Kind,
     /// The condition under which the operation takes effect.
     pub condition: Option<Condition>,
-    /// The time of the call.
+    /// The time at which the client issued the operation.
     pub call_ns: u64,
     /// The time of the response, if there was one.
     pub return_ns: Option<u64>,
-    /// The outcome as the client knows it.
+    /// The operation's outcome as the client knows it.
     pub outcome: Outcome,
     /// The store's revision right after the operation. A write that changed the store created this revision.
     pub revision: Option<u64>,
@@ -42,29 +42,29 @@ pub struct Operation {
 pub enum Kind {
     /// Reads a key.
     Get {
-        /// The key.
+        /// The key to read.
         key: Text,
         /// The value that was read; `None`: the key did not exist.
         value: Option<Text>,
     },
     /// Writes a key.
     Put {
-        /// The key.
+        /// The key to write.
         key: Text,
-        /// The value.
+        /// The value to write.
         value: Text,
     },
     /// Appends text to the value (or to nothing, if the key does not exist). Balsa does not have this operation, but
     /// histories from other projects do.
     Append {
-        /// The key.
+        /// The key whose value is appended to.
         key: Text,
         /// The text to append.
         value: Text,
     },
     /// Deletes a key.
     Delete {
-        /// The key.
+        /// The key to delete.
         key: Text,
         /// Whether the key existed; `None` if the response does not say.
         deleted: Option<bool>,
@@ -81,13 +81,14 @@ pub enum Kind {
 /// A transaction, and its result if there was a response.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Txn {
-    /// The conditions, each on a key, which must all hold for `then` to run.
+    /// The transaction's conditions, each on a key. All must hold for the `then` branch to run.
     pub conditions: Vec<(Text, Condition)>,
-    /// The steps if all conditions hold. Reads see the state before the transaction; each key is written at most once.
+    /// The steps that the transaction runs if all its conditions hold. Reads see the state before the transaction; each
+    /// key is written at most once.
     pub then: Vec<Step>,
-    /// The steps if a condition does not hold.
+    /// The steps that the transaction runs if one of its conditions does not hold.
     pub otherwise: Vec<Step>,
-    /// Whether the conditions held; `None` if there was no response.
+    /// Whether the transaction's conditions held; `None` if there was no response.
     pub succeeded: Option<bool>,
 }
 
@@ -96,21 +97,21 @@ pub struct Txn {
 pub enum Step {
     /// Reads a key.
     Get {
-        /// The key.
+        /// The key to read.
         key: Text,
         /// The value that was read; `None`: the key did not exist.
         value: Option<Text>,
     },
     /// Writes a key.
     Put {
-        /// The key.
+        /// The key to write.
         key: Text,
-        /// The value.
+        /// The value to write.
         value: Text,
     },
     /// Deletes a key.
     Delete {
-        /// The key.
+        /// The key to delete.
         key: Text,
         /// Whether the key existed; `None` if the response does not say.
         deleted: Option<bool>,
@@ -118,17 +119,17 @@ pub enum Step {
 }
 
 impl Txn {
-    /// Returns the branch that runs for this result of the conditions.
+    /// Returns the transaction branch that runs, given whether the conditions held.
     pub fn branch(&self, succeeded: bool) -> &[Step] {
         if succeeded { &self.then } else { &self.otherwise }
     }
 
-    /// Returns the steps that ran, according to the response.
+    /// Returns the transaction steps that ran, according to the response.
     pub fn done(&self) -> &[Step] {
         self.succeeded.map_or(&[], |succeeded| self.branch(succeeded))
     }
 
-    /// Returns the steps of both branches.
+    /// Returns the steps of both transaction branches, `then` and `otherwise`.
     pub fn steps(&self) -> impl Iterator<Item = &Step> {
         self.then.iter().chain(&self.otherwise)
     }
@@ -162,7 +163,7 @@ impl Txn {
 }
 
 impl Step {
-    /// Returns the key of this step.
+    /// Returns the key that this transaction step reads or writes.
     pub fn key(&self) -> &Text {
         match self {
             Step::Get { key, .. } | Step::Put { key, .. } | Step::Delete { key, .. } => key,
@@ -189,16 +190,16 @@ impl Condition {
     }
 }
 
-/// A condition on the key before the operation.
+/// A precondition on a key's state before an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Condition {
-    /// The key has this value.
+    /// Requires the key to have the given value.
     Value(Text),
     /// The key does not exist.
     Absent,
     /// The key exists.
     Exists,
-    /// The key has this revision.
+    /// Requires the key to have the given revision.
     Revision(u64),
 }
 
@@ -207,7 +208,7 @@ pub enum Condition {
 pub enum Outcome {
     /// The operation took effect, and the client got the response.
     Ok,
-    /// The condition did not hold at some moment during the operation, and nothing was changed.
+    /// The operation's precondition did not hold at some moment during the operation, and nothing was changed.
     ConditionFailed,
     /// The operation was rejected or never sent.
     NotApplied,
@@ -216,7 +217,7 @@ pub enum Outcome {
 }
 
 impl Operation {
-    /// Returns the key, or `None` for a transaction or a clear.
+    /// Returns the operation's key, or `None` for a transaction or a clear (which deletes all keys).
     pub fn key(&self) -> Option<&Text> {
         match &self.kind {
             Kind::Get { key, .. }
@@ -232,7 +233,8 @@ impl Operation {
         !matches!(self.kind, Kind::Get { .. })
     }
 
-    /// Returns whether a check must consider the operation, because it may have changed the store or has observed it.
+    /// Returns whether the linearizability check must consider the operation, because it may have changed or has
+    /// observed the store.
     pub fn counts(&self) -> bool {
         match self.outcome {
             Outcome::Ok | Outcome::ConditionFailed => true,
@@ -246,7 +248,7 @@ impl Operation {
         matches!(self.outcome, Outcome::Ok | Outcome::ConditionFailed)
     }
 
-    /// Returns a short description, such as `put a = 1`.
+    /// Returns a short description of the operation, such as `put a = 1`.
     pub fn describe(&self) -> String {
         let answered = self.outcome == Outcome::Ok;
         let mut text = match &self.kind {

@@ -1,4 +1,5 @@
-//! Balsa's own format: one JSON object per line for each operation. `docs/internals/linearizability-checker.md` describes it.
+//! Balsa's own file format for recorded histories: one JSON object per line for each operation.
+//! `docs/internals/linearizability-checker.md` describes it.
 
 use crate::history::{Condition, History, Kind, Operation, Outcome, Step, Text, Txn, is_ordered};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -9,10 +10,10 @@ use thiserror::Error;
 /// The error if a text is not a valid history.
 #[derive(Debug, Error)]
 pub enum FormatError {
-    /// A line does not follow the format.
+    /// A line of the history file is malformed.
     #[error("line {line}: {why}")]
     Line {
-        /// The number of the line, from 1.
+        /// The number of the malformed line, counted from 1.
         line: usize,
         /// The reason why the line is invalid.
         why: String,
@@ -269,7 +270,7 @@ pub fn write(operation: &Operation) -> String {
         key_revision: operation.key_revision,
     };
     let mut text = String::new();
-    // This cannot fail: the struct consists of numbers, strings and valid JSON.
+    // Serialization cannot fail: the struct consists of numbers, strings and valid JSON.
     let _ = writeln!(text, "{}", serde_json::to_string(&line).unwrap_or_default());
     text
 }
@@ -298,7 +299,7 @@ fn part(step: &Step) -> Part {
     Part { op, key: step.key().to_string(), value: written.and_then(value), deleted }
 }
 
-/// Writes a whole history.
+/// Serializes a whole history as JSON lines.
 pub fn write_all(history: &History) -> String {
     let mut text = String::new();
     if history.from_revision > 0 {

@@ -15,7 +15,7 @@
 //!
 //! This crate uses no network, clock or files.
 
-// In reading order.
+// The modules are listed in reading order.
 pub mod history;
 
 pub mod json_lines;
@@ -48,12 +48,14 @@ pub mod generate;
 pub use history::{Condition, History, Kind, Operation, Outcome, Step, Txn};
 pub use verdict::{Verdict, Violation};
 
-/// Checks a history. Uses a replay if every acknowledged write has a revision, and a search otherwise.
+/// Checks a history for linearizability. Replays it in revision order if every acknowledged write has a revision, and
+/// searches for a valid order otherwise.
 pub fn check(history: &History) -> Verdict {
     if !replay::is_possible(history) {
         return by_key::check(history);
     }
-    // With many unknown writes, a replay may give up before it reaches a value that was never written.
+    // Look for reads of never-written values first: with many unknown-outcome writes, a replay may give up before it
+    // reaches such a read.
     match origin::from_nowhere(history) {
         Some(violation) => Verdict::Violation(Box::new(violation)),
         None => replay::check(history),

@@ -11,16 +11,16 @@ use std::collections::BTreeSet;
 pub struct Held {
     /// The fencing token.
     pub token: u64,
-    /// The time of the request.
+    /// The time at which the lock was requested.
     pub call_ns: u64,
-    /// The time of the grant.
+    /// The time at which the lock was granted.
     pub return_ns: u64,
 }
 
-/// A write that succeeded because its token held the lock.
+/// A fenced write: one that succeeded because its fencing token belonged to the lock's current holder.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fenced {
-    /// The token.
+    /// The fencing token that the write carried.
     pub token: u64,
     /// The revision of the write.
     pub revision: u64,
@@ -68,7 +68,7 @@ mod tests {
         let held = |token, call_ns, return_ns| Held { token, call_ns, return_ns };
         let fenced = |token, revision| Fenced { token, revision };
         let says = |held: &[Held], fenced: &[Fenced]| check(held, fenced).map_err(|wrong| wrong.to_string());
-        // Of two clients that wait at the same time, the later one may be served first.
+        // Of two clients that wait for the lock at the same time, the later one may be granted it first.
         let both = [held(7, 10, 60), held(5, 20, 30)];
         assert_eq!(says(&both, &[fenced(7, 4), fenced(5, 3), fenced(7, 5)]), Ok(()));
         assert!(

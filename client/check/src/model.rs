@@ -17,7 +17,7 @@ pub trait Model {
     /// Executes an operation and returns the next state, or `None` if its response is impossible in `state`.
     fn step(&mut self, state: &Self::State, operation: usize) -> Option<Self::State>;
 
-    /// Returns whether the operation is possible in every state, and always leads to the same state.
+    /// Returns whether the operation is possible in every state of the model, and always leads to one fixed state.
     fn overwrites(&self, operation: usize) -> bool;
 
     /// Returns whether two operations have the same effect and response in every state.
@@ -47,7 +47,7 @@ impl Interner {
         number
     }
 
-    /// Returns the string with this number, for display.
+    /// Returns the interned string with this number, for display.
     pub fn text(&self, number: u32) -> &str {
         number.checked_sub(1).and_then(|at| self.texts.get(at as usize)).map_or("absent", |text| text)
     }
@@ -91,7 +91,7 @@ enum Test {
 }
 
 impl Test {
-    /// Returns `None` if the condition names a revision.
+    /// Interns a precondition. Returns `None` if the precondition names a revision.
     fn new(condition: Option<&Condition>, interner: &mut Interner) -> Option<Test> {
         Some(match condition {
             None => Test::None,
@@ -113,8 +113,8 @@ impl Test {
 }
 
 impl Step {
-    /// Returns `None` if the operation affects several keys, or if its condition names a revision, which a search cannot
-    /// check.
+    /// Converts an operation to a single-key step. Returns `None` if the operation affects several keys, or if its
+    /// condition names a revision, which the linearizability search cannot check.
     fn new(operation: &Operation, interner: &mut Interner) -> Option<Step> {
         let effect = match &operation.kind {
             Kind::Get { value, .. } => Effect::Read(value.as_ref().map_or(0, |text| interner.number(text))),
@@ -155,13 +155,14 @@ impl Step {
     }
 }
 
-/// The model of one key.
+/// The sequential model of one key, for the linearizability search.
 #[derive(Debug)]
 pub struct KeyModel {
     steps: Vec<Step>,
     interner: Interner,
-    /// The longest text read, if a key is only read and appended to. The value before that read must be a prefix of it, and
-    /// values after it must start with it. This avoids trying orders of appends that the read rules out anyway.
+    /// The longest value that a read returned, if the key is only read and appended to. Values before that read must be
+    /// a prefix of it, and later values must start with it. The search can thus skip orders of appends that the read
+    /// rules out anyway.
     longest: Option<Text>,
 }
 
@@ -215,11 +216,11 @@ impl Model for KeyModel {
     }
 }
 
-/// An operation on one key (by its number), or on several.
+/// An operation on one key (identified by its interned number), or on several keys.
 #[derive(Clone, PartialEq, Debug)]
 enum StoreStep {
     Key(usize, Step),
-    /// The number of deleted keys, if the response has it, and the outcome.
+    /// A deletion of all keys: the number of deleted keys, if the response has it, and the outcome.
     Clear(Option<u64>, Outcome),
     Txn(Box<TxnStep>),
 }
@@ -229,7 +230,7 @@ struct TxnStep {
     conditions: Vec<(usize, Test)>,
     then: Vec<(usize, Effect)>,
     otherwise: Vec<(usize, Effect)>,
-    /// Whether the conditions held, if there was a response.
+    /// Whether the transaction's conditions held, if there was a response.
     succeeded: Option<bool>,
     outcome: Outcome,
 }
@@ -257,7 +258,7 @@ impl TxnStep {
     }
 }
 
-/// The model of all keys.
+/// The sequential model of the whole store, for the linearizability search.
 #[derive(Debug)]
 pub struct StoreModel {
     steps: Vec<StoreStep>,
@@ -267,7 +268,7 @@ pub struct StoreModel {
 }
 
 impl StoreModel {
-    /// Creates the model, or returns `None` if a condition names a revision.
+    /// Creates the model of the whole store, or returns `None` if an operation's condition names a revision.
     pub fn new<'a>(operations: impl Iterator<Item = &'a Operation>) -> Option<StoreModel> {
         let mut model = StoreModel {
             steps: Vec::new(),
@@ -346,7 +347,7 @@ impl Model for StoreModel {
     }
 
     fn overwrites(&self, operation: usize) -> bool {
-        // A write of one key does not change the others.
+        // Only a clear can overwrite the whole state: a write of one key leaves all other keys unchanged.
         matches!(self.steps[operation], StoreStep::Clear(told, outcome) if outcome != Outcome::Ok || told.is_none())
     }
 

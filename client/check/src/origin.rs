@@ -1,5 +1,5 @@
-//! Check for values that were read but never written. Such a read is always a violation, and a single pass finds it, even in
-//! a history that is too hard for the other checks.
+//! Check for values that were read but never written. Such a read always violates linearizability, and a single pass
+//! finds it, even in a history that is too hard for the replay and the search.
 
 use crate::history::{History, Kind, Operation, Outcome, Step, Text};
 use crate::verdict::Violation;
@@ -78,7 +78,7 @@ mod tests {
         };
         let with = |get: String| why(&format!("{put}\n{get}\n"));
         assert_eq!(with(get("1", 30)), None);
-        assert_eq!(with(get("1", 1)), None); // too early, but other modules check that
+        assert_eq!(with(get("1", 1)), None); // read too early, but this module ignores timing
         assert!(with(get("2", 30)).unwrap().contains("no operation"));
     }
 }

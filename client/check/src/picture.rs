@@ -9,9 +9,9 @@ use crate::verdict::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-/// The maximum number of ordered operations that are drawn before the violation.
+/// The maximum number of already linearized operations that the diagram shows before the violation.
 const DRAWN_BEFORE: usize = 60;
-/// The maximum number of other operations that are drawn near the violation.
+/// The maximum number of operations outside the valid order that the diagram shows near the violation.
 const DRAWN_BESIDE: usize = 60;
 const LANE_HEIGHT: usize = 44;
 const BAR_HEIGHT: usize = 26;
@@ -19,7 +19,7 @@ const STEP_WIDTH: usize = 46;
 const LEFT: usize = 110;
 const TOP: usize = 36;
 
-/// Draws the violation as an HTML page.
+/// Draws a linearizability violation as an HTML page.
 pub fn html(history: &History, violation: &Violation) -> String {
     let drawn = choose(history, violation);
     let mut page = String::from(
@@ -52,7 +52,7 @@ pub fn html(history: &History, violation: &Violation) -> String {
     page
 }
 
-/// Draws only the picture, as an SVG file.
+/// Draws the diagram of a linearizability violation as a standalone SVG file.
 pub fn svg_file(history: &History, violation: &Violation) -> String {
     let drawing = svg(history, violation, &choose(history, violation));
     let style = "<style>text{font:12px monospace}.ok rect{fill:#cfe8cf;stroke:#4b8b4b}.open \
@@ -64,7 +64,7 @@ pub fn svg_file(history: &History, violation: &Violation) -> String {
     }
 }
 
-/// Selects the operations near the violation.
+/// Selects the operations to draw: those near the linearizability violation.
 fn choose(history: &History, violation: &Violation) -> Vec<usize> {
     let mut drawn: BTreeSet<usize> = violation.order.iter().rev().take(DRAWN_BEFORE).copied().collect();
     drawn.insert(violation.culprit);
@@ -78,7 +78,7 @@ fn choose(history: &History, violation: &Violation) -> Vec<usize> {
             && operation.return_ns.is_none_or(|returned| returned >= culprit.call_ns);
         operation.counts() && overlaps && of_key(operation) && !drawn.contains(at)
     });
-    // Prefer the nearest ones.
+    // Prefer the operations that are nearest to the violation.
     let mut beside: Vec<usize> = beside.map(|(at, _)| at).collect();
     beside.sort_by_key(|&at| history.operations[at].call_ns.abs_diff(culprit.call_ns));
     drawn.extend(beside.into_iter().take(DRAWN_BESIDE));

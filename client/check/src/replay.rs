@@ -26,10 +26,11 @@ use crate::history::{History, Kind, Outcome, Step, Text};
 use crate::verdict::{CheckMethod, Verdict};
 use crate::watch::Changes;
 
-/// How many revisions, beyond one pass, may be replayed while searching for the writes that created the missing ones.
+/// How many revisions, beyond one pass over the history, may be replayed while searching for the writes that created
+/// revisions which no response mentions.
 pub const MAX_STEPS: usize = 20_000_000;
 
-/// Returns whether the responses contain enough information for a replay.
+/// Returns whether a history's responses contain enough revisions to replay it in revision order.
 pub fn is_possible(history: &History) -> bool {
     let mut reported = false;
     history.operations.iter().filter(|operation| operation.is_decided()).all(|operation| {
@@ -51,7 +52,7 @@ fn lacks_result(step: &Step) -> bool {
     matches!(step, Step::Delete { deleted: None, .. })
 }
 
-/// Checks a history.
+/// Checks a history for linearizability by replaying it in revision order.
 pub fn check(history: &History) -> Verdict {
     match changes(history) {
         Ok(_) => {

@@ -16,29 +16,29 @@ use std::collections::HashMap;
 /// The time span of an operation.
 #[derive(Clone, Copy, Debug)]
 pub struct Span {
-    /// The time of the call.
+    /// The time at which the client issued the operation.
     pub call_ns: u64,
     /// The time of the response. Without one, the operation may have taken effect at any time after its call, or never.
     pub return_ns: Option<u64>,
 }
 
-/// The result of a search.
+/// The result of a search for a linearization.
 #[derive(Debug)]
 pub enum Found<S> {
-    /// A valid order. Open operations that it omits did not take effect.
+    /// A valid linearization. Operations without a response that it omits did not take effect.
     Order(Vec<usize>),
-    /// There is no valid order.
+    /// There is no valid order of the operations: the history is not linearizable.
     Stuck(Stuck<S>),
-    /// The search exceeded its limit of states.
+    /// The linearizability search exceeded its limit of explored states.
     GaveUp,
 }
 
-/// The furthest point that a failed search reached.
+/// The furthest point that a failed search for a linearization reached.
 #[derive(Debug)]
 pub struct Stuck<S> {
-    /// The longest valid order from the start.
+    /// The longest valid order of operations that the search found, from the start of the history.
     pub order: Vec<usize>,
-    /// The state after that order.
+    /// The model's state after the longest valid order of operations.
     pub state: S,
     /// The operation that cannot be linearized.
     pub culprit: usize,
@@ -54,7 +54,7 @@ struct Events {
     times: Vec<u64>,
     next: Vec<usize>,
     before: Vec<usize>,
-    /// The index of each operation's response.
+    /// For each operation, the index of its response in the event list.
     responses: Vec<usize>,
 }
 
@@ -67,7 +67,7 @@ impl Events {
                 order.push((completed, true, operation));
             }
         }
-        // If a call and a response have the same time, the two operations overlap.
+        // If one operation's call and another's response have the same time, the two operations count as concurrent.
         order.sort_unstable();
         let count = order.len() + 1;
         let mut events = Events {
@@ -110,52 +110,57 @@ impl Events {
     }
 }
 
-/// The position from which to look for the next operation.
+/// The point from which the search looks for the next operation to linearize.
 #[derive(Clone, Copy)]
 enum Cursor {
-    /// An index into the list of events.
+    /// An index into the list of call and response events.
     Completed(usize),
-    /// An index into the open operations, and the response event that their calls must precede.
+    /// An index into the open operations (those without a response), and the response event that their calls must
+    /// precede.
     Open(usize, usize),
 }
 
-/// An operation in the order that is being tried.
+/// An operation in the candidate linearization that the search is trying.
 struct Choice<S> {
     operation: usize,
-    /// The state before the operation. Backtracking restores it together with the next fields.
+    /// The model's state before the operation. Backtracking restores it together with `top` and `after_open`.
     state: S,
     top: usize,
     after_open: bool,
     cursor: Cursor,
 }
 
-/// A set of operations, with one bit for each.
+/// A bitset of operations.
 type Set = Box<[u64]>;
 
 struct Search<'a, M: Model> {
     model: &'a mut M,
     events: Events,
-    /// The call time and index of each open operation, sorted by call time.
+    /// The call time and index of each open operation (one without a response), sorted by call time.
     open: Vec<(u64, usize)>,
-    /// For each open operation, the closest earlier one that is equivalent to it.
+    /// For each open operation (one without a response), the closest earlier open operation that is equivalent to it.
     equal_before: Vec<Option<usize>>,
-    /// Each operation's bit in `done` (in order of call) or in `open_done`.
+    /// Each operation's bit index in the bitset `done` (assigned in order of call) or, if it has no response, in
+    /// `open_done`.
     bit: Vec<usize>,
-    /// The completed and the open operations in the current order.
+    /// Bitsets of the operations in the candidate linearization: the completed ones, and the open ones (without a
+    /// response).
     done: Vec<u64>,
     open_done: Vec<u64>,
-    /// The highest bit that is set in `done`.
+    /// The index of the highest bit that is set in the bitset `done`.
     top: usize,
     state: M::State,
     after_open: bool,
     chosen: Vec<Choice<M::State>>,
-    /// The memo: for a set of completed operations and a state, the minimal sets of open operations that led there.
+    /// The memoization table: for a set of completed operations and a model state, the minimal sets of open operations
+    /// (without a response) that led to that state.
     seen: HashMap<(Set, M::State), Vec<Set>>,
-    /// The total number of sets in `seen`.
+    /// The total number of sets in the memoization table `seen`.
     states: usize,
 }
 
-/// Searches for a valid order, keeping at most `max_states` states. `spans` and `model` must index the operations alike.
+/// Searches for a linearization, memoizing at most `max_states` states. `spans` and `model` must use the same operation
+/// indexes.
 pub fn search<M: Model>(model: &mut M, spans: &[Span], max_states: usize) -> Found<M::State> {
     let events = Events::new(spans);
     let mut open: Vec<(u64, usize)> = Vec::new();
@@ -211,7 +216,7 @@ impl<M: Model> Search<'_, M> {
                 cursor = Cursor::Completed(self.events.next[HEAD]);
                 continue;
             }
-            // No operation can come next: record the progress, and backtrack.
+            // No operation can be linearized next: record the longest order so far, and backtrack.
             if best.as_ref().is_none_or(|best| self.chosen.len() > best.order.len()) {
                 let order = self.chosen.iter().map(|choice| choice.operation).collect();
                 let culprit = self.events.events[self.first_response()].0;
@@ -236,7 +241,7 @@ impl<M: Model> Search<'_, M> {
         at
     }
 
-    /// Applies the first operation from `cursor` on that can come next. Returns `false` if there is none.
+    /// Applies the first operation at or after `cursor` that can be linearized next. Returns `false` if there is none.
     fn advance(&mut self, mut cursor: Cursor) -> bool {
         loop {
             match cursor {
@@ -295,7 +300,7 @@ impl<M: Model> Search<'_, M> {
         self.after_open = open;
     }
 
-    /// Undoes the last choice, and returns where to continue after it.
+    /// Undoes the last linearized operation, and returns the cursor from which to try alternatives.
     fn backtrack(&mut self) -> Option<Cursor> {
         let choice = self.chosen.pop()?;
         self.state = choice.state;

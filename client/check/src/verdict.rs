@@ -1,45 +1,46 @@
-//! The result of a check.
+//! The result of a linearizability check.
 
 use crate::history::Text;
 
-/// The result for a history.
+/// The result of checking a history for linearizability.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// There is a valid order.
+    /// The history is linearizable: its operations have a valid order.
     Linearizable {
-        /// The method that found the order.
+        /// The method that found the linearization.
         how: CheckMethod,
         /// The number of operations checked.
         operations: usize,
     },
-    /// There is no valid order.
+    /// The history is not linearizable: its operations have no valid order.
     Violation(Box<Violation>),
-    /// The check was inconclusive, for this reason.
+    /// The linearizability check was inconclusive, for the given reason.
     Undecided(String),
 }
 
-/// The method that found an order.
+/// The method that found a linearization of a history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CheckMethod {
-    /// A replay in the order of the revisions in the responses.
+    /// The history was replayed in the order of the revisions in its responses.
     Replay,
-    /// A backtracking search.
+    /// A backtracking search over the possible orders of operations.
     Search {
         /// The number of keys that were searched separately.
         keys: usize,
     },
 }
 
-/// The evidence that no valid order exists. Operations are indexes into [`History::operations`](crate::History::operations).
+/// The evidence that a history is not linearizable. Operations are indexes into
+/// [`History::operations`](crate::History::operations).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// The reason in a sentence.
+    /// A one-sentence explanation of the violation.
     pub why: String,
-    /// The key; `None`: all keys.
+    /// The key that the violation concerns, or `None` if it concerns all keys.
     pub key: Option<Text>,
-    /// The longest valid order found from the start.
+    /// The longest valid order of operations that was found, from the start of the history.
     pub order: Vec<usize>,
-    /// The state of the store after that order.
+    /// The state of the store after the longest valid order of operations.
     pub state: String,
     /// The operation that cannot be linearized.
     pub culprit: usize,

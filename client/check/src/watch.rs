@@ -15,7 +15,7 @@ use std::fmt::Debug;
 /// The new value of each changed key, by revision. `None` is a deletion.
 pub type Changes<K, V> = BTreeMap<u64, BTreeMap<K, Option<V>>>;
 
-/// A violation, described in a sentence.
+/// A violation of a watch or lock guarantee, described in a sentence.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct GuaranteeViolation(pub(crate) String);
@@ -24,12 +24,12 @@ macro_rules! wrong {
     ($($what:tt)*) => { return Err(GuaranteeViolation(format!($($what)*))) };
 }
 
-/// A watcher, over all its connections.
+/// The checker's state for one watcher, kept across its reconnections.
 #[derive(Debug)]
 pub struct Watcher<K> {
-    /// Everything up to this revision has arrived, including its end.
+    /// The watcher has received every change up to and including this revision, and the revision's end marker.
     complete: u64,
-    /// An incomplete revision, and the keys received for it.
+    /// A revision whose changes the watcher has received only in part, and the keys received for it.
     open: Option<(u64, BTreeSet<K>)>,
 }
 
@@ -78,7 +78,7 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
         Ok(())
     }
 
-    /// Checks that a revision is complete, once an event has carried its number.
+    /// Checks that the watcher has received all changes of a revision, once an event has carried the revision's number.
     pub fn end<V>(
         &mut self,
         changes: &Changes<K, V>,
@@ -97,7 +97,7 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
         Ok(())
     }
 
-    /// Checks a progress notification for this revision.
+    /// Checks a watch progress notification for the given revision.
     pub fn progress<V>(
         &mut self,
         changes: &Changes<K, V>,
@@ -142,7 +142,8 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
 mod tests {
     use super::*;
 
-    /// Sets two keys at revision 2, deletes one of them at 3, and sets another at 5.
+    /// Returns test changes that set two keys at revision 2, delete one of them at revision 3, and set another at
+    /// revision 5.
     fn changes() -> Changes<&'static str, u32> {
         BTreeMap::from([
             (1, BTreeMap::from([("a", Some(1))])),

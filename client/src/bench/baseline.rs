@@ -20,10 +20,10 @@ use tokio::net::{TcpListener, TcpStream};
 /// The hidden subcommand of `balsa` that runs the baseline server.
 pub const SUBCOMMAND: &str = "bench-baseline";
 
-/// The maximum size of a request's headers, the same as in the node.
+/// The maximum size of a request's headers, the same as in a Balsa node's HTTP server.
 const HEAD_BYTES_MAX: usize = 128 * 1024;
 
-/// A baseline server running as a child process. Dropping this value kills it.
+/// The benchmark's no-op baseline server, running as a child process. Dropping this value kills the process.
 #[derive(Debug)]
 pub struct Baseline {
     child: Child,
@@ -68,12 +68,12 @@ impl From<&Baseline> for Target {
 
 impl Drop for Baseline {
     fn drop(&mut self) {
-        let _ = self.child.kill(); // it may have exited already
+        let _ = self.child.kill(); // the child process may have exited already
         let _ = self.child.wait();
     }
 }
 
-/// Runs the server on a free loopback port, prints its address, and returns when standard input ends.
+/// Runs the baseline server on a free loopback port, prints its address, and returns when standard input ends.
 pub async fn serve() -> std::io::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     println!("{}", listener.local_addr()?);
@@ -89,7 +89,7 @@ pub async fn serve() -> std::io::Result<()> {
     }
 }
 
-/// Serves one connection with the node's HTTP settings, but without the node's limits.
+/// Serves one connection of the baseline server with a Balsa node's HTTP settings, but without a node's limits.
 async fn speak(stream: TcpStream, router: Router) {
     let _ = stream.set_nodelay(true);
     let mut http = http1::Builder::new();
@@ -98,7 +98,7 @@ async fn speak(stream: TcpStream, router: Router) {
     let _ = http.serve_connection(TokioIo::new(stream), service).await; // the load generator reports any error
 }
 
-/// Returns the fixed response. The `Bytes` extractor makes axum read the whole request body first.
+/// Returns the baseline server's fixed response. The `Bytes` extractor makes axum read the whole request body first.
 async fn answer(_body: Bytes) -> Response {
     let mut response = Response::new(Bytes::from_static(BASELINE_RESPONSE).into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

@@ -10,17 +10,17 @@ use hyper::{Method, Uri};
 use serde::Deserialize;
 use serde::de::Error as _;
 
-/// The leader and term that a target's servers report.
+/// The Raft leader and term that the servers of a benchmark target report.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(super) struct LeaderState {
-    /// The highest term that any of the servers reports.
+    /// The highest Raft term that any of the benchmarked servers reports.
     pub(super) term: u64,
     /// The index of the leader's endpoint, or 0 if there is no leader.
     pub(super) leader: usize,
 }
 
-/// Queries all servers of `target` for their leader and term. A [`Kind::Baseline`] target has neither, and is not
-/// queried.
+/// Queries all servers of `target` for their Raft leader and term. A [`Kind::Baseline`] target has no leader or term,
+/// and is not queried.
 pub(super) async fn leader_state(target: &Target) -> Result<LeaderState, Failure> {
     let mut seen = LeaderState::default();
     for (at, address) in target.endpoints.iter().enumerate() {

@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before a failed request or connection is retried.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The measurements of one load.
+/// The measurements of one benchmark workload.
 #[derive(Debug)]
 pub(super) struct Measured {
     /// The latencies of the responses within the measurement window, in microseconds.
@@ -35,7 +35,8 @@ pub(super) struct Measured {
     pub(super) generator_cpu: Duration,
 }
 
-/// The results that all connections add to. They run on one thread, so the lock around it is never contended.
+/// The benchmark results that all connections add to. The connections run on one thread, so the lock around the results
+/// is never contended.
 struct Tally {
     from: Instant,
     until: Instant,
@@ -98,7 +99,7 @@ pub(super) async fn fill(plan: &Plan, target: &Target) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The number of connections that [`fill`] uses.
+/// The number of connections that [`fill`] uses to write every key before the benchmark.
 const FILLING_CONNECTIONS: usize = 32;
 
 async fn fill_some(

@@ -29,15 +29,15 @@ use std::time::Duration;
 /// The configuration of a benchmark run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The targets, measured in turn.
+    /// The systems to benchmark, measured in turn.
     pub targets: Vec<Target>,
-    /// The loads, applied in turn.
+    /// The workloads to run, one after another.
     pub loads: Vec<Load>,
-    /// The number of times that every load is measured on every target.
+    /// The number of times that every workload is measured on every benchmark target.
     pub rounds: u32,
-    /// How long each load runs before it is measured.
+    /// The warm-up time: how long each workload runs before it is measured.
     pub warmup: Duration,
-    /// How long each load is measured.
+    /// How long each benchmark workload is measured.
     pub duration: Duration,
     /// The number of distinct keys.
     pub keys: usize,
@@ -72,7 +72,7 @@ pub struct Load {
 /// A system under test: the servers of one cluster, or the baseline server.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// The kind of server.
+    /// The kind of server to benchmark: Balsa, etcd or the no-op baseline.
     pub kind: Kind,
     /// The servers' addresses, each `host:port` or `https://host:port`.
     pub endpoints: Vec<String>,

@@ -7,20 +7,20 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// A combination of load and target.
+/// A benchmark case: one workload on one kind of server.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 pub struct Case {
-    /// The operation and the number of connections.
+    /// The benchmark workload: the operation and the number of connections.
     #[serde(flatten)]
     pub load: Load,
-    /// The kind of server.
+    /// The kind of server that is measured: Balsa, etcd or the no-op baseline.
     pub target: Kind,
 }
 
 /// The results of one measurement, or the medians over several rounds.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Figures {
-    /// The load and target that were measured.
+    /// The workload and the kind of server that were measured.
     #[serde(flatten)]
     pub case: Case,
     /// Successful responses per second.
@@ -68,8 +68,8 @@ impl Figures {
         }
     }
 
-    /// Combines the rounds of one case into medians, summing errors and elections. Returns `None` if there are no
-    /// rounds.
+    /// Combines the rounds of one benchmark case into medians, summing errors and elections. Returns `None` if there
+    /// are no rounds.
     fn median(rounds: &[Figures]) -> Option<Figures> {
         let case = rounds.first()?.case;
         let us = |of: fn(&Figures) -> u64| median(rounds.iter().map(|round| of(round) as f64)) as u64;
@@ -105,7 +105,7 @@ pub fn median(numbers: impl Iterator<Item = f64>) -> f64 {
 /// The results of a whole benchmark run.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Report {
-    /// Medians over the rounds, by operation, connections and target.
+    /// Medians over the benchmark rounds, by operation, connection count and kind of server.
     pub medians: Vec<Figures>,
     /// The individual measurements, in the order in which they ran.
     pub rounds: Vec<Figures>,
@@ -122,7 +122,7 @@ impl Report {
         Report { medians, rounds }
     }
 
-    /// Returns the medians of a case, if it was measured.
+    /// Returns the median results of a benchmark case, if that case was measured.
     pub fn find(&self, target: Kind, op: Op, connections: usize) -> Option<&Figures> {
         let case = Case { load: Load { op, connections }, target };
         self.medians.iter().find(|figures| figures.case == case)
@@ -133,7 +133,8 @@ impl Report {
         self.rounds.iter().map(|round| round.errors).sum()
     }
 
-    /// Returns a case's throughput as a fraction of the baseline server's under the same load.
+    /// Returns a benchmark case's throughput as a fraction of the no-op baseline server's throughput under the same
+    /// workload.
     pub fn ratio_to_baseline(&self, figures: &Figures) -> Option<f64> {
         let Case { load, target } = figures.case;
         let baseline = self.find(Kind::Baseline, load.op, load.connections);

@@ -24,15 +24,15 @@ pub enum Op {
     Get,
 }
 
-/// A kind of server.
+/// A kind of server that the benchmark can measure.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
     /// The no-op server of [`super::baseline`], which shows the overhead of HTTP itself.
     Baseline,
-    /// Balsa, through `/v1/kv/`.
+    /// A Balsa node, benchmarked through its HTTP API at `/v1/kv/`.
     Balsa,
-    /// etcd, through its JSON gateway.
+    /// An etcd server, benchmarked through its JSON gateway.
     Etcd,
 }
 

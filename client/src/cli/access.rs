@@ -100,8 +100,9 @@ fn allows_everything(rules: &[Rule]) -> bool {
     rules.iter().any(|rule| rule.can.contains(&Right::Admin))
 }
 
-/// Returns the warning to show once authentication is enabled; `None` if it already is, or if there are no tokens and no role
-/// members. Call this before the change, which may take away the caller's permission to list tokens.
+/// Returns a warning about existing tokens and role members, to show once authentication is enabled. Returns `None` if
+/// authentication is already enabled, or if there are no tokens and no role members. Call this before changing the
+/// role, which may take away the caller's permission to list tokens.
 async fn earlier_credentials(client: &Client, roles: &[RoleState]) -> Result<Option<String>, CliError> {
     if !roles.iter().any(|role| role.role == ANONYMOUS && allows_everything(&role.allow)) {
         return Ok(None);

@@ -107,7 +107,7 @@ pub(super) async fn replace(
     write_batch(client, output, &[change]).await
 }
 
-/// Applies the changes in batches. With `dry_run`, only prints them.
+/// Applies puts and deletes in batches. With `dry_run`, only prints them.
 pub(super) async fn write(
     client: &Client,
     output: &Output,
@@ -194,7 +194,8 @@ async fn write_batch(client: &Client, output: &Output, part: &[Change]) -> Resul
     if !put.content_type.as_deref().is_none_or(is_kept_by_put) {
         let op = Op::Put(PutOp { lease: Some(*lease), ..put.clone() });
         match transact(client, &[Change { op, ..change.clone() }]).await {
-            // A transaction cannot name the private lease of a key with a TTL, or another caller's lease.
+            // Fall back to a plain PUT: a transaction cannot name the private lease of a key with a TTL, or another
+            // caller's lease.
             Err(error)
                 if error.cause().problem().is_some_and(|problem| matches!(problem.status, 403 | 404)) => {}
             outcome => return outcome,
@@ -219,7 +220,8 @@ async fn write_batch(client: &Client, output: &Output, part: &[Change]) -> Resul
     }
 }
 
-/// Returns whether a PUT stores its body under this content type. Only transactions can store the others.
+/// Returns whether a PUT request stores its body under this content type. Values of any other content type can only be
+/// stored by a transaction.
 fn is_kept_by_put(content_type: &str) -> bool {
     let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     !matches!(essence.as_str(), "" | "application/x-www-form-urlencoded" | "multipart/form-data")

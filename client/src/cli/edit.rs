@@ -21,7 +21,7 @@ pub(super) async fn edit(client: &Client, output: &Output, key: String) -> Resul
         let why = "the value is not text; use `balsa get --raw` and `balsa put --content-type`";
         return Err(CliError::Usage(why.to_owned()));
     }
-    // Stored text and JSON strings are both edited as text, and keep their type.
+    // Values stored as plain text and JSON strings are both edited as text, and keep their content type.
     let text = before.as_ref().and_then(|item| item.json::<String>().ok());
     let mut draft = Draft::new(if text.is_some() { "value.txt" } else { "value.json" })?;
     let edited = match &text {

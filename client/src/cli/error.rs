@@ -30,11 +30,11 @@ pub(super) enum CliError {
     /// A change to many keys failed after some of its batches were applied.
     #[error("{done} of {all} changes were applied before a batch failed: {why}")]
     PartiallyApplied {
-        /// The number of changes that were applied.
+        /// The number of key changes that were applied before the failure.
         done: usize,
-        /// The total number of changes.
+        /// The total number of key changes that the command tried to apply.
         all: usize,
-        /// The error of the first batch that failed.
+        /// The error of the first batch of key changes that failed.
         why: String,
     },
     /// Wraps an error so that it exits with [`EXIT_UNKNOWN`], because `balsa diff` uses exit code 1 for differences.
@@ -150,7 +150,7 @@ pub(super) fn is_rejection(cause: &Cause) -> bool {
 }
 
 /// Converts the error of a write whose response the command needs. "Applied, but the response was lost" normally exits
-/// with code 0; here it becomes an unknown outcome.
+/// with code 0; for such a command it becomes an unknown outcome.
 pub(super) fn require_response(error: WriteError) -> CliError {
     match error {
         WriteError::Applied(cause) => WriteError::Unknown(cause).into(),

@@ -108,7 +108,8 @@ fn read(text: &str, file: &Path, format: Option<FileFormat>) -> anyhow::Result<(
     Ok((format, entries?))
 }
 
-/// Returns whether importing this format into an empty store restores the item's bytes and type.
+/// Returns whether exporting the item in `format` and importing it into an empty store restores its bytes and content
+/// type.
 fn is_preserved(item: &Item, format: FileFormat) -> bool {
     let stored = value_json(item);
     match format {
@@ -117,7 +118,7 @@ fn is_preserved(item: &Item, format: FileFormat) -> bool {
         FileFormat::Json => compact(&stored) == stored,
         FileFormat::Env => {
             let text = env::text_of(item);
-            json(&text) == stored && !text.contains('\0') // shells drop NUL
+            json(&text) == stored && !text.contains('\0') // shells drop NUL bytes from variables
         }
     }
 }

@@ -54,12 +54,13 @@ async fn changes(
     }
 }
 
-/// Estimates the age of a revision from the node's recent samples, as in `6 min ago`. Returns `-` if it is unknown.
+/// Estimates the age of a revision from the node's recent samples of revisions and their times, as in `6 min ago`.
+/// Returns `-` if the age is unknown.
 fn ago(samples: Option<&SamplesAnswer>, revision: u64) -> String {
     let when = samples.and_then(|samples| {
         let at = samples.revision.partition_point(|reached| *reached < revision);
         let at_ms = samples.at_ms.get(at).copied().unwrap_or(samples.now_ms);
-        // A revision older than the first sample has no known age.
+        // A revision older than the node's first time sample has no known age.
         (at > 0).then(|| samples.now_ms.saturating_sub(at_ms))
     });
     when.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", spoken(ms)))
@@ -210,7 +211,7 @@ pub(super) async fn diff(client: &Client, output: &Output, args: DiffArgs) -> Re
     if args.a.ends_with(tree::DELIMITER) != other.ends_with(tree::DELIMITER) {
         return Err(CliError::Usage("a key and a folder cannot be compared".to_owned()));
     }
-    // Exit code 1 means "there are differences" here, so no error may use it.
+    // For `balsa diff`, exit code 1 means "there are differences", so no error may use that code.
     let unanswered = |error: CliError| match error {
         CliError::Usage(_) => error,
         error => CliError::Indeterminate(Box::new(error)),
@@ -264,7 +265,8 @@ pub(super) async fn undo(client: &Client, output: &Output, args: UndoArgs) -> Re
                     )));
                 }
             };
-            // Watch events normalize line breaks in JSON, so read the exact values instead of using the event's.
+            // Watch events normalize line breaks in JSON, so read the exact values from the store instead of taking
+            // them from the event.
             let read = |revision| client.get(key.as_str()).at_revision(revision);
             let then = if existed { read(revision - 1).await? } else { None };
             (if exists { read(revision).await? } else { None }, then)

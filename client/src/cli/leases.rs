@@ -34,14 +34,15 @@ pub(super) async fn run(client: &Client, output: &Output, command: LeaseCommand)
     Ok(())
 }
 
-/// The maximum number of leases in the table on a terminal. Each row needs a request to fetch the lease's keys.
+/// The maximum number of leases that `balsa lease list` shows in its table on a terminal. Each row needs a request to
+/// fetch the lease's keys.
 const TABLE_ROWS_MAX: usize = 100;
 
 async fn print_table(client: &Client, output: &Output) -> Result<(), CliError> {
     let page = client.leases(None).await?;
     let mut rows = Vec::new();
     for lease in page.leases.iter().take(TABLE_ROWS_MAX) {
-        let Some(state) = client.lease(lease.lease).await? else { continue }; // expired since it was listed
+        let Some(state) = client.lease(lease.lease).await? else { continue }; // the lease expired after it was listed
         let more = if state.more || state.keys.len() > 3 { ", ..." } else { "" };
         let keys: Vec<_> = state.keys.iter().take(3).map(|key| output.text(key)).collect();
         let left = format!("{} of {}", spoken(state.remaining_ms.min(state.ttl_ms)), spoken(state.ttl_ms));

@@ -22,7 +22,7 @@ const GRACE: Duration = Duration::from_secs(5);
 const SIGTERM_TTL_DIVISOR: u32 = 6;
 /// How often to check whether the child command's process group has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The pause before a waiting candidate that has lost its lease requests a new one.
+/// The pause before a client that has lost its lease while waiting for a lock requests a new lease.
 const REQUEUE_PAUSE: Duration = Duration::from_secs(1);
 /// The environment variable that passes the fencing token to the child command.
 const TOKEN_VARIABLE: &str = "BALSA_LOCK_TOKEN";
@@ -72,7 +72,8 @@ fn owner(command: &[String]) -> String {
 pub(super) async fn elect(client: &Client, output: &Output, args: ElectArgs) -> Result<u8, CliError> {
     let value = value::json(args.value.into_bytes(), value::QUOTE_IT)?;
     let request = client.lock(args.name.clone()).owner(owner(&args.command)).show(args.name, &value);
-    // If there is a child command, standard output belongs to it, so the announcement goes to standard error.
+    // If there is a child command, standard output belongs to it, so the leadership announcement goes to standard
+    // error.
     let on_acquired = |lock: &Lock| output.leads(lock.name(), lock.token(), !args.command.is_empty());
     run_under(client, args.ttl, args.wait, request, output, &args.command, on_acquired).await
 }
@@ -116,7 +117,8 @@ async fn run_under(
                 "balsa: the lock was not released and stays held until its TTL expires: {why}"
             ));
         } else if is_in_doubt {
-            // The outcome of the lock request was unknown, but revoking the lease has released the lock in either case.
+            // The outcome of the lock request was unknown, but revoking the lease has released the lock if it was
+            // granted.
             return Err(CliError::Failed("the lock was not acquired".to_owned()));
         }
     }
@@ -174,19 +176,19 @@ async fn run_holding(
         status = finished(&mut running) => StopReason::Command(status?),
         _ = signals.recv() => StopReason::Signal,
     };
-    // Once the lock is lost, the next holder may start, so the command gets no more time.
+    // Once the lock is lost, the next holder may start, so the child command is killed without further grace time.
     let kill_deadline = async { drop(tokio::time::timeout(GRACE, lock.lost()).await) };
     let status = match (ended, running) {
         (StopReason::Command(status), _) => status,
         (StopReason::Signal, Some(mut running)) => running.end(kill_deadline).await?,
-        (StopReason::Signal, None) => return Ok(0), // without a command, an interrupt is the normal end
+        (StopReason::Signal, None) => return Ok(0), // without a child command, a signal is a normal exit
         (StopReason::Lost, None) => return lost(""),
         (StopReason::Lost, Some(mut running)) => {
             running.end(kill_deadline).await?;
             return lost(", so the command was stopped");
         }
     };
-    // The lock may have been released since the last periodic check.
+    // Check the lock once more: another client may have released it since the last periodic check.
     if lock.is_lost() || client.holds_lock(lock.name(), lock.token(), margin).await == Ok(false) {
         return lost(" while the command was running");
     }
@@ -208,7 +210,7 @@ fn by_signal(signal: SignalKind) -> u8 {
 struct ShutdownSignals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
-    /// `None` if SIGHUP was set to be ignored, as under `nohup`.
+    /// The SIGHUP listener, or `None` if SIGHUP was set to be ignored, as under `nohup`.
     hangup: Option<unix::Signal>,
 }
 
@@ -287,7 +289,7 @@ impl ChildProcess {
 
     fn signal(&self, signal: Signal) {
         let Some(pid) = self.pid else { return };
-        // An error means that the process has already exited.
+        // Failing to send the signal means that the child process has already exited.
         let _ = if self.has_group {
             process::kill_process_group(pid, signal)
         } else {

@@ -9,7 +9,7 @@ use clap_mangen::Man;
 use std::io;
 use std::path::Path;
 
-/// The addition to clap's bash script that completes keys, slots and lock names by querying the cluster.
+/// The addition to clap's bash script that completes keys, member slots and lock names by querying the cluster.
 const BASH: &str = r#"
 _with_names_of_balsa() {
     _balsa "$@"
@@ -29,7 +29,7 @@ _with_names_of_balsa() {
 }
 complete -F _with_names_of_balsa -o bashdefault -o default balsa
 "#;
-/// The addition to clap's zsh script that completes keys, slots and lock names.
+/// The addition to clap's zsh script that completes keys, member slots and lock names.
 const ZSH: &str = r#"
 _balsa_names() {
     local -a names
@@ -37,7 +37,7 @@ _balsa_names() {
     if (( $#names )); then compadd -S '' -a names; else _default; fi
 }
 "#;
-/// The addition to clap's fish script that completes keys, slots and lock names.
+/// The addition to clap's fish script that completes keys, member slots and lock names.
 const FISH: &str = r#"
 complete -c balsa -n "test (count (commandline -opc)) -ge 2" -a "(balsa complete-names -- (commandline -opc)[2..-1] (commandline -ct) 2>/dev/null)"
 "#;
@@ -52,7 +52,8 @@ pub(super) fn completion(shell: Shell, output: &Output) -> Result<(), CliError> 
     printed(output, with_names(shell, &script).as_bytes())
 }
 
-/// Removes hidden commands from a generated script, and adds the completion of keys, slots and lock names.
+/// Removes hidden commands from a generated completion script, and adds the completion of keys, member slots and lock
+/// names.
 fn with_names(shell: Shell, script: &str) -> String {
     let command = Args::command();
     let hidden: Vec<&str> =

@@ -140,7 +140,7 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         one_cluster::check(&client()?).await?;
     }
     match command {
-        // These commands determine their own exit code.
+        // Some subcommands, such as `balsa lock`, determine their own exit code.
         Command::Lock(args) => return lock::lock(&client()?, output, args).await,
         Command::Elect(args) => return lock::elect(&client()?, output, args).await,
         Command::Diff(args) => return history::diff(&client()?, output, args).await,
@@ -187,12 +187,12 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Load(args) => load::run(&endpoints, &client()?, args, output).await?,
         Command::FailoverTest(args) => {
             if !args.processes {
-                client()?; // validates the endpoints
+                client()?; // building a client validates the endpoints
             }
             failover_test::run(&endpoints, args, output).await?;
         }
         Command::Bench(args) => {
-            client()?; // validates the endpoints
+            client()?; // building a client validates the endpoints
             bench::run(&endpoints, args, output).await?;
         }
         Command::BenchBaseline => {

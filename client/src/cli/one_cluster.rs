@@ -1,4 +1,5 @@
-//! Detects endpoints that belong to different clusters. Otherwise each run of the tool would use whichever responds first.
+//! Detects endpoints that belong to different clusters. Without this check, each run of `balsa` would use whichever
+//! cluster responds first.
 
 use super::error::CliError;
 use crate::Client;

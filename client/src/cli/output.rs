@@ -36,8 +36,8 @@ pub(super) struct Output {
 #[derive(Debug)]
 pub(super) struct OutputFailure {
     pub(super) error: io::Error,
-    /// Whether the lost output was the command's result, which makes the command fail. Otherwise it was only the
-    /// confirmation of a write that has succeeded anyway.
+    /// Whether the output that could not be written was the command's result, which makes the command fail. Otherwise
+    /// it was only the confirmation of a write that has succeeded anyway.
     pub(super) was_result: bool,
 }
 
@@ -59,7 +59,8 @@ impl Output {
         if self.is_terminal { terminal::visible(text) } else { text.into() }
     }
 
-    /// Like [`Output::text`], for text that may span lines.
+    /// Prepares user data that may span lines for standard output: on a terminal, escapes control characters other than
+    /// tabs and line breaks.
     pub(super) fn multiline<'a>(&self, text: &'a str) -> Cow<'a, str> {
         if io::stdout().is_terminal() { terminal::visible_lines(text) } else { text.into() }
     }
@@ -109,7 +110,7 @@ impl Output {
             Ok(()) => true,
             Err(error) => {
                 if error.kind() != io::ErrorKind::BrokenPipe {
-                    // Keep only the first error.
+                    // Keep only the first error from writing to standard output.
                     let _ = self.failure.set(OutputFailure { error, was_result: is_answer });
                 }
                 false
@@ -172,7 +173,7 @@ impl Output {
         });
     }
 
-    /// Formats the previous value, if any, to follow a receipt on a new line.
+    /// Formats a key's previous value, if any, to follow the confirmation of a write on a new line.
     fn previous(&self, item: Option<&Item>) -> String {
         item.map_or_else(String::new, |item| format!("\n{}", self.multiline(&value_text(item))))
     }
@@ -331,7 +332,8 @@ impl Output {
         match (self.format, problem) {
             (Format::Text, _) => self.to_stderr(&format!("balsa: {text}")),
             (Format::Json, Some(problem)) => {
-                // `Code` has no variants for access errors or for the codes of newer nodes.
+                // Print the error code as the node sent it: `Code` has no variants for access errors or for the codes
+                // of newer nodes.
                 let code = format!(r#""code":{}"#, json(&problem.code_text()));
                 self.to_stderr(&json(problem).replacen(r#""code":"other""#, &code, 1));
             }
@@ -342,7 +344,8 @@ impl Output {
     pub(super) fn render(&self, answer: &impl Serialize, text: impl FnOnce() -> String) -> String {
         match self.format {
             Format::Text => text(),
-            // JSON allows DEL, C1 controls and bidirectional marks unescaped. Escaping them does not change its meaning.
+            // JSON allows DEL, C1 controls and bidirectional marks unescaped. Escaping them for the terminal does not
+            // change the JSON's meaning.
             Format::Json => self.multiline(&json(answer)).into_owned(),
         }
     }
@@ -399,7 +402,7 @@ pub(super) fn backup_text(BackupAnswer { backup, bytes }: &BackupAnswer) -> Stri
     format!("complete: revision {revision}, {keys} keys, {bytes} bytes, cluster {cluster}")
 }
 
-/// Formats an item's value like [`value_text`], but on one line, for lists.
+/// Formats an item's value on one line, for lists.
 pub(super) fn value_line(item: &Item) -> String {
     on_one_line(value_text(item))
 }

@@ -11,7 +11,7 @@ const PREVIEW_KEYS: u32 = 10;
 /// The timeout of the optional read that finds the revision for the `balsa undo` hint.
 const HINT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Prints a range, page by page.
+/// Prints a range of keys, fetching the results page by page.
 pub(super) async fn range(client: &Client, output: &Output, args: RangeArgs) -> Result<(), CliError> {
     let mut request = client.range();
     if let Some(prefix) = args.prefix.or(args.prefix_option) {
@@ -76,8 +76,8 @@ pub(super) async fn delete_prefix(
         ));
         return Ok(());
     }
-    // Read the current revision for the undo hint. Errors are ignored: the caller may have permission to delete but not
-    // to read.
+    // Read the current revision, to suggest a `balsa undo` command afterwards. Errors are ignored: the caller may have
+    // permission to delete but not to read.
     let before = tokio::time::timeout(HINT_TIMEOUT, range().keys_only().limit(1).page()).await;
     let before = before.ok().and_then(Result::ok).flatten().map(|page| page.revision);
     let done = client.delete_prefix(prefix.as_str()).await?;

@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for each node's status when diagnosing the failure of another command.
 const OUTAGE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The refresh interval of `--watch`.
+/// The refresh interval of `balsa status --watch`.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The ANSI escape sequence that clears the terminal.
 const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J";
@@ -120,7 +120,8 @@ async fn query_all(client: &Client, format: Format) -> Poll {
         let is_given = given.contains(&address);
         given_left -= usize::from(is_given);
         match answered.and_then(|answer| parse::<NodeStatus>(&answer)) {
-            // Behind a port-forward, a member's address may lead to an unrelated cluster. Ignore such a response.
+            // Behind a port-forward, a member's address may lead to an unrelated cluster. Ignore responses from other
+            // clusters.
             Ok(report)
                 if !is_given && round.answers.iter().all(|it| it.state.cluster != report.state.cluster) => {}
             Ok(report) => {
@@ -186,7 +187,8 @@ fn describe_keys(members: &[Member], keys: &Keys) -> Option<String> {
     Some(groups.collect::<Vec<_>>().join("; "))
 }
 
-/// Returns the health verdict from a node's status. Older nodes send none, so it is then computed locally.
+/// Returns the cluster health verdict from a node's status. Older nodes send no verdict, so the client then computes
+/// it.
 fn verdict(NodeStatus { state, raw }: &NodeStatus) -> (Verdict, Vec<Finding>) {
     match Outlook::deserialize(raw) {
         Ok(Outlook { name: Some(name), verdict, findings, .. }) => {

@@ -21,7 +21,7 @@ pub(super) fn visible(text: &str) -> Cow<'_, str> {
     escaped(text, |_| false)
 }
 
-/// Escapes like [`visible`], but keeps tabs and line breaks.
+/// Escapes control characters and bidirectional marks for a terminal, but keeps tabs and line breaks.
 pub(super) fn visible_lines(text: &str) -> Cow<'_, str> {
     escaped(text, |rest| rest.starts_with(['\n', '\t']) || rest.starts_with("\r\n"))
 }
@@ -52,7 +52,7 @@ fn escaped(text: &str, keep: impl Fn(&str) -> bool) -> Cow<'_, str> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Token<'a> {
     Text(&'a str),
-    /// A number, `true`, `false` or `null`.
+    /// A JSON number, `true`, `false` or `null`.
     Word(&'a str),
     Sign(char),
 }
@@ -88,15 +88,16 @@ fn tokens(json: &str) -> impl Iterator<Item = Token<'_>> {
 /// The style of pretty-printed JSON.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum JsonStyle {
-    /// For a file: strings are left exactly as they are.
+    /// JSON for a file: strings are left exactly as they are.
     File,
-    /// For a terminal: control characters in strings are escaped.
+    /// JSON for a terminal: control characters in strings are escaped.
     Plain,
-    /// For a terminal: control characters are escaped, and tokens are coloured.
+    /// Coloured JSON for a terminal: control characters are escaped, and tokens are coloured.
     Coloured,
 }
 
-/// Returns the depth down to which `json` can be indented. Full indentation is quadratic in the depth.
+/// Returns the nesting depth down to which `json` can be indented within the size budget. The size of full indentation
+/// is quadratic in the depth.
 fn indented_depth_max(json: &str) -> usize {
     let (mut depth, mut indent_bytes) = (0usize, 0usize);
     for token in tokens(json) {

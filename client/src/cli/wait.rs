@@ -17,8 +17,8 @@ pub(super) async fn wait(
     timeout: Duration,
 ) -> Result<(), CliError> {
     let wanted = args.value.map(|value| value::json(value.into_bytes(), value::QUOTE_IT)).transpose()?;
-    // The last connection error, or `None` while the key's state is known. It distinguishes an outage from an unmet
-    // condition.
+    // The last connection error, or `None` while the key's state is known. On timeout, it tells a cluster outage from a
+    // key that never met the awaited condition.
     let last_failure = RefCell::new(Some(Cause::Deadline));
     let waiting = until(client, &args.key, wanted.as_deref(), args.absent, &last_failure);
     let waited = tokio::time::timeout(timeout, waiting).await;
@@ -90,7 +90,7 @@ async fn until(
                 Ok(WatchEvent::Put { item, .. }) => Some(item),
                 Ok(WatchEvent::Delete { .. }) => None,
                 Ok(WatchEvent::Progress { .. }) => continue,
-                Err(_) => break, // start over with a new read
+                Err(_) => break, // the watch failed: start over by reading the key
             };
             if fits(item.as_ref()) {
                 return Ok(item);

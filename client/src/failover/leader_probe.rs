@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The timeout for reading the probed node's status.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Polls one node, the leader at the time of [`LeaderProbe::connect`].
+/// A probe that polls the status of one node: the one that was the leader when [`LeaderProbe::connect`] was called.
 #[derive(Debug)]
 pub struct LeaderProbe {
     client: Client,
@@ -28,9 +28,10 @@ impl LeaderProbe {
         Ok(LeaderProbe { client: client.clone(), address: leader.client_address.clone(), before })
     }
 
-    /// Waits until the process follows a new leader (`true`), or until it stops answering or has restarted (`false`).
+    /// Waits until the former leader's process follows a new leader (`true`), or until it stops responding or has
+    /// restarted (`false`).
     ///
-    /// A process that exits within milliseconds of its handover may be missed.
+    /// A process that exits within milliseconds of its leadership handover may be missed.
     pub async fn saw_handover(&self) -> bool {
         while let Ok(now) = status(&self.client, &self.address).await {
             if self.has_new_leader(&now) {
@@ -41,7 +42,7 @@ impl LeaderProbe {
         false
     }
 
-    /// Returns whether a new process has taken the node's place, and has caught up with a new leader.
+    /// Returns whether the probed node has restarted as a new process, and has caught up with a new leader.
     pub async fn has_restarted(&self) -> bool {
         let now = status(&self.client, &self.address).await;
         now.is_ok_and(|now| self.has_new_leader(&now) && now.caught_up && !self.is_same_process(&now))

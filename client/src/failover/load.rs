@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// A handle to the running load.
+/// A handle to the failover test's running load generator.
 pub(super) struct Load {
     stop: watch::Sender<bool>,
     writes: JoinHandle<Vec<Write>>,
@@ -57,7 +57,7 @@ impl Load {
         Ok(Load { stop, writes: tokio::spawn(writes), reads: tokio::spawn(reads) })
     }
 
-    /// Stops starting operations, waits for those in flight, and returns the records of all.
+    /// Stops starting new operations, waits for those in flight, and returns the records of all operations.
     pub(super) async fn finish(self) -> Records {
         self.stop.send_replace(true);
         Records { writes: unwrap(self.writes.await), reads: unwrap(self.reads.await) }

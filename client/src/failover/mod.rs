@@ -57,7 +57,7 @@ pub struct Plan {
     pub strikes: u32,
     /// How long the load runs undisturbed before and after each kill.
     pub calm: Duration,
-    /// The time limit for electing a new leader, and for all members to recover before the next kill.
+    /// The time limit for electing a new leader, and for all members to recover before the leader is killed again.
     pub patience: Duration,
     /// The prefix of all keys that the test writes.
     pub prefix: String,
@@ -94,7 +94,7 @@ pub trait Striker {
     /// Injects the fault into `leader`, and resolves once the fault is in effect.
     fn strike(&mut self, leader: &Member) -> impl Future<Output = Result<(), String>> + Send;
 
-    /// Restores the node after the fault. May do nothing if a supervisor restarts the node.
+    /// Restores the former leader after the injected fault. May do nothing if a supervisor restarts the node.
     fn heal(&mut self, leader: &Member) -> impl Future<Output = Result<(), String>> + Send;
 }
 

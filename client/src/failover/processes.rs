@@ -105,10 +105,10 @@ impl Drop for Processes {
     fn drop(&mut self) {
         for node in &mut self.nodes {
             if let Some(child) = &mut node.child {
-                let _ = child.start_kill(); // it may have exited already
+                let _ = child.start_kill(); // the node's process may have exited already
             }
         }
-        let _ = std::fs::remove_dir_all(&self.folder); // best-effort cleanup
+        let _ = std::fs::remove_dir_all(&self.folder); // best-effort removal of the nodes' data
     }
 }
 

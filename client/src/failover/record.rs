@@ -16,10 +16,10 @@ pub(super) enum WriteResult {
 #[derive(Clone, Debug)]
 pub(super) struct Write {
     pub(super) key: String,
-    /// The value, a JSON number.
+    /// The value that was written, a JSON number.
     pub(super) value: u64,
     pub(super) wrote: WriteResult,
-    /// The time at which the client received the result.
+    /// The time at which the client received the write's result.
     pub(super) ended: Instant,
     pub(super) took: Duration,
 }
@@ -36,13 +36,13 @@ pub(super) struct Read {
 pub(super) enum ReadResult {
     /// The read returned the written value.
     Right,
-    /// The read missed the write or returned another value, which is a violation.
+    /// The read missed an acknowledged write or returned a different value, which is a consistency violation.
     Wrong(String),
     /// The read failed with this error.
     Failed(String),
 }
 
-/// The records of all operations of the load.
+/// The records of all reads and writes that the failover test issued.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Records {
     pub(super) writes: Vec<Write>,

@@ -32,21 +32,21 @@ pub struct Report {
     /// A description of each write whose key has a different version, value or revision than applying it once would
     /// give.
     pub twice: Vec<String>,
-    /// A description of each other violation: a write that exists although it was reported as not applied, or a read
-    /// during the load that missed an acknowledged write.
+    /// A description of each violation other than a lost or duplicated write: a write that exists although it was
+    /// reported as not applied, or a read during the load that missed an acknowledged write.
     pub untrue: Vec<String>,
     /// The number of writes with an unknown outcome that turned out to be applied.
     pub unknown_applied: u64,
-    /// The messages of the first few failed operations. Errors are not violations.
+    /// The error messages of the first few failed operations. A failed operation is not a consistency violation.
     pub first_errors: Vec<String>,
 }
 
 /// An interval of 50 ms or more without an acknowledged write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct Pause {
-    /// The start of the pause on this machine's clock, in milliseconds since the Unix epoch.
+    /// The start of the write outage on this machine's clock, in milliseconds since the Unix epoch.
     pub began_unix_ms: u64,
-    /// The length of the pause, in milliseconds.
+    /// The length of the write outage, in milliseconds.
     pub ms: u64,
 }
 
@@ -133,7 +133,8 @@ impl Report {
         report
     }
 
-    /// Returns a description of every violation. Failed operations are not violations; see [`Report::errors`].
+    /// Returns a description of every consistency violation. Failed operations are not violations; [`Report::errors`]
+    /// counts them.
     pub fn violations(&self) -> Vec<&str> {
         let all = self.lost.iter().chain(&self.twice).chain(&self.untrue);
         all.map(String::as_str).collect()

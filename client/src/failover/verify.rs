@@ -1,4 +1,5 @@
-//! Checks basic operations before the load, and reads back every write after it.
+//! Verification for the failover test: checks basic operations before the load runs, and reads back every write
+//! afterwards.
 
 use super::Failure;
 use super::load::deviation;
@@ -19,7 +20,7 @@ pub(super) struct Findings {
     pub(super) twice: Vec<String>,
     /// Writes that were reported as not applied, but exist.
     pub(super) phantom: Vec<String>,
-    /// The number of writes with an unknown outcome that exist.
+    /// The number of writes with an unknown outcome that turned out to be applied.
     pub(super) unknown_applied: u64,
 }
 
@@ -69,7 +70,7 @@ pub(super) async fn read_back(client: &Client, writes: &[Write]) -> Result<Findi
     Ok(all)
 }
 
-/// Deletes the keys that the load wrote.
+/// Deletes the keys that the failover test wrote.
 pub(super) async fn delete_all(client: &Client, writes: &[Write]) -> Result<(), Failure> {
     let mut deleters = JoinSet::new();
     for deleter in 0..READERS {

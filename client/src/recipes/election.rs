@@ -69,7 +69,7 @@ impl Leadership {
         self.0.lost()
     }
 
-    /// Resigns, and waits for the cluster to confirm it.
+    /// Resigns the leadership, and waits for the cluster to confirm the resignation.
     pub async fn resign(self) -> Result<(), WriteError> {
         self.0.release().await
     }

@@ -7,7 +7,7 @@ use balsa_wire::problem::Code;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// The number of keep-alives sent per TTL.
+/// The number of keep-alive requests sent during one TTL of a lease.
 pub(super) const RENEWALS_PER_TTL: u32 = 3;
 /// The pause before a failed keep-alive is retried.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -67,7 +67,7 @@ impl KeepAlive {
         self.runtime.spawn(work);
     }
 
-    /// Stops the keep-alives; the lease counts as lost from now on.
+    /// Stops renewing the lease, which counts as lost from now on.
     pub(super) fn stop(&self) {
         self.validity.end();
     }

@@ -50,7 +50,7 @@ impl KeptLease {
 
     /// Revokes the lease, and waits for the cluster to confirm it.
     pub async fn close(mut self) -> Result<(), WriteError> {
-        self.keep_alive.stop(); // from here on, its locks count as lost
+        self.keep_alive.stop(); // from here on, the lease's locks count as lost
         self.client.revoke_lease(self.lease()).await?;
         self.is_closed = true;
         Ok(())
@@ -69,7 +69,7 @@ impl Drop for KeptLease {
         self.keep_alive.stop();
         let (client, lease) = (self.client.clone(), self.lease());
         self.keep_alive.in_background(async move {
-            let _ = client.revoke_lease(lease).await; // on failure, the lease still expires
+            let _ = client.revoke_lease(lease).await; // if revoking fails, the lease still expires
         });
     }
 }

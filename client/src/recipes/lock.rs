@@ -38,7 +38,7 @@ pub struct LockRequest {
     ttl: Duration,
     wait: Duration,
     given_lease: Option<Arc<KeepAlive>>,
-    /// Whether the lease serves only this request, and is revoked if the request fails.
+    /// Whether the lease serves only this lock request, and is revoked if the request fails.
     is_lease_dedicated: bool,
     owner: Option<String>,
     invalid: Option<String>,
@@ -98,7 +98,7 @@ impl LockRequest {
         LockRequest { is_lease_dedicated: true, ..self.session(lease) }
     }
 
-    /// Sets a key to a value for as long as the lock is held, for others to read or watch.
+    /// Sets a key to a value for as long as the lock is held, so that other clients can read or watch the key.
     pub fn show(mut self, key: impl Into<String>, value: &(impl Serialize + ?Sized)) -> LockRequest {
         self.body.key = Some(key.into());
         match serde_json::value::to_raw_value(value) {
@@ -113,8 +113,8 @@ impl LockRequest {
             return Err(WriteError::NotApplied(Cause::Invalid(why)));
         }
         if !self.is_lease_dedicated || self.wait.is_zero() {
-            // Run in a task, so that the request completes even if the caller is cancelled. A lock that is then granted
-            // is dropped, and so released.
+            // Run the lock request in a task, so that it completes even if the caller is cancelled. A lock that is
+            // granted after cancellation is dropped, and so released.
             let acquiring = tokio::spawn(self.wait_for_grant(None));
             return acquiring
                 .await
@@ -123,8 +123,8 @@ impl LockRequest {
         if self.given_lease.is_some() {
             return self.wait_for_grant(None).await;
         }
-        // Renew the lease while waiting. If the caller dies or is cancelled, the lease ends and removes the queue
-        // entry.
+        // Renew the lease while waiting for the lock. If the caller dies or is cancelled, the lease ends, which removes
+        // the caller from the lock's queue.
         let own = self.client.session(self.ttl).await?;
         self.wait_for_grant(Some(own)).await
     }
@@ -157,7 +157,8 @@ impl LockRequest {
         Ok(Lock::new(self.client, self.name, held.token, keep_alive, own))
     }
 
-    /// Sends one request whose queue entry lasts for `wait`, and waits at most [`REQUEST_WAIT_MAX`] for the lock.
+    /// Sends one lock request that stays in the lock's queue for `wait`, and waits at most [`REQUEST_WAIT_MAX`] for the
+    /// response.
     async fn request(&self, lease: Option<u64>, wait: Duration) -> Result<LockAnswer, WriteError> {
         let body = AcquireLock {
             lease,
@@ -171,7 +172,8 @@ impl LockRequest {
             request.headers.push((header::OWNER, percent::encode_segment(short)));
         }
         request.server_wait = wait.min(REQUEST_WAIT_MAX);
-        // With a shared lease, even a request that does not wait can stay unfinished for long in `release_if_granted`.
+        // With a shared lease, even a lock request that does not wait can stay unfinished for a long time, while
+        // `release_if_granted` retries it.
         request.is_long_running = self.given_lease.is_some() || !wait.is_zero();
         let deadline = deadline(&self.client, request.server_wait);
         let transport = self.client.transport();
@@ -217,7 +219,8 @@ async fn release_if_granted(
                 .await
             {
                 Ok(answer) => return parse::<LockAnswer>(&answer).ok(),
-                Err((_, Cause::Problem(problem))) if problem.status < 500 => return None, // rejected, so not granted
+                // The lock request was rejected.
+                Err((_, Cause::Problem(problem))) if problem.status < 500 => return None,
                 Err(_) => tokio::time::sleep(PAUSE).await,
             }
         }
@@ -247,8 +250,8 @@ pub struct Lock {
     name: String,
     token: u64,
     keep_alive: Arc<KeepAlive>,
-    /// The time for which the lock is known to be held, extended by periodic reads. Keep-alives cannot confirm that,
-    /// because the lease survives a forced release.
+    /// The time for which the lock is known to be held, extended by periodic reads of the lock. Lease keep-alives
+    /// cannot confirm ownership, because the lease survives a forced release of the lock.
     ownership: Validity,
     /// The lease that was granted for this lock, unless the caller supplied one.
     own: Option<KeptLease>,
@@ -326,7 +329,7 @@ impl Lock {
         if let Some(own) = self.own.take() {
             self.is_released = true;
             return match own.close().await {
-                // The lease had already expired.
+                // The lock's lease had already expired, so the lock is no longer held.
                 Err(error) if error.cause().code() == Some(Code::LeaseNotFound) => Ok(()),
                 closed => closed,
             };
@@ -340,7 +343,7 @@ impl Lock {
 impl Drop for Lock {
     fn drop(&mut self) {
         if self.is_released || self.own.is_some() {
-            return; // already released, or released by dropping `own`
+            return; // the lock is already released, or dropping its lease `own` releases it
         }
         let (client, name, token) = (self.client.clone(), std::mem::take(&mut self.name), self.token);
         let lost = self.keep_alive.lost();

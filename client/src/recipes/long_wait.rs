@@ -14,15 +14,15 @@ use balsa_wire::leases::LockAnswer;
 use balsa_wire::problem::Code;
 use std::time::Duration;
 
-/// The longest time that one request waits for its response.
+/// The longest time that one lock request waits for its response.
 pub(super) const REQUEST_WAIT_MAX: Duration = Duration::from_secs(600);
-/// The longest wait that nodes accept for a queue entry with a lease: a year.
+/// The longest time that nodes let a request with a lease wait in a lock's queue: a year.
 const QUEUE_WAIT_MAX: Duration = Duration::from_secs(8_760 * 3_600);
-/// How often a waiter without a request in flight reads the lock.
+/// How often a client that waits for a lock polls the lock's state while it has no lock request in flight.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Waits up to `wait` for the lock `name`. `request` sends one request with the given wait. `dedicated_lease`: the lease of
-/// these requests, if nothing else uses it.
+/// Waits up to `wait` for the lock `name`. `request` sends one lock request with the given wait. `dedicated_lease` is
+/// the lease of those requests, if nothing else uses that lease.
 pub(super) async fn acquire<F: Future<Output = Result<LockAnswer, WriteError>>>(
     client: &Client,
     name: &str,
@@ -40,7 +40,8 @@ pub(super) async fn acquire<F: Future<Output = Result<LockAnswer, WriteError>>>(
         };
         let is_rejected = error.cause().problem().is_some_and(|problem| problem.status == 400);
         match (&error, dedicated_lease) {
-            _ if matches!(error.cause().code(), Some(Code::LockBusy | Code::LockLost)) => {} // the queue entry is gone
+            // No longer in the lock's queue.
+            _ if matches!(error.cause().code(), Some(Code::LockBusy | Code::LockLost)) => {}
             (WriteError::NotApplied(_), _) if is_rejected && wait > REQUEST_WAIT_MAX => {
                 wait_max = REQUEST_WAIT_MAX;
             }
@@ -54,7 +55,8 @@ pub(super) async fn acquire<F: Future<Output = Result<LockAnswer, WriteError>>>(
     }
 }
 
-/// Reads the lock until `lease` holds it. Returns `None` at `end`, or once the lease is certainly not in the queue.
+/// Polls the lock until `lease` holds it. Returns `None` at the deadline `end`, or once the lease is certainly not in
+/// the lock's queue.
 async fn poll(
     client: &Client,
     name: &str,

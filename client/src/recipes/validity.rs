@@ -8,31 +8,32 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// A deadline that a background task keeps extending. Dropping it stops the task.
+/// The deadline until which a lease or lock is known to be valid, which a background task keeps extending. Dropping
+/// this value stops the task.
 #[derive(Debug)]
 pub(super) struct Validity {
-    /// The end of the validity, or `None` once it is permanently lost.
+    /// The time until which the lease or lock is valid, or `None` once it is permanently lost.
     until: watch::Sender<Option<BootInstant>>,
     task: JoinHandle<()>,
 }
 
-/// The timing of renewals.
+/// The timing of the renewals of a lease or lock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Schedule {
     /// How long the lease or lock stays valid after a successful renewal.
     pub(super) ttl: Duration,
-    /// The time between renewals.
+    /// The time between two renewals of the lease or lock.
     pub(super) interval: Duration,
-    /// The pause after a renewal that failed.
+    /// The pause before a failed renewal of the lease or lock is retried.
     pub(super) retry_pause: Duration,
 }
 
-/// The result of one renewal.
+/// The result of one attempt to renew a lease or lock.
 pub(super) enum Renewal {
     Valid,
     /// The cluster reports that the lease or lock is gone.
     Lost,
-    /// The request failed, and may be retried.
+    /// The renewal request failed, and may be retried.
     Failed,
 }
 
@@ -53,12 +54,13 @@ impl Validity {
         Validity { until, task }
     }
 
-    /// Returns whether the validity has ended. Checks the clock too, because the task may not have run for a while.
+    /// Returns whether the lease or lock may have expired. Checks the clock too, because the renewal task may not have
+    /// run for a while.
     pub(super) fn is_lost(&self) -> bool {
         self.until.borrow().is_none_or(|until| until.left().is_zero())
     }
 
-    /// Resolves when no more than `time` of the validity is left.
+    /// Resolves when the lease or lock is known to be valid for no more than `time`.
     pub(super) fn ends_within(&self, time: Duration) -> impl Future<Output = ()> + Send + 'static + use<> {
         let mut deadline = self.until.subscribe();
         async move {
@@ -66,14 +68,15 @@ impl Validity {
                 let until = deadline.borrow().map(|until| until.before(time));
                 let Some(until) = until.filter(|until| !until.left().is_zero()) else { return };
                 tokio::select! {
-                    _ = deadline.wait_for(Option::is_none) => return, // also returns if the sender was dropped
+                    // Also returns if the channel's sender was dropped.
+                    _ = deadline.wait_for(Option::is_none) => return,
                     () = until.wait() => {} // a renewal may have moved the deadline
                 }
             }
         }
     }
 
-    /// Stops the renewals, and ends the validity.
+    /// Stops the renewals, and marks the lease or lock as lost.
     pub(super) fn end(&self) {
         self.task.abort();
         self.until.send_replace(None);
@@ -110,7 +113,7 @@ async fn renew_until_lost<F: Future<Output = Renewal>>(
                 until = sent.after(schedule.ttl);
                 shared.send_if_modified(|shared| {
                     *shared = shared.map(|_| until);
-                    false // waiters only need to be woken by a loss
+                    false // wake waiting tasks only if the lease or lock is lost
                 });
                 next = sent.after(schedule.interval);
             }

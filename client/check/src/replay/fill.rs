@@ -7,19 +7,19 @@
 use super::walk::{Contradiction, Mark, Walk};
 use crate::history::{Condition, Kind, Operation, Step};
 
-/// The candidate that stands for no further write.
+/// A sentinel candidate, which means that no further unknown-outcome write took effect.
 const NONE: usize = usize::MAX;
 
-/// A missing revision, and the writes that may have created it.
+/// A revision that appears in no response, and the unknown-outcome writes that may have created it.
 #[derive(Debug)]
 pub(super) struct Choice {
     mark: Mark,
-    /// The candidates that have not been tried yet, with the next one last.
+    /// The candidate writes that have not been tried yet, as a stack: the last one is tried next.
     left: Vec<usize>,
 }
 
 impl Walk<'_> {
-    /// Fills the current position with an unknown write.
+    /// Assigns a write with an unknown outcome to the revision that is being replayed.
     pub(super) fn fill(&mut self) -> Result<(), Contradiction> {
         let mut left = self.candidates();
         if self.position >= self.plan.end {
@@ -35,7 +35,7 @@ impl Walk<'_> {
 
     fn take(&mut self, at: usize) -> Result<(), Contradiction> {
         if at == NONE {
-            // The replay continues after this position.
+            // No further unknown-outcome write took effect, so skip to the last position of the replay.
             self.position = self.plan.writes.len() - 1;
             return Ok(());
         }
@@ -43,7 +43,7 @@ impl Walk<'_> {
         self.write(at)
     }
 
-    /// Returns whether the write deletes a key that was seen absent, or makes its deletion possible.
+    /// Returns whether the write deletes a key that a read found absent, or makes that key's deletion possible.
     fn may_explain_an_absence(&self, at: usize) -> bool {
         let plan = self.plan;
         let wanted = |key: usize| self.state[key].is_some() && self.left_absent(key).next().is_some();
@@ -51,7 +51,8 @@ impl Walk<'_> {
             Step::Delete { key, .. } => wanted(plan.key(key)),
             _ => false,
         };
-        // Any write may change whether the conditions of a transaction hold that then deletes the key.
+        // If a remaining unknown-outcome transaction can delete a key that was seen absent, any write may make that
+        // transaction's conditions hold.
         if plan.unknown.iter().any(|&other| match &plan.operation(other).kind {
             Kind::Txn(txn) => !self.used.contains(&other) && txn.steps().any(deletes_wanted),
             _ => false,
@@ -60,7 +61,8 @@ impl Walk<'_> {
         }
         let key = plan.key_of[at];
         match &plan.operation(at).kind {
-            // None of the remaining writes deletes a key that was seen absent.
+            // No remaining unknown-outcome transaction deletes a key that was seen absent, so only a transaction's puts
+            // can matter.
             Kind::Txn(txn) => txn.steps().any(|step| match step {
                 Step::Put { key, .. } => {
                     let key = plan.key(key);
@@ -82,8 +84,8 @@ impl Walk<'_> {
             && !self.used.contains(&at)
     }
 
-    /// Backtracks to the last choice that has an alternative, and takes it. Returns `None` if there is no such choice. On
-    /// success, the replay continues with the next position.
+    /// Backtracks to the last missing revision that has an untried candidate write, and tries that write. Returns
+    /// `None` if there is no such revision. On success, the replay continues with the next revision.
     pub(super) fn backtrack(&mut self) -> Option<Result<(), Contradiction>> {
         while let Some(mut choice) = self.choices.pop() {
             self.backtracked_at = self.backtracked_at.max(self.position);
@@ -100,13 +102,14 @@ impl Walk<'_> {
         None
     }
 
-    /// Returns the unknown writes that may have created the current position, with the best candidate last.
+    /// Returns the unknown-outcome writes that may have created the revision being replayed, with the best candidate
+    /// last.
     fn candidates(&self) -> Vec<usize> {
         let plan = self.plan;
         let due_ns = plan.due_ns[self.position];
         let called = plan.unknown.partition_point(|&at| plan.operation(at).call_ns <= due_ns);
         let seen = &plan.seen_keys[self.position];
-        // Whether no operation observed the key's current state after this position.
+        // Whether no operation observed the key's current state after the revision being replayed.
         let is_unseen = |key: usize| {
             let looked = self.state[key].as_ref().and_then(|(_, made)| plan.observers.get(&(key, *made)));
             looked.is_none_or(|observers| observers.max_call_ns <= due_ns)

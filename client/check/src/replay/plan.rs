@@ -1,4 +1,5 @@
-//! The replay plan: assigns each operation its position, and builds the indexes that the replay needs.
+//! The replay plan: assigns each operation its position (a revision relative to the start of the history), and builds
+//! the indexes that the replay needs.
 
 use crate::history::{Condition, History, Kind, Operation, Outcome, Step, Text};
 use crate::verdict::{Verdict, Violation};
@@ -8,7 +9,8 @@ use std::collections::HashMap;
 #[derive(Debug, Default)]
 pub(super) struct Observers {
     pub(super) operations: Vec<usize>,
-    /// The time of the latest call. The key's next change must come after it.
+    /// The latest call time of the operations that saw this state of the key. The key's next change must come after
+    /// that time.
     pub(super) max_call_ns: u64,
 }
 
@@ -17,40 +19,45 @@ pub(super) struct Observers {
 #[derive(Debug)]
 pub(super) struct Plan<'a> {
     pub(super) history: &'a History,
-    /// The key of each operation; `usize::MAX` if it has several.
+    /// The key index of each operation; `usize::MAX` if the operation has several keys.
     pub(super) key_of: Vec<usize>,
     pub(super) keys: Vec<Text>,
     pub(super) numbers: HashMap<&'a Text, usize>,
-    /// For each position, the write that created it, if a response says so. Position 0 is the initial state.
+    /// For each position (relative revision), the write that created it, if a response says so. Position 0 is the
+    /// initial state.
     pub(super) writes: Vec<Option<usize>>,
-    /// For each position, the operations that returned exactly that revision.
+    /// For each position (relative revision), the operations that returned exactly that revision.
     pub(super) exact: Vec<Vec<usize>>,
-    /// The operations that observed a state, indexed by its key and the position that created it.
+    /// The operations that observed a key's state, indexed by the key and the position (relative revision) that created
+    /// the state.
     pub(super) observers: HashMap<(usize, usize), Observers>,
-    /// For each position, the keys whose state from that position was observed. Only a transaction can account for several.
+    /// For each position (relative revision), the keys whose state created there was observed. Only a transaction can
+    /// account for several keys.
     pub(super) seen_keys: Vec<Vec<usize>>,
     /// For each key, the operations that found it absent and returned no revision, sorted by call time.
     pub(super) absent: Vec<Vec<usize>>,
     /// The writes with an unknown outcome, sorted by call time.
     pub(super) unknown: Vec<usize>,
-    /// Maps an unknown write to a position where a value was observed that only this write can have stored.
+    /// Maps an unknown-outcome write to a position (relative revision) with an observed value that only this write can
+    /// have stored.
     pub(super) reserved: HashMap<usize, usize>,
-    /// For each key, whether an unknown write may have changed it.
+    /// For each key, whether a write with an unknown outcome may have changed it.
     pub(super) is_open: Vec<bool>,
-    /// For each key, the earliest time at which an unknown write may have deleted it.
+    /// For each key, the earliest time at which a write with an unknown outcome may have deleted it.
     pub(super) may_be_deleted_ns: Vec<u64>,
-    /// For each position, the latest call of all writes known to be there or earlier.
+    /// For each position (relative revision), the latest call time of all writes known to be at or before it.
     pub(super) known_ns: Vec<u64>,
-    /// For each position, the earliest response of all operations there or later.
+    /// For each position (relative revision), the earliest response time of all operations at or after it.
     pub(super) due_ns: Vec<u64>,
-    /// For each key, the positions of its deletions, ascending.
+    /// For each key, the positions (relative revisions) at which it was deleted, ascending.
     pub(super) deletions: Vec<Vec<usize>>,
-    /// The positions of clears, ascending.
+    /// The positions (relative revisions) at which all keys were deleted, ascending.
     pub(super) clears: Vec<usize>,
-    /// The number of positions whose write is not known.
+    /// The number of revisions that no known write created.
     pub(super) gaps: usize,
-    /// The first position after all that responses mention. It is followed by one position for each remaining unknown write,
-    /// which is used only if a deletion must explain why a key is absent at the end.
+    /// The first position (relative revision) after all those that responses mention. It is followed by one position
+    /// for each remaining unknown-outcome write, which is used only if a deletion must explain why a key is absent at
+    /// the end.
     pub(super) end: usize,
 }
 
@@ -197,7 +204,7 @@ impl<'a> Plan<'a> {
             self.writes.resize(position as usize, None);
             self.writes.push(Some(at));
         }
-        // Revisions that were seen after the last known write were created by unknown writes, too.
+        // Revisions that were seen after the last known write must also come from writes with an unknown outcome.
         let seen = operations.iter().filter(|operation| operation.is_decided());
         let seen = seen.flat_map(|operation| [operation.revision, operation.key_revision]);
         let last = seen.flatten().max().unwrap_or(0).saturating_sub(self.history.from_revision);
@@ -281,7 +288,8 @@ impl<'a> Plan<'a> {
                 }
             }
         }
-        // Operations that saw the same state constrain each other least if they are ordered by call.
+        // Sort operations that saw the same state by call time, the order in which their timing is least likely to
+        // conflict.
         for observers in self.absent.iter_mut().chain(&mut self.exact) {
             observers.sort_by_key(|&at| self.history.operations[at].call_ns);
         }
@@ -296,7 +304,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Reserves an unknown write for a position if no other write can have stored the value that was observed there.
+    /// Reserves an unknown-outcome write for a revision if no other write can have stored the value that was observed
+    /// at that revision.
     fn reserve(&mut self) {
         let operations = &self.history.operations;
         let mut puts: HashMap<(usize, &Text), Option<usize>> = HashMap::new();
@@ -365,7 +374,8 @@ impl<'a> Plan<'a> {
         &self.history.operations[at]
     }
 
-    /// Returns whether the key may be deleted after position `after`, in time to be seen absent by `by_ns`.
+    /// Returns whether the key may be deleted after position (relative revision) `after`, early enough for a read to
+    /// find it absent by the time `by_ns`.
     pub(super) fn may_be_deleted(&self, key: usize, after: usize, by_ns: u64) -> bool {
         let next = |positions: &[usize]| {
             let at = positions.partition_point(|position| *position <= after);

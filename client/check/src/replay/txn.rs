@@ -1,4 +1,4 @@
-//! Replay of transactions. All steps of a transaction share one position.
+//! Replay of transactions in the linearizability checker. All steps of a transaction share one revision.
 
 use super::walk::{Contradiction, Walk};
 use crate::history::{Outcome, Step, Text, Txn};
@@ -44,7 +44,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Applies the transaction that creates the current position.
+    /// Applies the transaction that creates the revision being replayed.
     pub(super) fn write_txn(&mut self, at: usize, txn: &Txn) -> Result<(), Contradiction> {
         let operation = self.plan.operation(at);
         if operation.outcome == Outcome::Ok {

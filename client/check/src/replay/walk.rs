@@ -11,33 +11,33 @@ use crate::verdict::{Verdict, Violation};
 use crate::watch::Changes;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// An operation that contradicts the replay.
+/// An operation whose response or timing contradicts the replayed history.
 #[derive(Debug)]
 pub(super) struct Contradiction {
     pub(super) why: String,
     pub(super) culprit: usize,
-    /// No choice of unknown writes can resolve the contradiction.
+    /// Whether the contradiction is final: no other assignment of unknown-outcome writes to revisions can resolve it.
     pub(super) certain: bool,
-    /// A read of an absent key that was deferred for too long.
+    /// A read that found a key absent, and that the replay deferred to a later revision for too long.
     waited: Option<usize>,
 }
 
-/// The state of a key: its value, and the position that created it.
+/// The state of a key: its value, and the position (relative revision) that wrote the value.
 type KeyState = Option<(Text, usize)>;
 
 /// An entry of the undo log.
 #[derive(Debug)]
 enum Undo {
     Key(usize, KeyState, u64),
-    /// A key, and how many of the reads that saw it absent had a position.
+    /// A key, and how many of the reads that found it absent had been placed in the replay order.
     Settled(usize, usize),
     Early(usize),
-    /// A deferred read, and its previous entry in `Walk::deferred_at`.
+    /// A read that was deferred to a later revision, and its previous entry in `Walk::deferred_at`.
     Deferred(usize, Option<usize>),
     Used(usize),
 }
 
-/// A checkpoint, taken when the replay reaches a position.
+/// A checkpoint for backtracking, taken whenever the replay reaches a new revision.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Mark {
     position: usize,
@@ -50,37 +50,39 @@ pub(super) struct Mark {
 #[derive(Debug)]
 pub(super) struct Walk<'a> {
     pub(super) plan: &'a Plan<'a>,
-    /// The next position.
+    /// The next position (relative revision) to replay.
     pub(super) position: usize,
-    /// The earliest possible time for the next operation.
+    /// The earliest time at which the next replayed operation can have taken effect.
     pub(super) now_ns: u64,
     pub(super) state: Vec<KeyState>,
     /// For each key, the time since which it has had its current state.
     since_ns: Vec<u64>,
     present: u64,
-    /// All changes so far: position, key, and new value.
+    /// All changes replayed so far, each as position (relative revision), key, and new value.
     changed: Vec<(usize, usize, Option<Text>)>,
-    /// For each key, the length of the prefix of [`Plan::absent`] that has been positioned.
+    /// For each key, how many leading reads of [`Plan::absent`] have been placed in the replay order.
     settled: Vec<usize>,
-    /// Reads beyond that prefix that have been positioned too.
+    /// Reads of absent keys that were placed in the replay order early, beyond the prefix that `settled` counts.
     early: HashSet<usize>,
-    /// The latest position that each deferred read could have taken.
+    /// For each deferred read of an absent key, the latest position (relative revision) that it could have taken.
     deferred_at: HashMap<usize, usize>,
-    /// Pairs of a read and a position at which the read must not be deferred again.
+    /// Pairs of a read of an absent key and a position (relative revision) at which the replay must not defer that read
+    /// again.
     forced: HashSet<(usize, usize)>,
-    /// The unknown writes that have a position.
+    /// The unknown-outcome writes that have been assigned to a revision.
     pub(super) used: HashSet<usize>,
     pub(super) order: Vec<usize>,
     pub(super) choices: Vec<Choice>,
     undo: Vec<Undo>,
-    /// A checkpoint for each position so far.
+    /// A backtracking checkpoint for each revision replayed so far.
     pub(super) marks: Vec<Mark>,
-    /// The last position from which a choice was undone.
+    /// The last position (relative revision) from which the replay backtracked.
     pub(super) backtracked_at: usize,
     steps: usize,
 }
 
-/// Replays the plan, backtracking where that may help. Returns the changes at each revision.
+/// Replays the history in revision order, backtracking where that may resolve a contradiction. Returns the changes at
+/// each revision.
 pub(super) fn run(plan: &Plan<'_>) -> Result<Changes<Text, Text>, Box<Verdict>> {
     let mut walk = Walk::new(plan);
     let mut furthest: Option<(usize, Contradiction, Vec<usize>, String)> = None;
@@ -167,7 +169,7 @@ impl<'a> Walk<'a> {
             self.check_reads()?;
             self.position += 1;
         }
-        // The remaining reads of absent keys must fit the final state.
+        // Reads that found a key absent and are not yet ordered must be consistent with the store's final state.
         for key in 0..self.state.len() {
             let left = self.left_absent(key).find(|&at| {
                 self.state[key].is_some() || self.plan.operation(at).return_ns < Some(self.since_ns[key])
@@ -179,7 +181,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Checks the operations that returned exactly the current revision.
+    /// Checks the responses of the operations that returned exactly the revision being replayed.
     pub(super) fn check_reads(&mut self) -> Result<(), Contradiction> {
         let plan = self.plan;
         for &at in &plan.exact[self.position] {
@@ -243,7 +245,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Applies the write that creates the current position.
+    /// Applies the write that creates the revision being replayed.
     pub(super) fn write(&mut self, at: usize) -> Result<(), Contradiction> {
         let operation = self.plan.operation(at);
         let key = self.plan.key_of[at];
@@ -294,7 +296,7 @@ impl<'a> Walk<'a> {
     ) -> Result<(), Contradiction> {
         let plan = self.plan;
         for (key, value) in changes {
-            // All reads of the key's previous state precede this change.
+            // All reads of the key's previous state must be ordered before the write that changes the key.
             if let Some((_, made)) = &self.state[*key]
                 && let Some(observers) = plan.observers.get(&(*key, *made))
             {
@@ -327,12 +329,12 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Checks the reads that observed the state created at the current position.
+    /// Checks the reads that observed the key state which the revision being replayed has created.
     fn check_observers(&mut self, key: usize) -> Result<(), Contradiction> {
         let plan = self.plan;
         let Some(observers) = plan.observers.get(&(key, self.position)) else { return Ok(()) };
         for &at in &observers.operations {
-            // Operations with an exact revision are checked at that revision.
+            // Operations that returned an exact revision are checked when the replay reaches that revision.
             if plan.operation(at).revision.is_none() {
                 self.agrees(at, key)?;
                 self.order.push(at);
@@ -342,14 +344,15 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Returns the operations that saw the key absent and have no position yet, in order of call.
+    /// Returns the operations that found the key absent and are not yet placed in the replay order, sorted by call
+    /// time.
     pub(super) fn left_absent(&self, key: usize) -> impl Iterator<Item = usize> {
         let absent = self.plan.absent[key][self.settled[key]..].iter().copied();
         absent.filter(|at| !self.early.contains(at))
     }
 
-    /// Positions the reads that saw the key absent and cannot be deferred until its next deletion. Runs before the key is
-    /// created.
+    /// Places in the replay order the reads that found the key absent and cannot be deferred until its next deletion.
+    /// Runs before the key is created.
     fn settle_absent(&mut self, creator: usize, key: usize) -> Result<(), Contradiction> {
         let plan = self.plan;
         let mut push_ns = self.now_ns;
@@ -371,7 +374,7 @@ impl<'a> Walk<'a> {
             let operation = plan.operation(at);
             let (call_ns, return_ns) = (operation.call_ns, operation.return_ns.unwrap_or(u64::MAX));
             if call_ns > plan.due_ns[self.position] && plan.may_be_deleted(key, self.position, return_ns) {
-                // Later calls can only have later positions.
+                // This read belongs after the revision being replayed, and so do all reads that were called later.
                 break;
             }
             if self.early.contains(&at) {
@@ -403,7 +406,7 @@ impl<'a> Walk<'a> {
         Contradiction { waited: Some(at), ..self.contradiction(at, Some(key), why) }
     }
 
-    /// Advances the time to at least `instant_ns`, and checks that the operation had not returned by then.
+    /// Advances the replay's clock to at least `instant_ns`, and checks that the operation had not returned by then.
     pub(super) fn not_before(&mut self, at: usize, instant_ns: u64) -> Result<(), Contradiction> {
         self.now_ns = self.now_ns.max(instant_ns);
         self.in_time(at)
@@ -426,13 +429,15 @@ impl<'a> Walk<'a> {
         Err(Contradiction { certain, ..self.contradiction(at, None, why) })
     }
 
-    /// Creates a contradiction. It is certain if it concerns a key that no unknown write can have changed.
+    /// Records that an operation contradicts the replay. The contradiction is final if it concerns a key that no
+    /// unknown-outcome write can have changed.
     pub(super) fn contradiction(&self, culprit: usize, key: Option<usize>, why: String) -> Contradiction {
         let certain = key.is_some_and(|key| !self.plan.is_open[key]);
         Contradiction { why, culprit, certain, waited: None }
     }
 
-    /// Creates the contradiction for a position that no unknown write can have created.
+    /// Creates the contradiction for a revision that no response mentions and no unknown-outcome write can have
+    /// created.
     pub(super) fn unexplained_revision(&self) -> Contradiction {
         let plan = self.plan;
         let seen = plan.seen_keys[self.position].first();
@@ -447,7 +452,8 @@ impl<'a> Walk<'a> {
         self.contradiction(culprit, None, why)
     }
 
-    /// Describes the state of the operation's key, or gives the number of keys.
+    /// Describes the state of the operation's key for an error message, or gives the number of keys if the operation
+    /// has no single key.
     fn show(&self, at: usize) -> String {
         match self.state.get(self.plan.key_of[at]) {
             Some(Some((value, position))) => format!("{value} @{}", self.plan.revision(*position)),
@@ -466,8 +472,8 @@ impl<'a> Walk<'a> {
         changes
     }
 
-    /// Rewinds to a position, as if the replay had just reached it. Returns `false` if the replay must restart instead,
-    /// because an earlier choice was abandoned for a reason that may no longer hold.
+    /// Rewinds the replay to a position (relative revision), as if it had just been reached. Returns `false` if the
+    /// replay must restart instead, because an earlier choice was abandoned for a reason that may no longer hold.
     fn go_back(&mut self, position: usize) -> bool {
         if position <= self.backtracked_at {
             return false;
@@ -497,7 +503,7 @@ impl<'a> Walk<'a> {
         (self.position, self.now_ns) = (mark.position, mark.now_ns);
     }
 
-    /// Records that an unknown write has a position.
+    /// Records that an unknown-outcome write has been assigned to a revision.
     pub(super) fn make_used(&mut self, at: usize) {
         self.used.insert(at);
         self.undo.push(Undo::Used(at));

@@ -1,8 +1,8 @@
-//! Small histories, written by hand, each for one property.
+//! Linearizability checker tests on small hand-written histories, each for one property.
 
 use balsa_check::{Verdict, check, json_lines, picture};
 
-/// Reads `client op key value call return outcome…` in the project's format, one operation per line.
+/// Checks a history for linearizability. Each line is one operation in Balsa's JSON lines format.
 fn judge(lines: &[&str]) -> Verdict {
     check(&json_lines::read(&lines.join("\n")).expect("a history"))
 }
@@ -12,7 +12,7 @@ fn holds(lines: &[&str]) {
     assert!(matches!(verdict, Verdict::Linearizable { .. }), "{verdict:?}");
 }
 
-/// Asserts a violation with these words in its reason.
+/// Asserts that the history is not linearizable, and that the reported reason contains `words`.
 fn fails(lines: &[&str], words: &str) {
     match judge(lines) {
         Verdict::Violation(violation) => assert!(violation.why.contains(words), "{}", violation.why),
@@ -35,7 +35,7 @@ fn without_revisions() {
     holds(&[put, &read(r#","value":1"#, 20, 30), &read("", 0, 10)]);
     fails(&[put, &read("", 21, 25)], "no order explains `get a -> absent`");
     fails(&[put, &read(r#","value":1"#, 1, 9)], "no order explains");
-    // Two reads, the second of which returns an older value.
+    // Two consecutive reads during a write may see the old and then the new value, but not the reverse.
     holds(&[put, again, &read(r#","value":1"#, 31, 33), &read(r#","value":2"#, 34, 36)]);
     fails(&[put, again, &read(r#","value":2"#, 31, 33), &read(r#","value":1"#, 34, 36)], "no order explains");
 }
@@ -103,7 +103,7 @@ fn reads_stand_where_their_keys_revision_was() {
     let (one, two) = (r#","value":1"#, r#","value":2"#);
     holds(&[PUT, PUT_2, &read(1, one, 15, 35), &read(2, two, 31, 50)]);
     fails(&[PUT, PUT_2, &read(1, two, 15, 35)], "was 1");
-    // A stale read: it was called after the next write had been answered.
+    // A stale read: it started after the next write had been acknowledged.
     fails(&[PUT, PUT_2, &read(1, one, 41, 45)], "must come after");
     fails(&[PUT, PUT_2, &read(2, two, 1, 25)], "must come after");
     fails(&[PUT, PUT_2, &read(3, two, 50, 60)], "no operation created");
@@ -128,7 +128,7 @@ fn absent_reads_wait_for_a_deletion_that_comes_in_time() {
     fails(&[PUT, PUT_2, gone, wrong], "was 2");
 }
 
-/// Operations are recorded client by client, not ordered by time.
+/// The checker must accept operations that are recorded client by client instead of in time order.
 #[test]
 fn those_that_looked_at_one_revision_may_be_recorded_in_any_order() {
     let put = r#"{"client":1,"op":"put","key":"a","value":1,"call_ns":10,"return_ns":20,"outcome":"ok","revision":1}"#;
@@ -154,7 +154,8 @@ fn missing_revisions_are_the_work_of_unknown_writes() {
     let read_a = r#"{"client":2,"op":"get","key":"a","value":1,"call_ns":70,"return_ns":80,"outcome":"ok","key_revision":1}"#;
     holds(&[PUT, put_3, &lost("b", 15), read_b]);
     holds(&[PUT, put_3, &lost("b", 15), &lost("a", 15), read_a]);
-    // Only the write of `a` was called in time, and it was not seen.
+    // Only the write of `a` started early enough to create revision 2, but the later read of `a` does not see that
+    // write.
     fails(&[PUT, put_3, &lost("b", 65), &lost("a", 15), read_a], "");
     fails(&[PUT, put_3, &lost("b", 61)], "revision 2");
     let clear =
@@ -163,7 +164,8 @@ fn missing_revisions_are_the_work_of_unknown_writes() {
     holds(&[PUT, put_3, &lost("a", 15), &lost("b", 15), clear]);
 }
 
-/// The second candidate for a missing revision is right, but only if a read that saw nothing gets an early place.
+/// The second candidate write for a missing revision is the right one, but only if a read that found its key absent is
+/// ordered early.
 #[test]
 fn a_second_guess_and_an_early_place() {
     holds(&[
@@ -189,7 +191,7 @@ fn conditions_on_revisions() {
     fails(&[PUT, &swap(1, r#""condition_failed","key_revision":1"#)], "was 1");
 }
 
-/// What is known about one key's deletion holds for all keys deleted with it.
+/// A clear deletes all keys atomically, so a time bound on one key's deletion holds for all keys.
 #[test]
 fn a_clear_is_one_instant() {
     let put_b = r#"{"client":1,"op":"put","key":"b","value":1,"call_ns":21,"return_ns":30,"outcome":"ok","revision":2}"#;
@@ -205,7 +207,8 @@ fn a_clear_is_one_instant() {
     fails(&[PUT, put_b, clear, still, &gone(90)], "absent");
 }
 
-/// `if` and the following fields, up to the answer.
+/// Returns a history line for a successful transaction request. `body` holds its JSON fields: conditions, steps and
+/// result.
 fn txn(body: &str, call: u64, back: u64, revision: u64) -> String {
     format!(
         r#"{{"client":4,"op":"txn",{body},"call_ns":{call},"return_ns":{back},"outcome":"ok","revision":{revision}}}"#
@@ -229,7 +232,7 @@ fn a_transaction_is_one_instant() {
     let two = r#","value":2"#;
     let done = txn(&swap(1, true), 30, 40, 2);
     holds(&[PUT, &done, &read("a", two, 50), &read("b", two, 60)]);
-    // One half of it was seen, and later the other half was not.
+    // A read sees the transaction's write of `a`, but a later read misses its write of `b`.
     fails(&[PUT, &done, &read("a", two, 31), &read("b", "", 37)], "the key existed");
     fails(&[PUT, &txn(&swap(7, true), 30, 40, 2)], "its conditions do not hold");
     fails(&[PUT, &txn(&swap(1, false), 30, 40, 1)], "its conditions hold");
@@ -258,7 +261,7 @@ fn a_transaction_without_an_answer_may_have_made_a_revision() {
     holds(&[PUT, lost]);
     holds(&[PUT, lost, &read("a", 8, 50), &read("b", 9, 60)]);
     fails(&[PUT, lost, &read("a", 8, 50), &absent("b", 60)], "");
-    // Its condition no longer held.
+    // The unknown-outcome transaction can have deleted `a`, because its condition no longer held after the second put.
     holds(&[PUT, PUT_2, lost, &absent("a", 60)]);
     fails(&[PUT, lost, &absent("a", 60)], "absent");
     let put_3 = r#"{"client":1,"op":"put","key":"c","value":3,"call_ns":50,"return_ns":60,"outcome":"ok","revision":3}"#;

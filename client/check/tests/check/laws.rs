@@ -1,5 +1,5 @@
-//! Laws for all histories: those of real executions are accepted, impossible ones are rejected, and for tiny histories the
-//! checks agree with trying all orders.
+//! Property tests of the linearizability checker: histories of real executions are accepted, impossible ones are
+//! rejected, and for tiny histories the checker agrees with trying all orders.
 
 use balsa_check::generate::{Options, generate};
 use balsa_check::model::{Model, StoreModel};
@@ -25,7 +25,8 @@ fn is_linearizable(verdict: &Verdict) -> bool {
     matches!(verdict, Verdict::Linearizable { .. })
 }
 
-/// Tries every order of all operations with a known outcome and any subset of the others.
+/// Decides linearizability by brute force: tries every order of all operations with a known outcome, plus any subset of
+/// those with an unknown outcome.
 fn brute_force(history: &History) -> bool {
     fn go<M: Model>(model: &mut M, left: &mut Vec<usize>, all: &[&Operation], state: &M::State) -> bool {
         if left.iter().all(|&at| all[at].outcome == Outcome::Unknown) {
@@ -54,7 +55,7 @@ fn brute_force(history: &History) -> bool {
     go(&mut model, &mut (0..all.len()).collect(), &all, &state)
 }
 
-/// Changes the value of a read; `false` if there is none.
+/// Changes the value that one read in the history returned. Returns `false` if the history has no read.
 fn change_a_read(history: &mut History, which: usize, value: &str) -> bool {
     let reads = history.operations.iter_mut().filter(|operation| operation.outcome == Outcome::Ok);
     let reads = reads.filter_map(|operation| match &mut operation.kind {
@@ -102,7 +103,7 @@ proptest! {
         }
     }
 
-    /// After any mutation of the responses, the checks must agree with a brute-force search.
+    /// After any mutation of a history's responses, the linearizability checks must agree with a brute-force search.
     #[test]
     fn tiny_histories_agree_with_brute_force(
         options in options(),
@@ -118,8 +119,8 @@ proptest! {
         prop_assert_eq!(is_linearizable(&verdict), expected, "{:?}", verdict);
     }
 
-    /// After moving an operation in time or changing what it read: if the replay accepts a history, so must the search. If
-    /// only revisions are decisive (except for conditional writes), the replay must reject what trying all orders rejects.
+    /// After one operation is moved in time, the replay may accept the history only if a brute-force search accepts it
+    /// too. If nothing was moved, the replay must accept the history.
     #[test]
     fn the_replay_accepts_only_what_is_linearizable(
         options in options(),

@@ -1,4 +1,5 @@
-//! The 108 histories of porcupine's tests with their verdicts, from the directory named by `BALSA_TESTDATA`.
+//! Checks the 108 test histories of the porcupine linearizability checker against their known verdicts. They are read
+//! from the directory named by `BALSA_TESTDATA`.
 
 use balsa_check::{Verdict, check, foreign};
 use std::path::PathBuf;

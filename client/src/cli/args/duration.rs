@@ -13,7 +13,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_millis(ms))
 }
 
-/// Parses a duration like [`duration`], but also accepts zero.
+/// Parses a duration with a unit, such as `5s`, and also accepts zero.
 pub(super) fn wait(text: &str) -> Result<Duration, String> {
     if parse_ms(text) == Some(0) { Ok(Duration::ZERO) } else { duration(text) }
 }

@@ -51,7 +51,7 @@ pub struct RateArgs {
 }
 
 impl RateArgs {
-    /// Returns `plan` with the rates, client count and timeout of these flags.
+    /// Returns `plan` with the request rates, client count and timeout from the command line flags.
     pub fn plan(&self, plan: Plan) -> Plan {
         Plan {
             clients: self.clients,

@@ -87,7 +87,8 @@ impl Args {
 }
 
 impl Command {
-    /// Returns whether the command must not run if the endpoints belong to different clusters. `status` reports that itself.
+    /// Returns whether the command must not run if the endpoints belong to different clusters. `balsa status` is
+    /// exempt, because it reports such a mismatch itself.
     pub(super) fn needs_one_cluster(&self) -> bool {
         match self {
             Command::Backup(args) => !args.verify,

@@ -26,7 +26,7 @@ impl Args {
         let mut args = Args::from_arg_matches(&matches)?;
         let from_variable = matches.value_source("endpoints") == Some(ValueSource::EnvVariable);
         if from_variable && address::endpoints(&args.endpoints).next().is_none() {
-            args.endpoints = ENDPOINTS.to_owned(); // treat an empty variable as unset
+            args.endpoints = ENDPOINTS.to_owned(); // treat an empty `BALSA_ENDPOINTS` as unset
         }
         Ok(args)
     }
@@ -68,14 +68,15 @@ fn matches(line: &[OsString]) -> Result<ArgMatches, Error> {
         let lacks_value =
             matches!(error.get(ContextKind::InvalidValue), Some(ContextValue::String(value)) if value.is_empty());
         let may_be_value = match error.kind() {
-            // `-5` may be a value, but `--if-absnt` is a mistyped option.
+            // An unknown argument such as `-5` may be a value, but one that resembles an option, such as `--if-absnt`,
+            // is a typo.
             ErrorKind::UnknownArgument => error.get(ContextKind::SuggestedArg).is_none(),
             // clap reads the values `-old` and `-headless` as `-o ld` and `-h`, and rejects `--value -5`.
             ErrorKind::InvalidValue | ErrorKind::DisplayHelp => true,
             _ => false,
         };
         let read = may_be_value.then(|| with_dashes().try_get_matches_from(line).ok()).flatten();
-        // In `--value --ttl=5s`, the value is missing: `--ttl=5s` must not be taken for it.
+        // In `--value --ttl=5s`, the value is missing: the option `--ttl=5s` must not be parsed as the value.
         let value = |read: &ArgMatches| read.subcommand()?.1.get_one::<String>("value").cloned();
         let is_option = |read: &ArgMatches| value(read).is_some_and(|value| value.starts_with("--"));
         read.filter(|read| !(lacks_value && is_option(read))).ok_or(error)

@@ -96,7 +96,8 @@ fn etcd(text: &str) -> anyhow::Result<Vec<Item>> {
     range.kvs.into_iter().map(load).collect()
 }
 
-/// Returns an item with the empty content type, in the form in which a node would report it.
+/// Builds an imported item from a base64 value, with an empty content type and in the form in which a node would report
+/// it.
 fn bytes_item(key: String, encoded: Option<String>) -> anyhow::Result<Item> {
     let bytes = base64::decode(encoded.as_deref().unwrap_or_default());
     let bytes = bytes.with_context(|| format!("the value of `{key}` is not valid base64"))?;
@@ -110,7 +111,7 @@ fn has_fields(object: &RawValue, names: &[&str]) -> bool {
     fields.is_ok_and(|fields| names.iter().all(|name| fields.contains_key(*name)))
 }
 
-/// Names a JSON object that wraps its keys and values in an envelope.
+/// Identifies a known foreign JSON format that wraps its keys and values in an envelope, and returns the format's name.
 fn json_format(fields: &Fields<'_>) -> Option<&'static str> {
     let has = |names: &[&str]| names.iter().all(|name| fields.contains_key(*name));
     let lists = |field: &str, names: &[&str]| {
@@ -135,7 +136,7 @@ fn json_format(fields: &Fields<'_>) -> Option<&'static str> {
     formats.into_iter().find_map(|(matches, what)| matches.then_some(what))
 }
 
-/// Names a text format by the file's extension or first line.
+/// Identifies a known foreign text format by the file's extension or first line, and returns the format's name.
 fn text_format(text: &str, file: &Path) -> Option<&'static str> {
     let extension = file.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));

@@ -12,7 +12,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
-/// Fields that describe the exporting store, and are ignored on import.
+/// Fields of an exported item that describe its state in the exporting store, and are ignored on import.
 const METADATA: [&str; 5] = ["revision", "create_revision", "version", "lease", "ttl_ms"];
 
 type Fields = BTreeMap<String, Box<RawValue>>;
@@ -33,7 +33,8 @@ pub(super) fn write(items: &[Item]) -> String {
     items.iter().map(line).collect()
 }
 
-/// Returns whether the first line is an object with a `key`, and has a revision or is followed by further lines.
+/// Detects the `items` file format: the first line is a JSON object with a `key`, and has a revision or is followed by
+/// further lines.
 pub(super) fn is_detected(text: &str) -> bool {
     let mut lines = text.lines().filter(|line| !line.trim().is_empty());
     let first = lines.next().and_then(|line| serde_json::from_str::<BTreeMap<String, IgnoredAny>>(line).ok());

@@ -15,7 +15,8 @@ pub(super) fn write(items: &[Item]) -> String {
     pretty(&format!("{{{}}}", fields.join(",")), JsonStyle::File) + "\n"
 }
 
-/// Parses an object. A value that spans lines is compacted, because its indentation belongs to the file.
+/// Parses a JSON object that maps keys to values. A value that spans lines is minified, because its indentation belongs
+/// to the file.
 pub(super) fn read(text: &str) -> anyhow::Result<Vec<Item>> {
     const INVALID: &str = "this is not a JSON object";
     let fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(text.trim()).context(INVALID)?;
