@@ -25,7 +25,7 @@ pub struct Txn {
     client: Client,
     request: TxnRequest,
     otherwise: bool,
-    /// A serialization error from building the transaction. If set, it is returned instead of sending the request.
+    /// A serialization error from building the transaction. If set, the error is returned and no request is sent.
     invalid: Option<String>,
 }
 
@@ -48,51 +48,52 @@ impl Txn {
         self
     }
 
-    /// Requires that the key was last modified at `revision`. Revision 0 means that the key does not exist.
+    /// Adds the condition that the key was last modified at `revision`. Revision 0 means that the key does not exist.
     pub fn if_revision(self, key: impl Into<String>, revision: u64) -> Txn {
         self.condition(Condition { key: Some(key.into()), revision: Some(revision), ..Condition::default() })
     }
 
-    /// Requires that the key has this version (its number of writes since creation). Version 0 means that the key does
-    /// not exist.
+    /// Adds the condition that the key has this version (its number of writes since creation). Version 0 means that the
+    /// key does not exist.
     pub fn if_version(self, key: impl Into<String>, version: u64) -> Txn {
         self.condition(Condition { key: Some(key.into()), version: Some(version), ..Condition::default() })
     }
 
-    /// Requires that the key exists.
+    /// Adds the condition that the key exists.
     pub fn if_exists(self, key: impl Into<String>) -> Txn {
         self.condition(Condition { key: Some(key.into()), exists: Some(true), ..Condition::default() })
     }
 
-    /// Requires that the key does not exist.
+    /// Adds the condition that the key does not exist.
     pub fn if_absent(self, key: impl Into<String>) -> Txn {
         self.condition(Condition { key: Some(key.into()), exists: Some(false), ..Condition::default() })
     }
 
-    /// Requires that the key's value equals the JSON serialization of `value`, byte for byte.
+    /// Adds the condition that the key's value equals the JSON serialization of `value`, byte for byte.
     pub fn if_value(mut self, key: impl Into<String>, value: &(impl Serialize + ?Sized)) -> Txn {
         let value = self.json(value);
         self.condition(Condition { key: Some(key.into()), value, ..Condition::default() })
     }
 
-    /// Requires that the lock `name` is held with this fencing token.
+    /// Adds the condition that the lock `name` is held with the fencing token `token`.
     pub fn if_lock(self, name: impl Into<String>, token: u64) -> Txn {
         self.condition(Condition { lock: Some(name.into()), token: Some(token), ..Condition::default() })
     }
 
-    /// Selects the branch that runs if all conditions hold, for the operations that follow. This is the default.
+    /// Adds the following operations to the transaction's success branch, which runs if all conditions hold. This
+    /// branch is the default.
     pub fn then(mut self) -> Txn {
         self.otherwise = false;
         self
     }
 
-    /// Selects the branch that runs if any condition fails, for the operations that follow.
+    /// Adds the following operations to the transaction's failure branch, which runs if any condition fails.
     pub fn otherwise(mut self) -> Txn {
         self.otherwise = true;
         self
     }
 
-    /// Adds an operation in the format of the HTTP API to the current branch.
+    /// Adds an operation in the format of the HTTP API to the transaction's current branch (`then` or `otherwise`).
     pub fn op(mut self, op: Op) -> Txn {
         let branch = if self.otherwise { &mut self.request.otherwise } else { &mut self.request.then };
         branch.push(op);

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 /// A watch connection that is silent for this long is considered dead, because nodes send progress events more often.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// The maximum backoff between consecutive connections that deliver no new events.
+/// The maximum backoff between consecutive watch connections that deliver no new events.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// An event of a watch.
@@ -30,7 +30,7 @@ pub enum WatchEvent {
     Put {
         /// The key and its new value.
         item: Item,
-        /// The previous value, if [`Watch::prev`] is set and the key existed.
+        /// The key's previous value, if [`Watch::prev`] is set and the key existed.
         prev: Option<Item>,
     },
     /// A key was deleted.
@@ -42,10 +42,10 @@ pub enum WatchEvent {
         /// The deleted value, if [`Watch::prev`] is set.
         prev: Option<Item>,
     },
-    /// All changes up to a revision have been delivered. A watch starts with this event, and repeats it periodically
-    /// while nothing changes.
+    /// A progress notification: all changes up to a revision have been delivered. A watch starts with this event, and
+    /// repeats it periodically while nothing changes.
     Progress {
-        /// The revision up to which the watch is complete.
+        /// The revision up to which the watch has delivered all changes.
         revision: u64,
     },
 }
@@ -63,7 +63,8 @@ impl WatchEvent {
 /// The reason why a watch has stopped.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum WatchError {
-    /// The next changes were compacted. Read the current values, then watch from the revision after them.
+    /// The changes that the watch would deliver next were compacted. Read the current values, then watch from the
+    /// revision after that read.
     #[error("the next changes were compacted; the oldest that can be watched is revision {}", .oldest_revision + 1)]
     Compacted {
         /// The oldest readable revision.
@@ -93,15 +94,15 @@ pub struct Watch {
     opening: JoinSet<Result<(Response, String), Cause>>,
     connection: Option<Connection>,
     ready: VecDeque<WatchEvent>,
-    /// The error to return once the events in `ready` have been delivered.
+    /// The error that ends the watch, to be returned once the buffered events in `ready` have been delivered.
     ended: Option<WatchError>,
     /// The ID of the watched cluster, from the first connection.
     cluster: Option<String>,
-    /// The last revision that was received completely.
+    /// The last revision whose events the watch has received completely.
     last: Option<u64>,
-    /// The number of events already delivered from the revision after `last`.
+    /// The number of events already delivered from the partly received revision that follows `last`.
     delivered: usize,
-    /// The number of consecutive connections that delivered nothing new, which determines the backoff.
+    /// The number of consecutive watch connections that delivered no new event, which determines the reconnect backoff.
     idle_connections: u32,
 }
 
@@ -162,7 +163,7 @@ impl Watch {
         }
     }
 
-    /// Starts with the changes of `revision` instead of the next change. The revision may be in the future.
+    /// Starts the watch with the changes of `revision` instead of the next change. The revision may be in the future.
     pub fn from(mut self, revision: u64) -> Watch {
         self.from = Some(revision);
         self
@@ -174,13 +175,13 @@ impl Watch {
         self
     }
 
-    /// Delivers only puts, and no deletions.
+    /// Makes the watch deliver only puts, and no deletions.
     pub fn puts(mut self) -> Watch {
         self.query.push("events=put".to_owned());
         self
     }
 
-    /// Delivers only deletions, and no puts.
+    /// Makes the watch deliver only deletions, and no puts.
     pub fn deletes(mut self) -> Watch {
         self.query.push("events=delete".to_owned());
         self
@@ -296,7 +297,7 @@ impl Watch {
                     serde_json::from_str(&received.data).map_err(wrong)?;
                 return Err(WatchError::Compacted { oldest_revision });
             }
-            _ => return Ok(()), // ignore event types of newer nodes
+            _ => return Ok(()), // ignore unknown event types, which newer nodes may send
         };
         let is_change = !matches!(event, WatchEvent::Progress { .. });
         // A connection's first progress event only reports its starting revision, so it does not reset the backoff.

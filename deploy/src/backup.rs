@@ -17,8 +17,8 @@ use std::path::Path;
 /// The number of bytes to receive between two progress messages.
 const PROGRESS_BYTES: u64 = 256 << 20;
 
-/// Chooses the slot to take the backup from. Prefers a healthy follower, to keep the load off the leader's disk, and
-/// falls back to the leader.
+/// Chooses the member to take the backup from, and returns its slot (Pod ordinal). Prefers a healthy follower, to keep
+/// the load off the leader's disk, and falls back to the leader.
 pub fn plan(observed: &Observed) -> Outcome<u32> {
     if observed.set.is_none() {
         return Err(Failure("there is no such StatefulSet".into()));
@@ -34,7 +34,7 @@ pub fn plan(observed: &Observed) -> Outcome<u32> {
     Ok(follower.map_or(leader.slot, |member| member.slot))
 }
 
-/// Streams a backup from the node at `ordinal` into `file`.
+/// Streams a backup from the node in the Pod with this ordinal into `file`.
 pub async fn execute(
     context: &Context,
     ordinal: u32,

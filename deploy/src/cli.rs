@@ -104,7 +104,8 @@ pub enum Command {
         /// Number of replicas to start after the recovery. Defaults to the current number
         #[arg(long)]
         replicas: Option<u32>,
-        /// Comma-separated slots whose volumes are lost or damaged. The recovery continues without their data
+        /// Comma-separated slots (Pod ordinals) whose volumes are lost or damaged. The recovery continues without their
+        /// data
         #[arg(long, value_delimiter = ',', value_name = "SLOTS")]
         give_up: Vec<u32>,
     },
@@ -138,7 +139,8 @@ pub async fn run(args: Args) -> Outcome<()> {
         context = context.discover().await?;
     }
     match args.command {
-        Command::Render(_) => Ok(()), // Handled before connecting, because rendering needs no cluster.
+        // `render` is handled before connecting to Kubernetes, because it needs no cluster.
+        Command::Render(_) => Ok(()),
         Command::Status { json } => status(&context, json).await,
         Command::Scale { replicas } => {
             let plan = scale::plan(&context.observe().await?, replicas)?;

@@ -23,7 +23,7 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
 pub const CONTAINER: &str = "balsa";
 /// The name of the StatefulSet that the chart and `render` create by default.
 pub const DEFAULT_NAME: &str = "balsa";
-/// The annotation that records the number of initial members. Every Balsa StatefulSet has it.
+/// The annotation that records the number of initial members. Every Balsa StatefulSet has this annotation.
 const INITIAL_SIZE: &str = "balsa.kv/initial-size";
 
 /// A Kubernetes client together with the namespace and name of the installation to manage.
@@ -69,17 +69,20 @@ impl Context {
 
     /// Creates a client from an explicit Kubernetes configuration.
     pub fn new(mut config: Config, namespace: String, name: String, port: u16) -> Outcome<Context> {
-        config.default_retry = false; // kube would retry non-idempotent requests too, and hide their errors.
+        // Disable the `kube` crate's own retries, which would repeat non-idempotent requests too, and hide their
+        // errors.
+        config.default_retry = false;
         let client =
             Client::try_from(config).map_err(|error| failed("create a Kubernetes client", &error))?;
         Ok(Context { client, namespace, name, port, api_timeout: API_TIMEOUT })
     }
 
-    /// Resolves the default name: if no StatefulSet has the configured name, switches to the only Balsa installation in
-    /// the namespace. Fails if there are several.
+    /// Finds the StatefulSet to manage: if none has the configured name, switches to the only Balsa installation in the
+    /// namespace. Fails if there are several installations.
     pub async fn discover(self) -> Outcome<Context> {
         let (sets, all) = (self.sets(), ListParams::default());
-        // Try the configured name first, so that the default works without permission to list StatefulSets.
+        // Try the configured StatefulSet name first, so that the default name works without permission to list
+        // StatefulSets.
         if self.send_idempotent("read the StatefulSet", || sets.get_opt(&self.name)).await?.is_some() {
             return Ok(self);
         }
@@ -209,7 +212,7 @@ impl Context {
         Ok(observed)
     }
 
-    /// Returns the name of the ConfigMap that holds the bootstrap mark.
+    /// Returns the name of the ConfigMap that holds the bootstrap mark (the record of which cluster was bootstrapped).
     pub fn mark_name(&self) -> String {
         format!("{}-founding", self.name)
     }
@@ -249,8 +252,8 @@ impl Context {
         })
     }
 
-    /// Converts a PersistentVolumeClaim if its name matches one of the StatefulSet's claim templates. Other claims are
-    /// ignored, because a user may keep a copy of a volume under a similar name.
+    /// Converts a PersistentVolumeClaim to a `Claim` if its name matches one of the StatefulSet's claim templates.
+    /// Other claims are ignored, because a user may keep a copy of a volume under a similar name.
     fn read_claim(&self, set: &StatefulSet, claim: &PersistentVolumeClaim) -> Option<Claim> {
         let name = claim.metadata.name.as_deref()?;
         let mut templates = set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten());
@@ -296,7 +299,8 @@ impl Context {
         self.send_idempotent(action, || sets.patch(&self.name, &how, &patch)).await.map(|_| ())
     }
 
-    /// Reads the bootstrap mark from its ConfigMap. Returns an empty mark if the ConfigMap does not exist.
+    /// Reads the bootstrap mark (the record of which cluster was bootstrapped) from its ConfigMap. Returns an empty
+    /// mark if the ConfigMap does not exist.
     pub async fn mark(&self) -> Outcome<BootstrapMark> {
         let (marks, name) = (self.marks(), self.mark_name());
         let mark = self.send_idempotent("read the bootstrap mark", || marks.get_opt(&name)).await?;
@@ -307,20 +311,21 @@ impl Context {
         Ok(BootstrapMark { cluster, given_up: given_up.collect(), successor })
     }
 
-    /// Records `cluster` as the installation's current cluster in the bootstrap mark, and clears the pending successor.
+    /// Records `cluster` as the installation's current cluster in the bootstrap ConfigMap, and clears the ID of the
+    /// cluster that a recovery was about to create.
     pub async fn set_mark(&self, cluster: &str) -> Outcome<()> {
         self.write_mark(json!({"cluster": cluster, "heir": null})).await
     }
 
-    /// Records the abandoned clusters in the bootstrap mark, so that nodes refuse to start on their volumes, together
-    /// with the `successor` cluster that is about to be created. Both go into one patch, because either alone would
-    /// mislead a later recovery.
+    /// Records the abandoned clusters in the bootstrap ConfigMap, so that nodes refuse to start on their volumes,
+    /// together with the `successor` cluster that is about to be created. Both values go into one patch, because either
+    /// alone would mislead a later recovery.
     pub async fn give_up(&self, given_up: &[String], successor: Option<&str>) -> Outcome<()> {
         self.write_mark(json!({"given_up": given_up.join(","), "heir": successor})).await
     }
 
-    /// Records in the bootstrap mark whether the restored data requires a cluster key, regardless of the settings. If
-    /// so, the restored member generates a key when none exists.
+    /// Records in the bootstrap ConfigMap whether the restored data requires a cluster key, regardless of the node's
+    /// settings. If so, the restored member generates a key when none exists.
     pub async fn set_needs_key(&self, needs_key: bool) -> Outcome<()> {
         self.write_mark(json!({"needs_key": needs_key.then_some("true")})).await
     }
@@ -360,7 +365,7 @@ impl Context {
         Ok(name)
     }
 
-    /// Deletes a Pod, with its normal grace period or, if `by_force` is set, with none.
+    /// Deletes a Pod with its normal grace period, or without a grace period if `by_force` is set.
     pub async fn delete_pod(&self, ordinal: u32, by_force: bool) -> Outcome<()> {
         let grace = DeleteParams { grace_period_seconds: by_force.then_some(0), ..DeleteParams::default() };
         let (pods, pod) = (self.pods(), self.pod_name(ordinal));

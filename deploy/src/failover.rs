@@ -39,23 +39,23 @@ pub struct Options {
 /// transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Forced {
-    /// Every deletion is graceful.
+    /// Every Pod deletion uses the normal grace period.
     None,
-    /// Only the last deletion is forced.
+    /// Only the last Pod deletion skips the grace period.
     Last,
-    /// Every deletion is forced.
+    /// Every Pod deletion skips the grace period.
     All,
 }
 
 impl Forced {
-    /// Returns whether deletion `number` (from 1) of `total` is forced.
+    /// Returns whether Pod deletion `number` (counted from 1) of `total` skips the grace period.
     fn includes(self, number: u32, total: u32) -> bool {
         self == Forced::All || (self == Forced::Last && number == total)
     }
 }
 
-/// Runs the test and prints its results. Fails if a write was lost or applied twice, if a request failed, or if the cluster
-/// does not recover.
+/// Runs the failover test and prints its results. Fails if a write was lost or applied twice, if a request failed, or
+/// if the cluster does not recover.
 pub async fn run(context: &Context, options: &Options) -> Outcome<()> {
     let mut progress = Progress::start();
     wait("the cluster to be ready", options.timeout, &mut progress, || check_stateful_set(context)).await?;
@@ -85,14 +85,14 @@ struct PodDeleter<'a> {
     options: &'a Options,
     client: Client,
     progress: Progress,
-    /// The number of deletions so far.
+    /// The number of Pod deletions so far.
     count: u32,
     pending: Option<Deletion>,
 }
 
 /// A deleted Pod that has not been replaced yet.
 struct Deletion {
-    /// The Pod's UID; `None` if the account may not read Pods.
+    /// The deleted Pod's UID; `None` if the service account may not read Pods.
     uid: Option<String>,
     probe: LeaderProbe,
     at: Instant,
@@ -147,7 +147,7 @@ impl PodDeleter<'_> {
     }
 }
 
-/// Repeats `check` until it succeeds. Its error describes the state, and is printed as progress.
+/// Repeats `check` until it succeeds. Each error from `check` describes the current state, and is printed as progress.
 async fn wait<F: Future<Output = Outcome<()>>>(
     what: &str,
     timeout: Duration,
@@ -209,7 +209,7 @@ fn require(condition: bool, otherwise: &str) -> Outcome<()> {
     if condition { Ok(()) } else { Err(Failure(otherwise.to_owned())) }
 }
 
-/// Reads a member's Pod. Returns `None` if the account may not read Pods.
+/// Reads a member's Pod. Returns `None` if the service account may not read Pods.
 async fn read_pod(context: &Context, slot: u32) -> Outcome<Option<Pod>> {
     let (pods, name) = (context.pods(), context.pod_name(slot));
     context.send_idempotent(&format!("read {name}"), || unless_forbidden(pods.get(&name))).await

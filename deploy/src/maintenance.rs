@@ -14,13 +14,14 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 
-/// The file that the command writes its report to. Kubernetes exposes it as the Pod's termination message.
+/// The file that the maintenance command writes its report to. Kubernetes exposes the file as the Pod's termination
+/// message.
 const REPORT: &str = "/dev/termination-log";
 /// The chunk size for streaming a file to the Pod's standard input.
 const SEND_BYTES: usize = 64 << 10;
 /// How long to wait for the Pod to exit and report its own error after a write to its standard input has failed.
 const SEND_FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the API server may be unreachable while waiting for a command that has no timeout.
+/// How long the API server may be unreachable while this tool waits for a maintenance command that has no timeout.
 const API_OUTAGE_MAX: Duration = Duration::from_secs(300);
 /// The interval between two polls of the maintenance Pod's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -43,14 +44,14 @@ pub(crate) struct MaintenancePod<'a> {
 }
 
 impl<'a> MaintenancePod<'a> {
-    /// Prepares a maintenance Pod for `claim`. The Pod's name does not end in an ordinal, so it cannot collide with a
-    /// Pod of the StatefulSet.
+    /// Prepares a maintenance Pod for the volume claim `claim`. The Pod's name does not end in an ordinal, so it cannot
+    /// collide with a Pod of the StatefulSet.
     pub(crate) fn new(context: &'a Context, ordinal: u32, claim: &'a str) -> MaintenancePod<'a> {
         MaintenancePod { context, name: format!("{}-{ordinal}-recover", context.name), ordinal, claim }
     }
 
-    /// Runs the command to completion and returns its report. The Pod is deleted afterwards, even if the command
-    /// failed.
+    /// Runs a `balsa-node` command in the maintenance Pod to completion, and returns its report. The Pod is deleted
+    /// afterwards, even if the command failed.
     pub(crate) async fn run(&self, arguments: &[&str], timeout: Duration) -> Outcome<String> {
         self.start(arguments, timeout, false).await?;
         let ended = self.wait_for_end(timeout).await;
@@ -58,7 +59,8 @@ impl<'a> MaintenancePod<'a> {
         outcome(&ended?)
     }
 
-    /// Runs the command like [`run`](Self::run), and streams the file `input` to its standard input.
+    /// Runs a `balsa-node` command in the maintenance Pod with the file `input` streamed to its standard input, and
+    /// returns its report. The Pod is deleted afterwards.
     pub(crate) async fn run_on(
         &self,
         arguments: &[&str],
@@ -95,7 +97,7 @@ impl<'a> MaintenancePod<'a> {
     }
 
     async fn start(&self, arguments: &[&str], timeout: Duration, has_input: bool) -> Outcome<()> {
-        self.remove(timeout).await?; // An interrupted run may have left its Pod behind.
+        self.remove(timeout).await?; // An interrupted earlier run may have left its maintenance Pod behind.
         let set = self.context.set().await?;
         let template = set.spec.and_then(|spec| spec.template.spec).unwrap_or_default();
         let mut pod = build_pod(&self.name, self.claim, self.member(), template, arguments)?;
@@ -105,7 +107,7 @@ impl<'a> MaintenancePod<'a> {
         let pods = self.context.pods();
         let made = self.context.create(&format!("create Pod {}", self.name), &pods, &pod).await;
         if made.is_err() {
-            // The Pod may exist despite the error, and nothing else would delete it.
+            // The Pod may have been created despite the error, and nothing else would delete it.
             let _ = self.remove(timeout).await;
         }
         made
@@ -221,7 +223,7 @@ impl<'a> MaintenancePod<'a> {
             if Instant::now() > until {
                 return Err(left);
             }
-            // The next poll detects a failed deletion.
+            // Ignore the error: if deleting the Pod failed, the next poll of its status detects that.
             let _ = self.send_idempotent("delete", || pods.delete(&self.name, &now)).await;
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -163,7 +163,8 @@ impl Context {
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broke)?;
         tokio::spawn(async move {
-            let _ = connection.await; // Connection errors surface when the response is read.
+            // Ignore the connection's result, because its errors surface when the response is read.
+            let _ = connection.await;
             drop(forwarder);
         });
         sender.send_request(request).await.map(Some).map_err(broke)

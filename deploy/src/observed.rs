@@ -16,7 +16,7 @@ pub struct Observed {
     pub pods: Vec<Pod>,
     /// The StatefulSet's volume claims, sorted by ordinal. Includes claims that no Pod currently uses.
     pub claims: Vec<Claim>,
-    /// The ID of the cluster that was bootstrapped in this installation, according to the bootstrap mark.
+    /// The ID of the cluster that was bootstrapped in this installation, according to the bootstrap ConfigMap.
     pub mark: Option<String>,
 }
 
@@ -26,7 +26,8 @@ pub struct Observed {
 pub struct BootstrapMark {
     /// The ID of the installation's current cluster.
     pub cluster: Option<String>,
-    /// The IDs of clusters that a recovery or restore abandoned, oldest first. Their nodes must never start again.
+    /// The IDs of clusters that a recovery or restore abandoned, oldest first. The nodes of those clusters must never
+    /// start again.
     pub given_up: Vec<String>,
     /// The ID of the cluster that a recovery was about to create (the ConfigMap key `heir`). If the recovery was
     /// interrupted, this cluster may exist on a volume that has not been inspected since.
@@ -65,7 +66,8 @@ pub struct Set {
     pub image: String,
     /// The revision of the latest Pod template (`status.updateRevision`).
     pub revision: String,
-    /// The Pod template revision of the last completed rollout. Pods below the partition stay at this revision.
+    /// The Pod template revision of the last completed rollout. Pods with an ordinal below the rolling update partition
+    /// stay at this revision.
     pub current_revision: String,
     /// The rolling update partition. Pods with a lower ordinal are not updated.
     pub partition: u32,
@@ -141,7 +143,8 @@ pub struct Claim {
 }
 
 impl Observed {
-    /// Returns the installation's namespace and name, which are used to build the commands that findings suggest.
+    /// Returns the installation's namespace and name, which are used to build the commands that health findings
+    /// suggest.
     pub fn place(&self) -> Place {
         Place::Kubernetes { namespace: self.namespace.clone(), stateful_set: self.name.clone() }
     }
@@ -248,7 +251,8 @@ mod tests {
         (deposed.last_index, deposed.members) = (900, installation(3, "0 1? 2?", Some(0)).members().to_vec());
         assert_eq!(seen.leader().map(|view| view.slot), Some(2));
         assert!(seen.is_healthy(3), "{}", seen.summary());
-        // Without a leader, a higher term also takes precedence over a longer log.
+        // When no node leads, the view with the higher Raft term still takes precedence over the view with the longer
+        // log.
         for pod in &mut seen.pods {
             pod.view.as_mut().unwrap().role = Role::Follower;
         }

@@ -21,7 +21,7 @@ impl Progress {
         Progress { started: Instant::now(), last: String::new() }
     }
 
-    /// Prints a progress message, unless it is identical to the previous one.
+    /// Prints a progress message, unless it is identical to the previous message.
     pub fn say(&mut self, what: &str) {
         if self.last != what {
             eprintln!("{:>5.1} s  {what}", self.started.elapsed().as_secs_f64());

@@ -28,7 +28,8 @@ use choice::{Choice, choose};
 use std::fmt;
 use std::time::Duration;
 
-/// The timeout for setting aside a volume listed in `--give-up`. It is short because the volume is probably gone.
+/// The timeout for archiving the data on a volume listed in `--give-up`. The timeout is short because the volume is
+/// probably gone.
 const GIVEN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A validated recovery plan. Its `Display` output is the dry run that the user sees.
@@ -38,7 +39,7 @@ pub struct Plan {
     pub claims: Vec<(u32, String)>,
     /// The last log position of each running node that responded.
     pub responding: Vec<LogPosition>,
-    /// The slots listed in `--give-up`, whose volumes are not inspected.
+    /// The member slots listed in `--give-up`, whose volumes are not inspected.
     pub given_up: Vec<u32>,
     /// The ordinal and request error of each node that appears to be running but did not respond.
     pub unreachable: Vec<(u32, String)>,
@@ -51,7 +52,7 @@ pub struct Plan {
 /// The end of a running node's Raft log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogPosition {
-    /// The node's slot.
+    /// The node's slot (Pod ordinal).
     pub slot: u32,
     /// The node's current term.
     pub term: u64,
@@ -247,7 +248,8 @@ pub async fn execute(
             progress.say(&format!(
                 "the volumes of cluster {cluster} form a quorum: no data is lost, and the cluster only needs a restart"
             ));
-            // An interrupted run may have marked this cluster as abandoned, so take it off that list.
+            // An interrupted recovery may have marked the cluster being restarted as abandoned, so remove it from the
+            // list of abandoned clusters.
             context.give_up(&mark.with_given_up(abandoned, Some(cluster)), mark.successor.as_deref()).await?;
             context.set_mark(cluster).await?;
         }
@@ -270,8 +272,8 @@ pub async fn execute(
     start_cluster(context, replicas, &stuck, timeout, progress).await
 }
 
-/// Scales a recovered or restored cluster up to `replicas`, and waits until every slot except the `stuck` ones is a
-/// healthy voter.
+/// Scales a recovered or restored cluster up to `replicas`, and waits until every member is a healthy voter, except
+/// those whose slots are listed in `stuck`.
 pub(crate) async fn start_cluster(
     context: &Context,
     replicas: u32,
@@ -338,7 +340,7 @@ async fn recover_volume(
     }
 }
 
-/// Lists the Pods that have not terminated, with advice on how to remove them.
+/// Lists the Pods that have not terminated, with advice on how to remove those Pods.
 fn describe_stuck_pods(observed: &Observed) -> String {
     let left: Vec<String> = observed.pods.iter().map(Pod::place).collect();
     format!(
@@ -390,7 +392,7 @@ mod tests {
                 (pod.view, pod.request_error) = (None, Some("pods/proxy is forbidden".into()));
             }
         };
-        // The cluster is healthy, but requests to the nodes are forbidden.
+        // The cluster is healthy, but this tool's requests to the nodes are forbidden.
         let mut unasked = installation(3, "0 1 2", Some(1));
         forbidden(&mut unasked);
         let why = refused(&unasked);
@@ -400,7 +402,7 @@ mod tests {
         forbidden(&mut unknown);
         let why = refused(&unknown);
         assert!(why.contains("no node is reachable") && why.contains("forbidden"), "{why}");
-        // A quorum responds, so an election is in progress.
+        // A quorum of nodes responds but none leads, so an election is in progress.
         let why = refused(&installation(3, "0 1 2?", None));
         assert!(why.contains("2 of 3 voters respond"), "{why}");
         // The cluster was scaled up from zero to fewer Pods than a quorum needs.

@@ -142,7 +142,8 @@ mod tests {
         objects.iter().find(|object| object["kind"] == kind).unwrap_or_else(|| panic!("no {kind}"))
     }
 
-    /// A Pod only becomes ready once there is a quorum, so DNS must also publish the Pods that are not ready.
+    /// A Pod only becomes ready once there is a quorum, so DNS must also publish unready Pods for the members to find
+    /// each other.
     #[test]
     fn members_find_each_other_before_they_are_ready() {
         let objects = read(RENDERED).unwrap();

@@ -25,7 +25,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-/// The slot whose volume receives the backup.
+/// The slot (Pod ordinal) whose volume receives the backup.
 const SLOT: u32 = 0;
 
 /// A validated restore plan. Its `Display` output is the dry run that the user sees.
@@ -133,7 +133,7 @@ pub async fn execute(
         }
     }
     let mark = context.mark().await?;
-    // No volume of the previous clusters is left.
+    // Mark the installation's previous clusters as abandoned, because none of their volumes is left.
     context.give_up(&mark.with_given_up(mark.cluster.iter().chain(&mark.successor), None), None).await?;
     context.set_needs_key(plan.may_have_roles).await?;
     let claim = context.ensure_claim(SLOT).await?;
@@ -150,8 +150,8 @@ pub async fn execute(
         progress.say(&format!("the tokens of {owners} are valid again; `balsa token delete` revokes them"));
     }
     if plan.may_have_roles {
-        // Start slot 0 alone, so that it can generate the cluster key. An empty node waits only a limited time for the
-        // key, and is rejected if it joins without one.
+        // Start Pod 0 alone, so that it can generate the cluster key. A node with an empty volume waits only a limited
+        // time for the key, and is rejected if it joins without the key.
         context.set_replicas(1).await?;
         progress
             .wait(context, &format!("slot {SLOT} to start"), timeout, |seen| seen.leader().is_some())
@@ -160,7 +160,8 @@ pub async fn execute(
     start_cluster(context, plan.replicas, &[], timeout, progress).await
 }
 
-/// Returns the reason why a volume's contents block the restore, if they do. `replicas` is only used in the message.
+/// Returns the reason why a volume's contents block the restore, or `None` if they do not. `replicas` is only used in
+/// the message.
 fn obstacle(ordinal: u32, look: &Outcome<RecoveryLook>, replicas: u32) -> Option<String> {
     Some(match look {
         Ok(RecoveryLook::Nothing { .. }) => return None,

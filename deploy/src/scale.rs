@@ -18,7 +18,7 @@ pub struct Plan {
     pub from: u32,
     /// The new number of replicas.
     pub to: u32,
-    /// An optional warning about the new size, printed before scaling.
+    /// An optional warning about the new cluster size, printed before scaling.
     pub advice: Option<String>,
 }
 
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn rejects_only_unsafe_scaling() {
-        // Columns: members, leader, current replicas, new replicas, expected advice or error.
+        // Test case columns: members, leader, current replicas, new replicas, expected advice or error.
         let table = [
             ("0 1 2", Some(0), 3, 5, Ok("")),
             ("0 1 2 3 4", Some(4), 5, 3, Ok("")),

@@ -9,7 +9,7 @@ use balsa_wire::verdict::{AT_RISK, Tone, Verdict};
 use serde::Serialize;
 use std::fmt;
 
-/// The severity of a finding.
+/// The severity of a finding (a problem or note in the status report).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
@@ -32,14 +32,14 @@ pub struct Finding {
     pub next: String,
 }
 
-/// One row of the status table: the state of a slot's Pod, member and volume.
+/// One row of the status table: the state of the Pod, the member and the volume with one ordinal.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Row {
-    /// The slot, which equals the Pod's ordinal.
+    /// The member's slot, which equals its Pod's ordinal.
     pub slot: u32,
     /// The ID of the member in this slot, if there is one.
     pub member: Option<String>,
-    /// `leader`, `voter` or `learner`. For a node that is not a member, this is its lifecycle phase.
+    /// The node's role: `leader`, `voter` or `learner`. A node that is not a member shows its lifecycle phase instead.
     pub role: String,
     /// The member's reachability from the leader: `healthy`, `silent` or `unknown`.
     pub health: String,
@@ -47,22 +47,22 @@ pub struct Row {
     pub lag: Option<u64>,
     /// The member's software version.
     pub version: Option<String>,
-    /// The state of the slot's Pod, such as `ready` or `stopping`.
+    /// The state of the member's Pod, such as `ready` or `stopping`.
     pub pod: String,
     /// The Kubernetes node that the Pod is scheduled on.
     pub on: Option<String>,
-    /// The capacity of the slot's volume, or the claim's state if it is not bound.
+    /// The capacity of the member's volume, or the state of its volume claim if the claim is not bound.
     pub volume: String,
 }
 
-/// The output of `status`.
+/// The output of the `status` command.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Report {
     /// The cluster's id, as reported by its nodes.
     pub cluster: Option<String>,
     /// The StatefulSet's desired number of Pods.
     pub replicas: Option<u32>,
-    /// The leader's slot.
+    /// The leader's slot (Pod ordinal).
     pub leader: Option<u32>,
     /// The current Raft term.
     pub term: Option<u64>,
@@ -70,9 +70,9 @@ pub struct Report {
     pub revision: Option<u64>,
     /// The overall health assessment, computed from the leader's view. `None` if there is no leader.
     pub verdict: Option<Verdict>,
-    /// One row for each slot.
+    /// The rows of the status table, one for each member slot.
     pub rows: Vec<Row>,
-    /// The findings, most severe first.
+    /// The detected problems and notes, most severe first.
     pub findings: Vec<Finding>,
 }
 
@@ -315,7 +315,8 @@ fn with_leader(
         let steps: Vec<String> =
             finding.steps.iter().map(|step| format!("{} `{}`", step.text, step.run)).collect();
         let severity = if is_critical { Severity::Critical } else { Severity::Warning };
-        // Print any known cause before the repair steps, because the last step may be to delete a volume.
+        // Print any known cause of a Pod's failure before the repair steps, because the last step may be to delete a
+        // volume.
         let causes = finding.slots.iter().filter_map(|slot| cause(observed.pod(*slot)?));
         let sentences: Vec<String> = std::iter::once(finding.sentence).chain(causes).collect();
         report(severity, sentences.join(" "), &steps.join(" "));
@@ -396,7 +397,8 @@ impl fmt::Display for Report {
         writeln!(f)?;
         let lines = self.findings.iter().map(ToString::to_string);
         let verdict = self.verdict.iter().map(|Verdict { tone, title, text }| match *tone {
-            // Omit the healthy headline if Kubernetes reports problems that the nodes cannot see.
+            // Omit the headline that calls the cluster healthy if Kubernetes reports problems that the nodes cannot
+            // see.
             Tone::Good if self.severity() > Severity::Note => text.clone(),
             _ => format!("{title} {text}"),
         });
@@ -443,7 +445,7 @@ mod tests {
 
     #[test]
     fn reports_findings_and_severities() {
-        // Columns: members, leader, replicas, expected severity, expected text in the report.
+        // Test case columns: members, leader, replicas, expected severity, expected text in the report.
         let table = [
             ("0 1 2", Some(0), 3, Severity::Note, ""),
             (

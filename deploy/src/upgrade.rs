@@ -22,11 +22,11 @@ use std::time::{Duration, Instant};
 /// The next step of an upgrade.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Set the new image, with a partition that holds back all Pods.
+    /// Set the new image, with a rolling update partition so high that no Pod is updated yet.
     SetImage,
     /// Transfer leadership to another member.
     TransferLeadership {
-        /// The slot of the member that becomes leader.
+        /// The slot (Pod ordinal) of the member that becomes leader.
         slot: u32,
         /// The ID of the member that becomes leader.
         id: String,
@@ -36,12 +36,12 @@ pub enum Step {
         /// The ordinal of the Pod to delete.
         ordinal: u32,
     },
-    /// Lower the partition, so that Kubernetes updates the next Pod.
+    /// Lower the StatefulSet's rolling update partition, so that Kubernetes updates the next Pod.
     UpdatePod {
-        /// The new partition, which is the ordinal of the Pod to update.
+        /// The new rolling update partition, which is the ordinal of the Pod to update.
         ordinal: u32,
     },
-    /// Reset the partition to 0, because all Pods already run the new image.
+    /// Reset the StatefulSet's rolling update partition to 0, because all Pods already run the new image.
     ResetPartition,
     /// Wait for the described condition, because a Pod is being replaced or a member is unhealthy.
     Wait(String),
@@ -61,8 +61,8 @@ pub fn next(observed: &Observed, image: &str) -> Outcome<Step> {
     }
     if set.image != image {
         reject_bare_tag(image, &set.image)?;
-        // Start only if all members are healthy, because restarting a member of a degraded cluster may lose the quorum.
-        // A Pod that a previous upgrade broke is exempt, so that rollbacks are possible.
+        // Start the upgrade only if all members are healthy, because restarting a member of a degraded cluster may lose
+        // the quorum. A Pod that a previous upgrade broke is exempt, so that rollbacks are possible.
         let of_update = |pod: &&Pod| pod.revision == set.revision && set.revision != set.current_revision;
         let left = observed.pods.iter().filter(of_update).find(|pod| !pod.ready);
         let left = left.map(|pod| pod.ordinal);
@@ -116,7 +116,7 @@ pub fn next(observed: &Observed, image: &str) -> Outcome<Step> {
     if set.partition <= last {
         return Ok(Step::Wait(format!("Kubernetes to replace Pod {last}")));
     }
-    // Never update the leader's Pod. Ordinal 0 is updated last, so it leads while the other Pods are replaced.
+    // Never update the leader's Pod. Pod 0 is updated last, so it leads while the other Pods are replaced.
     let successor = if last == 0 { (1..set.replicas).find(|ordinal| updated(*ordinal)) } else { Some(0) };
     let leader = observed.leader().map(|view| view.slot);
     if let Some(successor) = successor
@@ -132,7 +132,7 @@ pub fn next(observed: &Observed, image: &str) -> Outcome<Step> {
     Ok(Step::UpdatePod { ordinal: last })
 }
 
-/// Returns whether the upgrade is a repair, which skips the health checks.
+/// Returns whether the upgrade is a repair of a degraded cluster, which skips the health checks.
 fn is_repair(observed: &Observed, image: &str, allow_degraded: bool) -> Outcome<bool> {
     let Some(set) = observed.set.as_ref().filter(|set| set.replicas > 0 && !set.being_deleted) else {
         return Ok(false);
@@ -144,7 +144,8 @@ fn is_repair(observed: &Observed, image: &str, allow_degraded: bool) -> Outcome<
     Ok((0..set.replicas).all(has_failed) || allow_degraded && !observed.is_healthy(set.replicas))
 }
 
-/// Sets the image without holding Pods back, replaces the failed Pods, and waits until Kubernetes has updated the others.
+/// Repairs a degraded cluster: sets the image for all Pods at once, replaces the failed Pods, and waits until
+/// Kubernetes has updated the remaining Pods.
 async fn repair(context: &Context, image: &str, timeout: Duration, progress: &mut Progress) -> Outcome<()> {
     progress.say(&format!("the cluster is degraded: setting the image to {image} for all Pods"));
     context.set_image(image, 0).await?;
@@ -182,7 +183,8 @@ fn reject_bare_tag(image: &str, current: &str) -> Outcome<()> {
 /// Runs the upgrade step by step. `timeout` applies to each wait.
 pub async fn execute(context: &Context, image: &str, allow_degraded: bool, timeout: Duration) -> Outcome<()> {
     let mut progress = Progress::start();
-    // Choose between repair and upgrade only once, because a normal upgrade also looks degraded between its steps.
+    // Choose between repairing a degraded cluster and a normal upgrade only once, because the cluster also looks
+    // degraded between the steps of a normal upgrade.
     let observed = progress.wait(context, "the state of the installation", timeout, |_| true).await?;
     if is_repair(&observed, image, allow_degraded)? {
         repair(context, image, timeout, &mut progress).await?;
@@ -257,7 +259,7 @@ mod tests {
     use super::*;
     use crate::sample::installation;
 
-    /// Simulates how Kubernetes and the nodes react to a step.
+    /// Simulates how Kubernetes and the nodes react to an upgrade step.
     fn simulate(observed: Observed, step: &Step, image: &str) -> Observed {
         let mut next = observed;
         let leader = next.leader().map(|view| view.slot);
@@ -359,7 +361,7 @@ mod tests {
         let mut two = stuck();
         two.pods[1].ready = false; // Pod 1 has the old image, so the upgrade did not cause its failure.
         assert!(matches!(next(&two, "balsa:1"), Ok(Step::Wait(_))));
-        // The rollback also waits if the second Pod fails after the image was reverted.
+        // A rollback also waits if a second Pod fails after the image was reverted.
         let set = two.set.as_mut().unwrap();
         (set.image, set.revision, set.partition) = ("balsa:1".into(), "old".into(), 3);
         let waits = next(&two, "balsa:1").unwrap();

@@ -28,7 +28,8 @@ async fn exit_codes_report_the_outcome_of_a_write() {
         (no_leader.clone(), "put a 1", 1),
         (Reply::Hang, "put a 1", 3),
         (Reply::Half, "put a 1", 0),
-        // These commands need the response, so losing it counts as an unknown outcome.
+        // Commands such as `lease grant` need the response's contents, so a truncated response counts as an unknown
+        // outcome.
         (Reply::Half, "lease grant 10s", 3),
         (Reply::Half, r#"txn {"then":[]}"#, 3),
         (Reply::problem(404, Code::KeyNotFound, None), "get a", 1),

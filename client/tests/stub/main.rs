@@ -235,7 +235,7 @@ async fn an_expired_session_of_locks_is_replaced_too() {
     assert!(stub.heads()[5].contains("balsa-session: 7:1:1\r\n"), "{:?}", stub.heads());
 }
 
-/// The cluster starts the TTL when it receives the keep-alive, which is before the client gets the response.
+/// The cluster restarts a lease's TTL when it receives the keep-alive, which is before the client gets the response.
 #[tokio::test]
 async fn a_lease_ttl_counts_from_when_the_keep_alive_was_sent() {
     let ttl = Duration::from_millis(1_200);
@@ -268,7 +268,7 @@ async fn a_watch_resumes_within_a_revision_without_duplicates() {
     assert!(stub.heads()[1].contains("last-event-id: 7\r\n"), "{:?}", stub.heads());
 }
 
-/// The node that the watch reconnects to may lag behind the previous one.
+/// The node that a watch reconnects to may lag behind the node that it was connected to before.
 #[tokio::test]
 async fn a_watch_resumes_after_the_last_complete_revision() {
     let gone =
@@ -295,7 +295,7 @@ async fn a_compacted_watch_reports_the_oldest_revision() {
     assert_eq!(watch.next().await.unwrap_err(), WatchError::Compacted { oldest_revision: 12 });
 }
 
-/// A proxy may deliver the last events and the final error in a single chunk.
+/// A proxy may deliver a watch's last events and its final error in a single chunk.
 #[tokio::test]
 async fn a_watch_delivers_buffered_events_before_its_error() {
     let gone = "id: 8\nevent: delete\ndata: {\"key\":\"a\",\"revision\":8}\n\n";
@@ -339,8 +339,8 @@ async fn a_lock_is_waited_for_beyond_the_time_of_other_requests() {
     assert_eq!(client.lock("l").wait(Duration::from_secs(5)).await.unwrap().token(), 4);
 }
 
-/// The cluster forgets a request long before a standby stops waiting. Sending it again would move the waiter to the
-/// back of the queue.
+/// The cluster forgets a lock request's ID long before a standby client stops waiting for the lock. Sending the request
+/// again would move the client to the back of the lock's queue.
 #[tokio::test]
 async fn a_long_wait_keeps_its_position_when_its_request_is_forgotten() {
     let granted = Reply::ok(r#"{"lease":3,"ttl_ms":600000}"#);
@@ -358,7 +358,7 @@ async fn a_long_wait_keeps_its_position_when_its_request_is_forgotten() {
     assert!(stub.heads()[5..].iter().all(|head| head.starts_with("GET /v1/locks/l ")), "{:?}", stub.heads());
 }
 
-/// Older nodes reject a wait of more than ten minutes.
+/// Older nodes reject a request to wait more than ten minutes for a lock.
 #[tokio::test]
 async fn a_long_wait_is_repeated_at_a_node_that_limits_it() {
     let granted = Reply::ok(r#"{"lease":3,"ttl_ms":600000}"#);
@@ -428,7 +428,7 @@ async fn a_foreign_server_among_the_endpoints_is_skipped() {
         let stranger = Stub::start([Reply::Whole(page)]).await;
         let events = Reply::events("event: progress\ndata: {\"revision\":3}\n\n");
         let node = Stub::start([put_done(), put_done(), put_done(), put_done(), events]).await;
-        // Repeat, because the client starts at a random endpoint.
+        // Repeat the test, because the client starts at a random endpoint.
         for _ in 0..4 {
             let addresses = [stranger.address(), node.address()];
             client(&addresses, LONG, ExactlyOnce::IdempotencyKey).put("a", &1).await.unwrap();
@@ -453,7 +453,8 @@ async fn a_watch_does_not_resume_in_another_cluster() {
     assert_eq!(watch.next().await.unwrap_err(), WatchError::OtherCluster("c2".to_owned()));
 }
 
-/// An attempt normally gets a third of the call's timeout, but these requests need more.
+/// One attempt normally gets a third of the call's timeout, but a large write and a request that is unsafe to repeat
+/// need more time.
 #[tokio::test]
 async fn a_slow_request_is_not_sent_twice() {
     let (timeout, late) = (Duration::from_secs(3), Duration::from_millis(1_500));
@@ -470,7 +471,7 @@ async fn a_slow_request_is_not_sent_twice() {
     assert!(removed.is_ok(), "{removed:?}");
 }
 
-/// An attempt times out when no data arrives, not merely because the response is slow.
+/// A request attempt times out when no data arrives, not merely because the response is slow.
 #[tokio::test]
 async fn a_slow_response_body_is_read_to_the_end() {
     let stub =

@@ -16,13 +16,13 @@ pub(crate) enum Reply {
     Close,
     /// Send this HTTP response after a delay.
     Late(String, Duration),
-    /// Send a success with this body, one byte at a time, with this pause between bytes.
+    /// Send a success response with the given body, one byte at a time, with the given pause between bytes.
     Slow(String, Duration),
     /// Never respond.
     Hang,
-    /// Send a success, and close the connection in the middle of its body.
+    /// Send a success response, and close the connection in the middle of its body.
     Half,
-    /// Send a success with part of its body, and then stall.
+    /// Send a success response with part of its body, and then stall.
     HalfThenSilence,
 }
 
@@ -86,7 +86,7 @@ pub(crate) struct Stub {
     script: Script,
 }
 
-/// The index of the request that gets the first reply, and the replies.
+/// The stub server's script: the index of the request that gets the first reply, and the list of replies.
 type Script = Arc<Mutex<(usize, Vec<Reply>)>>;
 
 impl Stub {
@@ -104,7 +104,7 @@ impl Stub {
         Stub { address, heads, script }
     }
 
-    /// Replaces the script, starting with the next request.
+    /// Replaces the stub server's scripted replies, starting with the next request.
     pub(crate) fn set_script(&self, script: impl Into<Vec<Reply>>) {
         *self.script.lock().unwrap() = (self.heads.borrow().len(), script.into());
     }

@@ -9,13 +9,14 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Right {
-    /// Read and watch keys.
+    /// Permission to read and watch keys.
     Read,
-    /// Write and delete keys.
+    /// Permission to write and delete keys.
     Write,
-    /// Acquire and release locks.
+    /// Permission to acquire and release locks.
     Lock,
-    /// All operations, including changes to the membership, roles and tokens. Requires an empty prefix.
+    /// Permission for all operations, including changes to the membership, roles and tokens. The granting rule must
+    /// have an empty prefix.
     Admin,
 }
 
@@ -71,7 +72,7 @@ pub struct Roles {
 pub struct RoleDeleted {
     /// The role's name.
     pub role: String,
-    /// Whether the role existed.
+    /// Whether the role existed before the delete request.
     pub deleted: bool,
 }
 
@@ -141,7 +142,7 @@ pub struct Whoami {
     pub roles: Vec<String>,
     /// Whether the caller is an administrator, with all permissions.
     pub admin: bool,
-    /// The rules that apply to the caller.
+    /// The access rules that apply to the caller.
     pub allow: Vec<Rule>,
     /// The time until the caller's token expires, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -156,8 +157,8 @@ pub struct Security {
     pub peers: Peers,
     /// The permissions of unauthenticated callers.
     pub anonymous: Anonymous,
-    /// The names of the cluster keys that the responding node accepts. The node uses the first key for its own
-    /// identity.
+    /// The names of the cluster keys (secrets shared by the nodes) that the responding node accepts. The node uses the
+    /// first key for its own identity.
     pub keys: Vec<String>,
 }
 
@@ -168,7 +169,7 @@ pub struct Security {
 pub enum Peers {
     /// Connections between nodes are not encrypted.
     Plain,
-    /// Connections use TLS with nodes that have the cluster key, and plaintext with the others.
+    /// Connections between nodes use TLS if the peer has the cluster key, and plaintext otherwise.
     Mixed,
     /// All connections between nodes use TLS.
     Tls,
@@ -212,7 +213,7 @@ pub struct AccessProblem {
     pub detail: String,
     /// The stable, machine-readable error code.
     pub code: AccessCode,
-    /// For a write: whether it was applied.
+    /// For a failed write request: whether the write was applied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outcome: Option<Outcome>,
     /// The permission that the caller lacks.

@@ -13,7 +13,7 @@ pub const PEER_PORT: u16 = 3300;
 /// Splits `HOST:PORT`, and removes the brackets from an IPv6 host. Returns `None` if the syntax is invalid or the port
 /// is 0.
 pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
-    const BYTES_MAX: usize = 253 + 6; // a DNS name and a port
+    const BYTES_MAX: usize = 253 + 6; // the longest DNS name, plus a colon and a port
     let (host, port) = address.rsplit_once(':')?;
     let (host, colons) = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
         Some(host) => (host, true),
@@ -45,7 +45,8 @@ pub fn endpoints(list: &str) -> impl Iterator<Item = &str> {
         .filter(|endpoint| !endpoint.is_empty())
 }
 
-/// Normalizes a user-supplied endpoint to `HOST:PORT`, like [`with_port`] with [`CLIENT_PORT`] as the default port.
+/// Normalizes a user-supplied endpoint to lowercase `HOST:PORT`. The port defaults to [`CLIENT_PORT`]; [`with_port`]
+/// lists the accepted forms.
 pub fn endpoint(text: &str) -> Result<String, String> {
     with_port(text, CLIENT_PORT)
 }

@@ -31,7 +31,7 @@ const KIND_HEADER: u8 = 1;
 const KIND_CHUNK: u8 = 2;
 const KIND_END: u8 = 3;
 
-/// The maximum length of a frame, in bytes. It is far above the size of the store's largest row.
+/// The maximum length of a backup frame, in bytes. The limit is far above the size of the store's largest row.
 const FRAME_BYTES_MAX: usize = 1 << 30;
 /// The maximum number of bytes to preallocate for a frame, because the frame's length field may be corrupt.
 const RESERVED_BYTES_MAX: usize = 1 << 20;
@@ -51,7 +51,8 @@ pub struct Header {
     pub index: u64,
     /// The cluster's clock when the backup was taken, in milliseconds.
     pub time_ms: u64,
-    /// The cluster's feature level. The build that restores the backup must support it.
+    /// The cluster's feature level (its replicated feature version). The build that restores the backup must support
+    /// that level.
     pub feature_level: u32,
     /// The digest of the state at `index`, in hexadecimal digits. All members have the same digest at that index.
     pub digest: String,
@@ -72,9 +73,9 @@ pub struct BackupAnswer {
 /// The size of a complete backup's content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Totals {
-    /// The number of chunks.
+    /// The number of data chunks in the backup.
     pub chunks: u64,
-    /// The total length of all chunks, in bytes.
+    /// The total length of the backup's data chunks, in bytes.
     pub bytes: u64,
 }
 
@@ -98,7 +99,8 @@ impl Writer {
         (writer, bytes)
     }
 
-    /// Returns the frame head for `chunk`. The caller writes the head, followed by the chunk.
+    /// Returns the frame head (checksum, kind and length) for a chunk of backup data. The caller writes the head,
+    /// followed by `chunk`.
     ///
     /// # Panics
     /// If the chunk is longer than the maximum frame length.
@@ -157,11 +159,11 @@ pub enum BackupError {
         /// The backup's format version.
         found: u32,
     },
-    /// A frame is damaged.
+    /// A frame of the backup is damaged.
     Damaged {
         /// The byte offset of the damaged frame.
         at: u64,
-        /// A description of the check that failed.
+        /// A description of the integrity check that the frame failed.
         what: &'static str,
     },
     /// The backup is truncated.
@@ -222,15 +224,16 @@ pub fn mistaken(start: &[u8]) -> Option<String> {
 #[derive(Debug)]
 pub struct Reader {
     stage: Stage,
-    /// The bytes received so far of the current part: the file's start, a frame head or a payload.
+    /// The bytes received so far of the part being parsed: the backup's magic and format, a frame head or a frame's
+    /// payload.
     part: Vec<u8>,
-    /// The full length of the current part, in bytes.
+    /// The expected length of the part of the backup that is being parsed, in bytes.
     wanted: usize,
     /// The checksum of the previous frame.
     checksum: u64,
-    /// The offset of the current frame.
+    /// The byte offset of the current frame in the backup.
     frame_at: u64,
-    /// The number of bytes read.
+    /// The number of backup bytes consumed so far.
     taken: u64,
     totals: Totals,
     has_header: bool,
@@ -285,7 +288,8 @@ impl Reader {
         }
     }
 
-    /// Consumes and verifies all of `input`, discarding the chunks. Returns the header if `input` completes it.
+    /// Consumes and verifies all of `input`, discarding the data chunks. Returns the backup's header if its last byte
+    /// is in `input`.
     pub fn check(&mut self, mut input: &[u8]) -> Result<Option<Header>, BackupError> {
         let mut header = None;
         while let Some(piece) = self.take(&mut input)? {
@@ -312,7 +316,7 @@ impl Reader {
         }
     }
 
-    /// Parses the fully received current part, and advances to the next stage.
+    /// Parses the part of the backup that has just been fully received, and advances the parser to the next part.
     fn complete(&mut self) -> Result<Option<Piece>, BackupError> {
         let part = std::mem::take(&mut self.part);
         match self.stage {

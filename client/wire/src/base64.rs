@@ -3,24 +3,25 @@
 use ::base64::Engine as _;
 use ::base64::engine::general_purpose::STANDARD;
 
-/// Returns the encoded length of this many bytes.
+/// Returns the length of the base64 encoding of `bytes` bytes.
 pub const fn encoded_len(bytes: usize) -> usize {
     bytes.div_ceil(3) * 4
 }
 
-/// Encodes `bytes` and appends them to `text`.
+/// Encodes `bytes` as base64 and appends the result to `text`.
 pub fn append(bytes: &[u8], text: &mut Vec<u8>) {
     let start = text.len();
     text.resize(start + encoded_len(bytes.len()), 0);
     STANDARD.encode_slice(bytes, &mut text[start..]).expect("the buffer has the encoded length");
 }
 
-/// Encodes `bytes`.
+/// Encodes `bytes` as base64.
 pub fn encode(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// Decodes `text`. Returns `None` unless it is canonical: padded, without whitespace, and with all unused bits zero.
+/// Decodes base64. Returns `None` unless `text` is canonical: padded, without whitespace, and with all unused bits
+/// zero.
 pub fn decode(text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text).ok()
 }
@@ -31,7 +32,7 @@ mod tests {
 
     #[test]
     fn vectors() {
-        // RFC 4648 section 10.
+        // The base64 test vectors of RFC 4648 section 10.
         for (bytes, text) in [
             ("", ""),
             ("f", "Zg=="),

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 /// The lowest feature level at which a cluster, or a backup of it, can contain roles and tokens.
 pub const ACCESS_LEVEL: u32 = 3;
 
-/// The response to `GET /v1/cluster`: the responding node's view of the cluster. It is available even without a leader.
+/// The response to `GET /v1/cluster`: the responding node's view of the cluster. The node responds even without a
+/// leader.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterAnswer {
@@ -45,12 +46,12 @@ pub struct ClusterAnswer {
     /// The cluster's feature level at the node's applied index, or 0 if the node does not report it.
     #[serde(default)]
     pub feature_level: u32,
-    /// The reason why the cluster rejects writes that need space. Absent if the node knows of no such reason.
+    /// The reason why the cluster rejects writes that need storage space. Absent if the node knows of no such reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_full: Option<String>,
     /// The state of the responding node's store.
     pub store: StoreState,
-    /// The cluster's members, ordered by slot.
+    /// The cluster's members, ordered by slot (member number).
     pub members: Vec<Member>,
 }
 
@@ -115,7 +116,7 @@ pub enum Phase {
     Removed,
     /// The node is shutting down: it transfers leadership and finishes pending requests.
     Stopping,
-    /// A value that this build does not know.
+    /// A lifecycle phase that this build does not know, sent by a newer node.
     #[serde(other)]
     Other,
 }
@@ -133,7 +134,7 @@ pub enum Role {
     Leader,
     /// A member that replicates the log but does not vote.
     Learner,
-    /// A value that this build does not know.
+    /// A Raft role that this build does not know, sent by a newer node.
     #[serde(other)]
     Other,
 }
@@ -147,7 +148,7 @@ pub enum MembershipKind {
     Voter,
     /// The member replicates the log but does not vote.
     Learner,
-    /// A value that this build does not know.
+    /// A kind of membership that this build does not know, sent by a newer node.
     #[serde(other)]
     Other,
 }
@@ -164,7 +165,7 @@ pub enum Health {
     Unreachable,
     /// The responding node has no current report about the member from a leader.
     Unknown,
-    /// A value that this build does not know.
+    /// A health state that this build does not know, sent by a newer node.
     #[serde(other)]
     Other,
 }
@@ -176,7 +177,7 @@ pub enum Health {
 pub struct AddMember {
     /// The new node's ID, which it generated itself: up to 16 hexadecimal digits, not 0.
     pub id: String,
-    /// The new member's slot. Defaults to the lowest free slot.
+    /// The new member's slot: its stable number in the cluster. Defaults to the lowest free slot.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub slot: Option<u32>,
     /// The address at which other nodes reach the new member, as `host:port`.
@@ -201,7 +202,7 @@ pub struct TransferLeadership {
 pub struct MembershipAnswer {
     /// The cluster's ID.
     pub cluster: String,
-    /// The members after the change, ordered by slot.
+    /// The cluster's members after the change, ordered by slot (member number).
     pub members: Vec<MemberAddress>,
 }
 
@@ -235,10 +236,10 @@ pub struct ReadyAnswer {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Check {
-    /// The name of the check.
+    /// The name of the readiness check.
     pub name: String,
-    /// Whether the check passed.
+    /// Whether the readiness check passed.
     pub ok: bool,
-    /// A human-readable explanation of the result.
+    /// A human-readable explanation of the readiness check's result.
     pub detail: String,
 }

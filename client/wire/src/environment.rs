@@ -7,8 +7,8 @@ use std::ffi::OsString;
 
 const PREFIX: &str = "BALSA_";
 
-/// The names of all settings, without the prefix: first the node's, then the CLI's. A test in the node compares its
-/// settings with this list.
+/// The environment variable names of all settings, without the `BALSA_` prefix: first the node's, then the CLI's. A
+/// test in the node compares its settings with this list.
 const KNOWN: [&str; 63] = [
     "ADVERTISE",
     "BACKUP_BYTES_PER_SECOND",
@@ -76,8 +76,9 @@ const KNOWN: [&str; 63] = [
     "TOKEN_FILE",
 ];
 
-/// Known variables that are not settings, without the prefix: first those that the CLI sets for child processes, then
-/// those that the test suite uses. An entry that ends in `_` matches every name with that prefix.
+/// Known environment variables that are not settings, without the `BALSA_` prefix: first those that the CLI sets for
+/// child processes, then those that the test suite uses. An entry that ends in `_` matches every name that starts with
+/// the entry.
 const OTHERS: &str = "LEADER_ LOCK_TOKEN \
     BLESS CLI DEPLOY ETCD IMAGE IMAGE_ KEEP_NAMESPACE MEMBERS MODEL_CASES MUTANT NODE PROMETHEUS \
     PROMTOOL RAFT_ RENEW_OPENAPI SCHEMATHESIS STORE_ TESTDATA TEST_ TORTURE_";
@@ -190,7 +191,7 @@ mod tests {
             ("ENDPOINT", Some("ENDPOINTS")),
             ("LOG_LEVEL", Some("LOG_FILTER")),
             ("PORT", Some("LISTEN")),
-            ("TIMEOUT_MS", None), // ambiguous
+            ("TIMEOUT_MS", None), // no suggestion, because several settings match
             ("PASSWORD", None),
         ] {
             assert_eq!(similar(name), meant, "{name}");

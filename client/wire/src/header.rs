@@ -1,8 +1,8 @@
 //! The names of Balsa's headers, in lower case, as HTTP libraries expect them.
 
-/// The cluster's ID. Every response from a cluster member has this header.
+/// The header with the cluster's ID. Every response from a cluster member has this header.
 pub const CLUSTER: &str = "balsa-cluster";
-/// The responding node's latest revision, which is at least the revision in the response body.
+/// The header with the responding node's latest revision, which is at least the revision in the response body.
 pub const REVISION: &str = "balsa-revision";
 /// The responding node's current Raft term.
 pub const TERM: &str = "balsa-term";
@@ -10,15 +10,15 @@ pub const TERM: &str = "balsa-term";
 pub const LEADER: &str = "balsa-leader";
 /// For stale reads: an upper bound on the age of the returned data, in milliseconds.
 pub const APPLIED_AGE_MS: &str = "balsa-applied-age-ms";
-/// `NUMBER:SEQ:LOWEST_UNFINISHED`: the session ID, the request's sequence number, and the lowest sequence number that
-/// has no response yet.
+/// The session header, `NUMBER:SEQ:LOWEST_UNFINISHED`: the session ID, the request's sequence number, and the lowest
+/// sequence number that has no response yet.
 pub const SESSION: &str = "balsa-session";
 /// The client's timeout in milliseconds, at least [`TIMEOUT_MS_MIN`]. The node responds before the timeout, so that the
 /// client learns the request's outcome.
 pub const TIMEOUT_MS: &str = "balsa-timeout-ms";
-/// The minimum for [`TIMEOUT_MS`].
+/// The minimum value of the [`TIMEOUT_MS`] header, in milliseconds.
 pub const TIMEOUT_MS_MIN: u64 = 1_000;
-/// The maximum for [`TIMEOUT_MS`]: seven digits.
+/// The maximum value of the [`TIMEOUT_MS`] header, in milliseconds: the largest seven-digit number.
 pub const TIMEOUT_MS_MAX: u64 = 9_999_999;
 /// A client-chosen request ID of 1 to 255 visible ASCII characters, which makes a write safe to retry.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";

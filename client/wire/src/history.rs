@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CompactRequest {
-    /// The oldest revision to keep readable. It must not be greater than the current revision.
+    /// The oldest revision to keep readable after the compaction. Must not be greater than the current revision.
     pub revision: u64,
 }
 
@@ -20,7 +20,8 @@ pub struct CompactAnswer {
     pub oldest_revision: u64,
 }
 
-/// The field that `?prev` adds to the data of a `put` event. The rest of the data is the key's new state, an [`Item`].
+/// The field that the `?prev` query parameter adds to a `put` watch event. The rest of the event's data is the key's
+/// new state, an [`Item`].
 #[derive(Clone, Debug, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Previous {
@@ -29,7 +30,7 @@ pub struct Previous {
     pub prev: Option<Item>,
 }
 
-/// The data of a `delete` event.
+/// The data of a `delete` watch event.
 #[derive(Clone, Debug, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeleteEvent {
@@ -37,16 +38,16 @@ pub struct DeleteEvent {
     pub key: String,
     /// The revision of the deletion.
     pub revision: u64,
-    /// With `?prev`: the key's state before it was deleted.
+    /// The key's state before it was deleted, if the watch request had `?prev`.
     #[serde(default)]
     pub prev: Option<Item>,
 }
 
-/// The data of a `progress` event.
+/// The data of a `progress` watch event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ProgressEvent {
-    /// All events up to this revision have been sent.
+    /// The revision up to which all of the watch's events have been sent.
     pub revision: u64,
 }
 

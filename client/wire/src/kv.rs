@@ -1,4 +1,4 @@
-//! Responses for single keys and sessions.
+//! HTTP API responses for single-key operations and client sessions.
 
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
@@ -14,7 +14,7 @@ pub struct Item {
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = serde_json::Value))]
     pub value: Option<Box<RawValue>>,
-    /// A raw value that is not UTF-8, in base64 (RFC 4648 section 4, padded).
+    /// A raw (non-JSON) value that is not valid UTF-8, in base64 (RFC 4648 section 4, padded).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<String>,
     /// The content type of a raw value; absent if the value is JSON.
@@ -54,7 +54,7 @@ pub struct PutAnswer {
     pub key: String,
     /// The revision of this write, which is the key's new revision.
     pub revision: u64,
-    /// With `?prev`: the previous value; absent or `null` if there was none.
+    /// The key's previous value, if the request had `?prev`. Absent or `null` if the key did not exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prev: Option<Item>,
 }
@@ -63,13 +63,13 @@ pub struct PutAnswer {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeleteAnswer {
-    /// The key.
+    /// The key that the request asked to delete.
     pub key: String,
-    /// Whether the key existed.
+    /// Whether the key existed before the delete request.
     pub deleted: bool,
-    /// The store's revision after the request. It is unchanged if nothing was deleted.
+    /// The store's revision after the delete request. The revision is unchanged if nothing was deleted.
     pub revision: u64,
-    /// With `?prev`: the previous value; absent or `null` if there was none.
+    /// The deleted value, if the request had `?prev`. Absent or `null` if the key did not exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prev: Option<Item>,
 }
@@ -80,7 +80,7 @@ pub struct DeleteAnswer {
 pub struct ClearAnswer {
     /// The number of keys that were deleted.
     pub deleted: u64,
-    /// The store's revision after the request. It is unchanged if there were no keys.
+    /// The store's revision after the clear request. The revision is unchanged if there were no keys to delete.
     pub revision: u64,
 }
 

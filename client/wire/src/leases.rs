@@ -57,8 +57,8 @@ pub struct LeasesAnswer {
 pub struct RevokeAnswer {
     /// The ID of the revoked lease.
     pub lease: u64,
-    /// The number of the lease's keys that were deleted in the first batch. The remaining keys are deleted immediately
-    /// afterwards.
+    /// The number of the revoked lease's keys that were deleted in the first batch of deletions. The remaining keys are
+    /// deleted immediately afterwards.
     pub deleted: u64,
     /// The store's revision.
     pub revision: u64,
@@ -108,7 +108,8 @@ pub struct LockAnswer {
 pub struct ReleaseAnswer {
     /// The lock's name.
     pub name: String,
-    /// Whether the token belonged to the lock's holder or to one of its waiters.
+    /// Whether the fencing token in the release request belonged to the lock's holder or to a client waiting for the
+    /// lock.
     pub released: bool,
     /// The store's revision.
     pub revision: u64,
@@ -130,13 +131,13 @@ pub struct LockState {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LockHolder {
-    /// The fencing token.
+    /// The lock holder's fencing token.
     pub token: u64,
     /// The ID of the lock's lease. The lock is released when the lease expires.
     pub lease: u64,
     /// The lease's time to live, in milliseconds.
     pub ttl_ms: u64,
-    /// The key in which the holder publishes a value while it holds the lock.
+    /// The key in which the lock's holder publishes a value while it holds the lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
 }
@@ -145,7 +146,7 @@ pub struct LockHolder {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HolderDetails {
-    /// The holder's label from the `Balsa-Owner` header, or else the name of the caller that acquired the lock.
+    /// The lock holder's label from the `Balsa-Owner` header, or else the name of the caller that acquired the lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
     /// The time since the lock was acquired, in milliseconds.
@@ -191,14 +192,14 @@ pub struct ListedLock {
     pub details: HolderDetails,
 }
 
-/// A released API type `T`, extended with [`HolderDetails`]. Adding the fields to `T` itself would break code that
-/// constructs `T`.
+/// An already published API type `T`, extended with [`HolderDetails`]. Adding the fields to `T` itself would break code
+/// that constructs `T`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Detailed<T> {
-    /// The fields of the released type.
+    /// The fields of the already published API type `T`.
     #[serde(flatten)]
     pub known: T,
-    /// The fields that were added after `T` was released.
+    /// The details about the lock's holder, which were added to the API after `T` was published.
     #[serde(flatten)]
     pub details: HolderDetails,
 }

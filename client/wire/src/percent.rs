@@ -6,9 +6,9 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use std::borrow::Cow;
 
-/// The characters to encode in a path segment: all but the unreserved ones (RFC 3986 section 2.3).
+/// The characters to percent-encode in a URL path segment: all but the unreserved characters (RFC 3986 section 2.3).
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-/// The characters to encode in a path of several segments.
+/// The characters to percent-encode in a URL path of several segments, where `/` stays literal.
 const PATH: &AsciiSet = &SEGMENT.remove(b'/');
 
 /// An error from decoding a path or query component.
@@ -16,7 +16,7 @@ const PATH: &AsciiSet = &SEGMENT.remove(b'/');
 pub enum DecodeError {
     /// A `%` is not followed by two hexadecimal digits.
     Malformed {
-        /// The offset of the `%`, in bytes.
+        /// The byte offset of the `%` that starts the malformed escape.
         at: usize,
     },
     /// The decoded bytes are not UTF-8.
@@ -47,7 +47,7 @@ pub fn decode_query(text: &str) -> Result<Cow<'_, str>, DecodeError> {
     decode(&text.replace('+', " ")).map(|decoded| Cow::Owned(decoded.into_owned()))
 }
 
-/// Decodes part of a path, where `+` is literal. Borrows `text` if there is nothing to decode.
+/// Percent-decodes part of a URL path, where `+` is literal. Borrows `text` if there is nothing to decode.
 pub fn decode(text: &str) -> Result<Cow<'_, str>, DecodeError> {
     // The `percent_encoding` crate passes malformed escapes through, which would silently address a different key.
     for (at, _) in text.match_indices('%') {

@@ -21,7 +21,7 @@ pub struct Problem {
     pub detail: String,
     /// The stable, machine-readable error code.
     pub code: Code,
-    /// For a write: whether it was applied.
+    /// For a failed write request: whether the write was applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<Outcome>,
     /// For [`Code::PreconditionFailed`]: the key's current revision, or 0 if the key does not exist.
@@ -33,7 +33,7 @@ pub struct Problem {
     /// For [`Code::Compacted`]: the oldest revision that can be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_revision: Option<u64>,
-    /// The limit that was exceeded, in bytes.
+    /// The size limit that the request exceeded, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit_bytes: Option<u64>,
     /// For [`Code::NotReady`]: the results of all readiness checks.
@@ -116,7 +116,7 @@ macro_rules! codes {
         }
 
         impl $Codes {
-            /// Every code of this type that a node can send.
+            /// Every error code of this type that a node can send.
             pub const ALL: &[$Codes] = &[$($Codes::$name,)*];
 
             /// Returns the code's status, title, meaning and remedy.
@@ -176,7 +176,7 @@ codes! {
     /// [`Problem`] parses them as [`Code::Other`], and [`Problem::code_text`] returns the actual code.
     enum AccessCode;
 
-    /// The request has no credentials, and unauthenticated callers lack the permission.
+    /// The request has no credentials, and unauthenticated callers lack the permission that it needs.
     CredentialsRequired = 401, "credentials_required", "Authentication is required",
         "Send a token; see [Security](../operating/security.md)";
     /// The token is unknown, revoked or expired, or was issued for another audience.
@@ -207,7 +207,7 @@ codes! {
     /// The key is longer than the configured limit.
     KeyTooLong = 400, "key_too_long", "The key is too long",
         "Shorten the key, or raise `--key-bytes-max` on all nodes";
-    /// The name is reserved for a route, so it cannot be used as a key at `/{key}`.
+    /// The key's name is reserved for an HTTP route, so the key cannot be accessed at `/{key}`.
     ReservedName = 400, "reserved_name", "The name is reserved at the root",
         "Use `/v1/kv/NAME`, where no name is reserved";
     /// The body is not the expected JSON.
@@ -222,7 +222,7 @@ codes! {
     /// A parameter in the path or query is invalid, missing, given twice, or conflicts with another.
     InvalidParameter = 400, "invalid_parameter", "Invalid parameter",
         "Correct the parameter; `detail` gives the expected form";
-    /// A part of the transaction is invalid; `path` names it.
+    /// A part of the transaction is invalid; the error's `path` field names that part.
     InvalidTxn = 400, "invalid_txn", "The transaction is not valid",
         "Correct the part that `path` names";
     /// The request has a conditional header that this endpoint does not support.
@@ -237,7 +237,7 @@ codes! {
     /// The request comes from a web page of another origin.
     CrossOrigin = 403, "cross_origin", "Cross-origin requests are not allowed",
         "Call the API from your server, or from a page of the same origin";
-    /// Nothing is served at this path.
+    /// No endpoint exists at the requested URL path.
     NoSuchRoute = 404, "no_such_route", "There is nothing at this path",
         "Check the path against the [HTTP API](../using/http-api.md); keys with slashes are under `/v1/kv/`";
     /// The key does not exist.
@@ -252,10 +252,10 @@ codes! {
     /// The cluster has no such member.
     NoSuchMember = 404, "no_such_member", "The member does not exist",
         "`GET /v1/cluster` lists the members";
-    /// The path does not support the method; see the `Allow` header.
+    /// The URL path does not support the request's HTTP method; the `Allow` header lists the supported methods.
     MethodNotAllowed = 405, "method_not_allowed", "The method is not allowed here",
         "Use one of the methods in `Allow`";
-    /// The request did not arrive in time.
+    /// The node did not receive the complete request in time.
     RequestTimeout = 408, "request_timeout", "The request did not arrive in time",
         "Send the request again, on a faster link or in smaller parts";
     /// The session has expired, or no longer remembers this request.
@@ -291,16 +291,16 @@ codes! {
     /// The node encountered an internal error.
     Internal = 500, "internal", "Internal error",
         "Check the node's log";
-    /// The node has reached one of its limits.
+    /// The node is overloaded: it has reached one of its resource limits.
     Overloaded = 503, "overloaded", "The node is overloaded",
         "Retry after `Retry-After` seconds, or on another node";
-    /// No leader was found in time.
+    /// No leader was found before the request's deadline.
     NoLeader = 503, "no_leader", "There is no leader",
         "Retry. If the error persists, see [BalsaNoLeader](../runbook.md#balsanoleader)";
-    /// A quorum did not confirm the read in time.
+    /// A quorum did not confirm the linearizable read before its deadline.
     NotConfirmed = 503, "not_confirmed", "The read was not confirmed in time",
         "Retry, or read with `consistency=stale`";
-    /// A new leader's entry replaced the write in the log.
+    /// A new leader's entry overwrote the write's uncommitted log entry.
     Overwritten = 503, "overwritten", "A new leader discarded the write",
         "Send the write again";
     /// The table of responses that are kept for deduplicating retries is full.

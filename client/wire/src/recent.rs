@@ -1,4 +1,4 @@
-//! A node's recent load, latency and events, which the console displays.
+//! A node's recent load, latency and events, which the web console displays.
 
 use serde::{Deserialize, Serialize};
 

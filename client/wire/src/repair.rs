@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "holds", rename_all = "snake_case")]
 pub enum RecoveryLook {
-    /// The directory holds a member's data, which can be recovered.
+    /// The data directory holds a member's data, which can be recovered.
     Member(RecoveryAnswer),
-    /// The directory holds an unfinished recovery. The fields describe the data from before that recovery.
+    /// The data directory holds an unfinished recovery. The fields describe the data from before that recovery.
     Begun(RecoveryAnswer),
-    /// The directory holds an unfinished restore and no other data.
+    /// The data directory holds an unfinished restore from a backup, and no other data.
     Restoring,
-    /// The directory definitely holds no recoverable data.
+    /// The data directory definitely holds no recoverable data.
     Nothing {
         /// The reason why there is nothing to recover.
         why: String,
@@ -28,7 +28,7 @@ pub struct RecoveryAnswer {
     pub cluster: String,
     /// The ID of the member that wrote the data directory.
     pub node: String,
-    /// The member's slot.
+    /// The member's slot: its stable number in the cluster.
     pub slot: u32,
     /// The term of the member's last log entry. Among several surviving members, the one with the highest term, and
     /// then the highest index, has the most recent data.
@@ -37,8 +37,8 @@ pub struct RecoveryAnswer {
     pub last_index: u64,
     /// The store revision of the member's data.
     pub revision: u64,
-    /// A counter that increases with every recovery or restore. A cluster with a higher generation supersedes one with
-    /// a lower generation, regardless of their terms.
+    /// The cluster's generation, a counter that increases with every recovery or restore. A cluster with a higher
+    /// generation supersedes one with a lower generation, regardless of their Raft terms.
     #[serde(default)]
     pub generation: u64,
     /// The IDs of the voters in the latest configuration in the member's log.
@@ -50,7 +50,7 @@ pub struct RecoveryAnswer {
     pub outgoing: Vec<String>,
     /// The ID of the new cluster, or `None` after a dry run.
     pub new_cluster: Option<String>,
-    /// The ID of the node in the new cluster.
+    /// The recovered node's ID in the new cluster.
     pub new_node: Option<String>,
 }
 
@@ -61,7 +61,7 @@ pub struct RestorationAnswer {
     pub backup: crate::backup::Header,
     /// The length of the backup, in bytes.
     pub bytes: u64,
-    /// The owner's name for each token that the restore makes valid again.
+    /// The owner's name for each access token that restoring the backup makes valid again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub token_owners: Vec<String>,
     /// The revision at which the new cluster begins.

@@ -72,7 +72,7 @@ fn secret_in(word: &str) -> &str {
             id.len() == ID_LENGTH
                 && secret.bytes().take_while(u8::is_ascii_alphanumeric).count() >= SECRET_LENGTH_MIN
         });
-    let signed = || word.split_once("eyJ")?.1.splitn(3, '.').nth(2); // a JWT starts with `{"` in base64
+    let signed = || word.split_once("eyJ")?.1.splitn(3, '.').nth(2); // a JWT starts with `eyJ`, which is `{"` in base64
     own.map(|(_, secret)| secret).or_else(signed).unwrap_or_default()
 }
 

@@ -27,29 +27,29 @@ pub struct TxnRequest {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Condition {
-    /// The key to check.
+    /// The key that the transaction condition checks.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// Holds if the key has this revision. 0 means that the key must not exist.
+    /// The revision that the key must have for the condition to hold. 0 means that the key must not exist.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// Holds if the key has this version. 0 means that the key must not exist.
+    /// The version that the key must have for the condition to hold. 0 means that the key must not exist.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
-    /// Holds if the key has this JSON value, compared byte for byte.
+    /// The JSON value that the key must have for the condition to hold, compared byte for byte.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = serde_json::Value))]
     pub value: Option<Box<RawValue>>,
-    /// Holds if the key has this raw value, given in base64.
+    /// The raw value, in base64, that the key must have for the condition to hold.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<String>,
-    /// Holds if the key exists (`true`) or does not exist (`false`).
+    /// Whether the key must exist (`true`) or be absent (`false`) for the condition to hold.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub exists: Option<bool>,
-    /// The name of the lock to check.
+    /// The name of the lock that the transaction condition checks.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub lock: Option<String>,
-    /// Holds if the lock's current holder has this fencing token.
+    /// The fencing token that the lock's current holder must have for the condition to hold.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub token: Option<u64>,
 }
@@ -65,7 +65,7 @@ pub enum Op {
     Put(PutOp),
     /// Deletes a key.
     Delete(KeyOp),
-    /// Reads a range.
+    /// Reads a range of keys.
     Range(RangeOp),
 }
 
@@ -74,7 +74,7 @@ pub enum Op {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct KeyOp {
-    /// The key.
+    /// The key that the operation applies to.
     pub key: String,
 }
 
@@ -83,13 +83,13 @@ pub struct KeyOp {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PutOp {
-    /// The key.
+    /// The key to write.
     pub key: String,
-    /// The JSON value.
+    /// The JSON value to write.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = serde_json::Value))]
     pub value: Option<Box<RawValue>>,
-    /// A raw value, in base64.
+    /// The raw (non-JSON) value to write, in base64.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<String>,
     /// The content type of the raw value.
@@ -105,7 +105,7 @@ pub struct PutOp {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RangeOp {
-    /// The prefix of the keys.
+    /// The prefix of the keys to read.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
     /// The inclusive start of the range.
@@ -123,7 +123,7 @@ pub struct RangeOp {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TxnAnswer {
-    /// Whether all conditions held, so that `then` was run and not `else`.
+    /// Whether all of the transaction's conditions held, so that its `then` branch ran instead of `else`.
     pub succeeded: bool,
     /// The store's revision after the transaction.
     pub revision: u64,
@@ -131,7 +131,7 @@ pub struct TxnAnswer {
     pub results: Vec<OpResult>,
 }
 
-/// The result of an operation.
+/// The result of one operation in a transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -150,13 +150,13 @@ pub enum OpResult {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Deleted {
-    /// The key.
+    /// The key that the operation asked to delete.
     pub key: String,
-    /// Whether the key existed.
+    /// Whether the key existed before the delete operation.
     pub deleted: bool,
 }
 
-/// The result of a range in a transaction.
+/// The result of a range read in a transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Items {
@@ -170,35 +170,36 @@ pub struct Items {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RangeAnswer {
-    /// The items of this page; with `keys_only` they have no values.
+    /// The key-value items in this page of results. Values are omitted if the request had `keys_only`.
     #[serde(default)]
     pub items: Vec<RangeItem>,
-    /// With `count_only`: the number of keys in this page.
+    /// The number of keys in this page of results, if the request had `count_only`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub count: Option<u64>,
-    /// Whether more pages follow.
+    /// Whether more pages of results follow.
     pub more: bool,
-    /// The `cursor` parameter for the next page, if more pages follow.
+    /// The `cursor` query parameter that fetches the next page of results, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// The revision at which the range was read. All pages use the same revision.
+    /// The revision at which the range was read. All pages of one paginated read use the same revision.
     pub revision: u64,
 }
 
 /// The response to `GET /v1/kv` with `delimiter`: one level of the key hierarchy, like a directory listing.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LevelAnswer {
-    /// The keys that have no further delimiter after the prefix.
+    /// The keys directly under the requested prefix, which contain no further delimiter after it.
     pub items: Vec<RangeItem>,
-    /// The remaining keys, grouped by their prefix up to the next delimiter.
+    /// The keys that contain a delimiter after the requested prefix, grouped into folders by their text up to that
+    /// delimiter.
     #[serde(default)]
     pub folders: Vec<Folder>,
-    /// Whether more keys or folders follow.
+    /// Whether more keys or folders follow in another page of results.
     pub more: bool,
-    /// The `cursor` parameter for the next page, if more pages follow.
+    /// The `cursor` query parameter that fetches the next page of results, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// The revision at which the range was read. All pages use the same revision.
+    /// The revision at which the range was read. All pages of one paginated read use the same revision.
     pub revision: u64,
 }
 
@@ -224,7 +225,7 @@ pub type RangeItem = Item;
 pub struct RangeDeleteAnswer {
     /// The number of keys that were deleted.
     pub deleted: u64,
-    /// The store's revision after the request. It is unchanged if nothing was deleted.
+    /// The store's revision after the range delete. The revision is unchanged if nothing was deleted.
     pub revision: u64,
 }
 

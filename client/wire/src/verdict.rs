@@ -14,11 +14,11 @@ use std::net::SocketAddr;
 /// The number of log entries by which a responsive member must trail to count as lagging. The alert `BalsaMemberLags`
 /// uses the same threshold.
 pub const LAG_MAX: u64 = 10_000;
-/// The code of the finding that one more voter failure would stop writes.
+/// The code of the health finding which warns that one more voter failure would stop writes.
 pub const AT_RISK: &str = "BalsaQuorumAtRisk";
 /// A member counts as reachable if this node heard from it within this many milliseconds.
 const REACHED_MS: u64 = 3_000;
-/// Deleting keys cannot relieve a full disk if the store is smaller than this, in bytes.
+/// The store size, in bytes, below which deleting keys cannot relieve a full disk.
 const SMALL_STORE_BYTES: u64 = 32 << 20;
 
 /// The health assessment and statistics that `GET /v1/cluster` returns next to the fields of [`ClusterAnswer`].
@@ -46,13 +46,13 @@ pub struct Outlook {
 pub struct Verdict {
     /// The severity of the cluster's state.
     pub tone: Tone,
-    /// A headline that says whether the cluster works.
+    /// A headline that says whether the cluster is working.
     pub title: String,
-    /// Further detail: how many failures the cluster can tolerate, or what to do next.
+    /// The text below the health headline: how many failures the cluster can tolerate, or what to do next.
     pub text: String,
 }
 
-/// The severity of a verdict or a finding.
+/// The severity of the overall health verdict, or of one detected problem (a finding).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -69,11 +69,11 @@ pub enum Tone {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Finding {
-    /// The name of the corresponding Prometheus alert. The runbook has a section with this name.
+    /// The name of the Prometheus alert that corresponds to the problem. The runbook has a section with this name.
     pub code: String,
     /// The severity of the problem.
     pub tone: Tone,
-    /// The slots of the affected members.
+    /// The slots (member numbers) of the members that the problem affects.
     pub slots: Vec<u32>,
     /// How long the responding node has observed the problem, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -88,9 +88,9 @@ pub struct Finding {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Step {
-    /// An explanation of the step.
+    /// An explanation of the troubleshooting step.
     pub text: String,
-    /// The shell command that performs the step.
+    /// The shell command that performs the troubleshooting step.
     pub run: String,
 }
 
@@ -101,7 +101,7 @@ pub struct Step {
 pub struct Standing {
     /// The member's node ID.
     pub id: String,
-    /// The member's slot.
+    /// The member's slot: its stable number in the cluster.
     pub slot: u32,
     /// The time since the member was last known to respond, in milliseconds. If it has never responded, the time since
     /// the responding node began to track it. `None` before tracking begins.
@@ -112,7 +112,7 @@ pub struct Standing {
     pub free_bytes: Option<u64>,
 }
 
-/// Details about faults, in the field `diagnostics` of `GET /v1/cluster`. Older nodes do not send them.
+/// Details about member faults, in the field `diagnostics` of `GET /v1/cluster`. Older nodes do not send this field.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Diagnostics {
@@ -150,7 +150,7 @@ pub enum Fault {
     Partitioned,
     /// The member's median disk sync takes at least 100 ms.
     DiskSlow,
-    /// A value that this build does not know.
+    /// A fault that this build does not know, sent by a newer node.
     #[serde(other)]
     Other,
 }
@@ -175,7 +175,7 @@ impl Diagnostics {
     }
 }
 
-/// The platform on which the nodes run. It determines which commands the findings suggest.
+/// The platform on which the nodes run, which determines the commands that health findings suggest.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Place {
     /// The nodes run directly on machines, typically as systemd services.
@@ -196,8 +196,8 @@ impl Verdict {
     }
 }
 
-/// Derives the verdict and the findings like [`assess`], but without diagnostics. Every member that cannot be part of a
-/// quorum is therefore described as unreachable.
+/// Derives the health verdict and findings from a node's view of the cluster, without the fault diagnostics that
+/// [`assess`] takes. Every member that cannot be part of a quorum is therefore described as unreachable.
 pub fn judge(seen: &ClusterAnswer, standing: &[Standing], place: &Place) -> (Verdict, Vec<Finding>) {
     assess(seen, standing, &Diagnostics::default(), place)
 }
@@ -235,10 +235,10 @@ pub fn assess(
     (Verdict::new(Tone::Bad, title, text), Vec::new())
 }
 
-/// Predicts the verdict after the member `id` is removed. The leader rejects a removal whose predicted tone is
-/// [`Tone::Bad`].
+/// Predicts the cluster's health verdict after the member `id` is removed. The leader rejects a removal whose predicted
+/// severity is [`Tone::Bad`].
 pub fn without_member(seen: &ClusterAnswer, id: &str) -> Verdict {
-    // A lack of space does not prevent a removal.
+    // A lack of storage space does not prevent removing a member.
     let mut rest = ClusterAnswer { storage_full: None, ..seen.clone() };
     rest.members.retain(|member| member.id != id);
     judge(&rest, &[], &Place::Machines).0
@@ -328,9 +328,9 @@ struct VoterCounts {
     all: usize,
     /// The size of a quorum.
     needed: usize,
-    /// Voters that acknowledge writes under the current leader.
+    /// The number of voters that acknowledge writes under the current leader.
     acknowledging: usize,
-    /// Voters that could also elect another leader.
+    /// The number of voters that acknowledge writes and could also elect another leader.
     healthy: usize,
 }
 
@@ -449,8 +449,8 @@ fn with_leader(
     (verdict(seen, &counts, silent.len(), &findings), findings)
 }
 
-/// Returns a finding for each member that responds but has a fault. `tone` and `code` apply to voters that the fault takes out
-/// of the quorum.
+/// Returns a health finding for each member that responds but has a fault. The severity `tone` and the alert name
+/// `code` apply to voters that the fault takes out of the quorum.
 fn fault_findings(
     seen: &ClusterAnswer,
     diagnostics: &Diagnostics,
@@ -672,7 +672,7 @@ fn steps_to_enlarge(low: &[&Member], place: &Place) -> Vec<Step> {
     low.iter().map(step).collect()
 }
 
-/// Formats the members' slots as `Slot 2` or `Slots 1 and 2`.
+/// Formats the members' slot numbers as `Slot 2` or `Slots 1 and 2`.
 fn slots(members: &[&Member]) -> String {
     let numbers: Vec<String> = members.iter().map(|member| member.slot.to_string()).collect();
     match &numbers[..] {

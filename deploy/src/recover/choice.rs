@@ -5,21 +5,21 @@ use crate::{Failure, Outcome};
 use balsa_wire::repair::{RecoveryAnswer, RecoveryLook};
 use std::cmp::Reverse;
 
-/// The recovery decision: the volume to continue from, and the volumes to set aside.
+/// The recovery decision: the volume to continue from, and the volumes whose data is archived.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Choice {
-    /// The slot of the volume that the cluster continues from.
+    /// The slot (Pod ordinal) of the volume that the recovered cluster continues from.
     pub(super) survivor: u32,
     /// The ID of the cluster that the surviving volume belongs to.
     pub(super) cluster: String,
-    /// Whether the survivor must be converted into a single-member cluster. If false, the volumes form a quorum and
-    /// only need to be restarted.
+    /// Whether the chosen volume must be converted into a single-member cluster. If false, the surviving volumes form a
+    /// quorum and their Pods only need to be restarted.
     pub(super) needs_recovery: bool,
-    /// The ID of the new cluster, if an interrupted recovery has already assigned one.
+    /// The ID of the new cluster, if an interrupted recovery has already assigned that ID.
     pub(super) successor: Option<String>,
     /// The IDs of the clusters to mark as abandoned, so that their nodes never start again.
     pub(super) abandoned: Vec<String>,
-    /// The slots whose data is archived, so that their nodes join as new members.
+    /// The slots (Pod ordinals) whose data is archived, so that their nodes join as new members.
     pub(super) aside: Vec<u32>,
     /// The size of the old cluster, inferred from the volumes.
     size: u32,
@@ -50,11 +50,11 @@ impl Volume<'_> {
 }
 
 /// Chooses the volume to recover from. Volumes are ranked by, in order: belonging to a cluster that was not abandoned,
-/// the cluster's generation, belonging to the cluster in the bootstrap mark, and the term and index of the last log
-/// entry.
+/// the cluster's generation (which grows with each recovery), belonging to the cluster in the bootstrap ConfigMap, and
+/// the term and index of the last log entry.
 ///
-/// Fails if a volume could not be inspected, because it might be the most recent one, or if the operator has to resolve
-/// a conflict.
+/// Fails if a volume could not be inspected, because it might hold the most recent data, or if the operator has to
+/// resolve a conflict.
 pub(super) fn choose(inspections: &[(u32, Outcome<RecoveryLook>)], mark: &BootstrapMark) -> Outcome<Choice> {
     let mut volumes = Vec::new();
     let mut uninspected = Vec::new();
@@ -71,13 +71,14 @@ pub(super) fn choose(inspections: &[(u32, Outcome<RecoveryLook>)], mark: &Bootst
     }
     let is_active = |volume: &&Volume<'_>| !mark.gave_up(&volume.found.cluster);
     let is_marked = |volume: &&Volume<'_>| mark.cluster.as_ref() == Some(&volume.found.cluster);
-    // Use the highest generation on any volume of a cluster, because some members may not have reached it yet.
+    // Use the highest generation (recovery counter) on any volume of a cluster, because some members may not have
+    // reached that generation yet.
     let generation = |cluster: &String| {
         let of_it = volumes.iter().filter(|volume| volume.found.cluster == *cluster);
         of_it.map(|volume| volume.found.generation).max()
     };
-    // Among abandoned clusters, the one in the mark was active last. Among the others, a higher generation has all the
-    // data, regardless of Raft terms.
+    // Among abandoned clusters, the cluster named in the bootstrap ConfigMap was active last. Among clusters that were
+    // not abandoned, the one with the higher generation (recovery counter) has all the data, regardless of Raft terms.
     let rank = |volume: &&Volume<'_>| {
         let RecoveryAnswer { cluster, last_term, last_index, .. } = volume.found;
         let (is_active, is_marked) = (is_active(volume), is_marked(volume));
@@ -109,7 +110,8 @@ pub(super) fn choose(inspections: &[(u32, Outcome<RecoveryLook>)], mark: &Bootst
     }
     let survivor = chosen.unwrap_or(best);
     let cluster = &survivor.found.cluster;
-    // `given_up` is in chronological order, so a later position means that the cluster was active more recently.
+    // The list of abandoned clusters, `given_up`, is in chronological order, so a later position means that the cluster
+    // was active more recently.
     let gave_up_at = |wanted: &String| mark.given_up.iter().position(|given_up| given_up == wanted);
     if let (Some(active), Some(at)) =
         (mark.cluster.as_ref().filter(|active| *active != cluster), gave_up_at(cluster))
@@ -131,7 +133,8 @@ pub(super) fn choose(inspections: &[(u32, Outcome<RecoveryLook>)], mark: &Bootst
         voters.iter().filter(there).count() > voters.len() / 2
     };
     let RecoveryAnswer { voters, outgoing, .. } = survivor.found;
-    // Always finish an interrupted recovery. The checks above have ruled out volumes with more recent data.
+    // Always finish an interrupted recovery, even if the volumes form a quorum. Volumes with more recent data have
+    // already been ruled out.
     let is_quorum = !survivor.begun && is_majority(voters) && (outgoing.is_empty() || is_majority(outgoing));
     let votes = |volume: &&Volume<'_>| {
         if is_quorum {
@@ -148,7 +151,8 @@ pub(super) fn choose(inspections: &[(u32, Outcome<RecoveryLook>)], mark: &Bootst
     abandoned.extend(mark.cluster.iter().chain(&mark.successor).cloned());
     let successor = survivor.found.new_cluster.clone().filter(|_| survivor.begun);
     abandoned.retain(|other| (!is_quorum || other != cluster) && successor.as_ref() != Some(other));
-    // Sort the most recently active clusters last, to keep the mark's list in chronological order.
+    // Sort the most recently active clusters last, to keep the bootstrap ConfigMap's list of abandoned clusters in
+    // chronological order.
     let is = |wanted: &Option<String>, id: &String| wanted.as_ref() == Some(id);
     abandoned.sort_by_key(|id| (is(&mark.successor, id), is(&mark.cluster, id), id.clone()));
     abandoned.dedup();
@@ -160,7 +164,7 @@ pub(super) fn choose(inspections: &[(u32, Outcome<RecoveryLook>)], mark: &Bootst
         abandoned,
         aside: slots().filter(|slot| !stays(*slot)).collect(),
         // Infer the old cluster's size from its voters. A single voter may be the result of an interrupted recovery, so
-        // use the highest slot in that case.
+        // infer the size from the highest member slot in that case.
         size: match volumes.iter().map(|volume| volume.found.voters.len()).max().map(u32::try_from) {
             Some(Ok(size @ 2..)) => size,
             _ => slots().max().map_or(1, |slot| slot + 1),
@@ -262,10 +266,10 @@ mod tests {
         assert_eq!((chosen.survivor, chosen.abandoned), (0, vec!["a".to_owned(), "b".to_owned()]));
         let (this, that) = (member("b", 0, 1, (6, 100)), member("c", 1, 1, (9, 200)));
         assert_eq!(choose(&[this, that], &mark("b", &[])).unwrap().survivor, 0);
-        // Within one cluster, the term takes precedence over the generation.
+        // Among volumes of one cluster, the Raft term takes precedence over the generation (recovery counter).
         let (this, that) = (member("b", 0, 62, (6, 100)), member("b", 1, 63, (5, 200)));
         assert_eq!(choose(&[this, that], &mark("b", &[])).unwrap().survivor, 0);
-        // An abandoned cluster ranks last, regardless of its data.
+        // A volume of an abandoned cluster ranks last for recovery, regardless of its data.
         let (stray, is_active) = (member("a", 1, 1, (9, 5_000)), member("b", 0, 0, (1, 1)));
         assert_eq!(choose(&[is_active, stray], &mark("b", &["a"])).unwrap().survivor, 0);
     }
@@ -307,8 +311,8 @@ mod tests {
     #[test]
     fn resumes_an_interrupted_recovery() {
         let a = |slot| member("a", slot, 0, (4, 8));
-        // The first run is interrupted before, during and after the survivor's recovery, and after the other volumes
-        // were set aside.
+        // The first recovery attempt is interrupted before, during and after converting the chosen volume, and after
+        // archiving the data of the other volumes.
         let given_up = mark("a", &["a"]);
         assert!(choose(&[a(0), a(1)], &given_up).unwrap().needs_recovery);
         let middle = choose(&[a(0), begun("a", 1, (4, 8))], &given_up).unwrap();

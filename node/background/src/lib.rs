@@ -23,7 +23,7 @@ use std::time::Duration;
 enum Tracking {
     Off,
     Armed,
-    /// [`may_block`] was called when the thread had blocked this many times.
+    /// Holds the number of times that the thread had blocked when it called [`may_block`].
     Since(u64),
 }
 
@@ -72,7 +72,8 @@ pub fn raise_open_files_limit() -> Option<u64> {
 #[allow(unsafe_code, reason = "sigaction(2) has no safe wrapper")]
 pub fn ignores_hangups() -> bool {
     let mut action = MaybeUninit::<libc::sigaction>::zeroed();
-    // SAFETY: without a new action, the call only fills in `action`, for which all zeros is a valid value.
+    // SAFETY: when given no new signal action, `sigaction` only fills in `action`, for which all zeros is a valid
+    // value.
     let action = unsafe {
         libc::sigaction(libc::SIGHUP, std::ptr::null(), action.as_mut_ptr());
         action.assume_init()

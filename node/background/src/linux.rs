@@ -9,15 +9,16 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 
 pub(crate) const BOOT_CLOCK: ClockId = ClockId::Boottime;
-/// No cap is needed, because the hard limit on open files is always finite.
+/// Linux needs no cap on the requested open-files limit, because its hard limit is always finite.
 pub(crate) const OPEN_FILES_MAX: Option<u64> = None;
 
-/// The niceness of a background thread, out of 19. Next to a busy thread it still gets a quarter of a CPU. It must not get much
-/// less, because writes eventually wait for a flush.
+/// The niceness of a background thread, out of 19. When it competes with a busy thread, a background thread still gets
+/// a quarter of a CPU. It must not get much less, because writes eventually wait for a background flush.
 const NICENESS: i32 = 5;
 
-/// The time slice of a background thread, in ns. Since Linux 6.12, a waking thread preempts the running one at once if its slice
-/// is shorter; the default is about 3 ms. Without this, a message waits for the next tick, up to 4 ms, at each step of a write.
+/// The time slice of a background thread, in ns. Since Linux 6.12, a waking thread preempts the running thread at once
+/// if its own slice is shorter; the default is about 3 ms. Without the long background slice, a message waits for the
+/// next scheduler tick, up to 4 ms, at each step of a write.
 const SLICE_NS: u64 = 20_000_000;
 
 /// Lowers the priority of the calling thread, and of the threads that it spawns afterwards. Best effort.

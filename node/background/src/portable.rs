@@ -4,7 +4,7 @@ use rustix::time::ClockId;
 use std::fs::File;
 use std::io;
 
-/// On macOS, this clock includes sleep (clock_gettime(3)).
+/// On macOS, the monotonic clock keeps running while the machine sleeps (clock_gettime(3)).
 pub(crate) const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 /// The soft limit on open files to request if there is no hard limit. macOS may reject more than its `OPEN_MAX`.
 pub(crate) const OPEN_FILES_MAX: Option<u64> = Some(10_240);
@@ -25,7 +25,7 @@ pub fn set_direct(_file: &File, _is_direct: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Does nothing: space is allocated when it is written.
+/// Does nothing: without preallocation, a file's disk space is allocated when it is written.
 pub fn preallocate(_file: &File, _len_bytes: u64) -> io::Result<()> {
     Ok(())
 }

@@ -22,7 +22,8 @@ use std::collections::VecDeque;
 
 /// The source of an administrative request, which receives the response.
 enum Requester<T: Tickets> {
-    /// A caller on this node. `failure` is the error to report if the request times out while waiting for a retry.
+    /// A caller on this node. `failure` is the error to report if the administrative request times out while waiting
+    /// for a retry.
     Local {
         ticket: T::Admin,
         deadline_ms: u64,
@@ -39,9 +40,9 @@ struct LocalRequest<T: Tickets> {
     ticket: T::Admin,
     request: AdminRequest,
     deadline_ms: u64,
-    /// The earliest time of the next attempt.
+    /// The earliest time at which the administrative request may be retried, in ms.
     after_ms: u64,
-    /// The error to report if the deadline passes before the next attempt.
+    /// The error to report if the request's deadline passes before its next retry.
     failure: AdminError,
 }
 
@@ -59,10 +60,10 @@ impl<T: Tickets> LocalRequest<T> {
 pub(super) struct AdminRequests<T: Tickets> {
     waiting: VecDeque<LocalRequest<T>>,
     forwarded: ForwardedRequests<LocalRequest<T>>,
-    /// Requests that are waiting for their membership entry to commit.
+    /// Administrative requests that are waiting for their membership change to commit.
     appended: PendingEntries<Requester<T>>,
-    /// Requests that are waiting for a leadership transfer. `Some` holds a request to submit to the new leader
-    /// afterwards.
+    /// Administrative requests that are waiting for a leadership transfer. `Some` holds a request to submit to the new
+    /// leader afterwards.
     transferring: Vec<(Requester<T>, Option<AdminRequest>)>,
 }
 
@@ -75,11 +76,11 @@ const NEARLY_ALL_ENTRIES: u64 = 256;
 /// The delay before retrying a request that ran into another membership change, in ms.
 const BUSY_RETRY_MS: u64 = 50;
 
-/// The leader's commit index of one to two election timeouts ago. A member that has reached it is keeping up with the
-/// write load, however heavy that is (Raft thesis 4.2.1).
+/// The catch-up target for members: the leader's commit index of one to two election timeouts ago. A member that has
+/// reached that index is keeping up with the write load, however heavy the load is (Raft thesis 4.2.1).
 #[derive(Default)]
 pub(super) struct CatchUpTarget {
-    /// The time and commit index of the most recent sample.
+    /// The most recent sample of the leader's commit index, with the time at which it was taken.
     newer: Option<(u64, Index)>,
     older: Option<Index>,
 }
@@ -107,7 +108,7 @@ enum Decision {
 }
 
 impl<T: Tickets> AdminRequests<T> {
-    /// Creates an empty set of requests. IDs of forwarded requests start above `last_id`.
+    /// Creates an empty set of administrative requests. IDs of requests forwarded to the leader start above `last_id`.
     pub(super) fn new(last_id: u64) -> AdminRequests<T> {
         AdminRequests {
             waiting: VecDeque::new(),
@@ -269,8 +270,8 @@ impl<T: Tickets> Engine<T> {
             );
             return Decision::Rejected(AdminResult::Refused(why));
         }
-        // Silent learners in the slot are removed immediately. A silent voter is removed only when its replacement is
-        // promoted.
+        // Unresponsive learners in the new node's member slot are removed immediately. An unresponsive voter is removed
+        // only when its replacement is promoted.
         let mut changes = vec![Change::AddLearner(id)];
         for silent in holders.iter().filter(|holder| !self.raft.membership().is_voter(**holder)) {
             changes.push(Change::Remove(*silent));
@@ -280,7 +281,7 @@ impl<T: Tickets> Engine<T> {
         self.change(&changes, directory)
     }
 
-    /// Samples the commit index that [`Engine::is_fit`] compares members against.
+    /// Samples the commit index that a member must reach for [`Engine::is_fit`] to count it as caught up.
     pub(super) fn note_committed(&mut self) {
         if self.raft.is_leader() {
             self.catch_up_target.note(self.now_ms, self.config.alive_ms / 2, self.raft.commit_index());
@@ -290,7 +291,7 @@ impl<T: Tickets> Engine<T> {
     }
 
     /// As leader, returns whether a member could take part in a quorum now: it responds, has caught up, and has no
-    /// disabling impairment.
+    /// disabling fault such as a full disk.
     pub(super) fn is_fit(&self, id: NodeId) -> bool {
         let keeps_up = |peer: balsa_raft::PeerStatus| {
             peer.matched.0 + NEARLY_ALL_ENTRIES >= self.raft.commit_index().0
@@ -305,8 +306,8 @@ impl<T: Tickets> Engine<T> {
                 && self.raft.peer_status(id).is_some_and(keeps_up))
     }
 
-    /// Rejects a change as unsafe because of the state of other members. A newly elected leader does not know that
-    /// state yet, and has the request retried instead.
+    /// Rejects a membership change as unsafe because of the health of other members. A newly elected leader does not
+    /// know their health yet, and has the request retried instead.
     fn reject_unsafe_change(&self, reason: &UnsafeChange) -> Decision {
         Decision::Rejected(if self.has_led_long_enough() {
             AdminResult::Refused(reason.to_string())
@@ -389,7 +390,7 @@ impl<T: Tickets> Engine<T> {
         if !self.raft.is_leader() || self.raft.is_changing_membership() {
             return;
         }
-        // Promote replacements for lost members first, because they do not increase the quorum size.
+        // Promote learners that replace lost members first, because they do not increase the quorum size.
         let mut candidates: Vec<(bool, NodeId)> = (self.directory.members.iter())
             .filter(|member| member.promote)
             .map(|member| NodeId(member.id))
@@ -415,14 +416,14 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Completes or resubmits the requests that were waiting for this node to stop leading.
+    /// Completes or resubmits the administrative requests that were waiting for this node to transfer leadership.
     pub(super) fn transfers_ended(&mut self) {
         if self.raft.is_leader() || self.admins.transferring.is_empty() {
             return;
         }
         for (requester, request) in std::mem::take(&mut self.admins.transferring) {
             match (request, requester) {
-                // Stepping down is not enough: a transfer has succeeded only once another node leads.
+                // Stepping down is not enough: a leadership transfer has succeeded only once another node leads.
                 (None, requester) if self.raft.leader().is_none() => {
                     self.admins.transferring.push((requester, None));
                 }
@@ -470,8 +471,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Defers a request while another membership change is in progress. A local request is queued, and a peer is told
-    /// to retry.
+    /// Defers an administrative request while another membership change is in progress. A local request is queued, and
+    /// a peer that forwarded one is told to retry.
     fn answer_busy(&mut self, requester: Requester<T>, request: AdminRequest) {
         match requester {
             Requester::Local { ticket, deadline_ms, failure } => {

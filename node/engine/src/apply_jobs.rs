@@ -41,31 +41,31 @@ pub enum ApplyJob<T: Tickets> {
         /// The peer that needs the snapshot.
         to: NodeId,
     },
-    /// Start or resume receiving a snapshot. A new transfer replaces any other.
+    /// Start or resume receiving a snapshot. A new transfer replaces any incoming transfer that is in progress.
     ReceiveSnapshot {
         /// The snapshot's sender.
         from: NodeId,
-        /// The transfer ID and the snapshot's metadata.
+        /// The ID of the snapshot transfer, and the snapshot's metadata.
         offer: Offer,
     },
     /// Add a chunk to the snapshot that is being received.
     SnapshotChunk {
         /// The snapshot's sender.
         from: NodeId,
-        /// The transfer ID.
+        /// The ID of the snapshot transfer.
         id: u64,
-        /// The chunk's sequence number, starting at 0.
+        /// The snapshot chunk's sequence number, starting at 0.
         sequence: u32,
-        /// The chunk's contents.
+        /// The snapshot chunk's contents.
         data: Bytes,
     },
     /// Install a snapshot that has been received completely.
     Install {
         /// The snapshot's sender.
         from: NodeId,
-        /// The transfer ID.
+        /// The ID of the snapshot transfer.
         id: u64,
-        /// The received state, staged on disk.
+        /// The received snapshot data, staged on disk.
         staged: StagedSnapshot,
         /// The snapshot's index, term and membership.
         meta: SnapshotMeta,
@@ -74,7 +74,7 @@ pub enum ApplyJob<T: Tickets> {
 
 /// The queue of jobs for the store's writer. Its length is bounded by the amount of work that the engine hands out.
 pub struct ApplyQueue<T: Tickets> {
-    /// Jobs that complete a flush or free disk space for one. They run before all others.
+    /// Jobs that complete a flush or free disk space for a flush. These jobs run before all non-urgent jobs.
     urgent: VecDeque<ApplyJob<T>>,
     others: VecDeque<ApplyJob<T>>,
 }
@@ -86,10 +86,11 @@ impl<T: Tickets> Default for ApplyQueue<T> {
 }
 
 impl<T: Tickets> ApplyQueue<T> {
-    /// Queues a job.
+    /// Queues a job for the store's writer.
     pub fn push(&mut self, job: ApplyJob<T>) {
         match job {
-            // Renewing the view is urgent because a flush may be waiting for the disk space that replaced files occupy.
+            // Renewing the store's read view is urgent, because the old view pins data files that compaction replaced,
+            // and a flush may be waiting for their disk space.
             ApplyJob::Flushed(_) | ApplyJob::RenewView => self.urgent.push_back(job),
             job => self.others.push_back(job),
         }
@@ -100,8 +101,8 @@ impl<T: Tickets> ApplyQueue<T> {
         self.urgent.is_empty() && self.others.is_empty()
     }
 
-    /// Returns the next job that can run. While both of the store's overlays (memtables) are full, entries wait for a
-    /// flush to finish, and so do the non-urgent jobs behind them.
+    /// Returns the next job that can run. While both of the store's overlays (memtables) are full, applying entries
+    /// waits for a flush to finish, and so do the non-urgent jobs queued behind those entries.
     pub fn next(&mut self, store: &Store) -> Option<ApplyJob<T>> {
         let waits = matches!(self.others.front(), Some(ApplyJob::Apply(_))) && store.must_wait();
         self.urgent.pop_front().or_else(|| if waits { None } else { self.others.pop_front() })
@@ -110,33 +111,35 @@ impl<T: Tickets> ApplyQueue<T> {
 
 /// The results of an [`ApplyJob`]. The driver must handle the fields in the order in which they are declared.
 pub struct Outcome<T: Tickets> {
-    /// Responses for this node's clients.
+    /// Responses to the writes of this node's clients.
     pub answers: Vec<(T::Write, Result<Reply, WriteError>)>,
     /// Responses for writes that peers forwarded.
     pub messages: Vec<(NodeId, PeerMessage)>,
-    /// Set if the job published a new state to readers.
+    /// The kind of change that the job made visible to the store's readers, if any.
     pub published: Option<Published>,
-    /// A flush to run in the background. It replaces any flush that is still waiting for disk space, because a snapshot
-    /// has superseded that flush's state.
+    /// A memtable flush to run in the background. It replaces any older flush that is still waiting for disk space,
+    /// because a snapshot has superseded the older flush's state.
     pub flush: Option<FlushJob>,
     /// An event to deliver to the engine.
     pub event: Option<Event<T>>,
-    /// A response for a snapshot's sender. It may be lost, in which case the sender repeats its offer.
+    /// A response for a snapshot's sender. The response may be lost, in which case the sender offers the snapshot
+    /// again.
     pub receipt: Option<(NodeId, Answer)>,
     /// The reason why a snapshot offer or chunk was rejected.
     pub refused: Option<String>,
     /// The number of snapshot bytes that were accepted.
     pub taken_bytes: usize,
-    /// A follow-up job that must run before any other.
+    /// A follow-up job that must run before any other queued job.
     pub next: Option<ApplyJob<T>>,
 }
 
 /// The kind of change that a job made visible to readers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Published {
-    /// Entries were applied. Holds the lock requests that changed; see [`Store::take_changed_lock_requests`].
+    /// Log entries were applied. Holds the lock requests whose state changed; see
+    /// [`Store::take_changed_lock_requests`].
     Entries(Vec<u64>),
-    /// A snapshot replaced the whole state.
+    /// A snapshot replaced the store's whole state.
     Snapshot,
 }
 
@@ -159,7 +162,7 @@ impl<T: Tickets> Default for Outcome<T> {
 /// A fatal error from an [`ApplyJob`]. The node must stop.
 #[derive(Debug, thiserror::Error)]
 pub enum JobError {
-    /// An entry could not be applied.
+    /// A committed log entry could not be applied to the store.
     #[error("apply failed: {0}")]
     Apply(#[from] ApplyError),
     /// The store could not switch to the result of a finished flush.
@@ -180,12 +183,12 @@ pub struct StoreWriter {
 }
 
 impl StoreWriter {
-    /// Creates a writer that owns the apply stage.
+    /// Creates the store's writer, which takes ownership of the apply stage.
     pub fn new(stage: ApplyStage) -> StoreWriter {
         StoreWriter { stage, incoming: IncomingSnapshot::default() }
     }
 
-    /// Returns the apply stage.
+    /// Returns the stage that applies committed entries to the store.
     pub fn stage(&self) -> &ApplyStage {
         &self.stage
     }
@@ -304,7 +307,7 @@ impl StoreWriter {
         Outcome { receipt, refused: Some(why), ..Outcome::default() }
     }
 
-    /// Starts a flush if one is due.
+    /// Starts a flush of the store's memtable to disk, if one is due.
     fn flushing<T: Tickets>(&mut self) -> Outcome<T> {
         Outcome { flush: self.stage.store_mut().maybe_rotate(), ..Outcome::default() }
     }

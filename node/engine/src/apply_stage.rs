@@ -30,12 +30,12 @@ pub const INSTALLATION_RECORDS: [&str; 2] = [PREVIOUS, INSTALLING];
 /// fast for an observer to see them at the same index, which is why there are longer intervals too.
 pub const DIGEST_INTERVALS: [u64; 4] = [1 << 8, 1 << 16, 1 << 20, 1 << 24];
 
-/// The digest of the state at a multiple of one of [`DIGEST_INTERVALS`].
+/// The digest of the store's state at a log index that is a multiple of one of [`DIGEST_INTERVALS`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Checkpoint {
     /// The log index at which the digest was taken.
     pub index: Index,
-    /// The digest of the state after applying that index.
+    /// The digest of the store's state after applying the log entry at `index`.
     pub digest: u128,
 }
 
@@ -68,10 +68,10 @@ enum Reach {
     Disk,
 }
 
-/// The result of applying a batch.
+/// The result of applying a batch of committed entries.
 #[derive(Debug)]
 pub struct Applied<T: Tickets> {
-    /// Responses for this node's clients.
+    /// Responses to the writes of this node's clients.
     pub answers: Vec<(T::Write, Result<Reply, WriteError>)>,
     /// Responses for writes that peers forwarded.
     pub messages: Vec<(NodeId, PeerMessage)>,
@@ -79,13 +79,13 @@ pub struct Applied<T: Tickets> {
     pub index: Index,
     /// The store's hints about maintenance that a leader should propose.
     pub hints: LeaderHints,
-    /// The lock requests that changed in this batch; see [`Store::take_changed_lock_requests`].
+    /// The lock requests whose state changed in this batch of entries; see [`Store::take_changed_lock_requests`].
     pub moved_places: Vec<u64>,
 }
 
 impl ApplyStage {
-    /// Creates a stage for an open store in the data directory `folder`. Snapshots are received only while more than
-    /// `headroom_bytes` are free, so that they cannot use up the space that the log and flushes need.
+    /// Creates the apply stage for an open store in the data directory `folder`. Snapshots are received only while the
+    /// disk has more than `headroom_bytes` free, so that they cannot use up the space that the log and flushes need.
     pub fn new(store: Store, folder: DiskDir, headroom_bytes: u64) -> ApplyStage {
         ApplyStage { store, checkpoints: Default::default(), folder, headroom_bytes }
     }
@@ -119,8 +119,8 @@ impl ApplyStage {
         self.apply_from(&mut committed, Reach::Disk)
     }
 
-    /// Applies entries like [`ApplyStage::apply`], but stops at the first one that might need a disk read. The
-    /// remaining entries stay in `committed`.
+    /// Applies committed entries to the store until one might need a disk read, and makes their effects visible to
+    /// readers. The remaining entries stay in `committed`.
     pub fn apply_in_memory<T: Tickets>(
         &mut self,
         committed: &mut VecDeque<Committed<T>>,
@@ -137,8 +137,8 @@ impl ApplyStage {
         let mut messages = Vec::new();
         while let Some(Committed { entry, origin }) = committed.pop_front() {
             if entry.index.0 <= self.store.applied_index() {
-                // A snapshot that was installed in the meantime already covers this entry, so its result is not known
-                // here.
+                // A snapshot installed since this entry was queued already covers the entry, so this node does not know
+                // the write's result.
                 match origin {
                     Some(Origin::Local(ticket)) => {
                         let error = WriteError::Unknown {
@@ -190,7 +190,7 @@ impl ApplyStage {
     fn maybe_note_digest(&mut self, index: Index) {
         for (interval, checkpoint) in DIGEST_INTERVALS.iter().zip(&mut self.checkpoints) {
             if !index.0.is_multiple_of(*interval) {
-                break; // each interval is a multiple of the shorter ones
+                break; // longer digest intervals are multiples of this one, so they cannot match either
             }
             *checkpoint = Some(Checkpoint { index, digest: self.store.position().digest });
         }
@@ -240,10 +240,10 @@ pub(super) fn newest_installed(
 /// An error from reading the record of a snapshot installation.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallingError {
-    /// The record could not be read from disk.
+    /// The record of a snapshot installation could not be read from disk.
     #[error("{0} cannot be read: {1}")]
     Io(&'static str, #[source] io::Error),
-    /// The record could not be decoded.
+    /// The record of a snapshot installation could not be decoded.
     #[error("{0} is damaged: {1}")]
     Damaged(&'static str, #[source] FrameError),
 }

@@ -1,5 +1,5 @@
 //! Startup and crash recovery: opens the store and the log, checks that they are consistent, and builds the Raft core
-//! and the stages.
+//! and the log and apply stages.
 //!
 //! Bootstrapping or joining a cluster initializes the data directory once ([`create`]). After that, every start takes
 //! the same path ([`open`]).
@@ -48,7 +48,7 @@ pub enum BootError {
     StateMissing {
         /// The store's applied index.
         store: Index,
-        /// The last index that the log has released.
+        /// The index of the last entry that has been dropped from the start of the log.
         log: Index,
     },
     /// The log is missing entries that the store has already applied.
@@ -84,8 +84,8 @@ pub struct BootConfig {
     pub log: LogConfig,
     /// The store's settings.
     pub store: StoreConfig,
-    /// The disk headroom, in bytes. Snapshots are not received below it, and the log stops accepting entries at half of
-    /// it.
+    /// The free disk space to keep in reserve, in bytes. With less free space than this, snapshots are not received;
+    /// with less than half of it, the log stops accepting entries.
     pub disk_headroom_bytes: u64,
 }
 
@@ -93,7 +93,7 @@ pub struct BootConfig {
 pub struct Booted {
     /// The Raft core, restored from the log.
     pub raft: Raft,
-    /// The stage that persists entries.
+    /// The stage that persists entries to the log.
     pub log: LogStage,
     /// The stage that applies entries to the store.
     pub apply: ApplyStage,

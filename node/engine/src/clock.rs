@@ -12,10 +12,10 @@ use std::collections::VecDeque;
 /// One node's view of cluster time.
 #[derive(Debug)]
 pub struct ClusterClock {
-    /// Log indexes with their timestamps, both strictly increasing. Never empty: the first element comes from committed
-    /// state or from startup.
+    /// Log indexes with the cluster timestamps of their entries; indexes and timestamps are both strictly increasing.
+    /// Never empty: the first element comes from committed state or from startup.
     logged: VecDeque<(Index, u64)>,
-    /// The local monotonic time at which the newest timestamp was logged.
+    /// The local monotonic time at which the newest cluster timestamp was appended to the log.
     seen_ms: u64,
     leading: Option<Leading>,
 }
@@ -26,7 +26,7 @@ struct Leading {
     /// The local monotonic time at which this node became leader. `base_ms` is the cluster time at that moment.
     since_ms: u64,
     base_ms: u64,
-    /// The newest timestamp issued.
+    /// The newest cluster timestamp that this leader has issued.
     newest_ms: u64,
 }
 
@@ -41,14 +41,14 @@ impl ClusterClock {
         self.logged.back().map_or(0, |(_, stamp_ms)| *stamp_ms)
     }
 
-    /// Discards the timestamps of overwritten entries, from `index` onwards.
+    /// Discards the cluster timestamps of overwritten log entries, from `index` onwards.
     pub fn replaced_from(&mut self, index: Index) {
         while self.logged.len() > 1 && self.logged.back().is_some_and(|(at, _)| *at >= index) {
             self.logged.pop_back();
         }
     }
 
-    /// Records the timestamp of an appended entry.
+    /// Records the cluster timestamp of an entry appended to the log.
     pub fn logged(&mut self, now_ms: u64, index: Index, stamp_ms: u64) {
         if stamp_ms > self.logged_ms() {
             self.logged.push_back((index, stamp_ms));
@@ -56,7 +56,7 @@ impl ClusterClock {
         }
     }
 
-    /// Drops the timestamps that no rollback can return to, now that the log is committed up to `index`.
+    /// Drops the cluster timestamps that no log rollback can return to, now that the log is committed up to `index`.
     pub fn committed(&mut self, index: Index) {
         while self.logged.get(1).is_some_and(|(at, _)| *at <= index) {
             self.logged.pop_front();
@@ -90,7 +90,8 @@ impl ClusterClock {
 
     /// Returns the timestamp for a command that is proposed now.
     pub fn stamp(&mut self, now_ms: u64) -> u64 {
-        // Timestamps of entries after a snapshot may be recorded only after this node has become leader.
+        // Re-read the log's newest timestamp, because the timestamps of entries that follow a snapshot may be recorded
+        // only after this node has become leader.
         let logged_ms = self.logged_ms();
         match &mut self.leading {
             Some(leading) => {
@@ -101,8 +102,8 @@ impl ClusterClock {
         }
     }
 
-    /// Returns how far cluster time is ahead of the newest timestamp in the log, in ms. That time is lost if the leader
-    /// fails.
+    /// Returns how far cluster time is ahead of the newest timestamp in the log, in ms. Cluster time falls back by that
+    /// much if the leader fails.
     pub fn unlogged_ms(&mut self, now_ms: u64) -> u64 {
         self.stamp(now_ms).saturating_sub(self.logged_ms())
     }

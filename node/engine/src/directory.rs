@@ -7,7 +7,7 @@ use balsa_raft::NodeId;
 use bytes::Bytes;
 use prost::Message;
 
-/// A member's entry in the directory.
+/// A member's entry in the member directory: its ID, slot and addresses.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Member {
     /// The member's node ID.
@@ -19,7 +19,8 @@ pub struct Member {
     /// The member's address for peers, `host:port`.
     #[prost(string, tag = "3")]
     pub peer_address: String,
-    /// The member's address for clients, `host:port`. Only a hint, since a client's network may differ.
+    /// The member's address for clients, `host:port`. The address is only a hint, since a client may be on a different
+    /// network.
     #[prost(string, tag = "4")]
     pub client_address: String,
     /// Whether the leader should promote this learner once it has caught up.
@@ -47,12 +48,13 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Decodes the directory from a membership's context. An empty context gives an empty directory.
+    /// Decodes the member directory from the opaque context bytes of a Raft membership. An empty context gives an empty
+    /// directory.
     pub fn from_context(context: &Bytes) -> Result<Directory, prost::DecodeError> {
         Directory::decode(context.clone())
     }
 
-    /// Encodes the directory as a membership's context.
+    /// Encodes the member directory as the opaque context bytes of a Raft membership.
     pub fn to_context(&self) -> Bytes {
         self.encode_to_vec().into()
     }
@@ -62,13 +64,13 @@ impl Directory {
         self.members.iter().find(|m| m.id == id.0)
     }
 
-    /// Returns the other member in the slot of `id`, which `id` is going to replace.
+    /// Returns the member that node `id` is going to replace, because the two share a member slot.
     pub fn replaced_by(&self, id: NodeId) -> Option<&Member> {
         let slot = self.get(id)?.slot;
         self.members.iter().find(|m| m.slot == slot && m.id != id.0)
     }
 
-    /// Returns the lowest unused slot.
+    /// Returns the lowest unused member slot.
     pub fn free_slot(&self) -> u32 {
         (0..).find(|slot| self.members.iter().all(|m| m.slot != *slot)).unwrap_or(u32::MAX)
     }

@@ -1,5 +1,5 @@
-//! The engine's inputs ([`Event`]) and outputs ([`Effect`]). The engine does no I/O itself: the shell (tokio, threads
-//! and files) or the simulator delivers the events and executes the effects.
+//! The engine's inputs ([`Event`]) and outputs ([`Effect`]). The engine does no I/O itself: its driver, either the
+//! production shell (tokio, threads and files) or the simulator, delivers the events and executes the effects.
 
 use super::message::PeerMessage;
 use super::request::{AdminError, AdminReply, AdminRequest, ReadError, WriteError};
@@ -66,9 +66,10 @@ pub enum Event<T: Tickets> {
     Connected(NodeId),
     /// This node's outbound stream to the peer has closed.
     Disconnected(NodeId),
-    /// A member has rejected this node's stream, because its committed membership records this node as removed.
+    /// A member has rejected this node's peer connection, because that member's committed membership records this node
+    /// as removed.
     ToldRemoved {
-        /// The member that rejected the stream.
+        /// The member that rejected this node's peer connection.
         by: NodeId,
     },
     /// A message could not be queued for sending, so the peer definitely did not receive it.
@@ -78,7 +79,7 @@ pub enum Event<T: Tickets> {
         /// The unsent message.
         message: PeerMessage,
     },
-    /// The log write with this token, and every earlier one, is durable.
+    /// The log write with this token, and every earlier log write, is durable.
     Persisted(PersistToken),
     /// The store has applied more entries, and readers can see their results.
     Applied {
@@ -109,7 +110,7 @@ pub enum Event<T: Tickets> {
         from: NodeId,
         /// The sender's term.
         term: Term,
-        /// The transfer ID and the snapshot's metadata.
+        /// The ID of the snapshot transfer, and the snapshot's metadata.
         offer: Offer,
     },
     /// A received snapshot has been durably installed in the store.
@@ -118,14 +119,14 @@ pub enum Event<T: Tickets> {
         meta: SnapshotMeta,
         /// The cluster time in the snapshot, in ms.
         time_ms: u64,
-        /// The store's maintenance hints for the installed state.
+        /// The store's hints about maintenance that a leader should propose, computed from the installed snapshot.
         hints: LeaderHints,
     },
     /// The driver has measured disk usage.
     Space(Space),
     /// A synced test write to the disk has ended, or is still in progress.
     DiskProbed {
-        /// The probe's duration so far, in ms, or `u64::MAX` if it failed.
+        /// How long the test write to the disk has taken so far, in ms, or `u64::MAX` if it failed.
         took_ms: u64,
     },
     /// The node is shutting down, and should transfer leadership if it is the leader.
@@ -142,7 +143,7 @@ pub enum Effect<T: Tickets> {
         /// The message to send.
         message: PeerMessage,
     },
-    /// Pass a job to the log stage.
+    /// Pass a job to the log stage, which writes the Raft log to disk.
     Log(LogJob),
     /// Apply these contiguous committed entries to the store, then respond to the callers that are waiting for them.
     Apply(Vec<Committed<T>>),
@@ -155,10 +156,11 @@ pub enum Effect<T: Tickets> {
     /// Keep connections to exactly these peers. Each address is `host:port`, or a comma-separated list of them to try
     /// in order.
     SetPeers(Vec<(NodeId, String)>),
-    /// Reject streams from these nodes, telling them that they were removed. Their removal is committed.
+    /// Reject peer connections from these nodes, telling them that they were removed from the cluster. Their removal is
+    /// committed.
     SetRemoved(Vec<NodeId>),
-    /// This node's removal from the cluster is committed. The driver must record that before the node ID could be used
-    /// again.
+    /// This node's removal from the cluster is committed. The driver must record the removal before the node ID could
+    /// be used again.
     Removed {
         /// Whether the node learned of its removal before this process had seen a leader, which means that it was
         /// removed while offline.
@@ -178,7 +180,7 @@ pub enum Effect<T: Tickets> {
         /// The snapshot's index, term and membership.
         meta: SnapshotMeta,
     },
-    /// Release the snapshot for a peer, and cancel its transfer if that has started.
+    /// Release the snapshot that was opened for a peer, and cancel its transfer if the transfer has started.
     DropSnapshot {
         /// The peer for which the snapshot was opened.
         to: NodeId,
@@ -186,22 +188,22 @@ pub enum Effect<T: Tickets> {
     /// Respond to a snapshot offer. If it is accepted, start or resume the transfer, install the snapshot, and report
     /// [`Event::SnapshotInstalled`].
     ReplyOffer {
-        /// The peer that made the offer.
+        /// The peer that offered the snapshot.
         from: NodeId,
-        /// The transfer ID and the snapshot's metadata.
+        /// The ID of the snapshot transfer, and the snapshot's metadata.
         offer: Offer,
-        /// The engine's decision on the offer.
+        /// The engine's decision on the snapshot offer.
         decision: OfferDecision,
     },
-    /// The leadership transfer for a shutdown has finished, timed out or was not needed. The driver may now drain and
-    /// stop.
+    /// The leadership transfer for a shutdown has finished, timed out or was not needed. The driver may now finish
+    /// pending requests and stop the node.
     HandedOver,
 }
 
 /// The engine's decision on a snapshot offer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OfferDecision {
-    /// Receive the snapshot.
+    /// Accept the offer and receive the snapshot.
     Accept,
     /// This node has already committed the snapshot's entries. Tell the sender that the transfer is complete.
     Held,
@@ -216,14 +218,14 @@ pub enum LogJob {
     Persist {
         /// Identifies this write in [`Event::Persisted`].
         token: PersistToken,
-        /// Term and vote, if they changed.
+        /// The Raft term and vote to persist, if they changed.
         hard_state: Option<HardState>,
         /// If set, discard the log and restart it after an installed snapshot.
         reset: Option<LogStart>,
-        /// The entries to append. They replace any existing entries from the first one's index onwards.
+        /// The log entries to append. They replace any existing entries from the first new entry's index onwards.
         entries: Vec<Entry>,
     },
-    /// Release the log up to this position, because those entries are no longer needed.
+    /// Drop the log's entries up to this position, because they are no longer needed.
     Release(LogStart),
 }
 
@@ -249,11 +251,11 @@ impl LogJob {
 pub struct Committed<T: Tickets> {
     /// The log entry to apply.
     pub entry: Entry,
-    /// The caller to respond to, if this node proposed the entry for one.
+    /// The caller to respond to, if this node proposed the entry on behalf of a caller.
     pub origin: Option<Origin<T>>,
 }
 
-// A derived implementation would lack the bound that `Origin` has.
+// `Debug` is implemented by hand because a derived implementation would lack the bound `Origin<T>: Debug`.
 impl<T: Tickets> fmt::Debug for Committed<T>
 where
     Origin<T>: fmt::Debug,
@@ -267,25 +269,25 @@ where
 /// The source of a proposed write, which receives its result.
 #[derive(Debug)]
 pub enum Origin<T: Tickets> {
-    /// A client of this node.
+    /// The write came from a client of this node.
     Local(T::Write),
-    /// A client of a peer that forwarded the write.
+    /// The write came from a client of a peer, which forwarded it to this node.
     Peer {
         /// The peer that forwarded the write.
         node: NodeId,
-        /// The peer's ID for the request.
+        /// The ID that the forwarding peer gave the write request.
         id: u64,
     },
 }
 
-/// Disk usage, which the shell measures about once a second.
+/// Disk usage, which the node's I/O layer (the shell) measures about once a second.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Space {
     /// Free space on the disk, in bytes.
     pub free_bytes: u64,
     /// The size of the store on disk, in bytes.
     pub store_bytes: u64,
-    /// The size of the log's batches on disk, in bytes.
+    /// The size on disk of the entry batches in the Raft log, in bytes.
     pub log_bytes: u64,
     /// Whether the store lacks the space to compact its files ([`balsa_store::row_store::RowStore::is_full`]).
     pub is_store_full: bool,

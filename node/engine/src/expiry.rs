@@ -16,13 +16,13 @@ use super::event::Tickets;
 use balsa_raft::Index;
 use balsa_store::command::{Expire, Operation};
 
-/// The maximum number of leases that one entry expires, and of keys that it deletes with them.
+/// The maximum number of leases that one `Expire` command expires, and of attached keys that it deletes.
 const EXPIRE_BATCH: u32 = 128;
 
-/// How far cluster time may run ahead of the log's newest timestamp while anything can expire, in ms.
+/// How far cluster time may run ahead of the log's newest timestamp while any lease or lock wait can expire, in ms.
 const UNLOGGED_MS: u64 = 1_000;
 
-/// Tracks the pending `Expire` proposal. There is at most one.
+/// Tracks the pending proposal to expire leases and lock waits (an `Expire` command). At most one is pending.
 #[derive(Debug, Default)]
 pub(super) struct Expiry {
     proposed: Option<Index>,
@@ -34,12 +34,13 @@ impl<T: Tickets> Engine<T> {
         self.expiry.proposed = self.expiry.proposed.filter(|proposed| *proposed > self.applied);
     }
 
-    /// Clears the pending `Expire` proposal after a change of term or leader, which may have discarded it.
+    /// Clears the pending `Expire` proposal after a change of term or leader, which may have discarded the proposal.
     pub(super) fn forget_expiry(&mut self) {
         self.expiry.proposed = None;
     }
 
-    /// As leader, proposes an `Expire` command if a deadline has passed or the log's newest timestamp is too old.
+    /// As leader, proposes an `Expire` command if the deadline of a lease or lock wait has passed, or if the log's
+    /// newest timestamp is too old.
     pub(super) fn maybe_expire(&mut self) {
         if !self.raft.is_leader() || self.expiry.proposed.is_some() {
             return;

@@ -23,20 +23,20 @@ impl StoreFullFlag {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    /// Sets the flag, and returns whether its value changed.
+    /// Sets whether a flush is waiting for disk space, and returns whether the flag's value changed.
     pub fn set(&self, is_full: bool) -> bool {
         self.is_full.swap(is_full, Ordering::Relaxed) != is_full
     }
 }
 
-/// Holds and runs the store's current flush.
+/// Holds and runs the current flush of the store's memtable to disk.
 pub struct FlushStage {
     job: Option<FlushJob>,
     room: StoreFullFlag,
 }
 
 impl FlushStage {
-    /// Creates a stage that reports a full disk through `room`, the flag from
+    /// Creates the flush stage, which reports a full disk through `room`, the flag from
     /// [`LogStage::store_full_flag`](crate::log_stage::LogStage::store_full_flag).
     pub fn new(room: StoreFullFlag) -> FlushStage {
         FlushStage { job: None, room }

@@ -14,24 +14,25 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub use super::status::{Impairment, SelfReport};
 
-/// How often the shell probes a disk that the log has not written to, in ms.
+/// How often the node probes its disk with a test write while the log is not writing, in ms.
 pub const PROBE_INTERVAL_MS: u64 = 4_000;
 /// A disk is slow if its median sync takes this long, in ms. The alert `BalsaFsyncSlow` has the same limit.
 const SLOW_SYNC_MS: u64 = 100;
-/// The number of sync times over which the median is taken.
+/// The number of disk sync durations over which the median is taken.
 const SYNC_SAMPLES: usize = 5;
-/// The minimum time between two samples, in ms, so that one short stall cannot shift the median.
+/// The minimum time between two samples of the disk sync duration, in ms, so that one short stall cannot shift the
+/// median.
 const SAMPLE_INTERVAL_MS: u64 = 3_000;
-/// How long a member may lack an entry or a connection before it counts as impaired, in ms.
+/// How long a member may be missing a log entry or a peer connection before it counts as impaired, in ms.
 const GRACE_MS: u64 = 5_000;
 
-/// The observations from which impairments are derived.
+/// The health observations from which member faults (impairments) are derived.
 #[derive(Debug, Default)]
 pub(super) struct Health {
     syncs: SyncTimes,
-    /// The report that this node last sent to its peers.
+    /// The health report that this node last sent to its peers.
     own: SelfReport,
-    /// The latest report of each other member or connected node.
+    /// The latest health report from each other member or connected node.
     reports: BTreeMap<NodeId, SelfReport>,
     leading: Option<LeaderView>,
 }
@@ -41,21 +42,22 @@ pub(super) struct Health {
 struct SyncTimes {
     /// When the oldest unfinished log write began.
     busy_since_ms: Option<u64>,
-    /// At most [`SYNC_SAMPLES`] durations in ms, oldest first.
+    /// The most recent disk sync durations in ms, oldest first; at most [`SYNC_SAMPLES`].
     samples: VecDeque<u64>,
     next_sample_ms: u64,
 }
 
-/// The leader's observations since it was elected.
+/// The leader's observations of member health since it was elected.
 #[derive(Debug, Default)]
 struct LeaderView {
     /// When each member last responded to a Raft message, or was first observed.
     answered_ms: BTreeMap<NodeId, u64>,
-    /// Since when each voter has been partitioned from another.
+    /// The time since which each voter has been partitioned from some other voter.
     partitioned_since_ms: BTreeMap<NodeId, u64>,
-    /// The leader's last index as of at least [`GRACE_MS`] ago. A member that has not reached it is behind.
+    /// The leader's last log index as of at least [`GRACE_MS`] ago. A member that has not reached this index counts as
+    /// behind.
     overdue: Index,
-    /// The next value of `overdue`, and when it takes effect.
+    /// The next log index that members must reach to not count as behind (`overdue`), and when it takes effect.
     next_overdue: Index,
     next_overdue_ms: u64,
 }
@@ -72,7 +74,7 @@ impl SyncTimes {
         self.samples.push_back(took_ms);
     }
 
-    /// Returns whether the median is at least `limit_ms`. Missing samples count as fast.
+    /// Returns whether the median disk sync duration is at least `limit_ms`. Missing samples count as fast.
     fn median_reaches(&self, limit_ms: u64) -> bool {
         self.samples.iter().filter(|took_ms| **took_ms >= limit_ms).count() > SYNC_SAMPLES / 2
     }
@@ -84,7 +86,7 @@ impl Health {
         self.syncs.busy_since_ms.get_or_insert(now_ms);
     }
 
-    /// Records that a log write is durable. `has_more`: later writes are still unfinished.
+    /// Records that a log write is durable. `has_more` is true if later log writes are still unfinished.
     pub(super) fn persist_ended(&mut self, now_ms: u64, has_more: bool) {
         if let Some(since_ms) = self.syncs.busy_since_ms {
             self.syncs.sample(now_ms, now_ms - since_ms);
@@ -92,14 +94,14 @@ impl Health {
         self.syncs.busy_since_ms = has_more.then_some(now_ms);
     }
 
-    /// Records the result of a disk probe. A fast probe must not hide a log write that is stuck.
+    /// Records the result of a test write to the disk (a probe). A fast probe must not hide a log write that is stuck.
     pub(super) fn disk_probed(&mut self, now_ms: u64, took_ms: u64) {
         if self.syncs.busy_since_ms.is_none() {
             self.syncs.sample(now_ms, took_ms);
         }
     }
 
-    /// Returns this node's report.
+    /// Returns this node's own health report.
     pub(super) fn own_report(&self) -> &SelfReport {
         &self.own
     }
@@ -109,12 +111,12 @@ impl Health {
         self.reports.retain(|id, _| others.contains(id));
     }
 
-    /// Drops the observations that this node made as leader.
+    /// Drops the observations of member health that this node made as leader.
     pub(super) fn leader_changed(&mut self) {
         self.leading = None;
     }
 
-    /// Returns whether either node reports that it has no connection to the other.
+    /// Returns whether either of two nodes reports that it has no connection to the other.
     fn are_disconnected(&self, one: NodeId, other: NodeId) -> bool {
         let lacks = |from, to| self.reports.get(&from).is_some_and(|it| it.disconnected.contains(&to));
         lacks(one, other) || lacks(other, one)
@@ -122,14 +124,14 @@ impl Health {
 }
 
 impl<T: Tickets> Engine<T> {
-    /// Records another node's report.
+    /// Records another node's health report.
     pub(super) fn note_report(&mut self, from: NodeId, report: SelfReport) {
         if self.directory.get(from).is_some() || self.connected.contains(&from) {
             self.health.reports.insert(from, report);
         }
     }
 
-    /// Updates all observations, and sends this node's report if it has changed.
+    /// Updates all health observations, and sends this node's health report to its peers if the report has changed.
     pub(super) fn review_health(&mut self) {
         if let Some(since_ms) = self.health.syncs.busy_since_ms
             && self.now_ms - since_ms >= self.config.stalled_sync_ms
@@ -156,7 +158,7 @@ impl<T: Tickets> Engine<T> {
             && answered_ms.is_none_or(|at_ms| at_ms + self.config.alive_ms >= self.now_ms)
     }
 
-    /// Returns the worst known impairment of a member. Followers know only about disk faults.
+    /// Returns a member's worst known fault (impairment). Followers know only about disk faults.
     pub(super) fn impairment(&self, id: NodeId) -> Option<Impairment> {
         let disk = self.disk_fault(id);
         let Some(view) = &self.health.leading else { return disk };
@@ -184,7 +186,7 @@ impl<T: Tickets> Engine<T> {
     }
 
     fn own_disk_fault(&self) -> Option<Impairment> {
-        // The log accepts entries until free space falls to half of the headroom.
+        // The log accepts entries until free disk space falls to half of the configured headroom.
         let reserve = self.config.disk_headroom_bytes / 2;
         let is_stalled = self.health.syncs.median_reaches(self.config.stalled_sync_ms);
         if self.free_bytes(self.config.id).is_some_and(|free| free <= reserve)

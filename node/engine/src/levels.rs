@@ -19,9 +19,9 @@ use balsa_store::{FIRST_LEVEL, LeaderHints};
 /// This node's feature level state.
 #[derive(Debug, Default)]
 pub(super) struct Levels {
-    /// The store's latest hints, which include the cluster's feature level.
+    /// The store's latest hints for the leader, which include the cluster's feature level.
     hints: LeaderHints,
-    /// The index of the pending proposal to raise the feature level. There is at most one.
+    /// The log index of the pending proposal to raise the feature level. At most one is pending.
     raising: Option<Index>,
     /// On the leader, the highest feature level that a write has needed.
     wanted: u32,
@@ -34,7 +34,7 @@ pub(super) struct Levels {
 const ASK_INTERVAL_MS: u64 = 100;
 
 impl Levels {
-    /// Creates the state from the store's hints at startup.
+    /// Creates the feature level state from the store's hints at startup.
     pub(super) fn new(hints: LeaderHints) -> Levels {
         Levels { hints, raising: None, wanted: FIRST_LEVEL, asked_ms: None }
     }
@@ -56,7 +56,8 @@ impl<T: Tickets> Engine<T> {
         self.config.feature_level.max(self.level())
     }
 
-    /// Records the store's hints after it has applied entries or installed a snapshot.
+    /// Records the store's hints for the leader, such as the feature level, after the store has applied entries or
+    /// installed a snapshot.
     pub(super) fn note_hints(&mut self, hints: LeaderHints) {
         if hints.feature_level > self.level() {
             tracing::info!(node = %self.config.id, level = hints.feature_level, "the cluster's feature level was raised");
@@ -99,8 +100,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Returns the feature level that a member supports if it is connected and its report is current, and the first
-    /// level otherwise.
+    /// Returns the feature level that a member supports if the member is connected and its report is current. Otherwise
+    /// returns the lowest feature level.
     fn confirmed_level(&self, id: NodeId) -> u32 {
         let is_connected = self.connected.contains(&id) && !self.awaiting_first_message.contains(&id);
         let is_here = id == self.config.id || (is_connected && self.was_heard_while_leading(id));
@@ -145,7 +146,7 @@ impl<T: Tickets> Engine<T> {
         None
     }
 
-    /// Returns the error for a write that was still waiting at its deadline.
+    /// Returns the error for a write that was still waiting for a leader or for a higher feature level at its deadline.
     pub(super) fn timeout_error(&self, command: &[u8]) -> WriteError {
         let needed = command::level_of(command);
         if needed <= self.level() || self.raft.leader().is_none() {
@@ -155,7 +156,7 @@ impl<T: Tickets> Engine<T> {
         WriteError::FeatureLevel { needed, level: self.level(), held_by }
     }
 
-    /// Lists, for an error message, the members whose reported feature level satisfies `holds`.
+    /// Lists, for an error message, the members whose reported feature level satisfies the predicate `holds`.
     fn held_by(&self, holds: impl Fn(Option<u32>) -> bool) -> String {
         let held = (self.directory.members.iter()).filter_map(|member| {
             let id = NodeId(member.id);

@@ -81,12 +81,13 @@ pub struct EngineConfig {
     pub cluster: ClusterId,
     /// This node's slot, the stable member number that a replacement node takes over.
     pub slot: u32,
-    /// A counter that increases with every process start. Request IDs between nodes start at a multiple of it, so that
-    /// a response meant for an earlier process is not matched to a request of this one.
+    /// A counter that increases with every process start. The IDs of requests to other nodes start at a multiple of the
+    /// counter, so that a response meant for an earlier process is not matched to a request of the current process.
     pub incarnation: u64,
-    /// This node's configured peer address. The membership may still record an older one.
+    /// This node's configured peer address. The membership may still record an older address.
     pub peer_address: String,
-    /// Configured peer addresses by slot, tried before those in the membership. Names are resolved on every dial.
+    /// Configured peer addresses by member slot, tried before the addresses in the membership. Host names are resolved
+    /// on every connection attempt.
     pub fixed_addresses: BTreeMap<u32, String>,
     /// The highest feature level that this node supports. Operators may set it below the build's maximum to keep a
     /// rollback to an older build possible.
@@ -99,9 +100,9 @@ pub struct EngineConfig {
     pub read_retry_ms: u64,
     /// How long the leader remembers which peer forwarded a write that has not committed yet, in ms.
     pub forwarded_ttl_ms: u64,
-    /// The number of ticks between checks for expired deadlines.
+    /// The number of ticks between checks for requests whose deadline has passed.
     pub deadline_ticks: u64,
-    /// The log size below which no entries are released, in bytes, so that lagging followers can catch up without a
+    /// The log size below which no old entries are dropped, in bytes, so that lagging followers can catch up without a
     /// snapshot.
     pub log_margin_bytes: usize,
     /// The log size up to which a leader retains entries that live followers still need, in bytes.
@@ -110,12 +111,12 @@ pub struct EngineConfig {
     pub disk_headroom_bytes: u64,
     /// The store size on disk at which writes that need space are rejected, in bytes. 0 means no quota.
     pub quota_bytes: u64,
-    /// The maximum number of concurrent outgoing snapshots. Further peers wait.
+    /// The maximum number of concurrent outgoing snapshots. Further peers that need a snapshot wait.
     pub max_snapshots: usize,
     /// A peer counts as alive for this long after its last message, in ms.
     pub alive_ms: u64,
-    /// The sync duration at which a disk counts as stalled, in ms. At most half of the longest election timeout, because an
-    /// election waits for two syncs in a row.
+    /// The sync duration at which a disk counts as stalled, in ms. The value is at most half of the longest election
+    /// timeout, because an election waits for two syncs in a row.
     pub stalled_sync_ms: u64,
     /// How long a leader that is shutting down waits for its leadership transfer, in ms.
     pub handover_ms: u64,
@@ -128,7 +129,7 @@ enum LeaderRoute {
     Here,
     /// This peer is the leader, and the connection to it is open.
     Peer(NodeId),
-    /// No leader is known or connected.
+    /// No leader is known, or this node has no connection to the leader.
     None,
 }
 
@@ -142,11 +143,11 @@ pub struct Engine<T: Tickets> {
     now_ms: u64,
     ticks: u64,
     applied: Index,
-    /// A leader's term, and its commit index when this node first heard from it. The node has caught up once it has
-    /// applied that index, and the value never changes afterwards.
+    /// A leader's term, and its commit index when this node first heard from that leader. The node has caught up once
+    /// it has applied that index, and the field never changes afterwards.
     catch_up_to: Option<(Term, Index)>,
-    /// The highest commit index that any leader has announced. It is ahead of the core's commit index while this node
-    /// lags, but can be behind it on a leader, which receives no announcements.
+    /// The highest commit index that any leader has announced. It is ahead of the Raft core's commit index while this
+    /// node lags, but can be lower on a leader, which receives no announcements.
     leader_commit: Index,
     /// The term of the last leader that announced its commit index. A new leader's commit index is unknown until its
     /// first append.
@@ -171,9 +172,9 @@ pub struct Engine<T: Tickets> {
     admins: AdminRequests<T>,
     catch_up_target: CatchUpTarget,
     snapshots_out: OutgoingSnapshots,
-    /// The index of the store's second-newest flush. The log may be released up to this index.
+    /// The log index of the store's second-newest flush. Log entries up to this index may be dropped.
     flushed_before: Index,
-    /// The index of the pending proposal to compact the store's history. There is at most one.
+    /// The log index of the pending proposal to compact the store's history. At most one is pending.
     compacting: Option<Index>,
     leader_changes: u64,
     /// The term that was recovered from disk at startup.
@@ -293,13 +294,13 @@ impl<T: Tickets> Engine<T> {
         }
         self.maybe_settle_membership();
         self.maybe_hand_over();
-        self.effects.drain(..).collect() // keeps the allocation for the next batch
+        self.effects.drain(..).collect() // draining keeps the effect buffer's allocation for the next batch
     }
 
     fn tick(&mut self) {
         self.ticks += 1;
         if !self.is_removed() {
-            self.raft.tick(); // a removed node must not campaign
+            self.raft.tick(); // a node removed from the cluster must not start an election
         }
         self.maybe_expire();
         if self.ticks.is_multiple_of(self.config.deadline_ticks) {
@@ -315,7 +316,7 @@ impl<T: Tickets> Engine<T> {
             self.maybe_promote();
             self.maybe_raise_level();
             self.maybe_transfer_for_disk_space();
-            self.status_changed = true; // indexes and lag change constantly
+            self.status_changed = true; // log indexes and replication lag change constantly
         }
     }
 
@@ -324,11 +325,11 @@ impl<T: Tickets> Engine<T> {
         match message {
             PeerMessage::Raft(message) => {
                 if message.from != from || message.to != self.config.id {
-                    return; // the message's addressing does not match the connection
+                    return; // drop a message whose sender or recipient does not match the connection
                 }
                 let sender_term = message.term;
-                // Only an append carries the leader's true commit index. A heartbeat caps it at this node's match
-                // index.
+                // Only an append message carries the leader's true commit index. In a heartbeat, the commit index is
+                // capped at this node's match index.
                 let told = match &message.body {
                     Body::Append { commit, .. } => Some(*commit),
                     _ => None,
@@ -356,8 +357,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Records a message from the leader. `told` is the commit index that it announced, which may be far beyond this
-    /// node's log.
+    /// Records a message from the leader. `told` is the commit index that the leader announced, which may be far beyond
+    /// this node's log.
     fn heard_from_leader(&mut self, told: Option<Index>) {
         if let Some(told) = told {
             self.leader_commit = self.leader_commit.max(told);
@@ -388,7 +389,8 @@ impl<T: Tickets> Engine<T> {
         match message {
             PeerMessage::Raft(_) => self.raft.handle_unreachable(to),
             PeerMessage::Forward { id, .. } => self.handle_forward_not_sent(id),
-            // Read requests are retried on a timer. If a response is lost, the requesting node times out.
+            // Other unsent messages need no handling: read requests are retried on a timer, and if a response is lost,
+            // the requesting node times out.
             _ => {}
         }
     }
@@ -404,7 +406,9 @@ impl<T: Tickets> Engine<T> {
 
     fn handle_applied(&mut self, index: Index, hints: LeaderHints) {
         if index < self.applied {
-            return; // a late event: later entries were already applied inline, and their hints are newer
+            // Ignore a late `Applied` event: later entries were already applied inline, and the store's hints from
+            // those entries are newer.
+            return;
         }
         self.applied = index;
         self.note_hints(hints);
@@ -429,8 +433,8 @@ impl<T: Tickets> Engine<T> {
         may
     }
 
-    /// Releases log entries after the store has become durable up to `index`. Normally the release lags one flush
-    /// behind, and happens only if the log exceeds the margin kept for slow followers. On a low disk, neither delay
+    /// Drops old log entries after the store has become durable up to `index`. Normally dropping lags one flush behind,
+    /// and happens only if the log exceeds the size kept for slow followers. When disk space is low, neither delay
     /// applies. Entries that live followers still need are retained.
     fn handle_flushed(&mut self, index: Index) {
         let is_low = self.is_low_on_disk(self.config.id);
@@ -456,7 +460,8 @@ impl<T: Tickets> Engine<T> {
         self.stopping =
             Some(Stopping { deadline_ms: self.now_ms + self.config.handover_ms, handed_over: false });
         if self.raft.is_leader() {
-            let _ = self.raft.transfer_leadership(None); // without a suitable successor, the deadline ends the wait
+            // If no member can take over leadership, the handover deadline ends the wait.
+            let _ = self.raft.transfer_leadership(None);
         }
     }
 
@@ -598,12 +603,12 @@ impl<T: Tickets> Engine<T> {
         self.fresh_ms
     }
 
-    /// Returns the status if it has changed since the last call.
+    /// Returns the node's status if it has changed since the last call.
     pub fn take_status(&mut self) -> Option<Status> {
         std::mem::take(&mut self.status_changed).then(|| self.status())
     }
 
-    /// Returns the current status.
+    /// Returns the node's current status.
     pub fn status(&self) -> Status {
         Status {
             cluster: Some(self.config.cluster),

@@ -9,34 +9,35 @@ use balsa_log::{Log, LogError, LogWrite, NextSegment};
 use balsa_raft::ready::PersistToken;
 use std::collections::VecDeque;
 
-/// The number of bytes appended between checks of free disk space. A check costs a system call, and the headroom is far
-/// larger.
+/// The number of bytes appended to the log between checks of free disk space. A check costs a system call, and the
+/// reserved disk headroom is far larger than this interval.
 const SPACE_CHECK_INTERVAL_BYTES: usize = 64 << 10;
 
 /// The result of one call to [`LogStage::run`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Progress {
-    /// The token of the newest write that this call made durable.
+    /// The token of the newest log write that this run of the log stage made durable.
     pub durable: Option<PersistToken>,
-    /// Whether the disk is full, in which case the remaining jobs must be retried.
+    /// Whether the disk is full, in which case the remaining log jobs must be retried.
     pub full: bool,
 }
 
-/// Owns the log, and executes [`LogJob`]s on it.
+/// Owns the Raft log on disk, and executes [`LogJob`]s on that log.
 pub struct LogStage {
     log: Log,
     headroom_bytes: u64,
     store_full_flag: StoreFullFlag,
     /// The number of bytes that may be appended before free disk space is checked again.
     bytes_until_space_check: usize,
-    /// Set when the disk had no space to preallocate the next segment. Preallocation is retried once the log is idle.
+    /// Whether the disk had no space to preallocate the next log segment. Preallocation is retried once the log is
+    /// idle.
     is_preallocation_paused: bool,
 }
 
 impl LogStage {
-    /// Creates a stage for an open log. Entries are appended only while more than `headroom_bytes` are free. The
-    /// headroom is reserved for store flushes and for votes, although a vote still waits behind entries that were
-    /// queued before it.
+    /// Creates the log stage for an open log. Entries are appended only while the disk has more than `headroom_bytes`
+    /// free. The headroom is reserved for store flushes and for persisting Raft votes, although a vote still waits
+    /// behind entries that were queued before it.
     pub fn new(log: Log, headroom_bytes: u64) -> LogStage {
         LogStage {
             log,
@@ -109,8 +110,9 @@ impl LogStage {
         }
     }
 
-    /// Runs the queued release jobs ahead of a write that does not fit, since they may free the space that it needs.
-    /// Reordering is safe because they only affect entries that have long been durable.
+    /// Runs the queued jobs that drop old log entries ahead of a write that does not fit on the disk, since they may
+    /// free the space that the write needs. Reordering is safe because those jobs only affect entries that have long
+    /// been durable.
     fn make_room(&mut self, jobs: &mut VecDeque<LogJob>) -> Result<(), LogError> {
         let mut left = VecDeque::with_capacity(jobs.len());
         for job in jobs.drain(..) {
@@ -129,15 +131,17 @@ impl LogStage {
         self.log.mark()
     }
 
-    /// Returns the task of preallocating the next log segment, if one is needed. Run it concurrently with writes so
-    /// that none of them waits for it.
+    /// Returns the task of preallocating the next log segment, if a segment is needed. Run the task concurrently with
+    /// log writes so that no write waits for preallocation.
     pub fn next_segment(&mut self) -> Result<Option<NextSegment>, LogError> {
         if self.is_preallocation_paused {
             return Ok(None);
         }
         match self.log.next_segment() {
             Err(LogError::Full { .. }) => {
-                self.is_preallocation_paused = true; // the next write reports a full disk if it does not fit
+                // A full disk only pauses preallocation. The next log write reports the full disk if that write does
+                // not fit.
+                self.is_preallocation_paused = true;
                 Ok(None)
             }
             next => next,

@@ -17,13 +17,13 @@ use super::status::MemberStatus;
 use balsa_raft::{Index, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of remembered self-reported addresses that differ from the membership. At the limit, only those
-/// of members and the leader are kept.
+/// The maximum number of remembered addresses that nodes reported for themselves and that differ from the membership.
+/// At the limit, only the addresses of members and the leader are kept.
 const MAX_INTRODUCED: usize = 16;
-/// How long to stay connected to a candidate that is not in this node's membership, in ms. Long enough to connect and
-/// receive its next vote request.
+/// How long to stay connected to an election candidate that is not in this node's membership, in ms. This is long
+/// enough to connect and receive the candidate's next vote request.
 const CANDIDATE_TTL_MS: u64 = 10_000;
-/// The limit on remembered build versions, beyond which only those of members are added.
+/// The limit on remembered software versions of other nodes. Beyond the limit, only the versions of members are added.
 const BUILDS_MAX: usize = 64;
 /// How long the leader and a removed node stay connected after the removal commits, in ms. In that time the node learns
 /// of the commit, and gets responses to the requests that it forwarded.
@@ -40,7 +40,7 @@ pub(super) struct Members {
     heard_ms: BTreeMap<NodeId, u64>,
     /// The time at which each member first appeared in this node's membership.
     known_since_ms: BTreeMap<NodeId, u64>,
-    /// The build that each node reported. Bounded by the membership and [`BUILDS_MAX`].
+    /// The software build that each node reported. The map's size is bounded by the membership and [`BUILDS_MAX`].
     builds: BTreeMap<NodeId, Build>,
     /// Nodes whose self-reported address is not in this node's membership. Bounded by [`MAX_INTRODUCED`].
     introduced: BTreeMap<NodeId, Introduced>,
@@ -50,7 +50,7 @@ pub(super) struct Members {
     settled: Index,
     /// The time at which this node became leader, if it is the leader.
     leading_since_ms: Option<u64>,
-    /// The last broadcast of member progress: its sender, time of arrival and contents.
+    /// The leader's last broadcast of the members' replication progress: its sender, time of arrival and contents.
     standing: Option<(NodeId, u64, Vec<MemberProgress>)>,
     progress_sent_ms: u64,
     removal: Option<Removal>,
@@ -83,12 +83,12 @@ pub(super) struct Removal {
     disconnect_at_ms: Option<u64>,
     /// Whether the node was removed while it was offline; see [`Effect::Removed`].
     returned: bool,
-    /// The client addresses of the remaining members.
+    /// The client addresses of the remaining members, which clients should use instead of this removed node.
     ask: String,
 }
 
 impl Removal {
-    /// Returns the addresses that clients should use instead of this node.
+    /// Returns the addresses that clients should use instead of this removed node.
     pub(super) fn ask(&self) -> &str {
         &self.ask
     }
@@ -138,7 +138,8 @@ impl<T: Tickets> Engine<T> {
         }
         members.leaving.retain(|id, _| self.directory.get(*id).is_none());
         members.heard_ms.retain(|id, _| ids.contains(id));
-        // Keep the state of connected non-members too: they report their build only once, and may be about to join.
+        // Keep the state of connected non-members too: they report their software build only once, and may be about to
+        // join.
         let known: BTreeSet<NodeId> = ids.union(&self.connected).copied().collect();
         members.builds.retain(|id, _| known.contains(id));
         self.storage.keep(&known);
@@ -180,7 +181,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Marks this node as removed, because a member rejected its stream for that reason.
+    /// Marks this node as removed from the cluster, because a member rejected its peer connection for that reason.
     pub(super) fn handle_told_removed(&mut self, by: NodeId) {
         if !self.is_removed() {
             tracing::info!(node = %self.config.id, %by, "a member reports that this node was removed");
@@ -224,7 +225,8 @@ impl<T: Tickets> Engine<T> {
         self.members.removal.as_ref()
     }
 
-    /// Closes connections to removed members and unlisted candidates once their grace period has passed.
+    /// Closes connections to removed members, and to election candidates that are not in the membership, once their
+    /// grace period has passed.
     pub(super) fn expire_leaving(&mut self) {
         let now = self.now_ms;
         if let Some(removal) = &mut self.members.removal
@@ -249,11 +251,11 @@ impl<T: Tickets> Engine<T> {
         known
     }
 
-    /// Tells the driver which peers to connect to: the members, recently removed members, the leader and any
-    /// candidates. The last two may be missing from an outdated membership.
+    /// Tells the driver which peers to connect to: the members, recently removed members, the leader and any election
+    /// candidates. The leader and the candidates may be missing from an outdated membership.
     fn set_peers(&mut self) {
         if self.is_removed() {
-            return; // keep the current peers until the grace period ends
+            return; // a removed node keeps its peer connections until its grace period ends
         }
         let wanted = |(id, introduced): &(&NodeId, &Introduced)| {
             self.directory.get(**id).is_some()
@@ -279,8 +281,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Recomputes the peers after a leader change, because the new leader may be known only by its self-reported
-    /// address.
+    /// Recomputes the set of peers to connect to after a leader change, because the new leader may be known only by its
+    /// self-reported address.
     pub(super) fn leader_may_be_introduced(&mut self) {
         if !self.members.introduced.is_empty() {
             self.set_peers();
@@ -291,7 +293,8 @@ impl<T: Tickets> Engine<T> {
         let peer_address = self.config.peer_address.clone();
         let build = Build { feature_level: self.own_level(), ..BUILD.clone() };
         let is_low_on_disk = self.is_low_on_disk(self.config.id);
-        // On the wire, 0 means "not measured", and peers would keep showing the previous value for a full disk.
+        // Report at least 1 free byte: on the wire, 0 means "not measured", so peers would keep showing the previous
+        // free space for a full disk.
         let free_bytes = self.free_bytes(self.config.id).map_or(0, |free_bytes| free_bytes.max(1));
         let report = self.health.own_report().clone();
         let message = PeerMessage::Introduce { peer_address, build, is_low_on_disk, free_bytes, report };
@@ -307,7 +310,8 @@ impl<T: Tickets> Engine<T> {
     pub(super) fn handle_introduction(&mut self, from: NodeId, peer_address: String, build: Build) {
         let is_member = self.other_members().contains(&from);
         if is_member || self.members.builds.len() < BUILDS_MAX {
-            self.members.builds.insert(from, build); // a node with an empty log knows no members yet
+            // Record the builds of non-members too, because a node with an empty log knows no members yet.
+            self.members.builds.insert(from, build);
         }
         if peer_address.is_empty() || self.directory.was_removed(from) {
             return;
@@ -316,7 +320,7 @@ impl<T: Tickets> Engine<T> {
             if self.members.introduced.remove(&from).is_some() {
                 self.set_peers();
             }
-            return; // the reported address matches the membership
+            return; // the address that the peer reported matches its address in the membership
         }
         if self.members.introduced.len() >= MAX_INTRODUCED {
             let (leader, directory) = (self.raft.leader(), &self.directory);
@@ -330,8 +334,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Handles a vote request from a node that reported an unlisted address, by connecting to it so that the vote can
-    /// be sent.
+    /// Handles a vote request from a node whose self-reported address is not in the membership, by connecting to that
+    /// node so that the vote can be sent.
     pub(super) fn heard_candidate(&mut self, from: NodeId) {
         let until_ms = self.now_ms + CANDIDATE_TTL_MS;
         let Some(introduced) = self.members.introduced.get_mut(&from) else { return };
@@ -340,9 +344,9 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Returns the addresses at which to dial a member, separated by commas: the one configured for its slot, the one
-    /// that it reported, and the one in the membership. The configuration is stale if the slot has changed hands, and
-    /// the membership is stale if the member has moved.
+    /// Returns the addresses at which to dial a member, separated by commas: the address configured for its slot, the
+    /// one that it reported, and the one in the membership. The configured address is stale if another node has taken
+    /// over the slot, and the membership's is stale if the member has moved.
     fn address_of(&self, id: NodeId, introduced: Option<String>) -> Option<String> {
         let member = self.directory.get(id);
         let fixed = member.and_then(|member| self.config.fixed_addresses.get(&member.slot));
@@ -361,7 +365,7 @@ impl<T: Tickets> Engine<T> {
         self.awaiting_first_message.remove(&id);
     }
 
-    /// Returns the build that another node last reported.
+    /// Returns the software build that another node last reported.
     pub(super) fn reported_build(&self, id: NodeId) -> Option<&Build> {
         self.members.builds.get(&id)
     }
@@ -385,7 +389,8 @@ impl<T: Tickets> Engine<T> {
             || self.other_members().is_empty()
     }
 
-    /// As leader, returns whether a member has sent nothing recently although it has had enough time to.
+    /// As leader, returns whether a member has sent nothing recently, although this node has led long enough to have
+    /// heard from it.
     pub(super) fn is_silent(&self, id: NodeId) -> bool {
         let known_since_ms = self.members.known_since_ms.get(&id);
         !self.is_alive(id)
@@ -434,7 +439,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Returns a member's progress from the current leader's last broadcast, unless that is too old.
+    /// Returns a member's replication progress from the current leader's last broadcast, unless the broadcast is too
+    /// old.
     fn reported_progress(&self, id: NodeId) -> Option<&MemberProgress> {
         let (by, at_ms, members) = self.members.standing.as_ref()?;
         if self.raft.leader() != Some(*by) || at_ms + PROGRESS_TTL_MS < self.now_ms {
@@ -452,8 +458,8 @@ impl<T: Tickets> Engine<T> {
         } else {
             self.reported_progress(id).copied()
         };
-        // Fall back to the member's own report: there may be no leader, or a leader of an older build that ignores
-        // reports.
+        // Fall back to the member's own health report: there may be no leader, or a leader of an older build that
+        // ignores health reports.
         let reported = || self.impairment(id).filter(|_| own || standing.is_none_or(|it| it.alive));
         let impairment = standing.and_then(|it| it.impairment).or_else(reported);
         let is_disabled = impairment.is_some_and(Impairment::is_disabling);

@@ -1,4 +1,4 @@
-//! Tests of the verdict and its findings.
+//! Tests of the cluster health assessment: the overall verdict and the individual findings.
 
 use super::*;
 use crate::cluster::{Role, StoreState};
@@ -150,7 +150,7 @@ fn verdicts() {
     }
 }
 
-/// Assesses a cluster with a small store, in which slot 1 has this fault.
+/// Assesses the health of a cluster with a small store, in which the member in slot 1 has `fault`.
 fn with_fault(members: &str, fault: Fault) -> (Verdict, Vec<Finding>) {
     let diagnostics =
         Diagnostics { faults: vec![MemberFault { id: "1".into(), fault }], store_bytes: Some(4_096) };
