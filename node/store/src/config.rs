@@ -6,15 +6,16 @@
 /// and never change. The node uses the defaults; tests use smaller values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreConfig {
-    /// The size in bytes at which the active overlay is rotated and flushed. The overlay being flushed may take as much
-    /// again. Default 16 MiB.
+    /// The size in bytes at which the active overlay (memtable) is frozen and flushed. The overlay being flushed may
+    /// take as much memory again. Default 16 MiB.
     pub overlay_bytes: usize,
-    /// The number of entries after which the overlay is flushed even if it is not full. Some entries add nothing to it,
-    /// but until a flush the log must keep them and a restart must apply them again. Default 200,000.
+    /// The number of log entries after which the overlay (memtable) is flushed even if it is not full. Some entries add
+    /// nothing to the overlay, but until a flush the log must keep them and a restart must apply them again. Default
+    /// 200,000.
     pub overlay_entries: u64,
-    /// The number of published batches after which the overlay is flushed even if it is not full. Each batch costs the
-    /// log an fsync, and so at least 4 KiB of disk space. The total must fit into the space that a nearly full disk
-    /// reserves for deletions. Default 25,000 (100 MiB).
+    /// The number of published batches after which the overlay (memtable) is flushed even if it is not full. Each batch
+    /// costs the log an fsync, and so at least 4 KiB of disk space. The total must fit into the space that a nearly
+    /// full disk reserves for deletions. Default 25,000 (100 MiB).
     pub overlay_batches: u64,
     /// The number of revisions of history to keep. The leader proposes compaction of older ones. Default 100,000.
     pub history_revisions: u64,

@@ -8,15 +8,15 @@ use crate::command::DecodeError;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the row store failed to {call}: {message}")]
 pub struct RowStoreError {
-    /// The operation, as a verb.
+    /// The row store operation that failed, as a verb.
     pub call: &'static str,
-    /// The row store's message.
+    /// The row store's error message.
     pub message: String,
-    /// Whether the disk is full. If so, nothing has changed.
+    /// Whether the call failed because the disk is full. If so, nothing has changed.
     pub no_room: bool,
 }
 
-/// An error from reading, writing or replacing the state.
+/// An error from reading, writing or replacing the store's state.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The embedded row store failed.
@@ -31,31 +31,31 @@ pub enum StoreError {
     /// The state on disk was written by a build with another format.
     #[error("the state has format {found}, but this build reads {known}: use the build that wrote it")]
     UnknownFormat {
-        /// The format found.
+        /// The format version found on disk.
         found: u32,
-        /// The format of this build.
+        /// The format version that this build uses.
         known: u32,
     },
     /// The state needs a feature level that this build does not support.
     #[error("the state has feature level {found}, but this build supports {known}: upgrade this node")]
     FeatureLevel {
-        /// The level found.
+        /// The feature level that the stored state needs.
         found: u32,
-        /// The highest level of this build.
+        /// The highest feature level that this build supports.
         known: u32,
     },
     /// Not fatal: the snapshot is not newer than the applied state, and was not installed.
     #[error("a snapshot at index {snapshot} is not newer than the applied index {applied}")]
     StaleSnapshot {
-        /// Index of the snapshot.
+        /// The index of the last log entry in the snapshot.
         snapshot: u64,
         /// The applied index of the store.
         applied: u64,
     },
-    /// Not fatal: the chunk was rejected, and the transfer can continue with the expected chunk.
+    /// Not fatal: a snapshot chunk was rejected, and the transfer can continue with the expected chunk.
     #[error("a snapshot chunk was rejected: {reason}")]
     BadChunk {
-        /// The check that failed.
+        /// The check that the snapshot chunk failed.
         reason: String,
     },
 }
@@ -80,7 +80,7 @@ pub enum ApplyError {
     Undecodable {
         /// The entry's index.
         index: u64,
-        /// The cause.
+        /// The error from decoding the command.
         source: DecodeError,
     },
     /// The command contains a condition or a request id that this build does not know.
@@ -88,7 +88,7 @@ pub enum ApplyError {
     Unknown {
         /// The entry's index.
         index: u64,
-        /// The unknown part.
+        /// The part of the command that this build does not know.
         what: &'static str,
     },
     /// The command raises the feature level above what this build supports.
@@ -98,9 +98,9 @@ pub enum ApplyError {
     FeatureLevel {
         /// The entry's index.
         index: u64,
-        /// The new level.
+        /// The feature level that the command sets.
         level: u32,
-        /// The highest level of this build.
+        /// The highest feature level that this build supports.
         known: u32,
     },
     /// The state could not be read.
@@ -108,7 +108,7 @@ pub enum ApplyError {
     Store {
         /// The entry's index.
         index: u64,
-        /// The cause.
+        /// The error from reading the state.
         source: StoreError,
     },
 }

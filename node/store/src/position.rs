@@ -1,14 +1,15 @@
 //! The position of a state in the log.
 //!
 //! Invariants: `compacted <= revision` and `last_clear <= revision`. The revision is the one that the entries up to
-//! `applied_index` produced, except after a succession, which advances both numbers.
+//! `applied_index` produced, except after a succession (continuing a restored state as a new cluster), which advances
+//! both numbers.
 
 use crate::level::FIRST_LEVEL;
 
 /// The log index of a state, with the counters that describe the state as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Position {
-    /// The last applied entry; 0 before the first.
+    /// The index of the last applied log entry; 0 before the first entry.
     pub applied_index: u64,
     /// The store's revision; 0 before the first change.
     pub revision: u64,
@@ -18,7 +19,7 @@ pub struct Position {
     pub time_ms: u64,
     /// The oldest readable revision, or 0 if nothing has been compacted.
     pub compacted: u64,
-    /// The revision of the last clear, which hides all earlier changes, or 0 if there was none.
+    /// The revision of the last clear (delete-all), which hides all earlier changes, or 0 if there was none.
     pub last_clear: u64,
     /// The feature level that was set; 0 if it was never raised.
     pub feature_level: u32,

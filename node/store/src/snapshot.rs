@@ -32,7 +32,7 @@ const TOTALS_BYTES: usize = 32;
 /// Received rows are passed to the row store in batches of about this size.
 const STAGE_BYTES: usize = 16 << 20;
 
-/// The totals of a snapshot, which both sides compute.
+/// The totals of a snapshot, which both the sender and the receiver compute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Totals {
     rows: u64,
@@ -62,7 +62,8 @@ pub struct SnapshotSource {
     rows: Peekable<RowIter>,
     totals: Totals,
     is_done: bool,
-    /// The start of each chunk created so far: its first row, if it has any, and the totals before it.
+    /// The start of each snapshot chunk created so far: its first row, if it has any, and the running totals before the
+    /// chunk.
     starts: Vec<(Option<Bytes>, Totals)>,
 }
 
@@ -192,10 +193,10 @@ pub struct SnapshotSink {
     pending: Vec<(Bytes, Bytes)>,
     pending_bytes: usize,
     meta: Option<Bytes>,
-    /// The owner of each token received so far.
+    /// The owner of each access token received so far in the snapshot.
     token_owners: Vec<String>,
     drops_tokens: bool,
-    /// The index from the last chunk.
+    /// The snapshot's log index, which arrives in the last chunk.
     index: Option<u64>,
 }
 
@@ -214,17 +215,17 @@ impl SnapshotSink {
         }
     }
 
-    /// Makes the sink discard all access tokens.
+    /// Makes this receiver discard all access tokens in the snapshot.
     pub fn without_tokens(self) -> Self {
         Self { drops_tokens: true, ..self }
     }
 
-    /// Returns the owner's name for each token received so far.
+    /// Returns the owner's name for each access token received so far in the snapshot.
     pub fn token_owners(&self) -> &[String] {
         &self.token_owners
     }
 
-    /// Creates a sink that verifies chunks, but discards their rows.
+    /// Creates a receiver that verifies a snapshot's chunks, but discards their rows.
     pub fn checking() -> Self {
         Self::new(Box::new(Discarded))
     }
@@ -311,7 +312,7 @@ impl SnapshotSink {
         if totals != self.totals {
             return Err(bad_chunk(format!("received {:?}, but {totals:?} were sent", self.totals)));
         }
-        // Check the image's format and feature level now, before it can replace a good state.
+        // Check the snapshot's format and feature level now, before it can replace a good state.
         let applied = Durable::read(self.meta.clone())?.position.applied_index;
         if applied != index {
             return Err(bad_chunk(format!("a snapshot at index {index} has rows at index {applied}")));
@@ -324,7 +325,7 @@ impl SnapshotSink {
         Ok(self.replacement.add(&mut std::mem::take(&mut self.pending).into_iter())?)
     }
 
-    /// Finishes the staging, once all chunks have arrived.
+    /// Prepares the snapshot for installation, once all chunks have arrived.
     pub fn stage(mut self) -> Result<StagedSnapshot, StoreError> {
         let index = self.index.ok_or_else(|| bad_chunk("the last chunk has not arrived".into()))?;
         self.stage_pending()?;
@@ -332,7 +333,7 @@ impl SnapshotSink {
     }
 }
 
-/// A replacement that discards its rows.
+/// A destination for a snapshot's rows that discards them.
 struct Discarded;
 
 impl Replacement for Discarded {

@@ -424,8 +424,8 @@ async fn a_lock_is_not_released_by_a_caller_that_may_not_delete_its_key() {
             denied.text().contains("may not delete all keys") && !denied.text().contains("hidden"),
             "{denied:?}"
         );
-        // Only the store can rule out that a key is attached before the release is applied, so this request raises the
-        // feature level.
+        // Only the store can rule out that a key is attached to the lock's lease before the release is applied, so this
+        // lock release raises the feature level.
         assert_eq!(closed.ask(&locker, "DELETE", &without, "").await.0, 200);
     }
     assert_eq!(closed.ask(&web, "GET", "/v1/kv/a/hidden", "").await.0, 200);

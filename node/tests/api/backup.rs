@@ -109,7 +109,8 @@ async fn a_third_concurrent_backup_is_rejected_until_one_ends() {
     drop((first, second));
 }
 
-/// The node notices the disconnect when it sends the next chunk, and then releases the backup's permit.
+/// The node notices a client's disconnect when it sends the next backup chunk, and then releases the backup's
+/// concurrency permit.
 #[tokio::test]
 async fn a_disconnected_client_releases_its_backup_permit() {
     let server = server::start().await;

@@ -246,7 +246,7 @@ async fn health_checks_accept_common_probe_requests() {
         let answered = send_bytes(server.address, format!("{line} HTTP/1.0\r\n\r\n").as_bytes()).await;
         assert!(answered.starts_with("HTTP/1.0 200 OK\r\n"), "{line}: {answered}");
     }
-    // Load balancers probe `/` by default, so it reports readiness.
+    // Load balancers probe `/` by default, so that path reports readiness.
     server.set_status(|status| status.leader = None);
     assert_eq!(server.get("/").await.problem().code, Code::NotReady);
 }
@@ -257,7 +257,7 @@ async fn a_node_is_alive_while_its_event_loop_runs() {
     for target in ["/livez", "/healthz"] {
         assert_eq!((server.get(target).await.status, server.get(target).await.text()), (200, "alive\n"));
     }
-    // A node without a leader is alive.
+    // A node without a leader still passes the liveness probe.
     server.set_status(|status| status.leader = None);
     assert_eq!(server.get("/livez").await.status, 200);
     server.engine.alive.store(false, Ordering::Relaxed);

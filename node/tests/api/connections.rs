@@ -53,7 +53,7 @@ async fn an_excess_connection_gets_a_503() {
     assert!(answered.starts_with("HTTP/1.1 503 Service Unavailable\r\n"), "{answered}");
     assert!(answered.contains("retry-after: 1\r\n"), "{answered}");
     assert!(answered.contains("\"code\":\"overloaded\""), "{answered}");
-    // Liveness probes still succeed.
+    // Liveness probes still succeed at the connection limit.
     for (probe, body) in
         [("GET /livez", "alive\n"), ("GET //healthz/?verbose", "alive\n"), ("HEAD /livez", "")]
     {
@@ -98,7 +98,7 @@ async fn an_incomplete_body_gets_an_error_response() {
     let answered = send_bytes(server.address, half).await;
     assert!(answered.starts_with("HTTP/1.1 408 "), "{answered}");
     assert!(answered.contains("\"outcome\":\"not_applied\""), "{answered}");
-    // A truncated body also gets an error response.
+    // A request with a truncated body gets an error response.
     let mut stream = TcpStream::connect(server.address).await.unwrap();
     stream.write_all(half).await.unwrap();
     stream.shutdown().await.unwrap();
@@ -239,7 +239,8 @@ async fn a_client_that_does_not_wait_for_100_continue_can_read_the_error() {
             body.clone()
         };
         let socket = TcpSocket::new_v4().unwrap();
-        socket.set_send_buffer_size(64 << 10).unwrap(); // the client must still be sending when the response arrives
+        // Keep the send buffer small, so that the client is still sending when the response arrives.
+        socket.set_send_buffer_size(64 << 10).unwrap();
         let mut stream = socket.connect(server.address).await.unwrap();
         stream.write_all(format!("{head}{body}").as_bytes()).await.unwrap();
         stream.shutdown().await.unwrap();
@@ -249,7 +250,8 @@ async fn a_client_that_does_not_wait_for_100_continue_can_read_the_error() {
     }
 }
 
-/// The HTTP library drops everything from the `#` onwards, which would silently address a different key.
+/// The HTTP library drops everything in a request target from the `#` onwards, which would silently address a different
+/// key.
 #[tokio::test]
 async fn a_target_with_a_fragment_is_rejected() {
     let server = start().await;

@@ -114,8 +114,8 @@ async fn the_newest_revision_is_readable_however_far_history_is_compacted() {
     }
 }
 
-/// On a busy cluster, automatic compaction has always passed the revision that Kubernetes requests. The failed request
-/// must still hand control of compaction to the client.
+/// On a busy cluster, automatic compaction has always passed the revision that Kubernetes asks to compact to. That
+/// failed request must still hand control of compaction to the client.
 #[tokio::test]
 async fn a_late_compaction_still_hands_compaction_over_to_the_client() {
     let server = start().await;

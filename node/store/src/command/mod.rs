@@ -21,7 +21,7 @@ pub use etcd_txn::*;
 pub use leases::*;
 pub use txn::*;
 
-/// The size of the feature level and the timestamp.
+/// The size of an encoded command's header: the feature level and the timestamp.
 const HEADER_BYTES: usize = 9;
 
 /// Encodes a command for the log, with the time not yet stamped.
@@ -103,12 +103,12 @@ pub enum DecodeError {
     /// The command was written by a newer build.
     #[error("the command needs feature level {level}, but this build supports {known}: upgrade this node")]
     UnknownLevel {
-        /// The level found.
+        /// The feature level that the command needs.
         level: u32,
-        /// The highest level of this build.
+        /// The highest feature level that this build supports.
         known: u32,
     },
-    /// The operation was added in a newer build.
+    /// The command's operation was added in a newer build.
     #[error("the command contains an operation that this build does not know: upgrade this node")]
     UnknownOperation,
     /// The bytes are not a valid protobuf message.
@@ -116,13 +116,13 @@ pub enum DecodeError {
     Malformed(#[from] prost::DecodeError),
 }
 
-/// A proposed write. Its effect depends only on its content, its timestamp and the state.
+/// A proposed write. Its effect depends only on its content, its timestamp and the store's state.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Command {
     /// The ID that deduplicates retries.
     #[prost(oneof = "RequestId", tags = "2, 3")]
     pub request: Option<RequestId>,
-    /// The operation. After decoding, `None` means that this build does not know it.
+    /// The operation to apply. After decoding, `None` means that this build does not know the operation.
     #[prost(
         oneof = "Operation",
         tags = "10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31"
@@ -148,10 +148,10 @@ impl Command {
 /// An ID that identifies the retries of a request.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum RequestId {
-    /// From the `Idempotency-Key` header.
+    /// A request ID from the `Idempotency-Key` header.
     #[prost(message, tag = "2")]
     Key(IdempotencyKey),
-    /// From the `Balsa-Session` header.
+    /// A request ID from the `Balsa-Session` header.
     #[prost(message, tag = "3")]
     Session(SessionRequest),
 }
@@ -159,10 +159,11 @@ pub enum RequestId {
 /// An idempotency key and the request that first used it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct IdempotencyKey {
-    /// 1 to 255 bytes of visible ASCII.
+    /// The idempotency key: 1 to 255 bytes of visible ASCII.
     #[prost(string, tag = "1")]
     pub key: String,
-    /// A hash of the request (method, target, body, conditions). A different request with the same key is rejected.
+    /// A hash of the request (method, target, body, conditions). A different request with the same idempotency key is
+    /// rejected.
     #[prost(bytes = "bytes", tag = "2")]
     pub fingerprint: Bytes,
 }
@@ -176,15 +177,15 @@ pub struct SessionRequest {
     /// The request's number within the session, from 1.
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
-    /// The client has received the replies to all lower sequence numbers, so they can be dropped.
+    /// The client has received the replies to all sequence numbers below this one, so those replies can be dropped.
     #[prost(uint64, tag = "3")]
     pub lowest_unfinished: u64,
-    /// A hash of the request, like [`IdempotencyKey::fingerprint`].
+    /// A hash of the request, to detect a different request that reuses the sequence number.
     #[prost(bytes = "bytes", tag = "4")]
     pub fingerprint: Bytes,
 }
 
-/// The operations.
+/// The operations that a command can apply to the store.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Operation {
     /// Sets a key.
@@ -244,7 +245,8 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Returns whether the reply may contain values. Covers only operations that may need no disk space otherwise.
+    /// Returns whether the operation's reply may contain values, which take disk space when the reply is recorded.
+    /// Covers only operations that may otherwise need no disk space.
     fn returns_values(&self) -> bool {
         match self {
             Operation::Delete(delete) => delete.want_previous,
@@ -263,10 +265,12 @@ impl Operation {
             Operation::Put(_) | Operation::GrantLease(_) | Operation::AcquireLock(_) => true,
             Operation::Txn(txn) => txn.puts(),
             Operation::EtcdTxn(steps) => steps.any(|kind| matches!(kind, EtcdOpKind::Put(_))),
-            Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_) => false, // Small and limited in number.
+            // Roles and tokens are small and limited in number, so they are accepted on a full disk.
+            Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_) => false,
             Operation::Delete(_)
             | Operation::Clear(_)
-            | Operation::OpenSession(_) // Small, limited in number, and a deletion may need one.
+            // Sessions are accepted on a full disk: they are small, limited in number, and a deletion may need one.
+            | Operation::OpenSession(_)
             | Operation::Compact(_)
             | Operation::SetFeatureLevel(_)
             | Operation::DeleteRange(_)
@@ -283,8 +287,8 @@ impl Operation {
     }
 
     /// Returns the lowest feature level at which this operation may enter the log. A new field of an old operation
-    /// raises the level too, because an older build would ignore it, unless no result depends on it
-    /// ([`AcquireLock::holder`]).
+    /// raises the level too, because an older build would ignore the field. The exception is a field that no result
+    /// depends on ([`AcquireLock::holder`]).
     pub fn required_level(&self) -> u32 {
         match self {
             Operation::Put(put) if put.keep_lease => 3,
@@ -315,7 +319,7 @@ impl Operation {
 /// Sets a key.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Put {
-    /// 1 to 4,096 bytes of UTF-8.
+    /// The key: 1 to 4,096 bytes of UTF-8.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
     /// The value, byte for byte.
@@ -324,7 +328,7 @@ pub struct Put {
     /// The content type of a raw value, or `None` for JSON.
     #[prost(string, optional, tag = "3")]
     pub content_type: Option<String>,
-    /// Set the key only if this holds.
+    /// A precondition that must hold for the key to be set.
     #[prost(message, optional, tag = "4")]
     pub condition: Option<Condition>,
     /// Whether the reply includes the previous value.
@@ -347,7 +351,7 @@ pub struct Delete {
     /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// Delete the key only if this holds.
+    /// A precondition that must hold for the key to be deleted.
     #[prost(message, optional, tag = "2")]
     pub condition: Option<Condition>,
     /// Whether the reply includes the previous value.
@@ -363,21 +367,21 @@ pub struct Condition {
     pub kind: Option<ConditionKind>,
 }
 
-/// The kinds of condition.
+/// The kinds of precondition on a put or delete.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum ConditionKind {
-    /// The key exists with this revision.
+    /// Requires that the key exists and was last changed at this revision.
     #[prost(uint64, tag = "1")]
     Revision(u64),
-    /// The key exists.
+    /// Requires that the key exists.
     #[prost(message, tag = "2")]
     Exists(Nothing),
-    /// The key does not exist.
+    /// Requires that the key does not exist.
     #[prost(message, tag = "3")]
     Absent(Nothing),
 }
 
-/// An empty message.
+/// An empty protobuf message, for variants without data.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Nothing {}
 
@@ -395,8 +399,9 @@ pub struct Compact {
     /// The oldest revision that remains readable.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// Whether the client compacts periodically and relies on the remaining history. If so, the cluster compacts only
-    /// by age for a while. This affects only which compactions the leader proposes.
+    /// Whether the client compacts periodically and relies on the remaining history. If so, the cluster's automatic
+    /// compaction goes only by age for a while, not by revision count. This flag affects only which compactions the
+    /// leader proposes.
     #[prost(bool, tag = "2")]
     pub is_regular: bool,
 }
@@ -411,7 +416,7 @@ impl Compact {
 /// Raises the feature level.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SetFeatureLevel {
-    /// The new level. A node whose build does not support it stops.
+    /// The new feature level. A node stops if its build does not support that level.
     #[prost(uint32, tag = "1")]
     pub level: u32,
 }
@@ -419,7 +424,7 @@ pub struct SetFeatureLevel {
 /// The result of applying a command.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Reply {
-    /// The outcome. After decoding, `None` means that this build does not know it.
+    /// The command's outcome. After decoding, `None` means that this build does not know the outcome.
     #[prost(
         oneof = "CommandResult",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34"
@@ -454,7 +459,7 @@ pub enum CommandResult {
     /// Rejected: the idempotency key or sequence number was already used for another request.
     #[prost(message, tag = "7")]
     RequestMismatch(Nothing),
-    /// Rejected: the reply table is full. Nothing was evicted.
+    /// Rejected: the table of replies recorded for retries is full. No reply was evicted.
     #[prost(message, tag = "8")]
     ReplyTableFull(Nothing),
     /// History is compacted up to this revision.
@@ -463,7 +468,7 @@ pub enum CommandResult {
     /// The current feature level.
     #[prost(message, tag = "10")]
     FeatureLevel(SetFeatureLevel),
-    /// The transaction was executed, with either branch.
+    /// The transaction was executed, whether or not its conditions held.
     #[prost(message, tag = "20")]
     Txn(TxnDone),
     /// Keys of the range were deleted.
@@ -493,7 +498,7 @@ pub enum CommandResult {
     /// Rejected: the transaction is invalid, or would read too much.
     #[prost(message, tag = "29")]
     TxnRejected(TxnRejected),
-    /// Rejected: a limit was reached.
+    /// Rejected: the command would exceed one of the store's limits.
     #[prost(message, tag = "30")]
     LimitReached(LimitReached),
     /// Roles or tokens were changed.
@@ -543,7 +548,7 @@ impl CommandResult {
     }
 }
 
-/// A key's value and its counters, in replies.
+/// A key's value with its revisions and version, as returned in replies.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Value {
     /// The value, byte for byte.
@@ -569,7 +574,7 @@ pub struct Value {
 /// The key was set.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutDone {
-    /// The store's revision, which is also the key's.
+    /// The store's revision after the put, which is also the key's revision.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
     /// The previous value, if requested and present.

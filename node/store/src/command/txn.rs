@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use super::{Nothing, Value};
 
-/// The maximum number of conditions, and of operations in each branch.
+/// The maximum number of conditions in a transaction, and of operations in each of its branches.
 pub const TXN_OPS_MAX: usize = 128;
 
-/// The approximate maximum size of all keys and values read by one transaction, in bytes. The reply is kept for
-/// retries.
+/// The approximate maximum size of all keys and values read by one transaction, in bytes. The limit exists because the
+/// reply is kept for retries.
 pub const TXN_RESULT_BYTES_MAX: usize = 2 << 20;
 
 /// The maximum number of items that one read of a range returns.
@@ -24,31 +24,31 @@ pub struct Txn {
     /// The conditions, all of which must hold. Without conditions, `then` is executed.
     #[prost(message, repeated, tag = "1")]
     pub conditions: Vec<TxnCondition>,
-    /// Executed if the conditions hold.
+    /// The operations to execute if all conditions hold.
     #[prost(message, repeated, tag = "2")]
     pub then: Vec<TxnOp>,
-    /// Executed if any condition fails.
+    /// The operations to execute if any condition fails.
     #[prost(message, repeated, tag = "3")]
     pub otherwise: Vec<TxnOp>,
 }
 
 impl Txn {
-    /// Returns the operations of both branches.
+    /// Returns the operations of both branches of the transaction.
     fn ops(&self) -> impl Iterator<Item = &TxnOp> {
         self.then.iter().chain(&self.otherwise)
     }
 
-    /// Returns whether either branch changes anything.
+    /// Returns whether either branch of the transaction writes anything.
     pub fn changes(&self) -> bool {
         self.ops().any(|op| !op.reads())
     }
 
-    /// Returns whether either branch reads keys.
+    /// Returns whether either branch of the transaction reads keys.
     pub(super) fn reads(&self) -> bool {
         self.ops().any(TxnOp::reads)
     }
 
-    /// Returns whether either branch sets a key.
+    /// Returns whether either branch of the transaction sets a key.
     pub(super) fn puts(&self) -> bool {
         self.ops().any(|op| matches!(op.kind, Some(TxnOpKind::Put(_))))
     }
@@ -63,35 +63,35 @@ impl TxnOp {
 /// A condition of a transaction.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnCondition {
-    /// A key, or the name of a lock.
+    /// The key, or the name of the lock, that the condition tests.
     #[prost(bytes = "bytes", tag = "1")]
     pub subject: Bytes,
-    /// The test. After decoding, `None` means that this build does not know it.
+    /// The test to perform on the key or lock. After decoding, `None` means that this build does not know the test.
     #[prost(oneof = "TxnTest", tags = "2, 3, 4, 5, 6")]
     pub test: Option<TxnTest>,
 }
 
-/// The tests of a condition.
+/// The tests that a transaction's condition can perform on a key or lock.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum TxnTest {
-    /// The key has this revision. 0 means that the key does not exist.
+    /// Tests that the key has this revision. 0 means that the key does not exist.
     #[prost(uint64, tag = "2")]
     Revision(u64),
-    /// The key has this version. 0 means that the key does not exist.
+    /// Tests that the key has this version. 0 means that the key does not exist.
     #[prost(uint64, tag = "3")]
     Version(u64),
-    /// The key has this value, byte for byte.
+    /// Tests that the key has this value, byte for byte.
     #[prost(message, tag = "4")]
     Value(TxnValue),
-    /// Whether the key exists.
+    /// Tests that the key exists (`true`) or does not exist (`false`).
     #[prost(bool, tag = "5")]
     Exists(bool),
-    /// The lock is held with this token.
+    /// Tests that the lock is held with this fencing token.
     #[prost(uint64, tag = "6")]
     Lock(u64),
 }
 
-/// A value to compare with.
+/// A value that a transaction's condition compares with a key's value.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnValue {
     /// The expected bytes.
@@ -147,13 +147,13 @@ pub struct TxnPut {
 /// Reads a range within a transaction, in ascending order.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnRange {
-    /// The first key.
+    /// The first key of the range.
     #[prost(bytes = "bytes", tag = "1")]
     pub start: Bytes,
     /// The exclusive end of the range, or `None` if it is unbounded.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub end: Option<Bytes>,
-    /// The maximum number of items, 1 to [`TXN_RANGE_ITEMS_MAX`].
+    /// The maximum number of items to read, 1 to [`TXN_RANGE_ITEMS_MAX`].
     #[prost(uint32, tag = "3")]
     pub limit: u32,
 }
@@ -161,13 +161,13 @@ pub struct TxnRange {
 /// Deletes up to `limit` keys from `start` on, at one revision.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DeleteRange {
-    /// The first key.
+    /// The first key of the range.
     #[prost(bytes = "bytes", tag = "1")]
     pub start: Bytes,
     /// The exclusive end of the range, or `None` if it is unbounded.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub end: Option<Bytes>,
-    /// The maximum number of keys.
+    /// The maximum number of keys to delete.
     #[prost(uint32, tag = "3")]
     pub limit: u32,
 }
@@ -178,7 +178,7 @@ pub struct RangeDeleted {
     /// The number of deleted keys.
     #[prost(uint64, tag = "1")]
     pub deleted: u64,
-    /// The next key of the range, which still exists.
+    /// The first key of the range that was not deleted, if any.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub next: Option<Bytes>,
     /// The store's revision.
@@ -189,7 +189,7 @@ pub struct RangeDeleted {
 /// A transaction was executed.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnDone {
-    /// Whether the conditions held.
+    /// Whether all conditions of the transaction held.
     #[prost(bool, tag = "1")]
     pub succeeded: bool,
     /// The store's revision.
@@ -200,7 +200,7 @@ pub struct TxnDone {
     pub results: Vec<TxnResult>,
 }
 
-/// The result of one operation.
+/// The result of one operation of a transaction.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnResult {
     /// The kind of result. After decoding, `None` means that this build does not know it.
@@ -208,7 +208,7 @@ pub struct TxnResult {
     pub kind: Option<TxnResultKind>,
 }
 
-/// The kinds of result.
+/// The kinds of result of a transaction's operation.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum TxnResultKind {
     /// The value of the key.
@@ -217,7 +217,7 @@ pub enum TxnResultKind {
     /// The key was set.
     #[prost(message, tag = "2")]
     Put(Nothing),
-    /// Whether the key existed.
+    /// Whether the key to delete existed.
     #[prost(bool, tag = "3")]
     Delete(bool),
     /// The items in the range.
@@ -261,7 +261,7 @@ pub struct TxnRejected {
     /// The path of the invalid field in the request, such as `/then/2/put/key`.
     #[prost(string, tag = "1")]
     pub path: String,
-    /// The reason.
+    /// The reason why the transaction was rejected.
     #[prost(string, tag = "2")]
     pub why: String,
 }
@@ -269,7 +269,7 @@ pub struct TxnRejected {
 impl Txn {
     /// Rejects a transaction that is invalid in any state: it is too long, writes a key twice or has an unknown part.
     ///
-    /// The messages are part of the reply, and so of the digest. Changing them would make nodes diverge.
+    /// The error messages are part of the reply, and so of the state digest. Changing them would make nodes diverge.
     pub fn check(&self) -> Result<(), TxnRejected> {
         let reject = |path: String, why: &str| Err(TxnRejected { path, why: why.to_owned() });
         if self.conditions.len() > TXN_OPS_MAX {

@@ -1,7 +1,7 @@
-//! The frozen overlay, and the count of keys across overlays.
+//! The frozen overlay (memtable), and the count of keys across overlays.
 //!
-//! A blind put counts an unknown key as new. These guesses are verified when an exact count is needed: by a flush, or
-//! by a clear.
+//! A blind put does not read the previous value, so it counts an unknown key as new. These guesses are verified when an
+//! exact count is needed: by a flush, or by a clear (delete-all).
 
 use std::sync::Arc;
 
@@ -16,58 +16,59 @@ use crate::position::Position;
 use crate::row_store::RowSnapshot;
 use crate::tables::system_rows::SystemRows;
 
-/// An immutable overlay that is being flushed, with the writer's data about it.
+/// An immutable overlay (memtable) that is being flushed, with the writer's bookkeeping for it.
 pub(crate) struct Frozen {
     pub(crate) overlay: Arc<Overlay>,
     pub(crate) system: SystemRows,
-    /// Used only by the writer.
+    /// The newest change of each key in this memtable. Only the writer uses this index.
     pub(crate) index: NewestIndex,
-    /// Keys that were counted as new without a lookup.
+    /// Keys that a put counted as new without looking up whether they existed.
     pub(crate) guesses: Vec<Bytes>,
     pub(crate) clears: Vec<ClearChange>,
     pub(crate) key_count: KeyCountDelta,
-    /// The position of the state after the overlay's last entry.
+    /// The position of the state after the memtable's last log entry.
     pub(crate) position: Position,
     /// The approximate memory usage, in bytes.
     pub(crate) bytes: usize,
-    /// The number of changes in the overlay.
+    /// The number of changes in the memtable.
     pub(crate) changes: usize,
-    /// The progress of the overlay's flush.
+    /// The progress of the memtable's flush.
     pub(crate) progress: Progress,
 }
 
-/// The effect of an overlay on the number of keys.
+/// The effect of an overlay (memtable) on the number of keys.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct KeyCountDelta {
-    /// Keys created minus keys deleted. A blind put to an unknown key counts as a creation.
+    /// Keys created minus keys deleted. A put that did not look up whether its key existed counts as a creation.
     pub(crate) delta: i64,
     has_clear: bool,
 }
 
 impl KeyCountDelta {
-    /// Records a clear, which deletes the keys of this overlay and of all lower layers.
+    /// Records a clear (delete-all), which deletes the keys of this memtable and of all older layers.
     pub(crate) fn record_clear(&mut self) {
         *self = KeyCountDelta { delta: 0, has_clear: true };
     }
 
-    /// Returns whether the overlay contains a clear.
+    /// Returns whether the memtable contains a clear (delete-all).
     pub(crate) fn has_clear(self) -> bool {
         self.has_clear
     }
 
-    /// Returns the number of keys after the overlay, given the number beneath it and the number of wrong guesses.
+    /// Returns the number of keys including this memtable, given the number in older layers and the number of keys that
+    /// were wrongly assumed to be new.
     pub(crate) fn apply_to(self, beneath: u64, wrong_guesses: u64) -> u64 {
         let (beneath, wrong) = if self.has_clear { (0, 0) } else { (beneath, wrong_guesses) };
         let count = i128::from(beneath) + i128::from(self.delta) - i128::from(wrong);
-        // Guesses can only be too high, so a negative result means that a count is wrong.
+        // Assuming that keys are new can only overcount, so a negative result means that a count is wrong.
         u64::try_from(count)
             .unwrap_or_else(|_| panic!("{beneath} keys, changed by {}, {wrong} wrong", self.delta))
     }
 }
 
 impl Frozen {
-    /// Returns the exact number of keys after this overlay. `floor` is the last clear, which must not be in the
-    /// overlay.
+    /// Returns the exact number of keys including this memtable. `floor` is the revision of the last clear
+    /// (delete-all), which must not be in the memtable.
     pub(crate) fn count_live_keys(
         &self,
         row_store: &dyn RowSnapshot,
@@ -88,7 +89,7 @@ pub(crate) fn wrong_guesses(
     floor: u64,
     beneath: impl Fn(&[u8]) -> Result<Option<KeyRow>, StoreError>,
 ) -> Result<u64, StoreError> {
-    // Sorted, so that the row store's blocks are read one after another.
+    // Sort the keys, so that the row store's blocks are read one after another.
     let mut keys: Vec<&Bytes> = guesses.iter().collect();
     keys.sort_unstable();
     let mut wrong = 0;

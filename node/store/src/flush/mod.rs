@@ -1,7 +1,8 @@
-//! The flush: writes a frozen overlay to the row store in one sorted ingestion.
+//! The flush: writes a frozen overlay (memtable) to the row store in one sorted ingestion.
 //!
-//! It runs on its own thread, in parallel with the writer and the readers. It computes the counters that blind puts
-//! deferred, makes the key count exact, and [sweeps](sweep) some of the rows that compaction has made unreadable.
+//! The flush runs on its own thread, in parallel with the writer and the readers. It computes the version counters that
+//! blind puts (puts without a read) deferred, makes the key count exact, and [sweeps](sweep) some of the rows that
+//! compaction has made unreadable.
 //!
 //! Everything is written atomically, including the applied index. After a crash, the row store is therefore at the old
 //! or the new index, and replaying the log from either gives the same result.
@@ -32,12 +33,12 @@ use crate::mvcc::overlay::{ClearChange, Counters, OverlayRow};
 use crate::mvcc::row_cache::RowCache;
 use crate::row_store::{Change, RowSnapshot, RowStore};
 
-/// Each flush sweeps up to this many bytes, or twice as many as it adds if that is more.
+/// Each flush sweeps up to this many bytes for garbage, or twice as many as the flush adds if that is more.
 const SWEEP_BYTES: usize = 64 << 20;
 /// The disk space that a flush needs in addition to its rows.
 const FLUSH_HEADROOM_BYTES: u64 = 1 << 20;
 
-/// A flushed overlay and the row cache of the snapshot beneath it, both waiting to be freed.
+/// A flushed overlay (memtable) and the row cache that was in use with it, both waiting to be freed.
 pub(crate) type Retired = (Arc<Frozen>, RowCache);
 
 /// A flush, to be run on another thread. Only one may run at a time.
@@ -58,8 +59,8 @@ impl FlushJob {
         self.frozen.position.applied_index
     }
 
-    /// Writes the overlay durably, and returns the row store's new applied index. Does nothing if a snapshot has
-    /// replaced the overlay's state in the meantime.
+    /// Writes the overlay (memtable) durably, and returns the row store's new applied index. Does nothing if a snapshot
+    /// has replaced the store's state in the meantime.
     ///
     /// If the disk is full ([`StoreError::is_disk_full`]), nothing is written, and the job must be run again later. Any
     /// other failure is fatal to the node and is not retried.
@@ -79,7 +80,8 @@ impl FlushJob {
         Ok(self.index())
     }
 
-    /// Checks for free space first, so that a failing attempt does not take the last free space from the log.
+    /// Checks for free space before the flush writes, so that a failing flush does not take the last free space from
+    /// the log.
     fn check_free_space(&self) -> Result<(), RowStoreError> {
         let free = self.row_store.free_bytes()?;
         // Small values are written twice: with their keys and in history.
@@ -93,7 +95,7 @@ impl FlushJob {
 
     fn write(&self) -> Result<Durable, StoreError> {
         self.check_free_space()?;
-        // Take the snapshot only now: a flush that waits for space must not pin obsolete files.
+        // Take the row store snapshot only now: a flush that waits for disk space must not pin obsolete files.
         let beneath = &*self.row_store.snapshot();
         let changes = self.resolve(beneath)?;
         // Remove rows at least as fast as new ones arrive, or history would grow.
@@ -123,7 +125,7 @@ impl FlushJob {
         Ok(durable)
     }
 
-    /// Computes the counters of every change.
+    /// Computes the `create_revision` and `version` of every change in the memtable.
     fn resolve(&self, row_store: &dyn RowSnapshot) -> Result<Changes<'_>, StoreError> {
         let mut changes = Changes::default();
         let mut wrong_guesses = 0;
@@ -155,7 +157,7 @@ impl FlushJob {
     }
 }
 
-/// The changes in an overlay, with their counters.
+/// The changes in an overlay (memtable), with their `create_revision` and `version`.
 #[derive(Default)]
 struct Changes<'a> {
     /// The newest change of each key, in order of keys.
@@ -237,8 +239,8 @@ impl HistoryChange<'_> {
     }
 }
 
-/// Merges two sorted streams. For equal keys, `keyspace` wins, so that the sweep cannot delete a row that is being
-/// rewritten.
+/// Merges two sorted streams of rows. For equal keys, `keyspace` wins, so that garbage collection (the sweep) cannot
+/// delete a row that is being rewritten.
 struct Merge<L: Iterator<Item = Change>, S: Iterator<Item = Change>> {
     keyspace: Peekable<L>,
     system: Peekable<S>,

@@ -4,7 +4,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use crate::format::durable::Durable;
 
-/// The progress of a flush, shared by the job and the writer.
+/// The progress of a flush, shared by the flush job and the writer.
 #[derive(Default)]
 pub(crate) struct Progress {
     stage: Mutex<Stage>,
@@ -16,8 +16,8 @@ pub(super) enum Stage {
     #[default]
     Waiting,
     Running,
-    /// Holds the new durable state, or `None` if the flush failed. The writer does not read this state back from the
-    /// row store, because that could block on an fsync.
+    /// The flush has ended with this new durable state, or with `None` if it failed. The writer does not read this
+    /// state back from the row store, because that could block on an fsync.
     Ended(Option<Durable>),
     /// The flush must not run, because a snapshot is replacing the state.
     Abandoned,
@@ -25,7 +25,7 @@ pub(super) enum Stage {
 
 impl Progress {
     fn lock(&self) -> MutexGuard<'_, Stage> {
-        // The stage is always replaced as a whole, so it is valid even after a panic under the lock.
+        // The flush's stage is always replaced as a whole, so it is valid even after a panic under the lock.
         self.stage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

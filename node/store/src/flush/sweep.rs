@@ -19,10 +19,10 @@ use crate::format::rows::{self, ChangeKind, HistoryRow, KeyRow, TABLE_HISTORY, T
 use crate::mvcc::layers;
 use crate::row_store::RowSnapshot;
 
-/// The rows to remove in one flush, and the sweep's progress afterwards.
+/// The garbage rows to remove in one flush, and the progress of garbage collection (the sweep) afterwards.
 pub(crate) struct Plan {
     pub(crate) done: Sweep,
-    /// Keys of rows, unsorted. Some may be duplicates or already removed.
+    /// The keys of the rows to remove, unsorted. Some may be duplicates or already removed.
     pub(crate) removed: Vec<Bytes>,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    /// Charges one row to the budget.
+    /// Charges one row to the flush's scan budget.
     fn spend(&mut self, row: &[u8]) {
         self.rows = self.rows.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(row.len());
@@ -45,7 +45,7 @@ impl Budget {
     }
 }
 
-/// Plans the part of the sweep that fits into the budget.
+/// Plans as much garbage collection as fits into one flush's scan budget.
 pub(crate) fn plan(
     row_store: &dyn RowSnapshot,
     durable: &Durable,
@@ -61,18 +61,19 @@ pub(crate) fn plan(
     plan.choose_clear(row_store, durable.position.last_clear, reachable)?;
     if let Some((clear, cursor)) = plan.done.clear.take() {
         plan.scan_keys(row_store, clear, cursor, budget)?;
-        // A newer clear may be compacted by now. If so, the progress must show that work remains.
+        // A newer clear (delete-all) may be compacted by now. If so, the recorded progress must show that garbage
+        // remains.
         plan.choose_clear(row_store, durable.position.last_clear, reachable)?;
     }
     Ok(plan)
 }
 
-/// Returns the newest clear at or below `revision`, or 0 if there is none.
+/// Returns the revision of the newest clear (delete-all) at or below `revision`, or 0 if there is none.
 fn newest_clear(row_store: &dyn RowSnapshot, last_clear: u64, revision: u64) -> Result<u64, StoreError> {
     let mut clear = last_clear;
     while clear > revision {
-        // Every clear above the compacted revision still exists, because a clear is removed only by a later one that
-        // has been compacted.
+        // Every clear (delete-all) above the compacted revision still has its history row, because that row is removed
+        // only by a later clear that has been compacted.
         clear = layers::history_row(row_store, clear)?
             .ok_or_else(|| StoreError::corrupt(format!("the clear at revision {clear} is missing")))?
             .previous;
@@ -81,8 +82,8 @@ fn newest_clear(row_store: &dyn RowSnapshot, last_clear: u64, revision: u64) -> 
 }
 
 impl Plan {
-    /// Starts to sweep the newest clear at or below `reachable`. History up to there must have been swept first,
-    /// because removing a change loses the link to its predecessor.
+    /// Starts to remove the rows hidden by the newest clear (delete-all) at or below `reachable`. History up to that
+    /// revision must have been swept first, because removing a change loses the link to its predecessor.
     fn choose_clear(
         &mut self,
         row_store: &dyn RowSnapshot,
@@ -109,7 +110,7 @@ impl Plan {
         for row in row_store.scan(Bound::Included(&start), Bound::Excluded(&end)) {
             let (row_key, row) = row?;
             let revision = rows::read_number(&row_key[1..])?;
-            // Never stop within a revision.
+            // Never stop the scan between two changes of the same revision.
             if budget.is_spent() && revision > self.done.swept {
                 return Ok(());
             }
@@ -172,15 +173,15 @@ mod tests {
     use crate::row_store::RowStore;
     use crate::{MemoryRows, Store, StoreConfig};
 
-    /// A step of a random history.
+    /// One event in a randomly generated test history.
     #[derive(Debug, Clone)]
     enum Step {
         Put(u8, bool),
-        /// Two keys at one revision.
+        /// Changes two keys at one revision.
         Both(u8, u8),
         Delete(u8),
         Clear,
-        /// Compacts to this percentage of the revision.
+        /// Compacts history up to this percentage of the current revision.
         Compact(u64),
         Flush,
     }
@@ -293,7 +294,8 @@ mod tests {
             let (row_key, row) = row.unwrap();
             let revision = rows::read_number(&row_key[1..]).unwrap();
             let row: HistoryRow = rows::decode(&row_key, row).unwrap();
-            // A change has no link to a previous deletion that was swept from both tables.
+            // A change has no link to a previous deletion that was removed from both the key table and the history
+            // table.
             let at = (revision, row.key.clone());
             assert_eq!(row_key.len() > 9, history.shared.contains(&revision));
             let mut wanted = history.rows[&at].clone();
@@ -304,8 +306,8 @@ mod tests {
             found.insert(at);
         }
         let readable = history.readable(compacted);
-        // If a cleared key is set again above the compacted revision before the key scan reaches it, its old change
-        // stays until the new one is swept.
+        // If a cleared key is set again above the compacted revision before the sweep's key scan reaches it, the key's
+        // old change stays until the new change is swept.
         let mut late = readable.clone();
         let above = history.rows.range((compacted + 1, Bytes::new())..);
         late.extend(above.map(|(_, row)| (row.previous, row.key.clone())));

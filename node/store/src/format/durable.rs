@@ -1,4 +1,4 @@
-//! The durable state as a whole, which the meta row stores.
+//! A summary of the durable state, which is stored in the row store's metadata row.
 //!
 //! Invariants: `sweep.swept <= position.compacted`, and the durable state is never ahead of the applied state.
 
@@ -9,14 +9,15 @@ use crate::error::StoreError;
 use crate::level::FEATURE_LEVEL;
 use crate::position::Position;
 
-/// The progress of the sweep. It is local to a node, and not part of the digest.
+/// The progress of the sweep (garbage collection of compacted rows). It is local to a node, and not part of the state
+/// digest.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Sweep {
     /// Everything superseded by changes up to this revision has been removed.
     pub(crate) swept: u64,
-    /// The rows hidden by the clear at this revision, and by earlier clears, have been removed.
+    /// The rows hidden by the clear (delete-all) at this revision, and by earlier clears, have been removed.
     pub(crate) clear_swept: u64,
-    /// The clear that is being swept, and the key at which to continue.
+    /// The revision of the clear (delete-all) whose hidden rows are being removed, and the key at which to continue.
     pub(crate) clear: Option<(u64, Bytes)>,
 }
 
@@ -30,7 +31,7 @@ pub(crate) struct Durable {
 }
 
 impl Durable {
-    /// Returns whether rows remain to be removed after the last flush.
+    /// Returns whether garbage rows remain to be removed after the last flush.
     pub(crate) fn sweep_is_behind(&self) -> bool {
         self.sweep.clear.is_some() || self.sweep.swept < self.position.compacted
     }
@@ -56,7 +57,7 @@ impl Durable {
         }
     }
 
-    /// Decodes the meta row. Without that row, the row store is empty.
+    /// Decodes the metadata row. Without that row, the row store is empty.
     pub(crate) fn read(row: Option<Bytes>) -> Result<Durable, StoreError> {
         let Some(row) = row else { return Ok(Durable::default()) };
         let row: MetaRow = rows::decode(META_KEY, row)?;

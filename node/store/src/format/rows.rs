@@ -34,40 +34,40 @@ use prost::Message;
 use crate::command::Reply;
 use crate::error::StoreError;
 
-/// The format of the tables. Any change to it needs a new number.
+/// The format version of the tables. Any change to their format needs a new number.
 pub(crate) const FORMAT: u32 = 1;
 
-/// Larger values are stored only in the history row.
+/// Values above this size are stored only in the history row, not in the key's row.
 pub(crate) const INLINE_VALUE_BYTES_MAX: usize = 1024;
 
-/// Larger replies have their own row, so that opening the store need not read them.
+/// Recorded replies above this size have their own row, so that opening the store need not read them.
 pub(crate) const INLINE_REPLY_BYTES_MAX: usize = 256;
 
-/// The newest change of each key.
+/// The table of the newest change of each key.
 pub(crate) const TABLE_KEYS: u8 = b'd';
-/// All changes.
+/// The history table, which holds all changes by revision.
 pub(crate) const TABLE_HISTORY: u8 = b'h';
-/// Replies by idempotency key.
+/// The table of recorded replies, by idempotency key.
 pub(crate) const TABLE_REPLIES: u8 = b'i';
 /// The bodies of large replies in [`TABLE_REPLIES`].
 pub(crate) const TABLE_REPLY_BODIES: u8 = b'j';
-/// Leases.
+/// The table of leases.
 pub(crate) const TABLE_LEASES: u8 = b'l';
-/// Keys by lease.
+/// The table of the keys attached to each lease.
 pub(crate) const TABLE_LEASE_KEYS: u8 = b'k';
-/// Lock requests by token.
+/// The table of lock requests, by fencing token.
 pub(crate) const TABLE_LOCKS: u8 = b'o';
-/// Sessions.
+/// The table of client sessions.
 pub(crate) const TABLE_SESSIONS: u8 = b's';
-/// Replies by session and sequence number.
+/// The table of recorded replies, by session and sequence number.
 pub(crate) const TABLE_SESSION_REPLIES: u8 = b't';
 /// The bodies of large replies in [`TABLE_SESSION_REPLIES`].
 pub(crate) const TABLE_SESSION_BODIES: u8 = b'u';
-/// Roles by name.
+/// The table of roles, by name.
 pub(crate) const TABLE_ROLES: u8 = b'r';
-/// Tokens by ID.
+/// The table of access tokens, by ID.
 pub(crate) const TABLE_TOKENS: u8 = b'v';
-/// The key of the meta row.
+/// The key of the metadata row.
 pub(crate) const META_KEY: &[u8] = b"m";
 
 /// Returns the table with the bodies of the replies in `table`.
@@ -102,8 +102,8 @@ pub(crate) fn number_key(table: u8, number: u64) -> Bytes {
     row_key(table, &number.to_be_bytes())
 }
 
-/// Returns the row key of a change in the history table. It includes the key only if several keys changed at that
-/// revision.
+/// Returns the row key of a change in the history table. The row key includes the changed key only if several keys
+/// changed at that revision.
 pub(crate) fn history_key(at: ChangeAt, key: &[u8]) -> Bytes {
     let mut row = BytesMut::with_capacity(9 + key.len());
     row.put_u8(TABLE_HISTORY);
@@ -114,7 +114,7 @@ pub(crate) fn history_key(at: ChangeAt, key: &[u8]) -> Bytes {
     row.freeze()
 }
 
-/// Returns the row key of an attachment, without the table prefix.
+/// Returns the row key that records a key's attachment to a lease, without the table prefix.
 pub(crate) fn lease_key(lease: u64, key: &[u8]) -> Bytes {
     let mut row = BytesMut::with_capacity(8 + key.len());
     row.put_u64(lease);
@@ -151,7 +151,7 @@ pub(crate) struct KeyRow {
     /// The revision of the key's creation.
     #[prost(uint64, tag = "2")]
     pub(crate) create_revision: u64,
-    /// The number of changes since its creation.
+    /// The number of changes since the key's creation.
     #[prost(uint64, tag = "3")]
     pub(crate) version: u64,
     /// Whether the change is a deletion.
@@ -183,44 +183,45 @@ pub(crate) enum ChangeKind {
     Clear = 2,
 }
 
-/// A change.
+/// A row of the history table, which records one change.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct HistoryRow {
     /// The kind of change.
     #[prost(enumeration = "ChangeKind", tag = "1")]
     pub(crate) kind: i32,
-    /// The key; empty for a clear.
+    /// The changed key; empty for a clear (delete-all).
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) key: Bytes,
-    /// The revision of the key's creation. For a clear, the number of deleted keys.
+    /// The revision of the key's creation. For a clear (delete-all), the number of deleted keys.
     #[prost(uint64, tag = "3")]
     pub(crate) create_revision: u64,
     /// The number of changes since the key's creation.
     #[prost(uint64, tag = "4")]
     pub(crate) version: u64,
-    /// The revision of the key's previous change, even if that was a deletion or was cleared since. For a clear: the
-    /// revision of the previous clear. 0: none. The row of that change may have been compacted away.
+    /// The revision of the key's previous change, even if that was a deletion or was cleared since. For a clear
+    /// (delete-all): the revision of the previous clear. 0: none. The row of the previous change may have been
+    /// compacted away.
     #[prost(uint64, tag = "5")]
     pub(crate) previous: u64,
     /// The content type of a raw value, or `None` for JSON.
     #[prost(string, optional, tag = "6")]
     pub(crate) content_type: Option<String>,
-    /// The value.
+    /// The value that the change set.
     #[prost(bytes = "bytes", tag = "7")]
     pub(crate) value: Bytes,
     /// The lease that the key is attached to, or 0 for none.
     #[prost(uint64, tag = "8")]
     pub(crate) lease: u64,
-    /// Other keys changed at revision [`HistoryRow::previous`] too.
+    /// Whether other keys also changed at the revision of this key's previous change.
     #[prost(bool, tag = "9")]
     pub(crate) previous_shared: bool,
-    /// The number of the operation that made the change ([`crate::Change::nth`]).
+    /// The number, within its transaction, of the operation that made the change ([`crate::Change::nth`]).
     #[prost(uint32, tag = "10")]
     pub(crate) nth: u32,
 }
 
 impl KeyRow {
-    /// Identifies this change.
+    /// Returns the reference that locates this change in the history table.
     pub(crate) fn at(&self) -> ChangeAt {
         ChangeAt { revision: self.revision, shared: self.shared }
     }
@@ -233,7 +234,7 @@ impl HistoryRow {
     }
 }
 
-/// A recorded reply.
+/// A reply that is recorded for retries.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct ReplyRow {
     /// The fingerprint of the request.
@@ -242,7 +243,7 @@ pub(crate) struct ReplyRow {
     /// The cluster time at which the reply was recorded, in milliseconds.
     #[prost(uint64, tag = "2")]
     pub(crate) recorded_ms: u64,
-    /// The reply; absent if it has its own row.
+    /// The recorded reply; absent if it is large and stored in a separate row.
     #[prost(message, optional, tag = "3")]
     pub(crate) reply: Option<Reply>,
 }
@@ -253,7 +254,7 @@ pub(crate) struct SessionRow {
     /// The cluster time of the session's last request, in milliseconds.
     #[prost(uint64, tag = "1")]
     pub(crate) used_ms: u64,
-    /// The highest `lowest_unfinished` so far.
+    /// The highest `lowest_unfinished` so far: the client has acknowledged all replies below this sequence number.
     #[prost(uint64, tag = "2")]
     pub(crate) lowest_unfinished: u64,
     /// The name of the caller that opened the session, or empty if it was anonymous.
@@ -261,19 +262,19 @@ pub(crate) struct SessionRow {
     pub(crate) owner: String,
 }
 
-/// The log position that all rows correspond to, and the progress of the sweep.
+/// The log position that all rows correspond to, and the progress of garbage collection (the sweep).
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct MetaRow {
     /// The [`FORMAT`] of the build that wrote the rows.
     #[prost(uint32, tag = "1")]
     pub(crate) format: u32,
-    /// The last entry that the rows include.
+    /// The index of the last log entry that the rows include.
     #[prost(uint64, tag = "2")]
     pub(crate) applied_index: u64,
     /// The store's revision.
     #[prost(uint64, tag = "3")]
     pub(crate) revision: u64,
-    /// The digest, 16 bytes little endian.
+    /// The state digest, 16 bytes little endian.
     #[prost(bytes = "bytes", tag = "4")]
     pub(crate) digest: Bytes,
     /// The cluster time, in milliseconds.
@@ -282,7 +283,7 @@ pub(crate) struct MetaRow {
     /// The oldest readable revision.
     #[prost(uint64, tag = "6")]
     pub(crate) compacted: u64,
-    /// The revision of the last clear, which hides all older rows.
+    /// The revision of the last clear (delete-all), which hides all older rows.
     #[prost(uint64, tag = "7")]
     pub(crate) last_clear: u64,
     /// The feature level.
@@ -291,19 +292,19 @@ pub(crate) struct MetaRow {
     /// The number of existing keys.
     #[prost(uint64, tag = "9")]
     pub(crate) live_keys: u64,
-    /// The revision up to which history has been swept.
+    /// The revision up to which history has been garbage-collected (swept).
     #[prost(uint64, tag = "10")]
     pub(crate) swept: u64,
-    /// The rows hidden by this clear, and by earlier ones, have been removed.
+    /// The rows hidden by the clear (delete-all) at this revision, and by earlier clears, have been removed.
     #[prost(uint64, tag = "11")]
     pub(crate) clear_swept: u64,
-    /// The clear that is being swept, or 0 for none.
+    /// The revision of the clear (delete-all) whose hidden rows are being removed, or 0 for none.
     #[prost(uint64, tag = "12")]
     pub(crate) clear_target: u64,
-    /// The next key row to check.
+    /// The next key row to check while removing the rows that a clear (delete-all) hides.
     #[prost(bytes = "bytes", tag = "13")]
     pub(crate) clear_cursor: Bytes,
-    /// The last entry that changed roles or tokens.
+    /// The index of the last log entry that changed roles or tokens.
     #[prost(uint64, tag = "14")]
     pub(crate) access: u64,
     /// The cluster time in milliseconds until which compaction by revision count is left to a client.

@@ -1,4 +1,4 @@
-//! The model of authorization, which tries every rule for every key.
+//! The reference model of authorization, which tries every rule for every key.
 
 use std::collections::BTreeMap;
 
@@ -20,11 +20,11 @@ pub struct ModelToken {
     pub name: String,
     /// The expiry time in milliseconds of cluster time, or 0 if the token does not expire.
     pub ends_ms: u64,
-    /// The index of the entry that added it; 0: unknown.
+    /// The index of the log entry that added the token; 0: unknown.
     pub added_at: u64,
 }
 
-/// A permission and the range on which it is required. Without a range, any key is enough.
+/// A permission and the key range on which it is required. Without a range, having the permission on any key is enough.
 type Need = (Permission, Option<(Bytes, Option<Bytes>)>);
 
 /// Returns the built-in roles.
@@ -123,7 +123,7 @@ impl Model {
         Some(Forbidden { can: can as i32, start: key.clone(), end: Some([key, &b"\0"[..]].concat().into()) })
     }
 
-    /// Returns the prefixes on which a name has a permission.
+    /// Returns the key prefixes on which the named caller has a permission.
     fn prefixes(&self, name: &str, can: Permission) -> Vec<&[u8]> {
         let is_member = |role: &Role| role.members.iter().any(|member| member == name);
         let roles = self.roles.iter().filter(|(role, content)| *role == ANONYMOUS || is_member(content));
@@ -141,7 +141,7 @@ impl Model {
         self.may(name, can, &Some((key.clone(), Some([key, &b"\0"[..]].concat().into()))))
     }
 
-    /// Returns whether a waiter is still authorized to hold the lock.
+    /// Returns whether a lock waiter is still authorized to hold the lock.
     pub(super) fn may_hold(&self, name: &Bytes, index: u64, request: &ModelLockRequest) -> bool {
         let mut valid = self.tokens.iter().filter(|(_, token)| self.is_valid(token, &request.owner));
         let has_token = valid.any(|(id, token)| {

@@ -1,4 +1,4 @@
-//! The model of leases, locks, and operations that change several keys at one revision.
+//! The reference model of leases, locks, and operations that change several keys at one revision.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,8 @@ pub struct ModelLease {
     pub ended: bool,
     /// The name of the owner, or empty if the lease has no owner yet.
     pub owner: String,
-    /// The keys with the revisions at which they were attached. A later clear makes an attachment stale.
+    /// The lease's keys, with the revisions at which they were attached. A later clear (delete-all) makes an attachment
+    /// stale.
     pub keys: BTreeMap<Bytes, u64>,
 }
 
@@ -35,13 +36,13 @@ pub struct ModelLease {
 pub struct ModelLockRequest {
     /// The lease that the request is attached to.
     pub lease: u64,
-    /// The time to live of that lease.
+    /// The time to live of the lock request's lease.
     pub ttl_ms: u64,
-    /// The time at which a waiting request times out.
+    /// The time at which a waiting lock request times out.
     pub wait_until_ms: u64,
-    /// The holder key.
+    /// The holder key, which is set while the request holds the lock.
     pub key: Bytes,
-    /// The value of the holder key.
+    /// The value of the key that is set while the request holds the lock.
     pub value: Bytes,
     /// Whether the request holds the lock.
     pub held: bool,
@@ -147,7 +148,7 @@ impl Model {
         }
     }
 
-    /// Returns the first item that is due: whether it is a lock request rather than a lease, and its number.
+    /// Returns the first lease or lock request whose deadline has passed: whether it is a lock request, and its number.
     fn first_due(&self) -> Option<(bool, u64)> {
         let leases = self.leases.iter().map(|(number, lease)| (lease.deadline_ms, false, *number));
         let waits = self.locks.values().flat_map(|queue| queue.iter().skip(1));
@@ -221,7 +222,7 @@ impl Model {
         if self.usable(lease, caller_name) { Ok(lease) } else { Err(no_lease(lease, "")) }
     }
 
-    /// Attaches a changed key to a lease (0 for none), and detaches it from any other.
+    /// Attaches a changed key to a lease (0 for none), and detaches it from any other lease.
     pub(super) fn attach(&mut self, key: &Bytes, lease: u64) {
         let holder =
             self.leases.iter().find(|(_, lease)| lease.keys.contains_key(key)).map(|(number, _)| *number);
@@ -243,7 +244,7 @@ impl Model {
         }
     }
 
-    /// Writes everything at one revision. Returns the keys that existed and were deleted.
+    /// Applies all `writes` at one revision. Returns the keys that existed and were deleted.
     pub(super) fn write(&mut self, writes: BTreeMap<Bytes, Write>) -> Vec<Bytes> {
         let mut writes: Vec<(Bytes, Write)> =
             writes.into_iter().filter(|(key, new)| new.is_some() || self.keys.contains_key(key)).collect();

@@ -1,4 +1,4 @@
-//! The model of general transactions.
+//! The reference model of etcd-style transactions.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +69,7 @@ fn unfit(why: RejectReason) -> CommandResult {
 }
 
 impl Executor<'_> {
-    /// Validates the chosen operations against the state before the transaction.
+    /// Validates the operations of the chosen branch against the state before the transaction.
     fn check(&self, steps: &[EtcdOp]) -> Result<(), CommandResult> {
         let Model { revision, compacted, keys, .. } = self.before;
         for step in steps {

@@ -30,7 +30,7 @@ pub struct Model {
     pub past: BTreeMap<Bytes, BTreeMap<u64, Option<Value>>>,
     /// The store's revision.
     pub revision: u64,
-    /// The revision of the last clear; 0: none.
+    /// The revision of the last clear (delete-all); 0: none.
     pub cleared: u64,
     /// Leases by number.
     pub leases: BTreeMap<u64, ModelLease>,
@@ -46,17 +46,17 @@ pub struct Model {
     pub roles: BTreeMap<String, Role>,
     /// Tokens by ID.
     pub tokens: BTreeMap<String, ModelToken>,
-    /// The last entry that changed roles or tokens.
+    /// The index of the last log entry that changed roles or tokens.
     pub access: u64,
     /// Recorded replies by idempotency key.
     pub replies: BTreeMap<String, Recorded>,
     /// Open sessions by number.
     pub sessions: BTreeMap<u64, ModelSession>,
-    /// No reply expires before this cluster time.
+    /// No recorded reply expires before this cluster time.
     replies_due_ms: u64,
 }
 
-/// A recorded reply.
+/// A reply that is recorded for retries.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Recorded {
     /// The fingerprint of the request.
@@ -74,14 +74,14 @@ pub struct ModelSession {
     pub owner: String,
     /// The time of the last request, in milliseconds of cluster time.
     pub used_ms: u64,
-    /// The highest `lowest_unfinished` so far.
+    /// The highest `lowest_unfinished` so far: the client has acknowledged all replies below this sequence number.
     pub lowest_unfinished: u64,
     /// Recorded replies by sequence number.
     pub replies: BTreeMap<u64, Recorded>,
 }
 
 impl Model {
-    /// Creates the state before the first entry.
+    /// Creates a model of the state before the first log entry.
     pub fn new(config: StoreConfig) -> Self {
         Self {
             config,
@@ -161,7 +161,7 @@ impl Model {
 
         let Some(operation) = &command.operation else { panic!("a command without an operation") };
         let reply = answer(self.operate(index, operation, caller_name));
-        // A lock request that this entry created has the entry's index as its token.
+        // A lock request that this log entry created has the entry's index as its fencing token.
         if let Some(caller) = command.caller.as_ref().filter(|_| self.checks_effects())
             && let Some(request) = self.locks.values_mut().find_map(|queue| queue.get_mut(&index))
         {

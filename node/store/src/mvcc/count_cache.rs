@@ -1,8 +1,8 @@
 //! A cache of the number of keys in recently read ranges.
 //!
 //! Every page of a range read reports the range's total count, and counting a million keys takes a second. A cached
-//! count is advanced to a later revision by replaying the changes in between, as long as they are still in the
-//! overlays.
+//! count is advanced to a later revision by replaying the changes in between, as long as those changes are still in the
+//! overlays (memtables).
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -15,12 +15,12 @@ use crate::command::Span;
 
 /// The maximum number of cached counts.
 const RANGES_MAX: usize = 256;
-/// A range is not cached if its two bounds together exceed this size.
+/// A range's key count is not cached if the range's two bounds together exceed this size.
 const SPAN_BYTES_MAX: usize = 16 << 10;
-/// The maximum number of changes to replay. Beyond that, the keys are counted again.
+/// The maximum number of changes to replay when updating a cached count. Beyond that, the keys are counted again.
 const CHANGES_MAX: usize = 10_000;
 
-/// Cached counts, oldest first. All views of a store share them.
+/// Cached key counts of ranges, oldest first. All views of a store share them.
 #[derive(Debug, Default)]
 pub(crate) struct CountCache(Mutex<VecDeque<CachedCount>>);
 
@@ -87,7 +87,7 @@ impl CountCache {
 fn count_delta(overlay: &Overlay, key: &Bytes, revision: u64) -> Option<i64> {
     let (_, row) = overlay.newest(key, revision)?;
     match row.counters {
-        _ if row.deleted => Some(-1), // Only existing keys are deleted.
+        _ if row.deleted => Some(-1), // A deletion is recorded only for a key that existed.
         Counters::Known { version, .. } => Some(i64::from(version == 1)),
         Counters::Deferred { .. } => None,
     }

@@ -1,4 +1,4 @@
-//! Point lookups through the layers: active overlay, frozen overlay, row store.
+//! Point lookups through the layers: active overlay (memtable), frozen overlay, row store.
 //!
 //! Invariant: every change in the active overlay is newer than all changes in the frozen overlay, and those are newer
 //! than all changes in the row store. So the first layer that contains a key has its newest change.
@@ -17,11 +17,11 @@ use crate::format::rows::{
 };
 use crate::row_store::RowSnapshot;
 
-/// The layers of one state. Cheap to clone.
+/// The layers that make up one state of the store: the memtables and a row store snapshot. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Layers {
     pub(crate) active: Arc<Overlay>,
-    /// The overlay being flushed.
+    /// The overlay (memtable) being flushed.
     pub(crate) frozen: Option<Arc<Overlay>>,
     pub(crate) row_store: Arc<CachedRows>,
 }
@@ -50,7 +50,7 @@ pub(crate) struct Resolved {
 }
 
 impl Values {
-    /// Converts from a flag.
+    /// Returns `Wanted` if the flag is set, and `LeftOut` otherwise.
     pub(crate) fn if_wanted(wanted: bool) -> Values {
         if wanted { Values::Wanted } else { Values::LeftOut }
     }
@@ -64,12 +64,12 @@ impl Values {
 }
 
 impl Resolved {
-    /// Returns whether the key exists after this change, given the newest clear.
+    /// Returns whether the key exists after this change, given the revision of the newest clear (delete-all).
     pub(crate) fn is_live(&self, last_clear: u64) -> bool {
         !self.deleted && self.revision > last_clear
     }
 
-    /// Identifies this change.
+    /// Returns the reference that locates this change in the key's history.
     pub(crate) fn at(&self) -> ChangeAt {
         ChangeAt { revision: self.revision, shared: self.shared }
     }
@@ -134,8 +134,8 @@ impl Layers {
         }
     }
 
-    /// Returns the newest clear at or below `revision`, or 0 if there is none. `revision` must not be compacted, and
-    /// `last` is the newest clear overall.
+    /// Returns the revision of the newest clear (delete-all) at or below `revision`, or 0 if there is none. `revision`
+    /// must not be compacted, and `last` is the newest clear overall.
     pub(crate) fn clear_at(&self, last: u64, revision: u64) -> Result<u64, StoreError> {
         let mut clear = last;
         while clear > revision {
@@ -157,12 +157,12 @@ impl Layers {
         Ok(clear)
     }
 
-    /// Returns the newest change of `key` beneath the active overlay, possibly without its value.
+    /// Returns the newest change of `key` in the layers older than the active memtable, possibly without its value.
     pub(crate) fn newest_beneath(&self, key: &[u8]) -> Result<Option<KeyRow>, StoreError> {
         self.newest_frozen_or(key, || newest_in_row_store(&*self.row_store, key))
     }
 
-    /// Returns the newest change of `key` in the frozen overlay, or else the row that `flushed` looks up.
+    /// Returns the newest change of `key` in the frozen memtable, or else the row that `flushed` looks up.
     fn newest_frozen_or(
         &self,
         key: &[u8],
@@ -196,7 +196,8 @@ pub(crate) fn newest_in_row_store(
     row_store.get(&row_key)?.map(|row| rows::decode(&row_key, row)).transpose()
 }
 
-/// Resolves a key row. Fetches the value from the history table if it is wanted and not stored inline.
+/// Converts a key's row into a complete change. Fetches the value from the history table if it is wanted and not stored
+/// inline.
 pub(crate) fn resolve_key_row(
     row_store: &dyn RowSnapshot,
     key: &[u8],
@@ -208,7 +209,8 @@ pub(crate) fn resolve_key_row(
         Some(value) => value,
         None => match change_row(row_store, row.at(), key)? {
             Some(change) => change.value,
-            // The row store may drop history before the sweep removes this row (`RowStore::abandon`).
+            // After a clear (delete-all), the row store may drop the key's history before the key's row is removed
+            // (`RowStore::abandon`).
             None if is_being_cleared(row_store, row.revision)? => Bytes::new(),
             None => {
                 return Err(StoreError::corrupt(format!(
@@ -230,7 +232,7 @@ pub(crate) fn resolve_key_row(
     })
 }
 
-/// Returns whether this revision is hidden by the clear that is being swept.
+/// Returns whether this revision is hidden by the clear (delete-all) whose rows are being removed.
 fn is_being_cleared(row_store: &dyn RowSnapshot, revision: u64) -> Result<bool, StoreError> {
     let sweep = Durable::read(row_store.get(META_KEY)?)?.sweep;
     Ok(sweep.clear.is_some_and(|(clear, _)| revision < clear))
@@ -295,7 +297,8 @@ pub(crate) fn change_at(
     }))
 }
 
-/// Computes the counters of an overlay row. Calls `beneath` only if they were deferred.
+/// Computes the `create_revision` and `version` of a memtable row. Calls `beneath` to read the older layers only if the
+/// put deferred these counters.
 pub(crate) fn resolve(
     revision: u64,
     row: OverlayRow,
@@ -329,7 +332,7 @@ pub(crate) fn resolve_counters(counters: Counters, beneath: Option<&KeyRow>) -> 
     }
 }
 
-/// Returns whether the key exists after this change, given the newest clear.
+/// Returns whether the key exists after this change, given the revision of the newest clear (delete-all).
 pub(crate) fn is_live(row: &KeyRow, last_clear: u64) -> bool {
     !row.deleted && row.revision > last_clear
 }

@@ -1,4 +1,4 @@
-//! The multi-version keyspace: up to two overlays in memory, on top of a snapshot of the row store.
+//! The multi-version keyspace: up to two overlays (memtables), on top of a snapshot of the row store.
 //!
 //! [`layers`] looks up one key at a revision, and [`scan`] iterates over a range.
 

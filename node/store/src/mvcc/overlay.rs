@@ -36,10 +36,10 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// A key or value of at least this size gets its own allocation.
 const LARGE_BYTES: usize = 8 << 10;
 
-/// The writer's index of the newest change of each key in an overlay. It is never iterated.
+/// The writer's index of the newest change of each key in an overlay (memtable). The index is never iterated.
 pub(crate) type NewestIndex = HashMap<Bytes, Newest>;
 
-/// The parts of a key's newest change that a blind put needs.
+/// The parts of a key's newest change that a blind put (one that does not read the previous value) needs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Newest {
     pub(crate) revision: u64,
@@ -50,7 +50,7 @@ pub(crate) struct Newest {
 }
 
 impl Newest {
-    /// Identifies this change.
+    /// Returns the reference that locates this change in the key's history.
     pub(crate) fn at(&self) -> ChangeAt {
         ChangeAt { revision: self.revision, shared: self.shared }
     }
@@ -60,11 +60,12 @@ impl Newest {
 #[derive(Default)]
 pub(crate) struct Overlay {
     keys: SkipMap<OverlayKey, Chain>,
-    /// For each [`Chain`], the position of its newest link. It is updated after the link has been pushed.
+    /// For each key's version [`Chain`], the position of its newest link. The position is updated after the link has
+    /// been pushed.
     chains: boxcar::Vec<AtomicUsize>,
-    /// The links of all chains. Boxed, because the vector doubles its capacity.
+    /// The links of all version chains. Each link is boxed, because the vector doubles its capacity.
     links: boxcar::Vec<Box<Link>>,
-    /// The changes in revision order. An element is pushed after its row.
+    /// The changes in revision order. A change is pushed here only after its row has been inserted.
     order: boxcar::Vec<Ordered>,
 }
 
@@ -72,12 +73,12 @@ pub(crate) struct Overlay {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Chain(usize);
 
-/// A change in its key's chain. The oldest one points to itself.
+/// A change in its key's version chain. The oldest link points to itself.
 struct Link {
     revision: u64,
-    /// The number of older links.
+    /// The number of older links in the version chain.
     depth: usize,
-    /// The position of the next older link.
+    /// The position of the next older link in the version chain.
     older: usize,
     /// The position of an older link, chosen so that any revision is found in logarithmic time. Two jumps of equal
     /// length are followed by one that spans both (skew-binary jump pointers).
@@ -109,10 +110,10 @@ impl Ordered {
     }
 }
 
-/// A key in the ordered map.
+/// A key in the memtable's skip list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct OverlayKey {
-    /// The [`prefix`] of the key.
+    /// The first bytes of the key as a number, for fast comparisons (see [`prefix`]).
     prefix: u128,
     key: Bytes,
 }
@@ -122,11 +123,11 @@ struct OverlayKey {
 pub(crate) struct ClearChange {
     pub(crate) revision: u64,
     pub(crate) deleted: u64,
-    /// The revision of the previous clear, or 0 if there was none.
+    /// The revision of the previous clear (delete-all), or 0 if there was none.
     pub(crate) previous: u64,
 }
 
-/// A put or a deletion.
+/// A put or a deletion, as stored in the memtable.
 #[derive(Debug, Clone)]
 pub(crate) struct OverlayRow {
     /// Whether the key was deleted; otherwise it was set.
@@ -138,7 +139,7 @@ pub(crate) struct OverlayRow {
     pub(crate) shared: bool,
     /// The lease that the key is attached to, or 0 for none.
     pub(crate) lease: u64,
-    /// The number of the operation that made the change ([`crate::Change::nth`]).
+    /// The number, within its transaction, of the operation that made the change ([`crate::Change::nth`]).
     pub(crate) nth: u32,
     pub(crate) content_type: Option<String>,
     pub(crate) value: Bytes,
@@ -147,11 +148,11 @@ pub(crate) struct OverlayRow {
 /// The `create_revision` and `version` of a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Counters {
-    /// The counters were computed when the change was applied.
+    /// `create_revision` and `version` were computed when the change was applied.
     Known { create_revision: u64, version: u64 },
-    /// The counters depend on the lower layers. This overlay has `delta` puts to the key, starting at revision `first`.
-    /// If the key exists in a lower layer, above the clear at `floor`, its counters continue. Otherwise, the key was
-    /// created at `first`.
+    /// `create_revision` and `version` depend on the older layers. This memtable has `delta` puts to the key, starting
+    /// at revision `first`. If the key exists in an older layer, above the clear (delete-all) at `floor`, its counters
+    /// continue. Otherwise, the key was created at `first`.
     Deferred {
         first: u64,
         delta: u64,
@@ -183,7 +184,7 @@ impl Overlay {
         chain
     }
 
-    /// Adds a clear. Revisions must not decrease.
+    /// Adds a clear (delete-all) to the memtable. Revisions must not decrease.
     pub(crate) fn insert_clear(&self, clear: ClearChange) {
         self.order.push(Ordered::Clear(clear));
     }
@@ -201,12 +202,12 @@ impl Overlay {
         (low..).map_while(|at| self.order.get(at))
     }
 
-    /// Returns the revision of the first change, or `None` if the overlay is empty.
+    /// Returns the revision of the first change, or `None` if the memtable is empty.
     pub(crate) fn first_revision(&self) -> Option<u64> {
         self.order.get(0).map(Ordered::revision)
     }
 
-    /// Returns the clear at a revision, if it is in this overlay.
+    /// Returns the clear (delete-all) at a revision, if it is in this memtable.
     pub(crate) fn clear_at(&self, revision: u64) -> Option<ClearChange> {
         match self.changes_above(revision.checked_sub(1)?).next()? {
             Ordered::Clear(clear) if clear.revision == revision => Some(*clear),
@@ -252,7 +253,7 @@ impl Overlay {
         })
     }
 
-    /// Returns the newest link at or below `revision`.
+    /// Returns the newest link of a version chain at or below `revision`.
     fn link_at(&self, chain: Chain, revision: u64) -> Option<&Link> {
         let mut link = &*self.links[self.chains[chain.0].load(Acquire)];
         while link.revision > revision {
@@ -295,7 +296,8 @@ impl Ord for KeyRef<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
         let keys = || {
             if self.key.len().max(other.key.len()) <= PREFIX_BYTES {
-                self.key.len().cmp(&other.key.len()) // The keys can differ only in trailing zeros.
+                // These short keys have equal zero-padded prefixes, so they can differ only in trailing zeros.
+                self.key.len().cmp(&other.key.len())
             } else {
                 self.key.cmp(other.key)
             }
@@ -475,7 +477,7 @@ mod tests {
         let texts: Vec<Vec<u8>> = (0..2000usize).map(|n| vec![n as u8; n * 7 % 9000]).collect();
         let copies: Vec<Bytes> = texts.iter().map(|text| arena.copy(text)).collect();
         assert!(copies.iter().zip(&texts).all(|(copy, text)| copy == text));
-        // Small copies are adjacent.
+        // Small copies are adjacent in the arena's memory.
         let small = [(); 100].map(|()| arena.copy(b"small").as_ptr_range());
         let neighbours = small.windows(2).filter(|pair| pair[0].end == pair[1].start).count();
         assert!(neighbours >= 98, "{neighbours}");

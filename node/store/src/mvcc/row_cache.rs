@@ -16,12 +16,12 @@ use crate::error::{RowStoreError, StoreError};
 use crate::format::rows::{self, KeyRow, TABLE_KEYS};
 use crate::row_store::{RowIter, RowSnapshot};
 
-/// The approximate memory limit of one cache. Two caches can exist at once, because the next flush frees the previous
-/// one.
+/// The approximate memory limit of one row cache. Two caches can exist at once, because a replaced cache is freed only
+/// by the next flush.
 const BYTES_MAX: u64 = 7 << 20;
 /// The approximate memory overhead of a cached row.
 const ROW_BYTES: usize = 260;
-/// The initial capacity, in rows.
+/// The initial capacity of the row cache, in rows.
 const ROWS_EXPECTED: usize = 1024;
 
 /// A row store snapshot with a cache. Only [`CachedRows::get_cached`] uses the cache, so scans do not pollute it.
@@ -47,7 +47,7 @@ impl CachedRows {
         Arc::new(CachedRows { row_store, cache: RowCache::default() })
     }
 
-    /// Moves the cache to a newer snapshot, which must contain the same rows.
+    /// Moves the row cache to a newer row store snapshot, which must contain the same rows as the current one.
     pub(crate) fn renewed(&self, row_store: Arc<dyn RowSnapshot>) -> Arc<CachedRows> {
         Arc::new(CachedRows { row_store, cache: self.cache() })
     }
@@ -60,7 +60,7 @@ impl CachedRows {
         }
         let row_key = rows::row_key(TABLE_KEYS, key);
         let row = self.get(&row_key)?;
-        // If the row is part of a block, copy it. Otherwise the cache would keep the whole block in memory.
+        // If the row is a slice of a table block, copy it. Otherwise the cache would keep the whole block in memory.
         let row = row.map(|row| if row.is_unique() { row } else { Bytes::copy_from_slice(&row) });
         let row = row.map(|row| rows::decode(&row_key, row)).transpose()?;
         cache.insert(row_key.slice(1..), row.clone());
@@ -166,7 +166,8 @@ mod tests {
         assert_eq!([waits(), waits()], [true, false]);
     }
 
-    /// A blind put defers the key's counters, so a read also needs the flushed row.
+    /// A put that does not read the previous value defers the key's version counters, so a read also needs the key's
+    /// flushed row.
     #[test]
     fn resolving_deferred_counters_uses_the_cache() {
         let overlay = || {

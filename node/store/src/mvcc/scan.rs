@@ -1,4 +1,4 @@
-//! Range scans through the layers, in ascending and descending key order.
+//! Range scans through the memtables and the row store, in ascending and descending key order.
 
 use std::iter::Peekable;
 use std::ops::Bound;
@@ -15,14 +15,15 @@ use crate::row_store::{RowIter, RowSnapshot};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReadPoint {
     pub(crate) revision: u64,
-    /// The revision of the newest clear at or below `revision`, or 0 if there is none.
+    /// The revision of the newest clear (delete-all) at or below `revision`, or 0 if there is none.
     pub(crate) clear: u64,
 }
 
 /// An existing key and its newest change.
 pub(crate) type ScanItem = Result<(Bytes, Resolved), StoreError>;
 
-/// An ascending scan over the keys that exist at a read point. It merges the layers, and the newest layer wins.
+/// An ascending scan over the keys that exist at a revision. It merges the memtables and the row store, and the newest
+/// layer wins.
 pub(crate) struct ForwardScan<'a> {
     layers: &'a Layers,
     read_point: ReadPoint,
@@ -30,7 +31,7 @@ pub(crate) struct ForwardScan<'a> {
     row_store: RowIter,
     /// The row store's next row, not yet returned.
     row_store_next: Option<(Bytes, Bytes)>,
-    /// The remaining keys of each overlay.
+    /// The keys of each overlay (memtable) that remain to be scanned.
     overlays: Vec<Peekable<Box<dyn Iterator<Item = Bytes> + 'a>>>,
     from: Bound<Bytes>,
     end: Bound<Bytes>,
@@ -132,7 +133,7 @@ fn is_before(key: &[u8], from: &Bound<Bytes>) -> bool {
     }
 }
 
-/// A descending scan over the keys that exist at a read point.
+/// A descending scan over the keys that exist at a revision.
 pub(crate) struct ReverseScan<'a> {
     layers: &'a Layers,
     read_point: ReadPoint,

@@ -1,4 +1,5 @@
-//! Authorization of [indirect effects](crate::access::effects) by the node that receives a request.
+//! Authorization of a request's [indirect effects](crate::access::effects) through leases and locks, by the node that
+//! receives the request.
 
 use super::view::View;
 use crate::access::effects::Effects;
@@ -7,7 +8,7 @@ use crate::command::{Caller, Forbidden, Operation, Permission};
 use crate::level::EFFECTS_LEVEL;
 
 impl View {
-    /// Checks the indirect effects that an operation would have in this state.
+    /// Authorizes the indirect effects through leases and locks that an operation would have in this state.
     pub fn check_effects(&self, caller: Option<&Caller>, operation: &Operation) -> Result<(), Forbidden> {
         Effects::new(&self.state.table, self.access(), &self.state.position, caller).check(operation)
     }
@@ -21,7 +22,8 @@ impl View {
         let effects = Effects::new(table, access, position, caller);
         let may_write = |over| effects.rights.check(Permission::Write, over).is_ok();
         match operation {
-            // A queue entry below this level records only the name, which identifies the token as long as there is just one.
+            // Below `EFFECTS_LEVEL`, a lock request records only the caller's name, which identifies the access token
+            // only while the caller has just one.
             Operation::AcquireLock(acquire) if acquire.wait_ms > 0 && !access.anonymous().is_admin() => {
                 caller.is_some_and(|caller| {
                     let is_other = |id: &str| !caller.token.is_empty() && id != caller.token;
@@ -29,7 +31,8 @@ impl View {
                 })
             }
             Operation::AddToken(add) if !access.anonymous().is_admin() => table.is_waiting(&add.name),
-            // Until the release is applied, the holder can attach keys, and a waiter can become the holder.
+            // Until the lock's release is applied, the holder can attach keys to its lease, and a lock waiter can
+            // become the holder.
             Operation::ReleaseLock(release) => {
                 table.request(&release.name, release.token).is_some_and(|request| {
                     let may_delete_more = if request.owns_lease(release.token) {

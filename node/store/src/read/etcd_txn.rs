@@ -28,8 +28,8 @@ const PAGE_BYTES: usize = 1 << 20;
 const BUFFERED_BYTES_MAX: usize = 64 << 20;
 /// The memory overhead of each buffered key.
 const BUFFERED_KEY_BYTES: usize = 256;
-/// A logged transaction may not start another range after scanning this many keys. That is about a second of work,
-/// during which all later entries wait.
+/// A transaction in the Raft log may not start another range after scanning this many keys. That is about a second of
+/// work, during which all later entries wait.
 const SCANNED_KEYS_MAX: u64 = 1_000_000;
 
 /// Returns an upper bound on the size of an item in a reply.
@@ -42,7 +42,7 @@ fn buffered_bytes(key: &[u8], value: Option<&Value>) -> usize {
     BUFFERED_KEY_BYTES + key.len() + value.map_or(0, |value| value.value.len())
 }
 
-/// An error that prevented operations from running.
+/// An error that prevented an etcd transaction's operations from running.
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdTxnError {
     /// The operations are not valid in the current state.
@@ -68,7 +68,7 @@ impl From<HistoryError> for EtcdTxnError {
 
 /// A buffered write to one key.
 pub(crate) struct Write {
-    /// The number of the operation that made the write.
+    /// The number, within the transaction, of the operation that made the write.
     pub(crate) step: u32,
     /// The new value, or `None` for a deletion.
     pub(crate) value: Option<Value>,
@@ -182,18 +182,19 @@ fn bounds(span: &Span) -> Option<(Bound<Bytes>, Bound<&[u8]>)> {
 /// The state of a running transaction.
 struct Executor<'a> {
     before: &'a View,
-    /// The buffered writes.
+    /// The transaction's buffered writes.
     written: BTreeMap<Bytes, Write>,
     /// The memory usage of `written`, as counted by [`buffered_bytes`].
     buffered_bytes: usize,
     has_changed: bool,
     /// The number of operations that have started.
     steps: u32,
-    /// The remaining size budget for results.
+    /// The number of bytes that the transaction's results may still take.
     bytes_left: usize,
-    /// The remaining budget for scanned keys. It is checked only when a range starts, so the last range may exceed it.
+    /// The number of keys that the transaction may still scan. This is checked only when a range starts, so the last
+    /// range may exceed it.
     keys_left: u64,
-    /// Whether a page that exceeds the size budget is cut short instead of rejected.
+    /// Whether a page of keys that exceeds the result size limit is cut short instead of rejected.
     ends_pages_early: bool,
 }
 
@@ -275,7 +276,7 @@ impl<'a> Executor<'a> {
         Ok(true)
     }
 
-    /// Starts to scan a range, unless earlier ranges have used up the key budget.
+    /// Starts to scan a range, unless earlier ranges have used up the transaction's budget of scanned keys.
     fn pages<'s>(&self, revision: u64, span: &'s Span) -> Result<Pages<'s>, EtcdTxnError>
     where
         'a: 's,
@@ -286,7 +287,8 @@ impl<'a> Executor<'a> {
         Ok(Pages { view: self.before, revision, left: bounds(span) })
     }
 
-    /// Charges scanned keys to the budget. The count must be the same on every node, regardless of caches and flushes.
+    /// Charges scanned keys to the transaction's budget. The count must be the same on every node, regardless of caches
+    /// and flushes.
     fn charge_keys(&mut self, keys: u64) {
         self.keys_left = self.keys_left.saturating_sub(keys);
     }
@@ -327,7 +329,7 @@ impl<'a> Executor<'a> {
         Ok(results)
     }
 
-    /// Returns the revision, including the buffered writes.
+    /// Returns the store's revision as it will be with the transaction's buffered writes.
     fn revision(&self) -> u64 {
         self.before.revision() + u64::from(self.has_changed)
     }
@@ -339,8 +341,8 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Builds a result item and charges it to the budget. Bytes from the command are copied, so that the result does
-    /// not keep the command in memory.
+    /// Builds a result item and charges it to the result size budget. Bytes from the command are copied, so that the
+    /// result does not keep the command in memory.
     fn item(&mut self, key: &[u8], mut value: Value) -> Result<TxnItem, EtcdTxnError> {
         let left = self.bytes_left.checked_sub(item_bytes(key, &value));
         self.bytes_left = left.ok_or(EtcdTxnError::RejectReason(RejectReason::TooLarge))?;
@@ -475,7 +477,7 @@ impl<'a> Executor<'a> {
     }
 }
 
-/// The result of a [`Select`].
+/// The result of a range read ([`Select`]).
 pub(crate) struct Selection {
     pub(crate) items: Vec<(Bytes, Value)>,
     pub(crate) count: u64,
@@ -501,7 +503,7 @@ impl<'a> Selector<'a> {
         let limit = usize::try_from(select.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let is_sorted_later =
             !is_by_key(select) && (select.order() != SortOrder::Unsaid || has_filter(select));
-        // One more than the limit shows whether there are more.
+        // Collecting one item beyond the limit shows whether the range has more items.
         let first = if is_sorted_later { usize::MAX } else { limit.saturating_add(1) };
         Selector {
             select,
@@ -513,7 +515,7 @@ impl<'a> Selector<'a> {
         }
     }
 
-    /// Returns how many more items are needed.
+    /// Returns how many more items the range read must collect.
     fn items_needed(&self) -> usize {
         self.first.saturating_sub(self.items.len())
     }
@@ -538,7 +540,7 @@ impl<'a> Selector<'a> {
         }
     }
 
-    /// Drops the items that cannot be within the limit, once they are the majority.
+    /// Drops the collected items that sort beyond the read's limit, once they are the majority.
     fn prune(&mut self) {
         if self.items.len() / 2 > self.limit {
             self.sort();
@@ -622,7 +624,7 @@ fn passes_filter(select: &Select, value: &Value) -> bool {
         && (select.created_to == 0 || created <= select.created_to)
 }
 
-/// The model uses the same comparisons and sorting, so a comparison with the model cannot find a bug in them.
+/// The reference model shares this module's comparisons and sorting, so model-based tests cannot find a bug in them.
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -636,7 +638,7 @@ mod tests {
     fn comparisons_match_their_truth_table() {
         let present = value("b", 5, 3, 2);
         let own = lease_id(7);
-        // Each operand, and how an existing and an absent key compare with it.
+        // Each row has an operand, and how an existing key and an absent key compare with that operand.
         let table = [
             (CompareTarget::Version(2), Some(0), Some(-1)),
             (CompareTarget::Version(-1), Some(1), Some(1)),
@@ -644,7 +646,7 @@ mod tests {
             (CompareTarget::Created(4), Some(-1), Some(-1)),
             (CompareTarget::Revision(5), Some(0), Some(-1)),
             (CompareTarget::Revision(0), Some(1), Some(0)),
-            (CompareTarget::Lease(own), Some(0), Some(1)), // Small lease numbers have negative IDs.
+            (CompareTarget::Lease(own), Some(0), Some(1)), // Small lease numbers map to negative etcd lease IDs.
             (CompareTarget::Lease(0), Some(-1), Some(0)),
             (CompareTarget::Value("b".into()), Some(0), None),
             (CompareTarget::Value("a".into()), Some(1), None),
@@ -697,7 +699,7 @@ mod tests {
             (select(SortBy::Created, down, 4), "dbca", false),
             (select(SortBy::Revision, up, 2), "dc", true),
             (select(SortBy::Value, up, 0), "bdca", false),
-            // Without an order, only the first keys are sorted: one more than the limit.
+            // If the request gives no sort direction, only the first `limit + 1` keys are sorted.
             (select(SortBy::Revision, unsaid, 1), "b", true),
             (Select { revision_from: 7, revision_to: 8, ..select(SortBy::Key, unsaid, 1) }, "b", true),
             (Select { created_from: 2, created_to: 4, ..Select::default() }, "bc", false),

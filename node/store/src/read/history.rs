@@ -1,7 +1,7 @@
 //! Historical reads (MVCC): the state at an earlier revision, and the sequence of changes.
 //!
-//! History comes from three sources, oldest first: the row store's history table, the frozen overlay and the active
-//! overlay. A read at a compacted revision fails, because only some of that revision's rows still exist.
+//! History comes from three sources, oldest first: the row store's history table, the frozen overlay (memtable) and the
+//! active overlay. A read at a compacted revision fails, because only some of that revision's rows still exist.
 //!
 //! These methods may read the disk, one row for each change of a key, so do not call them on a thread that must not
 //! block.
@@ -39,7 +39,7 @@ pub enum HistoryError {
     Store(#[from] StoreError),
 }
 
-/// An event in the history.
+/// A change in the store's history: a put, a deletion, or the deletion of all keys.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Change {
     /// The revision of the change.
@@ -79,10 +79,10 @@ pub enum Changed {
 /// The order in which keys are returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Order {
-    /// From the first key to the last.
+    /// Ascending key order.
     #[default]
     Ascending,
-    /// From the last key to the first.
+    /// Descending key order.
     Descending,
 }
 
@@ -109,9 +109,9 @@ impl<'a> Scan<'a> {
 /// A page of changes in revision order. A revision is never split between pages.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Changes {
-    /// The changes to matching keys, and all clears.
+    /// The changes to matching keys, and every clear (delete-all).
     pub items: Vec<Change>,
-    /// The last revision that this page covers.
+    /// The last revision that this page of changes covers.
     pub through: u64,
 }
 
@@ -187,8 +187,8 @@ impl View {
         self.recent_changes(after, wanted, rows_max, bytes_max)
     }
 
-    /// Returns changes like [`View::changes`], for watchers that are nearly caught up. It succeeds even if `after` has
-    /// been compacted, as long as all later changes are still in memory.
+    /// Returns the changes above revision `after`, for watchers that are nearly caught up. Unlike [`View::changes`],
+    /// this succeeds even if `after` has been compacted, as long as all later changes are still in memory.
     pub fn recent_changes(
         &self,
         after: u64,
@@ -230,12 +230,12 @@ impl View {
         if self.first_in_memory().is_none_or(|first| first > revision) {
             return self.get_at(key, revision - 1);
         }
-        // This revision may be compacted. But a value older than the overlays is the key's newest change in the row
-        // store, and that change is kept for every live key.
+        // The previous revision may be compacted, but can still be read: a value older than the memtables is the key's
+        // newest change in the row store, which is kept for every live key.
         Ok(self.value_at(key, self.read_point_unchecked(revision - 1)?)?)
     }
 
-    /// Returns the first revision in the overlays. They contain every change from that revision on.
+    /// Returns the first revision in the overlays (memtables). They contain every change from that revision on.
     fn first_in_memory(&self) -> Option<u64> {
         let layers = &self.state.layers;
         let frozen = layers.frozen.as_ref().and_then(|frozen| frozen.first_revision());
@@ -273,18 +273,19 @@ struct ChangePage<W> {
     bytes: usize,
     rows_max: usize,
     bytes_max: usize,
-    /// The last revision covered.
+    /// The last revision that the page of changes covers.
     through: u64,
 }
 
 impl<W: Fn(&[u8]) -> bool> ChangePage<W> {
-    /// Returns whether the page must end before `revision`.
+    /// Returns whether the page of changes is full and must end before `revision`.
     fn is_full_before(&self, revision: u64) -> bool {
         let is_full = self.rows >= self.rows_max.max(1) || self.bytes >= self.bytes_max;
         is_full && revision > self.through
     }
 
-    /// Adds a change if its key matches. An empty key stands for a clear, which always matches.
+    /// Adds a change to the page if its key matches. An empty key stands for a clear (delete-all), which always
+    /// matches.
     fn add(
         &mut self,
         revision: u64,
@@ -305,7 +306,7 @@ impl<W: Fn(&[u8]) -> bool> ChangePage<W> {
         Ok(())
     }
 
-    /// Adds the flushed changes above `after`. Returns `false` if the page is full.
+    /// Adds the flushed changes above revision `after` to the page of results. Returns `false` if the page is full.
     fn add_flushed(&mut self, row_store: &dyn RowSnapshot, after: u64) -> Result<bool, StoreError> {
         let start = rows::number_key(TABLE_HISTORY, after + 1);
         for row in row_store.scan(Bound::Included(&start), Bound::Excluded(&[TABLE_HISTORY + 1])) {
@@ -321,7 +322,7 @@ impl<W: Fn(&[u8]) -> bool> ChangePage<W> {
         Ok(true)
     }
 
-    /// Adds the remaining changes of an overlay. Returns `false` if the page is full.
+    /// Adds the remaining changes of a memtable to the page of results. Returns `false` if the page is full.
     fn add_overlay(
         &mut self,
         overlay: &Overlay,

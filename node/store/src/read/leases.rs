@@ -27,11 +27,11 @@ pub struct LockInfo {
     pub token: u64,
     /// The lease that the request is attached to.
     pub lease: u64,
-    /// The time to live of that lease, in milliseconds of cluster time.
+    /// The time to live of the lock request's lease, in milliseconds of cluster time.
     pub ttl_ms: u64,
-    /// The holder key and its value. The key is empty if there is none.
+    /// The key that is set while the request holds the lock, and its value. The key is empty if there is none.
     pub shown: (Bytes, Bytes),
-    /// The holder's description of itself, or else the caller's name. Empty if both are unknown.
+    /// The lock holder's description of itself, or else the caller's name. Empty if both are unknown.
     pub holder: String,
     /// The time at which the lock was granted, in milliseconds of cluster time, or 0 if unknown.
     pub held_since_ms: u64,
@@ -42,9 +42,9 @@ pub struct LockInfo {
 pub enum LockStatus {
     /// The request is first in the queue, and holds the lock.
     Held,
-    /// Other requests are ahead of it.
+    /// The request is waiting behind other requests in the lock's queue.
     Waits,
-    /// The request was released, has timed out or never existed.
+    /// The lock request was released, has timed out or never existed.
     Gone,
 }
 
@@ -60,7 +60,7 @@ impl View {
         self.state.table.lease(number).map(|lease| lease.owner).filter(|owner| !owner.is_empty())
     }
 
-    /// Returns up to `at_most` leases with higher numbers, in order.
+    /// Returns up to `at_most` leases whose numbers are above `number`, in order.
     pub fn leases_above(&self, number: u64, at_most: usize) -> Vec<LeaseInfo> {
         let all = entries_from(&self.state.table.leases, Bound::Excluded(number));
         let active = all.map(|entry| (*entry.key(), entry.value().lease())).filter(|(_, lease)| !lease.ended);
@@ -101,7 +101,7 @@ impl View {
         }
     }
 
-    /// Returns up to `at_most` locks with higher names, in order, with the tokens of their holders.
+    /// Returns up to `at_most` locks whose names sort after `name`, in order, with the fencing tokens of their holders.
     pub fn locks_above(&self, name: &[u8], at_most: usize) -> Vec<(Bytes, u64)> {
         let mut locks: Vec<(Bytes, u64)> = Vec::new();
         let mut above = Bytes::copy_from_slice(name);

@@ -1,7 +1,7 @@
-//! Published states. Any thread can read them without waiting for the writer.
+//! Published states of the store. Any thread can read them without waiting for the writer.
 //!
-//! A [`View`] never changes: it ignores overlay rows above its revision, and holds the matching snapshot of the row
-//! store. Holding a view keeps those overlays in memory and that snapshot's files on disk.
+//! A [`View`] never changes: it ignores overlay (memtable) rows above its revision, and holds the matching snapshot of
+//! the row store. Holding a view keeps those overlays in memory and that snapshot's files on disk.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use crate::position::Position;
 use crate::tables::lease_table::LeaseTable;
 use crate::tables::leases::Leases;
 
-/// Statistics for the metrics.
+/// Statistics of the store, exported as metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stats {
-    /// The approximate memory usage of the overlays, in bytes.
+    /// The approximate memory usage of the overlays (memtables), in bytes.
     pub overlay_bytes: u64,
-    /// The number of idempotency keys in the table.
+    /// The number of idempotency keys with a recorded reply.
     pub reply_entries: u64,
     /// The number of open sessions.
     pub sessions: u64,
@@ -38,7 +38,7 @@ pub struct Stats {
     pub leased_keys: u64,
     /// The number of held and waiting requests in all lock queues.
     pub lock_places: u64,
-    /// The number of keys. This is an estimate between flushes, because a blind put does not check whether its key
+    /// The number of keys. This is an estimate between flushes, because most puts do not check whether their key
     /// existed.
     pub live_keys: u64,
     /// The number of flushes since the store was opened.
@@ -47,7 +47,7 @@ pub struct Stats {
     pub durable_index: u64,
 }
 
-/// A published state.
+/// A state of the store that has been made visible to readers.
 pub(crate) struct Published {
     pub(crate) layers: Layers,
     pub(crate) position: Position,
@@ -57,7 +57,7 @@ pub(crate) struct Published {
     pub(crate) counts: Arc<CountCache>,
 }
 
-/// A handle for readers. Cheap to clone.
+/// A handle from which readers get views of the store. Cheap to clone.
 #[derive(Clone)]
 pub struct Reader {
     pub(crate) published: Arc<ArcSwap<Published>>,
@@ -69,7 +69,8 @@ impl Reader {
         View { state: self.published.load_full() }
     }
 
-    /// Returns [`Position::access`] of the newest published state. This is cheaper than taking a view.
+    /// Returns the index of the last published log entry that changed roles or tokens ([`Position::access`]). This is
+    /// cheaper than taking a view.
     pub fn access_changed_at(&self) -> u64 {
         self.published.load().position.access
     }
@@ -106,7 +107,7 @@ impl View {
         self.state.position.applied_index
     }
 
-    /// Returns the digest at [`View::applied_index`].
+    /// Returns the state digest at [`View::applied_index`].
     pub fn digest(&self) -> u128 {
         self.state.position.digest
     }
@@ -116,7 +117,7 @@ impl View {
         self.state.position.compacted
     }
 
-    /// Returns the position of this state.
+    /// Returns the log position and counters of this state.
     pub fn position(&self) -> Position {
         self.state.position
     }
@@ -150,7 +151,7 @@ impl View {
         Page::collect(self.scan(start, end, Values::Wanted), limit, bytes_max)
     }
 
-    /// Returns a page like [`View::range`], but does not read the values and leaves them empty.
+    /// Returns one page of the keys from `start` to `end`, without reading their values. The values are left empty.
     pub fn keys(
         &self,
         start: Bound<&[u8]>,
@@ -167,7 +168,7 @@ impl View {
     }
 }
 
-/// A page of a range.
+/// One page of the results of a range read.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Page {
     /// Keys and values, in ascending order of the keys.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::{Change, Replacement, RowIter, RowSnapshot, RowStore};
 use crate::error::RowStoreError;
 
-/// Leaves with more rows than this are split.
+/// A leaf (a copy-on-write group of adjacent rows) is split when it has more rows than this.
 const LEAF_ROWS_MAX: usize = 64;
 
 type Leaf = BTreeMap<Bytes, Bytes>;
@@ -63,7 +63,7 @@ impl Image {
         }
     }
 
-    /// Removes empty leaves.
+    /// Removes the leaves that no longer contain any rows.
     fn trim(&mut self) {
         self.leaves.retain(|name, leaf| name.is_empty() || !leaf.is_empty());
     }
@@ -109,7 +109,7 @@ struct Images {
     visible: Arc<Image>,
     /// The rows that survive a crash.
     durable: Arc<Image>,
-    /// Represents the files on disk, which snapshots pin.
+    /// Stands in for the files on disk, so that tests can see whether a snapshot still pins them.
     files: Arc<()>,
     /// The number of calls of `ingest`, `persist` and `finish` that succeed before they start to fail; `None`: all
     /// succeed.
@@ -124,7 +124,7 @@ impl MemoryRows {
         Self::default()
     }
 
-    /// Loses everything that was not persisted, as a power failure would. Also cancels a planned failure.
+    /// Loses everything that was not persisted, as a power failure would. Also cancels any injected failure.
     pub fn crash(&self) {
         let mut images = self.lock();
         images.visible = images.durable.clone();
@@ -147,13 +147,14 @@ impl MemoryRows {
         Arc::downgrade(&std::mem::take(&mut self.lock().files))
     }
 
-    /// Cancels a planned failure.
+    /// Cancels the failure injected by [`MemoryRows::fail_after`].
     pub fn heal(&self) {
         self.lock().calls_before_failure = None;
     }
 
     fn lock(&self) -> MutexGuard<'_, Images> {
-        // Images are always replaced as a whole, so they are valid even after a panic under the lock.
+        // The visible and durable rows are always replaced as a whole, so they are valid even after a panic under the
+        // lock.
         self.images.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -209,7 +210,7 @@ impl RowStore for MemoryRows {
         Ok(())
     }
 
-    /// Drops the rows immediately.
+    /// Drops the abandoned rows immediately.
     fn abandon(&self, rows: Range<Bytes>) {
         let mut images = self.lock();
         let image = Arc::make_mut(&mut images.visible);
@@ -263,7 +264,8 @@ impl RowSnapshot for MemorySnapshot {
     }
 }
 
-/// A scan that owns its image. It cannot also borrow an iterator, so it searches for each row from the previous one.
+/// A scan that owns the rows it reads. It cannot also borrow an iterator over them, so it searches for each row from
+/// the previous one.
 struct MemoryScan {
     image: Arc<Image>,
     start: Bound<Bytes>,

@@ -32,9 +32,9 @@ pub trait RowStore: Send + Sync + 'static {
     /// Takes a snapshot of the current rows.
     fn snapshot(&self) -> Arc<dyn RowSnapshot>;
 
-    /// Writes all rows or none. They must be in strictly ascending order of their keys, and are visible to snapshots
-    /// taken after the return. Only one call at a time is allowed. If the disk is full ([`RowStoreError::no_room`]),
-    /// nothing has changed.
+    /// Writes all rows or none. They must be in strictly ascending key order, and are visible to snapshots taken after
+    /// this call returns. Only one call at a time is allowed. If the disk is full ([`RowStoreError::no_room`]), nothing
+    /// has changed.
     fn ingest(&self, rows: &mut dyn Iterator<Item = Change>) -> Result<(), RowStoreError>;
 
     /// Makes everything that was ingested durable.
@@ -44,7 +44,8 @@ pub trait RowStore: Send + Sync + 'static {
     /// before they free any, so on a full disk the row store may drop these rows directly. Does not block.
     fn abandon(&self, rows: Range<Bytes>);
 
-    /// Starts to stage an image that will replace all rows. The caller must not finish an earlier image afterwards.
+    /// Starts to stage a new set of rows that will replace all current rows. The caller must not finish an earlier
+    /// replacement afterwards.
     fn begin_replace(&self) -> Result<Box<dyn Replacement>, RowStoreError>;
 
     /// Returns the approximate size on disk, in bytes.
@@ -76,11 +77,12 @@ pub trait RowSnapshot: Send + Sync {
     fn scan_back(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RowIter;
 }
 
-/// An image under construction.
+/// A new set of rows under construction, which will replace all rows of the row store.
 pub trait Replacement: Send {
     /// Adds rows in ascending order, above all those added before.
     fn add(&mut self, rows: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), RowStoreError>;
 
-    /// Atomically replaces all rows with the staged image; durable on return. Dropping it instead discards the image.
+    /// Atomically replaces all rows with the staged rows; durable on return. Dropping the replacement instead discards
+    /// the staged rows.
     fn finish(self: Box<Self>) -> Result<(), RowStoreError>;
 }

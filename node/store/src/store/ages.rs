@@ -5,10 +5,10 @@
 
 use std::collections::VecDeque;
 
-/// The number of samples per retention period. It determines how precisely the age limit is kept.
+/// The number of revision samples per history retention period. It determines how precisely the age limit is kept.
 const SAMPLES: u64 = 32;
 
-/// Samples of the revision. Empty if there is no age limit.
+/// Samples of the revision over time. Empty if history has no age limit.
 #[derive(Default)]
 pub(crate) struct RevisionAges {
     /// Pairs of a time and the revision at that time, oldest first.
@@ -25,7 +25,7 @@ impl RevisionAges {
         }
         self.due_ms = now_ms + (age_ms / SAMPLES).max(1);
         self.samples.push_back((now_ms, revision));
-        // Of the samples that are old enough, only the newest is needed.
+        // Of the samples that are older than the retention time, only the newest is needed.
         while self.samples.get(1).is_some_and(|(at, _)| at + age_ms <= now_ms) {
             self.samples.pop_front();
         }
@@ -52,7 +52,7 @@ mod tests {
             assert_eq!(old, second.checked_sub(4), "at {now_ms}");
             assert!(ages.samples.len() <= 6);
         }
-        // The number of calls makes no difference.
+        // Calling `sample` more often changes neither the precision nor the bound on stored samples.
         for now_ms in 100_000..200_000 {
             ages.sample(now_ms, now_ms, age_ms);
         }

@@ -170,7 +170,8 @@ impl Store {
         Ok(index)
     }
 
-    /// Applies a blind put and returns its revision. Reads only the in-memory indexes of the overlays.
+    /// Applies a put without reading the previous value, and returns its revision. Reads only the in-memory indexes of
+    /// the overlays (memtables).
     fn put_blind(&mut self, put: &Put, lease: u64) -> u64 {
         let revision = self.position.revision + 1;
         let last_clear = self.position.last_clear;
@@ -180,7 +181,7 @@ impl Store {
             Counters::Known { create_revision, version } => {
                 (Counters::Known { create_revision, version: version + 1 }, 0)
             }
-            // The caller updates the deferred counters.
+            // Deferred version counters are passed through; the caller of this closure updates them.
             deferred @ Counters::Deferred { .. } => (deferred, 0),
         };
         let (counters, previous, delta) = if let Some(newest) = self.active.index.get(&put.key) {
@@ -208,7 +209,7 @@ impl Store {
                     };
                     (counters, Some(newest.at()), delta)
                 }
-                // The row store has no live keys, so there is no need to guess.
+                // The row store has no live keys, so the key is known to be new.
                 None if self.durable.live_keys == 0 || self.durable.position.revision <= last_clear => {
                     (created, None, 1)
                 }
@@ -297,7 +298,7 @@ impl Store {
     }
 
     /// Deletes all keys by writing one marker that hides all older changes. Counting the deleted keys needs one lookup
-    /// for each key that a blind put has set since the last flush.
+    /// for each key that was set without a read (a blind put) since the last flush.
     fn clear(&mut self) -> Result<CommandResult, StoreError> {
         let deleted = self.count_live_keys()?;
         if deleted > 0 {
@@ -321,7 +322,8 @@ impl Store {
         if key_count.has_clear() {
             return Ok(key_count.apply_to(0, 0));
         }
-        // Neither overlay contains a clear, so all guesses have the same floor.
+        // Neither memtable contains a clear (delete-all), so the same last clear applies to all keys that were assumed
+        // to be new.
         let floor = self.position.last_clear;
         let beneath = match &self.frozen {
             None => self.durable.live_keys,
@@ -331,7 +333,7 @@ impl Store {
         Ok(key_count.apply_to(beneath, wrong))
     }
 
-    /// Estimates the number of keys, assuming that every blind put to an unknown key created that key.
+    /// Estimates the number of keys, assuming that every put that did not look up its key created that key.
     pub(crate) fn guess_live_keys(&self) -> u64 {
         let frozen = self.frozen.as_ref().map(|frozen| frozen.key_count).unwrap_or_default();
         self.active.key_count.apply_to(frozen.apply_to(self.durable.live_keys, 0), 0)
@@ -344,7 +346,7 @@ impl Store {
             frozen: self.frozen.as_ref().map(|frozen| &frozen.system),
             row_store: &*self.layers.row_store,
         };
-        // The entry's index is unique, and the same on every node.
+        // The log entry's index becomes the session's number, because it is unique and the same on every node.
         let opened =
             self.sessions.open_session(&mut system, self.position.time_ms, index, caller_name, has_quota)?;
         Ok(if opened {
@@ -398,7 +400,7 @@ impl Store {
                 for (id, _) in &revoked {
                     system.delete(rows::row_key(TABLE_TOKENS, id.as_bytes()));
                 }
-                // All tokens that one entry revokes belong to the same name.
+                // All tokens that one log entry revokes belong to the same owner.
                 if let Some((_, token)) = revoked.first()
                     && checks_effects
                     && access.valid_tokens(&token.name, now_ms).next().is_none()

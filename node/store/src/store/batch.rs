@@ -39,7 +39,7 @@ pub(crate) type Staging = BTreeMap<Bytes, Staged>;
 struct Effective {
     key: Bytes,
     staged: Staged,
-    /// The number of the operation that made the change.
+    /// The number, within its transaction, of the operation that made the change.
     nth: u32,
     /// The key's newest change so far, which may be a deletion.
     current: Option<Resolved>,
@@ -69,8 +69,8 @@ impl Store {
         self.write_in_order(staged.into_iter().map(|(key, change)| (key, change, 0)).collect())
     }
 
-    /// Writes changes like [`Store::write_staged`]. They must be sorted by key, and each carries the number of the operation
-    /// that made it.
+    /// Writes changes at one revision. They must be sorted by key, and each carries the number of the operation that
+    /// made it.
     pub(crate) fn write_in_order(
         &mut self,
         staged: Vec<(Bytes, Staged, u32)>,
@@ -87,7 +87,8 @@ impl Store {
         let shared = changes.len() > 1;
         let mut deleted = BTreeSet::new();
         let revision = self.position.revision + u64::from(!changes.is_empty());
-        // Attach before detaching, because a lease that exists only for a key is removed with its last key.
+        // Attach keys to leases before detaching any, because a lease that exists only for a key is removed with its
+        // last key.
         let leases = changes.iter().map(|change| (&change.key, change.staged.lease()));
         let (leased, others): (Vec<_>, Vec<_>) = leases.partition(|(_, lease)| *lease != 0);
         for (key, lease) in leased.into_iter().chain(others) {

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use crate::command::{AcquireLock, CommandResult, Operation, Reply, Value};
 
-/// Returns the digest after a command. `scratch` only saves an allocation.
+/// Returns the state digest after a command. `scratch` is a reusable buffer that only saves an allocation.
 pub(crate) fn advance(
     scratch: &mut Vec<u8>,
     digest: u128,
@@ -42,7 +42,7 @@ fn message(out: &mut Vec<u8>, tag: u8, message: &impl Message) {
     number(out, xxh3_64(&message.encode_to_vec()));
 }
 
-/// Hashes the fields that affect the state. The outcome of a condition is covered by the reply.
+/// Hashes the fields of an operation that affect the state. The outcome of a condition is hashed as part of the reply.
 fn add_operation(out: &mut Vec<u8>, operation: &Operation) {
     match operation {
         Operation::Put(put) => {
@@ -140,7 +140,7 @@ fn add_reply(out: &mut Vec<u8>, reply: &Reply) {
     }
 }
 
-/// Hashes a previous value by its counters. Its bytes entered the digest when it was set.
+/// Hashes a previous value by its revisions, version and length. Its bytes entered the digest when it was set.
 fn add_value(out: &mut Vec<u8>, value: Option<&Value>) {
     match value {
         None => out.push(0),
@@ -259,7 +259,7 @@ mod tests {
             CommandResult::RequestMismatch(Nothing {}),
             CommandResult::ReplyTableFull(Nothing {}),
         ]);
-        // The remaining reply types, with one field varied at a time.
+        // Add the remaining reply types, varying one field at a time.
         for number in [1, 2] {
             answers.extend([
                 CommandResult::Clear(ClearDone { deleted: number, revision: 9 }),

@@ -1,4 +1,5 @@
-//! Applies general transactions: runs their operations on the applied state, and commits the buffered writes as one batch.
+//! Applies etcd-style transactions: runs their operations on the applied state, and commits the buffered writes as one
+//! batch.
 
 use bytes::Bytes;
 
@@ -28,7 +29,7 @@ impl Store {
         }
     }
 
-    /// Returns whether the active overlay can serve every read of these operations.
+    /// Returns whether the active overlay (memtable) can serve every read of this transaction.
     pub(crate) fn has_in_memory(&self, steps: &EtcdTxn) -> bool {
         let is_known = |key: &Bytes| {
             let newest = self.layers.active.newest(key, u64::MAX);

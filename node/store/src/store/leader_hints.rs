@@ -18,7 +18,7 @@ pub struct LeaderHints {
 }
 
 impl Default for LeaderHints {
-    /// Returns the hints of the state before the first entry.
+    /// Returns the leader hints for an empty store, before the first log entry.
     fn default() -> Self {
         LeaderHints {
             feature_level: FIRST_LEVEL,
@@ -30,7 +30,7 @@ impl Default for LeaderHints {
 }
 
 impl Store {
-    /// Returns the hints for the applied state.
+    /// Returns the facts about the applied state that tell a leader when to propose an expiry or a compaction.
     pub fn leader_hints(&self) -> LeaderHints {
         LeaderHints {
             feature_level: self.position.level(),

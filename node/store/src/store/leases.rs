@@ -26,8 +26,8 @@ impl Store {
         CommandResult::LeaseActive(LeaseActive { lease, ttl_ms: grant.ttl_ms })
     }
 
-    /// Returns whether a caller may use a lease. It must be an administrator, own the lease, or, if the lease has no
-    /// owner yet, have write permission on all its keys.
+    /// Returns whether a caller may use a lease. The caller must be an administrator, own the lease, or, if the lease
+    /// has no owner yet, have write permission on all its keys.
     fn may_use(&self, number: u64, owner: &str, caller_name: &str) -> bool {
         if !owner.is_empty() && owner == caller_name {
             return true;
@@ -152,7 +152,8 @@ impl Store {
         if let (0, Some((token, _))) = (acquire.wait_ms, self.leases.holder(&acquire.name)) {
             return Ok(CommandResult::LockBusy(LockBusy { token }));
         }
-        // An older build would not store the ID, and the members would later disagree about the waiter.
+        // Store the access token's ID only from `EFFECTS_LEVEL` on. An older build would not store it, and the members
+        // would later disagree about the lock waiter's authorization.
         let token_id = if self.checks_effects() { token_id.to_owned() } else { String::new() };
         let request = LockRequest {
             ttl_ms,
@@ -205,18 +206,19 @@ impl Store {
                 return self.grant_lock(next, request, staged);
             }
             let (mut system, leases) = system_tables_and_leases!(self);
-            leases.remove_request(&mut system, next); // The waiter has lost its permission.
+            leases.remove_request(&mut system, next); // The next lock waiter has lost its permission to hold the lock.
         }
     }
 
-    /// Ends the lease that was created for a lock request. Removes it at once if the holder key is its only key.
+    /// Ends the lease that was created for a lock request. Removes the lease at once if its only key is the one that
+    /// the request set as lock holder.
     fn end_own_lease(&mut self, lease: u64, request: &LockRequest, staged: &mut Staging) {
         let last_clear = self.position.last_clear;
         let attached = self.leases.attached(lease, 2);
         let has_others = attached.iter().any(|(key, _)| *key != request.key);
         let (mut system, leases) = system_tables_and_leases!(self);
         if !has_others {
-            // A key with a staged deletion is detached when the batch is written.
+            // A key with a staged deletion is detached from its lease when the batch is written.
             if !attached.is_empty() && !matches!(staged.get(&request.key), Some(Staged::Delete)) {
                 leases.detach(&mut system, &request.key, last_clear);
             }
@@ -226,7 +228,8 @@ impl Store {
         }
     }
 
-    /// Returns whether the holder key is still attached to this request's lease, taking staged changes into account.
+    /// Returns whether the key that the lock request set as holder is still attached to the request's lease, taking
+    /// staged changes into account.
     fn owns_holder_key(&self, request: &LockRequest, staged: &Staging) -> bool {
         match staged.get(&request.key) {
             Some(Staged::Put { lease, .. }) => *lease == request.lease,

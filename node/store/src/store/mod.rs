@@ -4,9 +4,9 @@
 //! of an entry depends only on the entries before it. No reply or digest reveals when the store flushes, expires
 //! replies or removes old rows.
 //!
-//! A change takes this path: [`Store::apply`] adds it to the active overlay, [`Store::publish`] makes it visible to
-//! readers, [`Store::maybe_rotate`] freezes the overlay, a [`FlushJob`] writes it to the row store on another thread,
-//! and [`Store::handle_flushed`] drops the overlay. Until then, the log must keep the entry.
+//! A change takes this path: [`Store::apply`] adds it to the active overlay (memtable), [`Store::publish`] makes it
+//! visible to readers, [`Store::maybe_rotate`] freezes the overlay, a [`FlushJob`] writes it to the row store on
+//! another thread, and [`Store::handle_flushed`] drops the overlay. Until then, the log must keep the entry.
 //!
 //! The indexes satisfy `durable <= published <= applied`, with one exception: a flush may finish before the entries it
 //! wrote have been published. Readers then keep using the older snapshot of the row store.
@@ -60,9 +60,10 @@ pub struct Store {
     position: Position,
     layers: Layers,
     active: Active,
-    /// The overlay being flushed.
+    /// The overlay (memtable) being flushed.
     frozen: Option<Arc<Frozen>>,
-    /// The last overlay that was flushed. Freeing its many rows takes milliseconds, so this is left to the next flush.
+    /// The last overlay (memtable) that was flushed. Freeing its many rows takes milliseconds, so the next flush job
+    /// frees them.
     retired: Option<Retired>,
     /// The state of the row store after the last flush.
     durable: Durable,
@@ -77,11 +78,11 @@ pub struct Store {
     scratch: Vec<u8>,
 }
 
-/// The overlay is flushed once its entries add up to this multiple of its maximum size, even if they added little to
-/// it.
+/// The overlay (memtable) is flushed once the log entries applied to it add up to this multiple of its maximum size,
+/// even if they added little to it.
 const LOG_TO_OVERLAY: usize = 2;
 
-/// The parts of the active overlay that only the writer uses.
+/// The parts of the active overlay (memtable) that only the writer uses.
 #[derive(Default)]
 struct Active {
     system: SystemRows,
@@ -89,15 +90,15 @@ struct Active {
     key_count: KeyCountDelta,
     arena: Arena,
     index: NewestIndex,
-    /// Keys that were counted as new without a lookup.
+    /// Keys that a put counted as new without looking up whether they existed.
     guesses: Vec<Bytes>,
-    /// The approximate memory usage of the overlay's rows, in bytes.
+    /// The approximate memory usage of the memtable's rows, in bytes.
     row_bytes: usize,
-    /// The number of changes in the overlay.
+    /// The number of changes in the memtable.
     changes: usize,
-    /// The total size of the entries applied since the last rotation, in bytes.
+    /// The total size of the log entries applied since the memtable was started, in bytes.
     entry_bytes: usize,
-    /// The number of batches published since the last rotation.
+    /// The number of batches published since the memtable was started.
     batches: u64,
 }
 
@@ -193,9 +194,9 @@ impl Store {
         self.apply_decoded(index, time_ms, command)
     }
 
-    /// Applies a command like [`Store::apply`], but only if that cannot block on the disk. This holds for a blind put,
-    /// a lease grant or keep-alive, and etcd transactions on a few recently written keys. Otherwise, changes nothing and returns
-    /// `None`.
+    /// Applies a command only if that cannot block on the disk. This holds for a put that does not read the previous
+    /// value, a lease grant or keep-alive, and etcd transactions on a few recently written keys. Otherwise, changes
+    /// nothing and returns `None`. See [`Store::apply`] for the other rules.
     pub fn apply_in_memory(&mut self, index: u64, entry: &Bytes) -> Result<Option<Reply>, ApplyError> {
         let (time_ms, command) = decode(index, entry)?;
         let now_ms = self.position.time_ms.max(time_ms);
@@ -317,12 +318,12 @@ impl Store {
     }
 
     /// Returns the tokens of the lock requests that were queued, granted or removed since the last call, possibly with
-    /// duplicates. After a snapshot is installed, any other request may have changed too.
+    /// duplicates. After a snapshot is installed, lock requests that are not listed may have changed too.
     pub fn take_changed_lock_requests(&mut self) -> Vec<u64> {
         self.leases.take_changed_lock_requests()
     }
 
-    /// Publishes the current layers without advancing the published position.
+    /// Publishes the current memtables and row store snapshot to readers, without advancing the published log position.
     fn publish_again(&mut self) {
         let published = self.published.load_full();
         self.publish_state(published.position, Arc::clone(&published.access));
@@ -385,10 +386,11 @@ impl Store {
         (revision > compacted).then(|| compacted + (revision - compacted).div_ceil(2))
     }
 
-    /// Freezes the overlay if no flush is running and the overlay is full or old, or the sweep has rows to remove.
+    /// Freezes the overlay (memtable) if no flush is running and the overlay is full or old, or there are garbage rows
+    /// to remove.
     ///
-    /// The caller must run the job on another thread, retry it while the disk is full, and pass its result to
-    /// [`Store::handle_flushed`]. Any other failure is fatal to the node.
+    /// The caller must run the returned flush job on another thread, retry it while the disk is full, and pass its
+    /// result to [`Store::handle_flushed`]. Any other failure is fatal to the node.
     pub fn maybe_rotate(&mut self) -> Option<FlushJob> {
         let full = self.active_bytes() >= self.config.overlay_bytes;
         // Even entries that change nothing stay in the log and in the leader's memory until a flush.
@@ -399,8 +401,8 @@ impl Store {
         if full || old || sweep { self.force_rotate() } else { None }
     }
 
-    /// Freezes the overlay if a flush could remove rows that a compaction or clear has made unreadable. With few
-    /// writes, [`Store::maybe_rotate`] alone could delay that for a long time.
+    /// Freezes the overlay (memtable) if a flush could remove rows that a compaction or clear (delete-all) has made
+    /// unreadable. With few writes, [`Store::maybe_rotate`] alone could delay their removal for a long time.
     pub fn rotate_to_sweep(&mut self) -> Option<FlushJob> {
         let (applied, durable) = (&self.position, &self.durable.position);
         let more = applied.compacted > durable.compacted || applied.last_clear > durable.last_clear;
@@ -415,7 +417,8 @@ impl Store {
         let renew = || self.layers.row_store.renewed(self.row_store.snapshot());
         let renewed = match &self.frozen {
             None => Some(renew()),
-            // During a flush, the row store may already contain the frozen overlay's rows, and they would count twice.
+            // Do not renew the snapshot during a running flush: the row store may already contain the frozen memtable's
+            // rows, which would count twice.
             Some(frozen) => frozen.progress.if_waiting(renew),
         };
         if let Some(row_store) = renewed {
@@ -424,7 +427,8 @@ impl Store {
         }
     }
 
-    /// Freezes the overlay unless a flush is running or has nothing to do. Used at shutdown and before a snapshot.
+    /// Freezes the overlay (memtable) for a flush, unless a flush is running or there is nothing to flush. Used at
+    /// shutdown and before a snapshot.
     pub fn force_rotate(&mut self) -> Option<FlushJob> {
         if self.frozen.is_some()
             || (self.durable.position == self.position && !self.durable.sweep_is_behind())
@@ -432,7 +436,7 @@ impl Store {
             return None;
         }
         let bytes = self.active_bytes();
-        // Reserve the size of the previous index, because growing a hash map moves every entry.
+        // Give the new memtable's key index the size of the previous one, because growing a hash map moves every entry.
         let index = NewestIndex::with_capacity(self.active.index.len());
         let active = std::mem::replace(&mut self.active, Active { index, ..Active::default() });
         let frozen = Arc::new(Frozen {
@@ -458,7 +462,8 @@ impl Store {
         })
     }
 
-    /// Returns whether both overlays are full. The caller must then wait for the flush before it applies more entries.
+    /// Returns whether the active overlay (memtable) is full while the frozen one is still being flushed. The caller
+    /// must then wait for the flush before it applies more entries.
     pub fn must_wait(&self) -> bool {
         self.frozen.is_some() && self.active_bytes() >= self.config.overlay_bytes
     }
@@ -468,11 +473,12 @@ impl Store {
         self.frozen.is_some()
     }
 
-    /// Drops the flushed overlay. `index` is the return value of [`FlushJob::run`]. The result of a flush that was
-    /// cancelled by a snapshot is ignored.
+    /// Drops the flushed overlay (memtable). `index` is the return value of [`FlushJob::run`]. The result of a flush
+    /// that was cancelled by a snapshot is ignored.
     pub fn handle_flushed(&mut self, index: u64) -> Result<(), StoreError> {
         let expected = self.frozen.as_ref().map(|frozen| frozen.position.applied_index);
-        // A flush that only sweeps has the same index as the previous flush, and a cancelled flush has a lower one.
+        // A flush that only removes garbage has the same index as the previous flush, and a cancelled flush has a lower
+        // one.
         if expected != Some(index) && index < self.durable_index() {
             return Ok(());
         }

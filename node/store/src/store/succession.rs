@@ -11,31 +11,34 @@ use super::Store;
 use super::batch::system_tables_and_leases;
 use crate::error::StoreError;
 
-/// The minimum increase of the revision and the applied index. It exceeds any progress that the original cluster can
-/// have made beyond the restored state, and allows more than a thousand recoveries below 2^53.
+/// The minimum increase of the revision and the applied index when a restored state becomes a new cluster. It exceeds
+/// any progress that the original cluster can have made beyond the restored state, and allows more than a thousand
+/// recoveries below 2^53.
 pub const SUCCESSION_STEP: u64 = 1_000_000_000_000;
-/// The lowest starting number grows by this much per millisecond, which is faster than any cluster writes on average.
+/// The lowest revision and index at which a restored cluster starts grow by this much per millisecond of wall-clock
+/// time, which is faster than any cluster writes on average.
 const NUMBERS_PER_MS: u64 = 1_000;
 /// The start of 2025, in milliseconds since the Unix epoch.
 const EPOCH_MS: u64 = 1_735_689_600_000;
-/// The limit for exact JSON numbers.
+/// The limit up to which JSON numbers represent integers exactly.
 const NUMBER_MAX: u64 = 1 << 53;
 
-/// The position at which the new cluster starts.
+/// The position at which a new cluster starts when it continues a restored or copied state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Succession {
-    /// The new applied index.
+    /// The applied index at which the new cluster starts.
     pub applied_index: u64,
-    /// The new revision, which is also the oldest readable one.
+    /// The revision at which the new cluster starts, which is also its oldest readable one.
     pub revision: u64,
 }
 
 impl Succession {
-    /// Computes the successor of a state. `now_ms` is in milliseconds since the Unix epoch. Returns `None` if a number
-    /// would reach 2^53.
+    /// Computes the index and revision at which a new cluster continues a state. `now_ms` is in milliseconds since the
+    /// Unix epoch. Returns `None` if either number would reach 2^53.
     pub fn of(applied_index: u64, revision: u64, now_ms: u64) -> Option<Succession> {
         let clock = now_ms.saturating_sub(EPOCH_MS).saturating_mul(NUMBERS_PER_MS);
-        let minimum = if clock < NUMBER_MAX / 2 { clock } else { 0 }; // Ignore a clock this far ahead.
+        // Ignore a wall clock so far in the future that it would use up half of the numbers below 2^53.
+        let minimum = if clock < NUMBER_MAX / 2 { clock } else { 0 };
         let next = |number: u64| {
             Some(number.checked_add(SUCCESSION_STEP)?.max(minimum)).filter(|number| *number < NUMBER_MAX)
         };
@@ -44,7 +47,7 @@ impl Succession {
 }
 
 impl Store {
-    /// Calls [`Succession::of`] for the applied state.
+    /// Computes the index and revision at which a new cluster would continue the applied state ([`Succession::of`]).
     pub fn succession(&self, now_ms: u64) -> Option<Succession> {
         Succession::of(self.position.applied_index, self.position.revision, now_ms)
     }

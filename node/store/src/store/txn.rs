@@ -104,7 +104,8 @@ impl Store {
         Ok(value_matches(test, value.as_ref()))
     }
 
-    /// Executes the reads of a branch. Returns their results by position, or an error if the reply would be too large.
+    /// Executes the reads of a transaction's branch. Returns their results by position, or an error if the reply would
+    /// be too large.
     fn read(
         &self,
         branch: &str,
@@ -157,7 +158,7 @@ pub(crate) fn value_matches(test: &TxnTest, value: Option<&Value>) -> bool {
     }
 }
 
-/// Builds one result for each operation.
+/// Builds one result for each executed operation of a transaction.
 pub(crate) fn results(
     ops: &[TxnOp],
     mut reads: BTreeMap<usize, TxnResultKind>,
@@ -179,14 +180,15 @@ mod tests {
     use super::*;
     use crate::command::{TxnPut, TxnValue};
 
-    /// The model calls the same function, so a comparison with the model cannot find a bug in it.
+    /// The reference model also calls `value_matches`, so model-based tests cannot find a bug in that function.
     #[test]
     fn value_tests_match_their_truth_table() {
         let json =
             Value { value: "1".into(), revision: 7, create_revision: 5, version: 2, ..Value::default() };
         let raw = Value { content_type: Some("x/y".into()), ..json.clone() };
         let is = |value: &'static str, json| TxnTest::Value(TxnValue { value: value.into(), json });
-        // Each test, and whether it holds for a JSON value, for a raw value, and without a value.
+        // Each row has a condition's test, and whether it holds for a JSON value, for a raw value, and for an absent
+        // key.
         let table = [
             (TxnTest::Revision(7), [true, true, false]),
             (TxnTest::Revision(6), [false, false, false]),

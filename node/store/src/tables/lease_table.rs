@@ -20,11 +20,11 @@ use crate::command::AcquireLock;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum LeaseKind {
-    /// Requested by a client.
+    /// A lease that a client requested explicitly.
     Granted = 0,
-    /// Created for one key with a time to live.
+    /// A lease created for one key with a time to live.
     OfKey = 1,
-    /// Created for one lock.
+    /// A lease created for one lock request.
     OfLock = 2,
 }
 
@@ -56,7 +56,7 @@ pub(crate) struct LockRequest {
     pub(crate) lease: u64,
     #[prost(uint64, tag = "3")]
     pub(crate) ttl_ms: u64,
-    /// The time at which a waiting request times out, in milliseconds of cluster time.
+    /// The time at which a waiting lock request times out, in milliseconds of cluster time.
     #[prost(uint64, tag = "4")]
     pub(crate) wait_until_ms: u64,
     /// The *holder key*, which is set to `value` while the request holds the lock. Empty if there is none.
@@ -69,21 +69,22 @@ pub(crate) struct LockRequest {
     /// The name of the caller, or empty if it was anonymous.
     #[prost(string, tag = "8")]
     pub(crate) owner: String,
-    /// The holder's description of itself. May be empty.
+    /// The lock holder's description of itself. May be empty.
     #[prost(string, tag = "9")]
     pub(crate) holder: String,
     /// The time at which the lock was granted, in milliseconds of cluster time. 0 if the request is waiting or the time
     /// was not recorded.
     #[prost(uint64, tag = "10")]
     pub(crate) held_since_ms: u64,
-    /// The ID of the access token that the owner presented; empty if there was none, or below [`crate::EFFECTS_LEVEL`].
+    /// The ID of the access token that the lock request's owner presented; empty if there was none, or if the feature
+    /// level was below [`crate::EFFECTS_LEVEL`].
     #[prost(string, tag = "11")]
     pub(crate) token_id: String,
 }
 
 impl LockRequest {
     pub(crate) fn new(acquire: &AcquireLock, token: u64, now_ms: u64, caller_name: &str) -> LockRequest {
-        // Copy the bytes: slices would keep the whole entry and its neighbours alive.
+        // Copy the bytes: slices would keep the whole log entry and its neighbours in memory.
         let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         LockRequest {
             name: own(&acquire.name),
@@ -100,12 +101,12 @@ impl LockRequest {
         }
     }
 
-    /// Returns the total size of the name, key and value.
+    /// Returns the total size of the lock request's name, key and value.
     pub(crate) fn bytes(&self) -> usize {
         self.name.len() + self.key.len() + self.value.len()
     }
 
-    /// Returns whether the request's lease was created for this request.
+    /// Returns whether the lock request's lease was created just for this request.
     pub(crate) fn owns_lease(&self, token: u64) -> bool {
         self.lease == token
     }
@@ -159,7 +160,7 @@ pub(crate) struct SharedLockRequest {
 }
 
 impl SharedLockRequest {
-    /// Returns a copy of the request's current state.
+    /// Returns a copy of the lock request's current state.
     pub(crate) fn request(&self) -> LockRequest {
         LockRequest {
             held: self.held.load(Ordering::Relaxed),
@@ -173,13 +174,13 @@ impl SharedLockRequest {
 #[derive(Default)]
 pub(crate) struct LeaseTable {
     pub(crate) leases: SkipMap<u64, SharedLease>,
-    /// The revision at which each key was attached, by lease and key.
+    /// The revision at which each key was attached to its lease, by lease and key.
     pub(crate) keys: SkipMap<(u64, Bytes), AtomicU64>,
     /// Lock requests by lock name and token, which is queue order.
     pub(crate) requests: SkipMap<(Bytes, u64), SharedLockRequest>,
     /// The lock name of each request, by lease and token.
     by_lease: SkipMap<(u64, u64), Bytes>,
-    /// The length of each non-empty queue.
+    /// The length of each non-empty lock queue, by lock name.
     lengths: SkipMap<Bytes, AtomicU64>,
 }
 
@@ -215,7 +216,7 @@ impl LeaseTable {
         self.keys.get(&(lease, key.clone())).map(|entry| entry.value().load(Ordering::Relaxed))
     }
 
-    /// Detaches a key. Returns the revision at which it was attached.
+    /// Detaches a key from a lease. Returns the revision at which the key was attached.
     pub(crate) fn detach(&self, lease: u64, key: &Bytes) -> Option<u64> {
         self.keys.remove(&(lease, key.clone())).map(|entry| entry.value().load(Ordering::Relaxed))
     }
@@ -227,7 +228,7 @@ impl LeaseTable {
         of_lease.map(|entry| (entry.key().1.clone(), entry.value().load(Ordering::Relaxed)))
     }
 
-    /// Returns the keys of a lease, except those that a clear has deleted.
+    /// Returns the keys of a lease, except those that a clear (delete-all) has deleted.
     pub(crate) fn keys_of(&self, lease: u64, last_clear: u64) -> impl Iterator<Item = Bytes> + '_ {
         self.attachments(lease).filter(move |(_, attached)| *attached > last_clear).map(|(key, _)| key)
     }
@@ -253,7 +254,7 @@ impl LeaseTable {
         }
     }
 
-    /// Removes a request from its queue.
+    /// Removes a request from its lock's queue.
     pub(crate) fn remove_request(&self, name: Bytes, token: u64) -> Option<LockRequest> {
         let removed = self.requests.remove(&(name.clone(), token))?.value().request();
         self.by_lease.remove(&(removed.lease, token));
@@ -277,7 +278,7 @@ impl LeaseTable {
             .map(|entry| (entry.key().1, entry.value().clone()))
     }
 
-    /// Returns whether a name waits for any lock. Scans all queues.
+    /// Returns whether this owner has a waiting request for any lock. Scans all lock queues.
     pub(crate) fn is_waiting(&self, owner: &str) -> bool {
         entries_from(&self.requests, Bound::Unbounded)
             .any(|entry| entry.value().request.owner == owner && !entry.value().held.load(Ordering::Relaxed))
@@ -296,7 +297,7 @@ impl LeaseTable {
     }
 }
 
-/// Iterates over the entries from `start` on, holding only one entry at a time.
+/// Iterates over a skip list's entries from `start` on, holding only one entry at a time.
 pub(crate) fn entries_from<K: Ord, V>(
     map: &SkipMap<K, V>,
     start: Bound<K>,

@@ -23,7 +23,7 @@ use crate::error::StoreError;
 use crate::format::rows::{self, TABLE_LEASE_KEYS, TABLE_LEASES, TABLE_LOCKS};
 use crate::row_store::RowSnapshot;
 
-/// The limits from `StoreConfig`.
+/// The limits on leases and locks, from `StoreConfig`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LeaseLimits {
     pub(crate) leases: usize,
@@ -50,7 +50,8 @@ pub(crate) struct Leases {
     lock_of: HashMap<u64, Bytes>,
     /// The total size of all lock requests, in bytes.
     request_bytes: usize,
-    /// The tokens of requests that were queued, granted or removed since the last call of `take_changed_lock_requests`.
+    /// The tokens of lock requests that were queued, granted or removed since the last call of
+    /// `take_changed_lock_requests`.
     moved_places: Vec<u64>,
 }
 
@@ -101,12 +102,12 @@ impl Leases {
         (self.table.leases.len(), self.lease_of.len(), self.lock_of.len())
     }
 
-    /// Returns the earliest deadline, in milliseconds of cluster time.
+    /// Returns the earliest deadline of any lease or waiting lock request, in milliseconds of cluster time.
     pub(crate) fn next_due_ms(&self) -> Option<u64> {
         self.order.first().map(|(due_ms, _)| *due_ms)
     }
 
-    /// Returns the lease or request with the earliest deadline, if that deadline has passed.
+    /// Returns the lease or lock request with the earliest deadline, if that deadline has passed.
     pub(crate) fn first_due(&self, now_ms: u64) -> Option<Due> {
         self.order.first().filter(|(due_ms, _)| *due_ms <= now_ms).map(|(_, due)| *due)
     }
@@ -122,7 +123,7 @@ impl Leases {
         self.active(number).filter(|lease| lease.kind != LeaseKind::OfKey as i32)
     }
 
-    /// Checks that another lease is within the limit.
+    /// Checks that one more lease would not exceed the limit on leases.
     pub(crate) fn check_lease_limit(&self) -> Result<(), Limit> {
         if self.table.leases.len() < self.limits.leases { Ok(()) } else { Err(Limit::Leases) }
     }
@@ -132,7 +133,7 @@ impl Leases {
         if self.lease_of.len() + keys <= self.limits.keys { Ok(()) } else { Err(Limit::LeasedKeys) }
     }
 
-    /// Checks that another lock request is within the limits.
+    /// Checks that one more lock request would not exceed the limits on the number and total size of lock requests.
     pub(crate) fn check_lock_limit(&self, request: &LockRequest) -> Result<(), Limit> {
         let fits = self.request_bytes + request.bytes() <= self.limits.request_bytes;
         if fits && self.lock_of.len() < self.limits.requests { Ok(()) } else { Err(Limit::Locks) }
@@ -178,7 +179,8 @@ impl Leases {
         }
     }
 
-    /// Marks a lease as ended although it still has keys. It stays due, so the next expiry continues to delete them.
+    /// Marks a lease as ended although it still has keys. The lease stays due for expiry, so the next expiry command
+    /// continues to delete its keys.
     pub(crate) fn mark_ended(&mut self, system: &mut SystemTables<'_>, number: u64) {
         let Some(lease) = self.table.lease(number) else { return };
         self.order.remove(&(lease.deadline_ms, Due::Lease(number)));
@@ -199,13 +201,14 @@ impl Leases {
         }
     }
 
-    /// Returns the lease that a key is attached to, unless the attachment is stale.
+    /// Returns the lease that a key is attached to, unless a clear (delete-all) has deleted the key since.
     pub(crate) fn lease_of(&self, key: &Bytes, last_clear: u64) -> Option<u64> {
         let lease = *self.lease_of.get(key)?;
         (self.table.attached(lease, key)? > last_clear).then_some(lease)
     }
 
-    /// Returns the keys of a lease and the revisions of their attachments, including stale ones.
+    /// Returns the keys of a lease and the revisions of their attachments, including keys that a clear (delete-all) has
+    /// deleted since.
     pub(crate) fn attached(&self, lease: u64, at_most: usize) -> Vec<(Bytes, u64)> {
         self.table.attachments(lease).take(at_most).collect()
     }
@@ -215,7 +218,7 @@ impl Leases {
         self.lease_of.is_empty()
     }
 
-    /// Updates the attachment of a key that was set or deleted. A lease of 0 detaches the key.
+    /// Updates the lease attachment of a key that was set or deleted. A lease of 0 detaches the key.
     pub(crate) fn update_key(
         &mut self,
         system: &mut SystemTables<'_>,
@@ -234,9 +237,9 @@ impl Leases {
 
     fn attach(&mut self, system: &mut SystemTables<'_>, key: &Bytes, lease: u64, revision: u64) {
         let row_key = rows::row_key(TABLE_LEASE_KEYS, &rows::lease_key(lease, key));
-        // A lower layer may have the row, if the key already had this lease.
+        // If the key already had this lease, an older layer may already contain the attachment's row.
         system.put(row_key, revision.to_be_bytes().to_vec(), false);
-        // Copy the key: the overlay's copy would keep its neighbours alive.
+        // Copy the key: the memtable's copy would keep its whole arena chunk in memory.
         let key = Bytes::copy_from_slice(key);
         self.table.attach(lease, key.clone(), revision);
         self.lease_of.insert(key, lease);
@@ -249,12 +252,13 @@ impl Leases {
         system.delete(rows::row_key(TABLE_LEASE_KEYS, &rows::lease_key(lease, key)));
         let was_valid = self.table.detach(lease, key).is_some_and(|attached| attached > last_clear);
         let of_key = self.active(lease).is_some_and(|lease| lease.kind == LeaseKind::OfKey as i32);
-        // Return early for other leases: they may have many stale attachments, which the check below would scan.
+        // Return early unless the lease exists only for this key. Other leases may have many stale attachments (of
+        // cleared keys), which checking for remaining keys would scan.
         if !was_valid || !of_key {
             return;
         }
         if self.table.keys_of(lease, last_clear).next().is_none() && self.tokens_of(lease).is_empty() {
-            // Remove the lease's stale attachments along with it.
+            // Along with the lease, remove its attachments to keys that a clear (delete-all) has deleted.
             for (stale, _) in self.attached(lease, usize::MAX) {
                 self.lease_of.remove(&stale);
                 self.table.detach(lease, &stale);
@@ -302,7 +306,7 @@ impl Leases {
         self.moved_places.push(token);
     }
 
-    /// Removes a request from its queue.
+    /// Removes a request from its lock's queue.
     pub(crate) fn remove_request(
         &mut self,
         system: &mut SystemTables<'_>,
@@ -319,7 +323,8 @@ impl Leases {
         Some(request)
     }
 
-    /// Implements [`crate::Store::take_changed_lock_requests`].
+    /// Returns the tokens of the lock requests that changed since the last call
+    /// ([`crate::Store::take_changed_lock_requests`]).
     pub(crate) fn take_changed_lock_requests(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.moved_places)
     }

@@ -19,7 +19,7 @@ use crate::error::StoreError;
 use crate::format::rows::{self, ReplyRow, TABLE_REPLIES};
 use crate::row_store::RowSnapshot;
 
-/// The maximum number of expired replies that are removed with one entry.
+/// The maximum number of expired replies that are removed while applying one log entry.
 pub(crate) const EXPIRED_PER_ENTRY: usize = 64;
 
 /// The result of the duplicate check for a request with an ID.
@@ -29,9 +29,9 @@ pub(crate) enum Admission {
     New,
     /// The request is a retry, and this is its recorded reply.
     Replay(Reply),
-    /// The ID was already used for another request.
+    /// The request ID was already used for a different request.
     Mismatch,
-    /// The request is unknown, but the table has no capacity for its reply.
+    /// The request is new, but the reply table has no capacity for its reply.
     Full,
     /// The session has expired, or has already dropped the reply to this request.
     Expired,
@@ -45,17 +45,17 @@ impl Admission {
     }
 }
 
-/// The idempotency keys in the table, and when they were recorded.
+/// The idempotency keys in the reply table, and when they were recorded.
 pub(crate) struct Replies {
     ttl_ms: u64,
     limit: usize,
     recorded_ms: HashMap<Arc<[u8]>, u64>,
-    /// Ordered by time, which never runs backwards in the log.
+    /// The idempotency keys, ordered by the time of recording, which never runs backwards in the log.
     order: VecDeque<(u64, Arc<[u8]>)>,
 }
 
 impl Replies {
-    /// Reads the table's keys from the row store.
+    /// Reads the reply table's idempotency keys from the row store.
     pub(crate) fn open(row_store: &dyn RowSnapshot, ttl_ms: u64, limit: usize) -> Result<Self, StoreError> {
         let mut order = Vec::new();
         let end = [TABLE_REPLIES + 1];
@@ -69,7 +69,7 @@ impl Replies {
         Ok(Self { ttl_ms, limit, recorded_ms, order: order.into() })
     }
 
-    /// Returns the number of keys in memory, including expired ones that were not yet removed.
+    /// Returns the number of idempotency keys in memory, including expired ones that were not yet removed.
     pub(crate) fn len(&self) -> usize {
         self.order.len()
     }
@@ -120,7 +120,7 @@ impl Replies {
             if !self.is_expired(*recorded_ms, now_ms) {
                 return Ok(Admission::of(system.recorded(TABLE_REPLIES, key.as_bytes())?, fingerprint));
             }
-            // The reply has expired but is still in the table. All replies before it have expired too.
+            // This key's reply has expired but is still in the reply table. All older replies have expired too.
             while self.recorded_ms.contains_key(key.as_bytes()) {
                 let dropped = self.expire_one(system, now_ms)?;
                 assert!(dropped, "an expired reply is not in the order of expiry at {now_ms} ms");

@@ -20,7 +20,7 @@ use crate::error::StoreError;
 use crate::format::rows::{self, SessionRow, TABLE_SESSION_REPLIES, TABLE_SESSIONS};
 use crate::row_store::RowSnapshot;
 
-/// The limits from `StoreConfig`.
+/// The limits on sessions, from `StoreConfig`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SessionLimits {
     pub(crate) ttl_ms: u64,
@@ -32,11 +32,11 @@ pub(crate) struct SessionLimits {
 pub(crate) struct Sessions {
     limits: SessionLimits,
     sessions: BTreeMap<u64, Session>,
-    /// The time of the last use, and the session's number.
+    /// All sessions in expiry order, as pairs of the time of last use and the session's number.
     order: BTreeSet<(u64, u64)>,
     /// The number of recorded replies in all sessions.
     replies: usize,
-    /// The session numbers of each owner that has any.
+    /// The numbers of the open sessions, by owner. Owners without sessions are omitted.
     by_owner: BTreeMap<Box<str>, BTreeSet<u64>>,
 }
 
@@ -45,7 +45,7 @@ struct Session {
     owner: Box<str>,
     used_ms: u64,
     lowest_unfinished: u64,
-    /// Sequence numbers with a recorded reply.
+    /// The sequence numbers of the session's requests that have a recorded reply.
     recorded: BTreeSet<u64>,
 }
 
@@ -143,7 +143,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Closes all sessions of a name.
+    /// Closes all sessions of one owner.
     pub(crate) fn close_all_of(
         &mut self,
         system: &mut SystemTables<'_>,
@@ -153,8 +153,8 @@ impl Sessions {
         owned.into_iter().try_for_each(|number| self.drop_session(system, number))
     }
 
-    /// Opens a session with a number that was never used. Returns `false` if there are too many. An owner that `has_quota` must
-    /// hold fewer sessions than are free, so that it cannot take them all.
+    /// Opens a session with a number that was never used. Returns `false` if there are too many sessions. With
+    /// `has_quota`, the owner must hold fewer sessions than are still free, so that one owner cannot take them all.
     pub(crate) fn open_session(
         &mut self,
         system: &mut SystemTables<'_>,

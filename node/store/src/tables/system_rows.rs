@@ -1,7 +1,7 @@
 //! Unflushed rows of the system tables, and layered access to those tables.
 //!
 //! Only the writer and the flush use these rows, so a plain map is enough. A row that is created and deleted within one
-//! overlay never reaches the row store.
+//! overlay (memtable) never reaches the row store.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -17,7 +17,7 @@ use crate::row_store::RowSnapshot;
 /// The memory overhead of a changed row.
 const ROW_BYTES: usize = 120;
 
-/// The system rows that changed in one overlay, by row key.
+/// The rows of the system tables that changed in one overlay (memtable), by row key.
 #[derive(Default)]
 pub(crate) struct SystemRows {
     rows: HashMap<Bytes, SmallRow>,
@@ -27,17 +27,17 @@ pub(crate) struct SystemRows {
 struct SmallRow {
     /// The new value, or `None` for a deletion.
     value: Option<Bytes>,
-    /// Whether the lower layers lack this key, so that deleting it needs no tombstone.
+    /// Whether the older layers (frozen memtable and row store) lack this key, so that deleting it needs no tombstone.
     fresh: bool,
 }
 
 impl SystemRows {
-    /// Returns the row if it changed in this overlay. `Some(None)` means that it was deleted.
+    /// Returns the row if it changed in this memtable. `Some(None)` means that it was deleted.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.rows.get(key).map(|row| row.value.clone())
     }
 
-    /// Sets a row. Pass `absent_beneath` only if the lower layers are known not to have the key.
+    /// Sets a row. Pass `absent_beneath` only if the frozen memtable and the row store are known not to have the key.
     pub(crate) fn put(&mut self, key: Bytes, value: Bytes, absent_beneath: bool) {
         self.bytes += value.len();
         match self.rows.entry(key) {
@@ -83,7 +83,8 @@ impl SystemRows {
     }
 }
 
-/// The writer's access to the system tables. Reads go through all layers, and writes go to the active overlay.
+/// The writer's access to the system tables. Reads go through the memtables and the row store, and writes go to the
+/// active memtable.
 pub(crate) struct SystemTables<'a> {
     pub(crate) active: &'a mut SystemRows,
     pub(crate) frozen: Option<&'a SystemRows>,
@@ -99,7 +100,7 @@ impl SystemTables<'_> {
         Ok(self.row_store.get(key)?)
     }
 
-    /// Records a reply that is not yet in the table.
+    /// Records a reply for retries. The reply must not be in `table` yet.
     pub(crate) fn record(&mut self, table: u8, key: &[u8], fingerprint: &Bytes, now_ms: u64, reply: &Reply) {
         let row_key = rows::row_key(table, key);
         let mut row =
@@ -112,7 +113,7 @@ impl SystemTables<'_> {
         self.active.put(row_key, Bytes::from(row.encode_to_vec()), true);
     }
 
-    /// Reads an existing reply, and the fingerprint of its request.
+    /// Reads a recorded reply, which must exist, and the fingerprint of its request.
     pub(crate) fn recorded(&self, table: u8, key: &[u8]) -> Result<(Bytes, Reply), StoreError> {
         let missing = || StoreError::corrupt(format!("the reply to {} is missing", key.escape_ascii()));
         let row_key = rows::row_key(table, key);
@@ -127,7 +128,7 @@ impl SystemTables<'_> {
         Ok((row.fingerprint, reply))
     }
 
-    /// Removes an existing reply.
+    /// Removes a recorded reply, which must exist.
     pub(crate) fn forget(&mut self, table: u8, key: &[u8]) -> Result<(), StoreError> {
         let row_key = rows::row_key(table, key);
         let row = self.get(&row_key)?;

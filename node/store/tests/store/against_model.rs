@@ -1,4 +1,5 @@
-//! Compares the store with the model, through random histories of entries, flushes, crashes and transfers.
+//! Compares the store with the reference model, through random histories of log entries, flushes, crashes and snapshot
+//! transfers.
 
 use std::cell::Cell;
 
@@ -11,7 +12,8 @@ use crate::common::real_disk::RealDisk;
 use crate::common::rig::{MemoryDisk, Rig};
 use crate::common::small_config;
 
-/// `BALSA_MODEL_CASES` sets how many histories are tried. Prints how many entries they contained.
+/// `BALSA_MODEL_CASES` sets how many random histories this test tries. The test prints how many log entries they
+/// contained.
 #[test]
 fn a_store_in_memory_matches_the_model() {
     let cases = std::env::var("BALSA_MODEL_CASES")

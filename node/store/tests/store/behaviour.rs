@@ -75,7 +75,8 @@ fn a_clear_counts_keys_exactly_after_blind_puts() {
     let mut bench = Bench::new(StoreConfig::default());
     bench.do_all((0..10).map(|n| put(&format!("k{n}"), "v")));
     bench.flush().unwrap();
-    // Two layers of this: some keys exist already, some are new, one is deleted, one is deleted and set again.
+    // Fill two memtables with puts: some keys exist already, some are new, one is deleted, one is deleted and set
+    // again.
     bench.do_all((5..15).map(|n| put(&format!("k{n}"), "w")));
     bench.do_all([delete("k7"), delete("k14"), put("k14", "x"), delete("k0")]);
     let job = bench.store.force_rotate().unwrap();
@@ -108,7 +109,7 @@ fn readers_see_only_published_changes() {
     }
     bench.store.publish();
     assert_eq!(reader.view().get(b"a").unwrap().unwrap().version, 4);
-    // Flushed data is dropped at once, even if nothing more is published.
+    // A flushed memtable is dropped at once, even if nothing more is published.
     bench.flush().unwrap();
     let stats = reader.view().stats();
     assert_eq!((stats.overlay_bytes, stats.durable_index), (0, bench.store.applied_index()));
@@ -178,12 +179,12 @@ fn expired_replies_are_invisible_before_they_are_removed() {
         ));
     }
     bench.flush().unwrap();
-    // The last of many sessions that expire at the same time.
+    // Use the last of many sessions that expire at the same time.
     let last = with_session(first + 2 * 299, 1, 1, put("a", "1"));
     assert_eq!(bench.apply(1000, &last), CommandResult::SessionExpired(Nothing {}));
     assert!(!bench.reply(1000, &request(299)).replayed);
     assert!(matches!(bench.apply(1000, &open), CommandResult::SessionOpened(_)));
-    // None is left in the end, either in memory or in the row store.
+    // In the end, no expired reply or session is left, either in memory or in the row store.
     for _ in 0..10 {
         bench.apply(5000, &command(put("a", "1")));
     }
@@ -210,7 +211,8 @@ fn no_entry_drops_many_replies_at_once() {
     for n in 0..100 {
         bench.apply(0, &with_key(&format!("k{n}"), "f", put("a", "1")));
     }
-    // 64 idempotency keys expire at a time, and whole sessions until as many replies are gone.
+    // Each log entry removes 64 expired idempotency keys, and whole sessions until at least 64 of their replies are
+    // gone.
     for left in [(36, 120), (0, 40), (0, 0)] {
         bench.apply(5000, &command(put("a", "1")));
         let stats = bench.store.stats();
@@ -319,7 +321,7 @@ fn an_unknown_command_stops_the_node() {
     let encoded = command::encode(&command(put("a", "1")));
     let mut newer = encoded.to_vec();
     newer[0] = u8::try_from(FEATURE_LEVEL + 1).unwrap();
-    // Tag 99 of the command, an empty message: an operation of a newer build.
+    // Append an empty message with protobuf tag 99, which imitates an operation of a newer build.
     let unknown_operation = [&encoded[..9], &[0x9a, 0x06, 0x00]].concat();
     for entry in [newer, unknown_operation, encoded[..5].to_vec(), [&encoded[..9], &[0xff]].concat()] {
         let error = bench.store.apply(1, &Bytes::from(entry.clone())).unwrap_err();
@@ -408,7 +410,7 @@ fn a_snapshot_is_installed_atomically() {
     assert_eq!(source.index(), 100);
     let mut chunks = Vec::new();
     while let Some(chunk) = source.next_chunk(600).unwrap() {
-        // Writes, flushes and clears in the meantime have no effect on the snapshot.
+        // Writes, flushes and clears during the transfer have no effect on the snapshot.
         bench.do_all([put("k1", "changed"), clear()]);
         bench.flush().unwrap();
         chunks.push(chunk);
@@ -439,7 +441,8 @@ fn a_snapshot_is_installed_atomically() {
         assert!(refused(sink.add_chunk(chunk)), "a chunk came twice");
     }
     assert!(sink.is_complete());
-    // The connection broke: chunks are sent again, from the middle, and are identical.
+    // Simulate a broken connection: snapshot chunks that are sent again from the middle are identical to the original
+    // ones.
     for middle in [7, chunks.len() - 1, 0] {
         source.resume_at(middle as u32).unwrap();
         for chunk in &chunks[middle..] {
@@ -450,7 +453,7 @@ fn a_snapshot_is_installed_atomically() {
     assert!(refused(source.resume_at(chunks.len() as u32 + 1)));
     let staged = sink.stage().unwrap();
     assert_eq!(old.get(b"k3").unwrap(), reader.view().get(b"k3").unwrap(), "nothing happened yet");
-    // A flush that was planned for the old state does nothing, and its end is ignored.
+    // A flush that was planned before the snapshot was installed does nothing, and its result is ignored.
     other.do_all([put("k3", "newer")]);
     let job = other.store.force_rotate().unwrap();
     other.store.install_snapshot(staged).unwrap();
@@ -467,7 +470,7 @@ fn a_snapshot_is_installed_atomically() {
     other.reopen();
     assert_eq!(other.store.position(), source.position());
 
-    // A snapshot must not go backwards, nor omit a part.
+    // A snapshot that is not newer than the applied state, or is incomplete, is rejected.
     let mut sink = other.store.begin_install().unwrap();
     chunks.iter().for_each(|chunk| sink.add_chunk(chunk).unwrap());
     let stale = other.store.install_snapshot(sink.stage().unwrap());
@@ -488,14 +491,14 @@ fn entries_without_changes_still_trigger_a_flush() {
     bench.reopen();
     assert_eq!(bench.store.applied_index(), 5);
 
-    // Even entries that leave nothing in the overlay cause a flush, once there are many.
+    // Even log entries that add nothing to the overlay (memtable) cause a flush, once there are many.
     let mut bench = Bench::new(StoreConfig { overlay_bytes: 1 << 20, ..small_config() });
     bench.do_all((1..1000).map(|_| delete("absent")));
     assert!(bench.store.maybe_rotate().is_none());
     bench.do_all([delete("absent")]);
     assert_eq!(bench.store.maybe_rotate().map(|job| job.index()), Some(1000));
 
-    // So do large ones: their log would stay in memory, and be applied again at each start.
+    // Large log entries also cause a flush. Otherwise they would stay in memory, and be applied again at each start.
     let mut bench = Bench::new(StoreConfig { overlay_bytes: 1 << 20, ..small_config() });
     let large = "x".repeat(900 << 10);
     let refused = || {
@@ -612,7 +615,7 @@ fn all_overlay_contents_count_until_they_are_flushed() {
         bench.store.handle_flushed(index).unwrap();
         assert_eq!(bench.store.stats().overlay_bytes, 0);
     }
-    // A reply that contains the previous value.
+    // Test a recorded reply that contains the previous value.
     let mut bench = Bench::new(StoreConfig::default());
     bench.apply(0, &command(put("a", &long)));
     let before = bench.store.stats().overlay_bytes;
@@ -621,7 +624,7 @@ fn all_overlay_contents_count_until_they_are_flushed() {
     assert!(bench.store.stats().overlay_bytes >= before + 4_000);
 }
 
-/// Each batch takes a block of the log, which needs it until the flush.
+/// Each batch takes one disk block of the log, which cannot be released until the next flush.
 #[test]
 fn many_small_batches_trigger_a_flush() {
     let mut bench = Bench::new(StoreConfig { overlay_batches: 5, ..StoreConfig::default() });
@@ -674,11 +677,11 @@ fn unreadable_rows_trigger_flushes_until_they_are_swept() {
     assert!(bench.store.rotate_to_sweep().is_some());
 }
 
-/// The row store may drop the history that a clear hides before the key rows are swept.
+/// The row store may drop the history that a clear (delete-all) hides before the cleared keys' rows are removed.
 #[test]
 fn dropped_history_of_cleared_keys_is_not_reported_as_corruption() {
     let mut bench = Bench::new(StoreConfig { sweep_rows: 1, ..StoreConfig::default() });
-    let large = "v".repeat(2_000); // stored in history only
+    let large = "v".repeat(2_000); // A value this large is stored only in the history table.
     bench.do_all((0..20).map(|number| put(&format!("k{number}"), &large)));
     bench.flush().unwrap();
     bench.do_all([clear(), compact(21)]);
@@ -686,7 +689,8 @@ fn dropped_history_of_cleared_keys_is_not_reported_as_corruption() {
     while bench.rows().contains_key(&'d') {
         bench.flush().unwrap();
         bench.store.publish();
-        without_history += usize::from(bench.rows().get(&'h') == Some(&1)); // the clear's own
+        // Count the flushes after which the clear's own row is the only history left.
+        without_history += usize::from(bench.rows().get(&'h') == Some(&1));
         let view = bench.store.reader().view();
         assert!((0..20).all(|number| view.get(format!("k{number}").as_bytes()).unwrap().is_none()));
         assert!(view.range(Bound::Unbounded, Bound::Unbounded, 100, 1 << 20).unwrap().items.is_empty());
@@ -741,7 +745,7 @@ fn chunks_of_two_snapshots_cannot_be_mixed() {
         let mut source = bench.store.begin_snapshot();
         std::iter::from_fn(|| source.next_chunk(400).unwrap()).collect::<Vec<_>>()
     };
-    // Both have equally many rows and bytes, and each chunk is valid.
+    // The two senders' snapshots have equally many rows and bytes, and each chunk is valid on its own.
     let (one, other) = (sender("1"), sender("2"));
     assert!(one.len() == other.len() && one.len() > 3);
     let receiver = Bench::new(StoreConfig::default());
@@ -773,7 +777,7 @@ fn the_session_reply_limit_rejects_until_a_session_expires() {
     );
 }
 
-/// Otherwise the table would be full here, and accept writes on the other nodes.
+/// If a restart changed the expiry order, the reply table could be full on this node while other nodes accept writes.
 #[test]
 fn replies_expire_in_time_order_after_a_restart() {
     let mut bench = Bench::new(small_config());

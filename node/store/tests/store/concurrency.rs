@@ -12,8 +12,8 @@ use crate::common::{clear, command, compact, delete, put};
 
 const ROUNDS: u64 = 1_500;
 
-/// Each round sets two keys, at both ends of the keyspace, to the number of the round, and sometimes deletes both. A view
-/// must never show only one of them, nor go back.
+/// Reads views while the writer runs. Each write round sets two keys, at both ends of the keyspace, to the number of
+/// the round, and sometimes deletes both. A view must never show only one of the keys, nor an earlier round.
 fn watch(reader: &Reader, is_over: &AtomicBool) -> u64 {
     let (mut views, mut last_revision) = (0, 0);
     while !is_over.load(Ordering::Acquire) {
@@ -89,7 +89,7 @@ fn views_are_consistent_during_concurrent_writes_and_flushes() {
     let stats = store.stats();
     assert!(stats.flushes > 5, "{stats:?}");
 
-    // Without a final flush, the row store is in the state after an earlier one.
+    // Without a final flush, the row store holds the state of an earlier flush.
     let position = store.position();
     drop(store);
     let mut store = Store::open(Arc::new(DiskRows::open(folder.path()).unwrap()), config).unwrap();

@@ -101,7 +101,7 @@ fn history() -> Vec<Command> {
     ]
 }
 
-/// Shows long runs of one letter by their length.
+/// Formats bytes for the golden file, abbreviating long runs of one letter by their length.
 fn shown(bytes: &[u8]) -> String {
     let text = bytes.escape_ascii().to_string();
     text.replace(&"v".repeat(1_025), "<1025 v>")

@@ -39,7 +39,7 @@ fn a_flush_on_a_full_disk_loses_nothing_and_resumes() {
     assert_eq!(store.durable_index(), 0);
     assert_eq!(get(&store, "key").as_deref(), Some(&b"old"[..]));
 
-    // The number of entries that can be applied in the meantime is limited, and no second flush begins.
+    // While a flush waits for disk space, only a limited number of entries can be applied, and no second flush begins.
     while !store.must_wait() {
         let next = format!("key-{}", store.applied_index());
         put(&mut store, &next, "new");
@@ -83,7 +83,7 @@ fn a_snapshot_cancels_a_flush_that_waits_for_space() {
         sink.add_chunk(&chunk).unwrap();
     }
     store.install_snapshot(sink.stage().unwrap()).unwrap();
-    // The end of that flush may be reported after the next one has begun.
+    // The result of the flush that the snapshot cancelled may be reported after the next flush has begun.
     put(&mut store, "next", "new");
     let next = store.force_rotate().unwrap();
     for (job, durable) in [(job, 10), (next, 11)] {
@@ -95,7 +95,7 @@ fn a_snapshot_cancels_a_flush_that_waits_for_space() {
     assert_eq!(get(&store, "key").as_deref(), Some(&b"9"[..]));
 }
 
-/// Each attempt would leave files behind.
+/// A flush that may not fit on the disk is not tried, because each failed attempt would leave files behind.
 #[test]
 fn a_flush_that_may_not_fit_is_not_tried() {
     let row_store = Probe::default();
@@ -103,7 +103,8 @@ fn a_flush_that_may_not_fit_is_not_tried() {
     for number in 0..20 {
         put(&mut store, &format!("key-{number}"), &"v".repeat(100_000));
     }
-    let twice = 2 * store.stats().overlay_bytes; // with its key and with its history
+    // A small value is written twice: in its key's row and in its history row.
+    let twice = 2 * store.stats().overlay_bytes;
     let job = store.force_rotate().unwrap();
     for free in [0, twice / 2, twice] {
         row_store.free.store(free, Ordering::Relaxed);
@@ -124,7 +125,8 @@ fn about_to_flush(row_store: &MemoryRows) -> (Store, FlushJob) {
     (store, job)
 }
 
-/// At that moment, the row store already has the rows, but the store still counts them as well.
+/// In the middle of a flush, the row store already has the flushed rows while the memtable still has them too, so a
+/// renewed view would count them twice.
 #[test]
 fn the_view_is_not_renewed_in_the_middle_of_a_flush() {
     let row_store = MemoryRows::new();
@@ -139,7 +141,7 @@ fn the_view_is_not_renewed_in_the_middle_of_a_flush() {
     assert_eq!(version(&store), Some(2));
 }
 
-/// Otherwise a disk that a compaction has filled could stay full for ever.
+/// If a waiting flush pinned replaced files, a disk that a compaction has filled could stay full for ever.
 #[test]
 fn a_flush_that_waits_for_space_does_not_pin_replaced_files() {
     let row_store = MemoryRows::new();

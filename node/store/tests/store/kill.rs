@@ -88,7 +88,7 @@ fn durable_entries_survive_a_kill() {
             reference.apply(index, &entry(index)).unwrap();
         }
         assert_eq!(store.position(), reference.position());
-        // The rest of the log has the same results as without the kill.
+        // Applying the rest of the log gives the same results as in a process that was never killed.
         for index in store.applied_index() + 1..=store.applied_index() + 500 {
             assert_eq!(
                 store.apply(index, &entry(index)).unwrap(),
@@ -103,7 +103,7 @@ fn durable_entries_survive_a_kill() {
             view.range(start, end, usize::MAX, usize::MAX).unwrap()
         });
         assert_eq!(all[0], all[1]);
-        // This part was not flushed, so the next process starts with an earlier state.
+        // The entries just applied were not flushed, so the next child process starts with an earlier state.
         reference = Store::open(Arc::new(MemoryRows::new()), config()).unwrap();
     }
 }

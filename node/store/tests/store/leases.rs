@@ -41,7 +41,7 @@ impl Bench {
         reply.answer.unwrap()
     }
 
-    /// Advances the time, and expires everything that is due.
+    /// Advances cluster time, and expires every lease and lock request that is due.
     fn pass(&mut self, ms: u64) -> (u64, u64) {
         self.now_ms += ms;
         match self.apply(Operation::Expire(Expire { limit: 100 })) {
@@ -318,7 +318,8 @@ fn commands_of_old_clients_need_only_the_first_level() {
     assert_eq!(level(Operation::Txn(Txn::default())), 2);
 }
 
-/// An older build would ignore the new fields. Commands that free space are accepted on a full disk.
+/// A command with new fields needs a higher feature level, because an older build would ignore them. Commands that free
+/// space are accepted on a full disk.
 #[test]
 fn each_command_reports_its_level_and_whether_it_needs_disk_space() {
     let op = |kind| TxnOp { kind: Some(kind) };
@@ -332,7 +333,8 @@ fn each_command_reports_its_level_and_whether_it_needs_disk_space() {
         (Operation::Put(Put { ttl_ms: 1, ..Put::default() }), 2, true),
         (Operation::Delete(Delete::default()), 1, false),
         (Operation::Clear(Clear {}), 1, false),
-        (Operation::OpenSession(OpenSession {}), 1, false), // A deletion may need a session.
+        // Opening a session is allowed on a full disk, because a deletion may need a session.
+        (Operation::OpenSession(OpenSession {}), 1, false),
         (Operation::Compact(Compact::default()), 1, false),
         (Operation::SetFeatureLevel(SetFeatureLevel::default()), 1, false),
         (Operation::Txn(Txn { then: gone(), otherwise: gone(), ..Txn::default() }), 2, false),
@@ -507,7 +509,8 @@ fn long_queues_and_cleared_keys_do_not_slow_down_later_requests() {
     assert!(set_again < 20.0 * set, "{set} s with a lease, {set_again} s without after a clear");
 }
 
-/// A limit can be reached, but not exceeded. A transaction counts all keys that it sets.
+/// A limit can be reached, but not exceeded. All keys that a transaction attaches to leases count towards the limit on
+/// leased keys.
 #[test]
 fn the_limits_on_leased_keys_and_lock_requests_are_exact() {
     let mut bench = Bench::with(StoreConfig { leased_key_limit: 3, lock_limit: 2, ..StoreConfig::default() });

@@ -80,7 +80,8 @@ fn setting(name: &str, default: u32) -> u32 {
     std::env::var(name).map_or(default, |text| text.parse().expect("the setting is a number"))
 }
 
-/// Shorter sequences are prefixes of these, and the store is checked after every event.
+/// Only sequences of the maximum length are run: shorter ones are their prefixes, and the store is checked after every
+/// event.
 #[test]
 fn every_short_sequence_of_events_matches_the_model() {
     let depth = setting("BALSA_LIFE_DEPTH", 3);
@@ -95,7 +96,7 @@ fn every_short_sequence_of_events_matches_the_model() {
                 write(&mut rig);
                 run(&mut rig, event);
             }
-            // Some damage shows only at the next start.
+            // Restart the store, because some damage to its files shows only at the next start.
             run(&mut rig, Event::Restart);
         };
         assert!(std::panic::catch_unwind(sequence).is_ok(), "failed in {events:?}");

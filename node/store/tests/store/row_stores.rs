@@ -1,4 +1,5 @@
-//! Compares both row stores with an ordered map: ingestion, held snapshots, replacement, reopening.
+//! Compares the in-memory and on-disk row stores with an ordered map: ingestion, held snapshots, replacement,
+//! reopening.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -18,7 +19,7 @@ type KeyBound = Bound<&'static [u8]>;
 enum Step {
     Ingest(BTreeMap<Bytes, Option<Bytes>>),
     Hold,
-    /// Stage in portions, and finish or drop.
+    /// Stage replacement rows in batches, then either finish the replacement or drop it.
     Replace(Map, bool),
     Reopen,
 }
@@ -45,7 +46,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 /// Clients may read keys that are too long to be written.
 static LONG: [u8; 70_000] = [1; 70_000];
 
-/// Bounds that cross mean an empty scan.
+/// Returns the bounds of the test scans. A start beyond the end means an empty scan.
 fn bounds() -> Vec<(KeyBound, KeyBound)> {
     let (low, high) = (&[0, 30][..], &[2, 5][..]);
     vec![
@@ -125,7 +126,7 @@ fn run(steps: Vec<Step>, mut open: impl FnMut() -> Arc<dyn RowStore>) {
                 }
             }
             Step::Reopen => {
-                // A directory can be open only once, and snapshots keep it open.
+                // Drop the snapshots before reopening: they keep the directory open, and it can be open only once.
                 held.clear();
                 drop(row_store);
                 row_store = open();
@@ -285,7 +286,7 @@ fn space_is_reclaimed_in_ranges_without_further_writes() {
     let folder = tempfile::tempdir().unwrap();
     let row_store = DiskRows::open(folder.path()).unwrap();
     let key = |number: u64| Bytes::from(format!("{number:08}"));
-    // Noise, which does not compress.
+    // Use pseudo-random values, which do not compress.
     let value = |number: u64| {
         let words =
             (0..64_u64).flat_map(|at| (number * 64 + at).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());

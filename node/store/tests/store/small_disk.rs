@@ -23,7 +23,7 @@ struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts the disk, or returns `None` if this process may not mount file systems.
+    /// Mounts the small test disk, or returns `None` if this process may not mount file systems.
     fn new() -> Option<SmallDisk> {
         let folder = tempfile::tempdir().unwrap();
         // The new mount namespace applies only to this thread and the threads that it starts.
@@ -45,7 +45,7 @@ impl SmallDisk {
         self.folder.path().join("ballast")
     }
 
-    /// Fills the disk except for this many pages.
+    /// Fills the disk, leaving this many file system pages free.
     fn fill(&self, pages_left: usize) {
         let mut ballast = File::create(self.ballast()).unwrap();
         let mut written = 0;
@@ -126,7 +126,7 @@ fn a_snapshot_that_is_complete_is_installed_even_on_a_full_disk() {
     }
 }
 
-/// Replaced files would otherwise fill the disk.
+/// The files of replaced rows must be deleted after their last reader, or they would fill the disk.
 #[test]
 fn replaced_rows_are_freed_after_their_last_reader() {
     let Some(disk) = SmallDisk::new() else { return };

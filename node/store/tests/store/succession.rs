@@ -1,4 +1,5 @@
-//! Succession: a state that continues as a new cluster loses nothing, and all new numbers are higher.
+//! Tests of succession: a state that continues as a new cluster loses nothing, and all its new revisions and indexes
+//! are higher.
 
 use balsa_store::command::{CommandResult, OpenSession, Operation, encode, stamp};
 use balsa_store::{MemoryRows, SUCCESSION_STEP, Store, Succession};
@@ -51,7 +52,7 @@ fn a_succession_keeps_keys_replies_and_sessions_and_advances_all_numbers() {
     let reply = store.apply(next + 3, &entry(&command(put("a", "4")), 30)).unwrap();
     let Some(CommandResult::Put(done)) = reply.answer else { panic!("{reply:?}") };
     assert_eq!(done.revision, to.revision + 1);
-    // Old rows are still removed.
+    // Garbage collection still removes old rows after the state has become a new cluster.
     store.flush().unwrap();
     store.apply(next + 4, &entry(&command(put("d", "5")), 40)).unwrap();
     store.flush().unwrap();
@@ -64,9 +65,9 @@ fn a_later_succession_starts_above_all_numbers_of_an_earlier_one() {
     const IN_2026_MS: u64 = 1_780_000_000_000;
     let earlier = Succession::of(7, 6, IN_2026_MS).unwrap();
     let later = Succession::of(7, 6, IN_2026_MS + 60_000).unwrap();
-    let used = 60 * 100_000; // a hundred thousand writes a second, for a minute
+    let used = 60 * 100_000; // The revisions used by a hundred thousand writes a second, for a minute.
     assert!(later.revision > earlier.revision + used && later.applied_index > earlier.applied_index + used);
-    // Even with a clock that stands still, or is completely wrong.
+    // The new cluster's revision is higher even with a clock that stands still, or is completely wrong.
     for now_ms in [0, IN_2026_MS, u64::MAX] {
         let next = Succession::of(later.applied_index, later.revision, now_ms).unwrap();
         assert_eq!(next.revision, later.revision + SUCCESSION_STEP, "{now_ms}");

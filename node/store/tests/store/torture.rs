@@ -25,7 +25,8 @@ fn config() -> StoreConfig {
     StoreConfig { history_revisions: 100, reply_limit: 50, ..StoreConfig::default() }
 }
 
-/// Returns the entry at an index: plain and keyed writes, large values, deletes, a clear, a compaction.
+/// Returns the log entry at an index: writes with and without an idempotency key, large values, deletes, a clear, a
+/// compaction.
 fn entry(index: u64) -> Bytes {
     let key = format!("k{}", index * 7919 % 200);
     let command = match index % 40 {
@@ -43,7 +44,8 @@ fn entry(index: u64) -> Bytes {
     command::stamp(command::encode(&command), index * 10)
 }
 
-/// Returns the observable state of a store: its position, every key, and the reply to a retry of each keyed write.
+/// The observable state of a store: its position, every key, and the reply to a retry of each write with an idempotency
+/// key.
 #[derive(PartialEq, Debug)]
 struct Shown {
     position: Position,
@@ -89,7 +91,7 @@ fn grow(store: &mut Store, to: u64) {
     store.publish();
 }
 
-/// Returns the flushes of the base.
+/// Returns the log indexes at which the undamaged store is flushed.
 fn flushes() -> impl Iterator<Item = u64> {
     (0..=6).map(|flush| flush * 100)
 }
@@ -132,7 +134,7 @@ impl Base {
         let stride = env::var("BALSA_TORTURE_STRIDE").map_or(997, |text| text.parse().unwrap());
         let mut damages = Vec::new();
         for (file, bytes) in &files {
-            // Every byte of a manifest matters, because the row store itself does not check them.
+            // Every byte of a manifest matters, because the `lsm-tree` library does not check them.
             let is_manifest = file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"v"));
             let step = if is_manifest { stride.min(5) } else { stride.min(bytes.len() / 8 + 1) };
             let flips = (0..bytes.len()).step_by(step).map(Damage::FlippedAt);
@@ -144,7 +146,7 @@ impl Base {
         Base { files, damages }
     }
 
-    /// Returns a copy with one file damaged.
+    /// Returns a copy of the store's directory with one file damaged.
     fn damaged(&self, file: &Path, damage: Damage) -> tempfile::TempDir {
         let copy = tempfile::tempdir().unwrap();
         for (path, content) in &self.files {
@@ -179,11 +181,11 @@ fn read_all(root: &Path, below: &Path, files: &mut BTreeMap<PathBuf, Vec<u8>>) -
     Ok(())
 }
 
-/// The environment variables that tell the child process where the base is, and with which damage to begin.
+/// The environment variables that tell the child process where the undamaged store is, and with which damage to begin.
 const DIRECTORY: &str = "BALSA_STORE_TORTURE_FOLDER";
 const FROM: &str = "BALSA_STORE_TORTURE_FROM";
 
-/// Checks one damage after another, and prints the result of each. The row store may end the process.
+/// Checks the store with each kind of file damage in turn, and prints each result. The row store may end the process.
 fn look_at_damages(directory: &Path) {
     let history = history();
     let base = Base::read(directory);
@@ -223,7 +225,8 @@ fn damage_is_never_silent() {
     let mut tally: BTreeMap<String, usize> = BTreeMap::new();
     let mut next = 0;
     while next < cases {
-        // The row store may panic on unexpected data, which ends a node. So this needs its own process, as in production.
+        // The row store may panic on corrupt data, which ends a node. So the checks run in their own process, as in
+        // production.
         let mut process = Process::new(env::current_exe().unwrap())
             .args(["--exact", "torture::damage_is_never_silent", "--nocapture"])
             .env(DIRECTORY, directory.path())

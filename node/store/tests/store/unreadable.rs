@@ -1,4 +1,4 @@
-//! Read errors. Every read reports them, and an unreadable row is never mistaken for a missing one.
+//! Tests of disk read errors. Every read reports them, and an unreadable row is never mistaken for a missing one.
 
 use std::error::Error;
 use std::ops::Bound;
@@ -31,7 +31,7 @@ const ALL: Scan<'_> = Scan {
     values: balsa_store::Values::Wanted,
 };
 
-/// Returns the requests to try on a store.
+/// The requests to try on a store whose reads fail.
 const QUESTIONS: [Question; 12] = [
     ("a key", |store| told(store.reader().view().get(b"k3"))),
     ("a key in the past", |store| told(store.reader().view().get_at(b"k3", 15))),
@@ -75,7 +75,7 @@ fn every_request_reports_a_failed_read() {
     for command in commands.chain([command(compact(10))]) {
         store.apply(store.applied_index() + 1, &command::encode(&command)).unwrap();
     }
-    // The last one does not remove anything yet.
+    // The last command is a compaction, but this flush does not remove any compacted rows yet.
     store.force_rotate().unwrap().run().unwrap();
 
     for (what, ask) in QUESTIONS {

@@ -75,7 +75,8 @@ fn counts_and_lists_of_keys_read_no_values() {
         let count = view.count_at(revision, back, keys - 1).unwrap();
         assert_eq!((count.keys, count.last, count.more), (keys - 1, Some(text("k01")), true));
         if revision < 20 {
-            continue; // A key with later changes is found by following its version chain.
+            // Skip the check for unread values: a key with later changes is found by reading its version chain.
+            continue;
         }
         bench.check("a count");
         let page = view.page_at(revision, Scan { values: Values::LeftOut, ..all }, 3, usize::MAX).unwrap();
@@ -118,7 +119,7 @@ fn ending_a_lease_reads_no_values() {
     bench.check("the end of a lease");
 }
 
-/// A command that could need the disk is not applied, because the leader's event loop must not block.
+/// `apply_in_memory` declines a command that could need the disk, because the leader's event loop must not block.
 #[test]
 fn apply_in_memory_never_reads_the_disk() {
     let mut bench = Bench::new(true);
@@ -149,7 +150,7 @@ fn apply_in_memory_never_reads_the_disk() {
     }
     assert!(!apply(0, &with_key("key", "f", Operation::Put(put()))));
 
-    // A command that would have to remove expired replies is not applied either.
+    // `apply_in_memory` also declines a command that would have to remove expired replies.
     for of_session in [false, true] {
         let mut bench = Bench::new(false);
         let request = if of_session {
@@ -179,7 +180,8 @@ fn steps_are_applied_in_memory_if_the_overlay_has_their_keys() {
         (EtcdTxn::of([put("k01")]), true),
         (EtcdTxn::of([delete(None)]), true),
         (EtcdTxn::of([put("k01")]), true),
-        (EtcdTxn::of([put("k00")]), false), // A blind put does not know its version.
+        // This key was set without reading its previous value, so its version is not known in memory.
+        (EtcdTxn::of([put("k00")]), false),
         (EtcdTxn::of([put("k01"), put("k02")]), false),
         (EtcdTxn::of([delete(Some(text("l")))]), false),
     ] {
@@ -235,7 +237,7 @@ fn writing_steps_start_no_range_after_a_million_keys() {
     }
     let span = Span { start: text("x"), end: Some(text("y")) };
     let count = EtcdOpKind::Read(Select { span, count_only: true, ..Select::default() });
-    // The second time, the counts are cached.
+    // When a transaction is repeated, its ranges' key counts are cached, which must not change the outcome.
     for (ranges, fits) in [(101, false), (100, true), (101, false)] {
         let write = EtcdOpKind::Put(EtcdPut { key: text("a"), ..EtcdPut::default() });
         let steps = EtcdTxn::of(std::iter::repeat_n(count.clone(), ranges).chain([write]));
@@ -243,7 +245,7 @@ fn writing_steps_start_no_range_after_a_million_keys() {
     }
 }
 
-/// Kubernetes reads a list this way. Scanning every newer key for each older one would take minutes.
+/// Kubernetes reads a list in pages at a past revision. Scanning every newer key for each older one would take minutes.
 #[test]
 fn a_historical_page_scans_newer_keys_once() {
     const KEYS: usize = 20_000;

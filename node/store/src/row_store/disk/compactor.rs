@@ -1,8 +1,8 @@
 //! The compaction thread.
 //!
-//! It works in rounds. A round gives each section a turn for each reason to compact, so that no kind of work starves another.
-//! A step that runs out of disk space changes nothing and is retried. Any other failure ends the thread, and the next flush
-//! reports it.
+//! The thread works in rounds. A round gives each section (the keys with the same first byte) a turn for each reason to
+//! compact, so that no kind of work starves another. A compaction step that runs out of disk space changes nothing and
+//! is retried. Any other failure ends the thread, and the next flush reports the failure.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,23 +22,25 @@ use super::tree::Tree;
 use super::version::{KeySpan, Run, max_key, min_key, total_bytes};
 use crate::error::RowStoreError;
 
-/// A span is rewritten when this percentage of it is garbage. Garbage then adds at most a third to the live data, and
-/// reclaiming a byte rewrites at most three.
+/// A key range is rewritten when this percentage of it is garbage. Garbage then adds at most a third to the live data,
+/// and reclaiming a byte rewrites at most three.
 const GARBAGE_PERCENT: u64 = 25;
-/// The threshold while space is scarce and writes have paused. Deleting a few keys must then be enough to free space.
+/// The percentage of garbage at which a key range is rewritten while disk space is scarce and writes have paused.
+/// Deleting a few keys must then be enough to free space.
 const GARBAGE_PERCENT_SCARCE: u64 = 5;
 /// Space is scarce when the disk has less than this free, or when the store exceeds a percentage of its quota.
 const SCARCE_FREE_BYTES: u64 = 1 << 30;
 const SCARCE_QUOTA_PERCENT: u64 = 80;
-/// The free space that compaction leaves to flushes and the log, unless that is more than half of it.
+/// The free disk space that compaction leaves to flushes and the log, but at most half of all free space.
 const RESERVED_BYTES: u64 = 32 << 20;
 /// Writes count as paused after this time without a flush.
 const PAUSE: Duration = Duration::from_secs(1);
-/// After this time without a flush, garbage is measured exactly.
+/// After this time without a flush, garbage is measured exactly instead of by sampling.
 const IDLE: Duration = Duration::from_secs(10);
-/// The interval between rounds when there is no work, and no flush wakes the thread.
+/// The interval between compaction rounds when there is no work, and no flush wakes the thread.
 const TICK: Duration = Duration::from_millis(250);
-/// The maximum number of tables that one turn moves out of oversized levels. One step from level 0 adds about as many.
+/// The maximum number of tables that one compaction turn moves out of oversized levels. One compaction of level 0 adds
+/// about as many tables.
 const MOVES_PER_TURN: usize = 10;
 
 /// A function that returns the free disk space in bytes.
@@ -74,13 +76,14 @@ impl Compactor {
         Ok(Self { shared, thread: Some(thread) })
     }
 
-    /// Wakes the thread after a flush.
+    /// Wakes the compaction thread after a flush.
     pub(super) fn notify_flush(&self) {
         *self.shared.last_flush.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
         self.wake();
     }
 
-    /// Implements [`RowStore::abandon`](crate::row_store::RowStore::abandon).
+    /// Lets compaction drop a range of rows that will never be read again
+    /// ([`RowStore::abandon`](crate::row_store::RowStore::abandon)).
     pub(super) fn abandon(&self, rows: Range<Bytes>) {
         let span = KeySpan::between(Bound::Included(&rows.start), Bound::Excluded(&rows.end));
         *self.shared.abandoned.lock().unwrap_or_else(PoisonError::into_inner) = Some(span);
@@ -91,12 +94,12 @@ impl Compactor {
         self.shared.quota_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Returns whether the last round skipped a step of level 0 for lack of disk space.
+    /// Returns whether the last round skipped a compaction of level 0 for lack of disk space.
     pub(super) fn lacks_space(&self) -> bool {
         self.shared.lacks_space.load(Ordering::Relaxed)
     }
 
-    /// Returns an error if the thread has failed.
+    /// Returns an error if the compaction thread has failed.
     pub(super) fn check(&self) -> Result<(), RowStoreError> {
         match self.shared.failure.get() {
             Some(error) => Err(error.clone()),
@@ -119,7 +122,7 @@ impl Drop for Compactor {
         self.shared.is_stopping.store(true, Ordering::Relaxed);
         self.wake();
         if let Some(thread) = self.thread.take() {
-            let _ = thread.join(); // The panic hook has already reported a panic.
+            let _ = thread.join(); // Ignore the result: if the thread panicked, the panic hook has already reported it.
         }
     }
 }
@@ -165,7 +168,7 @@ impl Worker {
         }
     }
 
-    /// Runs one round, and returns whether it compacted anything.
+    /// Runs one round of compaction, and returns whether it compacted anything.
     fn round(&mut self) -> Result<bool, RowStoreError> {
         self.tree.delete_obsolete_tables();
         let is_disk_low = (self.free_bytes)()? < SCARCE_FREE_BYTES;
@@ -209,7 +212,7 @@ impl Worker {
         Ok(has_compacted)
     }
 
-    /// Plans one step on the current version, and runs it.
+    /// Plans one compaction step on the tree's current tables, and runs it.
     fn compact(&self, section: u8, plan: impl Fn(&Planner<'_>) -> Plan) -> Result<Outcome, RowStoreError> {
         self.tree.delete_obsolete_tables();
         let free = (self.free_bytes)()?;
@@ -229,7 +232,8 @@ impl Worker {
         }
     }
 
-    /// Measures new tables. The next flush cancels an exact measurement, because it may need compaction.
+    /// Measures the garbage of new tables. The next flush cancels an exact measurement, because the flushed tables may
+    /// need compaction.
     fn measure_garbage(&mut self, precision: Precision) -> Result<(), RowStoreError> {
         let shared = &self.shared;
         let is_cancelled =
@@ -237,7 +241,8 @@ impl Worker {
         self.garbage.measure(&self.tree.current(), precision, &is_cancelled).map_err(failed("compact"))
     }
 
-    /// Drops the tables that lie within `span`, which takes no disk space. Tombstones stay, or their rows would come back.
+    /// Drops the tables that lie within `span`, which needs no free disk space. Tombstones stay, or the rows that they
+    /// delete would come back.
     fn drop_tables(&self, span: &KeySpan) -> Result<(), RowStoreError> {
         let is_dropped = |table: &Arc<Table>| span.contains_table(table) && table.tombstone_count() == 0;
         let keep = |table: &Arc<Table>| if is_dropped(table) { Run::new() } else { vec![Arc::clone(table)] };
@@ -246,7 +251,8 @@ impl Worker {
             .map_err(failed("compact"))
     }
 
-    /// Returns the first bytes of all keys that the tables may contain.
+    /// Returns every first byte that a key in the tables may have. Each such byte identifies a section, which is
+    /// compacted on its own.
     fn sections(&self) -> BTreeSet<u8> {
         self.tree.current().tables().flat_map(|table| min_key(table)[0]..=max_key(table)[0]).collect()
     }

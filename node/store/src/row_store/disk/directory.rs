@@ -37,14 +37,15 @@ const CATALOG_ID: KeyspaceId = 0;
 const LOCK_FILE: &str = "lock";
 /// The prefix of a keyspace directory that has been moved out of [`KEYSPACES`].
 const QUARANTINE_PREFIX: &str = "quarantined-";
-/// Marks a directory that is being initialised. fjall cannot open a half-initialised directory, which never contains data.
+/// The name of the file that marks a directory as being initialised. fjall cannot open a half-initialised directory,
+/// which never contains data.
 const INITIALISING_MARKER: &str = "being-made";
-/// File systems create this in their root directory.
+/// File systems create a directory with this name in their root directory.
 const LOST_AND_FOUND: &str = "lost+found";
 const MEMTABLE_BYTES: u64 = 1 << 20;
 const JOURNAL_BYTES: u64 = 64 << 20;
 
-/// The keyspace with the current rows. No other process can open the row store while this exists.
+/// The keyspace with the current rows. No other process can open the row store while this value exists.
 pub(super) struct LockedKeyspace {
     pub(super) path: PathBuf,
     _lock: Lock,
@@ -70,7 +71,7 @@ pub(super) fn open(directory: &Path) -> fjall::Result<LockedKeyspace> {
         found.current.ok_or_else(|| io::Error::other("the keyspace with the current rows is missing"))?;
 
     let lock = Lock::acquire(directory)?;
-    // Renaming first makes the deletion atomic.
+    // Rename each outdated keyspace before deleting it, so that the deletion is atomic.
     for id in found.other_rows {
         quarantine(directory, id)?;
     }
@@ -84,7 +85,7 @@ pub(super) fn open(directory: &Path) -> fjall::Result<LockedKeyspace> {
 /// The keyspaces that fjall finds.
 struct Keyspaces {
     pointer_id: KeyspaceId,
-    /// The pointer's value, if no keyspace has that number.
+    /// The number stored in the `pointer` keyspace, if no `rows-N` keyspace has that number.
     dangling_pointer: Option<u64>,
     current: Option<KeyspaceId>,
     other_rows: Vec<KeyspaceId>,
@@ -96,8 +97,9 @@ fn read_pointer(directory: &Path) -> fjall::Result<Keyspaces> {
     let number = pointer.get(POINTER_KEY)?.map(|value| parse_pointer(&value)).transpose()?;
     let numbers: BTreeSet<u64> =
         database.list_keyspace_names().iter().filter_map(|name| rows_number(name)).collect();
-    // A power failure can tear the journal block with the pointer's latest values, leaving an older value or none. Numbers
-    // only grow, and old rows are deleted only after the pointer has changed, so the next number holds the current rows.
+    // A power failure can tear the journal block with the pointer to the current keyspace, leaving an older number or
+    // none. Keyspace numbers only grow, and old rows are deleted only after the pointer has changed, so the first
+    // existing keyspace from that number on holds the current rows.
     let current = numbers.range(number.unwrap_or(0)..).next().copied();
     let id = |number: u64| database.keyspace(&rows_name(number), keyspace_options).map(|rows| rows.id());
     Ok(Keyspaces {
@@ -113,7 +115,7 @@ fn read_pointer(directory: &Path) -> fjall::Result<Keyspaces> {
     })
 }
 
-/// Verifies the named keyspaces, and quarantines the others.
+/// Verifies the keyspaces that have a name in fjall's catalog, and quarantines those without one.
 fn quarantine_unnamed(directory: &Path) -> fjall::Result<()> {
     let _lock = Lock::acquire(directory)?;
     let catalog = Catalog::open(&keyspace_path(directory, CATALOG_ID))?;
@@ -128,20 +130,20 @@ fn quarantine_unnamed(directory: &Path) -> fjall::Result<()> {
     Ok(())
 }
 
-/// Looks for the rows with this number among the quarantined keyspaces, and restores them if they are there.
+/// Looks for the keyspace `rows-N` with this number among the quarantined keyspaces, and restores it if it is there.
 fn restore_hidden(directory: &Path, number: u64, pointer_id: KeyspaceId) -> fjall::Result<bool> {
     let _lock = Lock::acquire(directory)?;
     let catalog = Catalog::open(&keyspace_path(directory, CATALOG_ID))?;
     let mut candidates = Vec::new();
     for id in ids_in(directory, QUARANTINE_PREFIX)? {
         let numbers: Vec<u64> = catalog.names_ever(id)?.iter().filter_map(|name| rows_number(name)).collect();
-        // Only a reused ID can lose its name.
+        // Only a keyspace whose ID was reused can lose its name in fjall's catalog.
         if numbers.len() > 1 && numbers.contains(&number) {
             candidates.push((numbers.iter().all(|&other| other <= number), id));
         }
     }
-    // An ID that also had a higher number probably holds a later, unfinished snapshot. Among the rest, the highest ID is the
-    // newest.
+    // A keyspace ID that was also named `rows-N` with a higher N probably holds a later, unfinished snapshot. Among the
+    // other candidates, the highest ID is the newest.
     let Some((_, id)) = candidates.into_iter().max() else { return Ok(false) };
     pointer::verify(&quarantine_path(directory, id))?;
     catalog.restore(id, &rows_name(number), pointer_id)?;
@@ -154,7 +156,8 @@ fn restore_hidden(directory: &Path, number: u64, pointer_id: KeyspaceId) -> fjal
 fn quarantine(directory: &Path, id: KeyspaceId) -> io::Result<()> {
     let target = quarantine_path(directory, id);
     if target.try_exists()? {
-        // An interrupted start left this behind, and a released build has reused the ID since.
+        // An interrupted start left this quarantined directory behind, and a released build has reused its keyspace ID
+        // since.
         fs::remove_dir_all(&target)?;
     }
     fs::rename(keyspace_path(directory, id), target)
@@ -176,7 +179,8 @@ fn begin_initialisation(directory: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Removes the marker durably. If it came back after a power failure, the next start would delete all data.
+/// Removes the initialisation marker durably. If the marker came back after a power failure, the next start would
+/// delete all data.
 fn end_initialisation(directory: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     sync(&directory.join(KEYSPACES))?;
     fs::remove_file(directory.join(INITIALISING_MARKER))?;
@@ -188,7 +192,7 @@ pub(super) fn open_database(directory: &Path) -> fjall::Result<Database> {
     Database::builder(directory).max_journaling_size(JOURNAL_BYTES).worker_threads_unchecked(0).open()
 }
 
-/// Returns the options that a released build reads from the catalog after a rollback.
+/// Returns the keyspace options that a released build reads from fjall's catalog after a rollback.
 pub(super) fn keyspace_options() -> KeyspaceCreateOptions {
     // Released builds compact on their own thread, so this strategy leaves fjall's workers almost nothing to do.
     let strategy = Leveled::default().with_l0_threshold(u8::MAX).with_table_target_size(1 << 40);
@@ -225,7 +229,7 @@ fn quarantine_path(directory: &Path, id: KeyspaceId) -> PathBuf {
     directory.join(format!("{QUARANTINE_PREFIX}{id}"))
 }
 
-/// Returns the IDs of the entries whose name consists of `prefix` and a number.
+/// Returns the keyspace IDs of the directory entries whose name consists of `prefix` and a number.
 fn ids_in(directory: &Path, prefix: &str) -> io::Result<Vec<KeyspaceId>> {
     let entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
     Ok(entries
@@ -258,7 +262,7 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // Closing is not enough while a child process that is being spawned shares the file.
+        // Unlock explicitly: closing the file is not enough while a child process that is being spawned shares it.
         let _ = self.0.unlock();
     }
 }

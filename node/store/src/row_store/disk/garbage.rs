@@ -11,15 +11,16 @@ use lsm_tree::{Slice, Table, TableId};
 use super::table_writer::ROW_OVERHEAD_BYTES;
 use super::version::{KeySpan, LAST_LEVEL, Run, Version, min_key, newest_row, total_bytes};
 
-/// A table is measured in this many chunks, plus one for each table of the last level that it reaches.
+/// A table's garbage is measured in this many chunks, plus one for each table of the last level that it overlaps.
 const CHUNKS: u64 = 64;
 
 /// How a table's garbage is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Precision {
-    /// Looks up one row per chunk. This can miss a few large rows among many small ones.
+    /// Estimates garbage by looking up one row per chunk of a table. This can miss a few large rows among many small
+    /// ones.
     Sampled,
-    /// Looks up every row.
+    /// Measures garbage by looking up every row of a table.
     Exact,
 }
 
@@ -31,7 +32,7 @@ pub(super) struct Garbage {
 
 struct Measurement {
     precision: Precision,
-    /// Sorted by key.
+    /// The measured chunks of the table, sorted by key.
     chunks: Vec<Chunk>,
 }
 
@@ -42,7 +43,8 @@ struct Chunk {
 }
 
 impl Garbage {
-    /// Measures the tables that have not been measured with this precision, until `is_cancelled` returns true.
+    /// Measures the garbage of the tables that have not been measured with this precision, until `is_cancelled` returns
+    /// true.
     pub(super) fn measure(
         &mut self,
         version: &Version,
@@ -98,7 +100,8 @@ pub(super) fn within(table: &Table) -> u64 {
     row_bytes(table) * (2 * table.tombstone_count()).min(table.metadata.item_count)
 }
 
-/// Returns whether a table can hide much more than its own size. Otherwise, the size limit of its level bounds its garbage.
+/// Returns whether a table can make much more than its own size obsolete in deeper levels. Otherwise, the size limit of
+/// its level bounds its garbage.
 fn may_hide_much(table: &Table, last_level: &Run) -> bool {
     let below = KeySpan::of(table).tables_in(last_level);
     let rows_below: u64 = below.iter().map(|table| table.metadata.item_count).sum();
@@ -131,7 +134,7 @@ fn measure_table(
             if is_cancelled() {
                 break;
             }
-            // Copied, because a slice would keep its whole block in memory.
+            // Copy the key, because a slice would keep its whole block in memory.
             chunks.push(Chunk { first_key: Slice::from(&**key), bytes: 0 });
             rows_left = chunk_rows;
         }

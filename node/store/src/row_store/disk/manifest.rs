@@ -15,16 +15,17 @@ const FORMAT_VERSION: u8 = 3;
 const TREE_TYPE_STANDARD: u8 = 0;
 const LEVEL_COUNT: u8 = LAST_LEVEL as u8 + 1;
 
-/// A manifest and its pointer that are written, but not committed. Dropping it removes both files.
+/// A manifest and its pointer file that are written, but not committed. Dropping this value removes both files.
 pub(super) struct PendingManifest {
     id: u64,
     keyspace: PathBuf,
-    /// The manifest and the pointer, until they are committed.
+    /// The manifest file and the pointer file, until they are committed.
     files: Vec<File>,
 }
 
 impl PendingManifest {
-    /// Writes the manifest of a version. This takes all the disk space that the commit needs.
+    /// Writes the manifest for a version of the tree. This allocates all the disk space that committing the manifest
+    /// needs.
     pub(super) fn write(version: &Version) -> io::Result<Self> {
         let id = version.files().next_manifest_id();
         let manifest = encode(version)?;
@@ -54,7 +55,8 @@ impl PendingManifest {
         Ok(self.id)
     }
 
-    /// Both names start with `v`, so `lsm-tree` removes them at the next start if the process is killed.
+    /// Returns the paths of the uncommitted manifest and pointer file. Both names start with `v`, so `lsm-tree` removes
+    /// the files at the next start if the process is killed.
     fn paths(&self) -> [PathBuf; 2] {
         let manifest = manifest_path(&self.keyspace, self.id);
         [manifest.clone(), manifest.with_extension(POINTER_FILE)]
@@ -64,14 +66,15 @@ impl PendingManifest {
 impl Drop for PendingManifest {
     fn drop(&mut self) {
         for path in self.paths().iter().take(self.files.len()) {
-            let _ = fs::remove_file(path); // Otherwise removed at the next start.
+            let _ = fs::remove_file(path); // If removing the file fails, the next start removes it.
         }
     }
 }
 
 /// Removes a manifest that has been replaced.
 pub(super) fn remove(files: &TableFiles, id: u64) {
-    let _ = fs::remove_file(manifest_path(files.keyspace(), id)); // Otherwise removed at the next start.
+    // If removing the old manifest fails, the next start removes it.
+    let _ = fs::remove_file(manifest_path(files.keyspace(), id));
 }
 
 fn encode(version: &Version) -> io::Result<Vec<u8>> {

@@ -43,18 +43,18 @@ use table_writer::TableWriter;
 use tree::Tree;
 use version::{Run, Version};
 
-/// The default size of a table.
+/// The default size of a table file (SSTable).
 const TABLE_BYTES: u64 = 16 << 20;
-/// With this many runs in level 0, a flush waits for compaction, because every read checks each run.
+/// With this many sorted runs in level 0, a flush waits for compaction, because every read checks each run.
 const LEVEL_0_RUNS_SLOW: usize = 20;
-/// The longest that a flush waits at [`LEVEL_0_RUNS_SLOW`].
+/// The longest that a flush waits for compaction when level 0 has [`LEVEL_0_RUNS_SLOW`] runs.
 const SLOWDOWN_MAX: Duration = Duration::from_secs(1);
 /// With this many runs in level 0 and no space to compact them, the store counts as full.
 const LEVEL_0_RUNS_FULL: usize = 100;
 /// The maximum number of runs in level 0. The manifest stores the number in one byte.
 const LEVEL_0_RUNS_MAX: usize = 200;
 const COMPACTION_POLL: Duration = Duration::from_millis(5);
-/// A value of this size fills its own block.
+/// A value of this size fills a whole block of a table file.
 const LARGE_VALUE_BYTES: usize = 4 << 10;
 
 /// The production [`RowStore`].
@@ -73,8 +73,8 @@ impl DiskRows {
         Self::open_with_table_bytes(directory, TABLE_BYTES)
     }
 
-    /// Opens the row store with another table size, which also scales every threshold of compaction. With small tables, a
-    /// test reaches all levels of the tree with little data.
+    /// Opens the row store with a custom table size, which also scales every threshold of compaction. With small
+    /// tables, a test reaches all levels of the tree with little data.
     pub fn open_with_table_bytes(directory: &Path, table_bytes: u64) -> Result<Self, RowStoreError> {
         let disk = directory.to_owned();
         Self::open_on(directory, table_bytes, Arc::new(move || free_bytes(&disk)))
@@ -87,7 +87,8 @@ impl DiskRows {
         Ok(Self { tree, compactor, free_bytes, slowdown_max: SLOWDOWN_MAX })
     }
 
-    /// Sets the size limit in bytes. Near the limit, compaction reclaims space more eagerly. Default: no limit.
+    /// Sets the row store's size limit in bytes. Near the limit, compaction reclaims space more eagerly. Default: no
+    /// limit.
     pub fn set_quota(&self, bytes: u64) {
         self.compactor.set_quota(bytes);
     }
@@ -184,9 +185,10 @@ fn detach(value: Slice) -> Bytes {
     if value.len() < LARGE_VALUE_BYTES { Bytes::copy_from_slice(&value) } else { value.into() }
 }
 
-/// A staged image. Its manifest is written along with its tables, so that finishing needs no free disk space.
+/// A staged set of rows that will replace all current rows. Its manifest is written along with its tables, so that
+/// finishing the replacement needs no free disk space.
 struct DiskReplacement {
-    // Dropped in this order, so that the files are removed while the directory is still locked.
+    // The fields are dropped in this order, so that the staged files are removed while the directory is still locked.
     manifest: PendingManifest,
     image: Version,
     tree: Arc<Tree>,
@@ -224,7 +226,7 @@ fn free_bytes(directory: &Path) -> Result<u64, RowStoreError> {
     Ok(stat.f_bavail * stat.f_frsize)
 }
 
-/// Returns a function that converts the error of the operation `call`.
+/// Returns a function that converts an error of the operation named `call` into a `RowStoreError`.
 fn failed<E: Into<fjall::Error>>(call: &'static str) -> impl Fn(E) -> RowStoreError {
     move |error| match error.into() {
         fjall::Error::Io(error) | fjall::Error::Storage(lsm_tree::Error::Io(error)) => {

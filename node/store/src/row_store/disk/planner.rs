@@ -1,4 +1,4 @@
-//! The compaction policy: chooses the next [`Step`] within one section.
+//! The compaction policy: chooses the next [`Step`] within one section (the keys with the same first byte).
 //!
 //! Compaction is leveled, with dynamic level sizes: the last level holds most of the data, and each level above it may
 //! hold an eighth of the next. A step has one of three reasons:
@@ -15,23 +15,23 @@ use super::garbage::{self, Garbage};
 use super::step::Step;
 use super::version::{KeySpan, LAST_LEVEL, Run, Version, max_key, min_key, total_bytes};
 
-/// Level 0 is compacted when a section has this many tables there.
+/// Level 0 is compacted when a section (the keys with the same first byte) has this many tables there.
 const LEVEL_0_TABLES: usize = 4;
 /// The size ratio between adjacent levels.
 const LEVEL_RATIO: u64 = 8;
-/// Level 0 is merged into the deepest level that is at most this many times as large.
+/// Level 0 is merged into the deepest level that is at most this many times as large as level 0.
 const LEVEL_0_RATIO: u64 = 4;
-/// A step takes at most this many full tables from each level.
+/// A compaction step takes at most this many full tables from each level.
 const STEP_TABLES: u64 = 10;
 /// A table below this fraction of the usual size is merged with its neighbour when the neighbour is rewritten.
 const SMALL_DIVISOR: u64 = 4;
-/// Garbage below this fraction of a table does not justify a step.
+/// Garbage below this fraction of a table does not justify a compaction step.
 const NEGLIGIBLE_DIVISOR: u64 = 256;
 
-/// The result of planning.
+/// The result of planning a compaction step.
 pub(super) enum Plan {
     Step(Step),
-    /// A step is due, but the disk has no space for it.
+    /// A compaction step is due, but the disk has no space for it.
     NoSpace,
     Nothing,
 }
@@ -40,12 +40,12 @@ pub(super) struct Planner<'a> {
     pub(super) version: &'a Version,
     pub(super) garbage: &'a Garbage,
     pub(super) section: KeySpan,
-    /// The disk space that a step may use.
+    /// The disk space that a compaction step may use.
     pub(super) space_bytes: u64,
 }
 
 impl Planner<'_> {
-    /// Plans to merge the section's tables in level 0, if there are enough of them.
+    /// Plans to merge the level 0 tables of this section of the keys, if there are enough of them.
     pub(super) fn level_0(&self) -> Plan {
         let tables: Vec<_> =
             self.version.level_0().iter().flat_map(|run| self.section.tables_in(run)).collect();
@@ -55,10 +55,11 @@ impl Planner<'_> {
         let reach = (LEVEL_0_RATIO * total_bytes(tables.iter().copied()))
             .clamp(self.small_bytes(), LEVEL_RATIO * self.table_bytes());
         let deepest = (1..=LAST_LEVEL).rfind(|&level| self.capacity(level) <= reach).unwrap_or(1);
-        // If the whole section is too much for one step, start at the oldest table, so that newer ones cannot starve it.
+        // If level 0 has too much data for one compaction step, start at the oldest table, so that newer tables cannot
+        // starve it.
         let oldest = tables.last().expect("level 0 has tables");
         let from_oldest = self.within_section(KeySpan { start: min_key(oldest).clone(), end: None });
-        // Shallower levels are smaller, so they are the fallback on a nearly full disk.
+        // Shallower levels are smaller, so they are the fallback target of the merge on a nearly full disk.
         self.first_that_fits((1..=deepest).rev().map(|level| {
             let whole = self.step(self.section.clone(), 0, level);
             if whole.span.end == self.section.end { whole } else { self.step(from_oldest.clone(), 0, level) }
@@ -81,7 +82,8 @@ impl Planner<'_> {
         }))
     }
 
-    /// Plans to rewrite the span with the most garbage, if that is at least `percent` of what the step reads.
+    /// Plans to rewrite the key range with the most garbage, if the garbage is at least `percent` of what the
+    /// compaction reads.
     pub(super) fn garbage(&self, percent: u64) -> Plan {
         let mut steps: Vec<(u64, Step)> = Vec::new();
         for span in self.spans_with_garbage(percent) {
@@ -103,7 +105,7 @@ impl Planner<'_> {
         self.first_that_fits(step.into_iter().filter(|step| step.input_bytes() > 0))
     }
 
-    /// Divides the section into one span for each of its tables in the last level.
+    /// Divides this section of the keys into one key range for each of its tables in the last level.
     fn last_level_spans(&self) -> Vec<KeySpan> {
         let mut spans = vec![self.section.clone()];
         for table in self.section.tables_in(self.version.level(LAST_LEVEL)).iter().skip(1) {
@@ -115,7 +117,8 @@ impl Planner<'_> {
         spans
     }
 
-    /// Returns the spans of the last level with enough garbage. Adjacent spans are joined up to the size of a step.
+    /// Returns the key ranges of the last level with enough garbage. Adjacent ranges are joined up to the size of one
+    /// compaction step.
     fn spans_with_garbage(&self, percent: u64) -> Vec<KeySpan> {
         let last_level = self.version.level(LAST_LEVEL);
         let mut spans: Vec<KeySpan> = Vec::new();
@@ -141,8 +144,8 @@ impl Planner<'_> {
         spans
     }
 
-    /// Builds the step that moves `span` from `first_level` and all levels below it into `target_level`. To stay within the
-    /// budget, it shortens the span and leaves out the newest runs of level 0.
+    /// Builds the compaction step that moves `span` from `first_level` and all levels below it into `target_level`. To
+    /// stay within the step's size budget, it shortens the span and leaves out the newest runs of level 0.
     fn step(&self, mut span: KeySpan, first_level: usize, target_level: usize) -> Step {
         let levels = &self.version.deeper()[first_level.max(1) - 1..target_level];
         for run in levels {
@@ -204,7 +207,7 @@ impl Planner<'_> {
         step
     }
 
-    /// Estimates by how much the output of a step is smaller than its input.
+    /// Estimates by how much the output of a compaction step is smaller than its input.
     fn reclaimed_by(&self, step: &Step) -> u64 {
         if step.target_level < LAST_LEVEL {
             return 0;
@@ -218,13 +221,13 @@ impl Planner<'_> {
         KeySpan { start: span.start.max(self.section.start.clone()), end }
     }
 
-    /// Returns the size that the section may have in a level.
+    /// Returns the size that this section of the keys may have in a level.
     fn capacity(&self, level: usize) -> u64 {
         let last = total_bytes(self.section.tables_in(self.version.level(LAST_LEVEL)));
         (level..LAST_LEVEL).fold(last, |bytes, _| bytes / LEVEL_RATIO)
     }
 
-    /// Returns the bytes that a step may take from each level. It can always take one table.
+    /// Returns the bytes that a compaction step may take from each level. A step can always take one table.
     fn budget(&self) -> u64 {
         (STEP_TABLES * self.table_bytes()).min(self.space_bytes / 3)
     }

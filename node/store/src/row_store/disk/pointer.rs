@@ -18,8 +18,8 @@ pub(super) fn encode(id: u64, manifest: &[u8]) -> Vec<u8> {
 
 /// Verifies the checksum of a keyspace's manifest.
 ///
-/// `lsm-tree` does not verify it. A flipped bit could move a table to another level and bring old values back (hazards 28
-/// and 39).
+/// `lsm-tree` does not verify the checksum. A flipped bit could move a table to another level and bring old values back
+/// (hazards 28 and 39).
 pub(super) fn verify(keyspace: &Path) -> io::Result<()> {
     let damaged = |problem: String| io::Error::other(format!("{}: {problem}", keyspace.display()));
     let pointer = fs::read(keyspace.join(POINTER_FILE))

@@ -24,7 +24,8 @@ impl SkippedTombstones {
         }
     }
 
-    /// Returns a key whose surroundings are worth compacting, if one was sampled since the last call.
+    /// Returns a key near which scans skip many tombstones, if one was sampled since the last call. The range around
+    /// that key is worth compacting.
     pub(super) fn take_sample(&self) -> Option<Slice> {
         self.sample.lock().unwrap_or_else(PoisonError::into_inner).take()
     }

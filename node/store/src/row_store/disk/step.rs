@@ -16,13 +16,13 @@ use super::version::{KeySpan, LAST_LEVEL, Run, Version, total_bytes};
 
 type Rows<'a> = Box<dyn Iterator<Item = lsm_tree::Result<InternalValue>> + 'a>;
 
-/// The input of a step.
+/// The input of a compaction step.
 ///
 /// Invariant: within `span`, every run between the first of `upper` and the target level contributes all its tables.
 /// Otherwise, a row would move below an older row of the same key.
 pub(super) struct Step {
     pub(super) span: KeySpan,
-    /// Tables whose rows within `span` move down, by run.
+    /// The tables whose rows within `span` move down to the target level, grouped by sorted run.
     pub(super) upper: Vec<Run>,
     /// Consecutive tables of the target level, including all that overlap `span`. They are rewritten completely.
     pub(super) target: Run,
@@ -34,8 +34,9 @@ impl Step {
         total_bytes(self.inputs())
     }
 
-    /// Runs the step and commits the result. If it needs more than `space_bytes`, it fails as on a full disk. If
-    /// `is_cancelled` returns true, it fails with [`ErrorKind::Interrupted`]. In both cases the tree is unchanged.
+    /// Runs the compaction step and commits the result. If it needs more than `space_bytes`, it fails as on a full
+    /// disk. If `is_cancelled` returns true, it fails with [`ErrorKind::Interrupted`]. In both cases the tree is
+    /// unchanged.
     pub(super) fn run(
         &self,
         tree: &Tree,
@@ -67,7 +68,7 @@ impl Step {
         }
 
         tree.update(|current| {
-            // A snapshot may have replaced all tables in the meantime.
+            // Installing a snapshot may have replaced all tables while this compaction step ran.
             self.is_part_of(current).then(|| {
                 let replace = |table: &Arc<Table>| {
                     remainders.get(&table.id()).cloned().unwrap_or_else(|| vec![Arc::clone(table)])
@@ -110,7 +111,8 @@ fn select<'a>(rows: Rows<'a>, mut keep: impl FnMut(&InternalValue) -> bool + 'a)
     Box::new(rows.filter(move |row| row.as_ref().map_or(true, &mut keep)))
 }
 
-/// Keeps the first row of each key, which is the newest. A snapshot never needs older rows: it holds its own tables.
+/// Keeps the first row of each key, which is the newest. A read snapshot never needs the older rows, because it keeps
+/// its own tables alive.
 fn newest_only(rows: Rows<'_>) -> Rows<'_> {
     let mut previous: Option<Slice> = None;
     select(rows, move |row| previous.replace(row.key.user_key.clone()).as_ref() != Some(&row.key.user_key))

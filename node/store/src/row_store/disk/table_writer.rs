@@ -23,7 +23,7 @@ const SYNC_BYTES: u64 = 512 << 10;
 
 /// The state that all tables of a tree share.
 pub(super) struct TableFiles {
-    /// The size at which a table ends.
+    /// The size at which a table file is finished and the next one starts.
     pub(super) table_bytes: u64,
     pub(super) skipped_tombstones: SkippedTombstones,
     tree_id: TreeId,
@@ -35,7 +35,7 @@ pub(super) struct TableFiles {
 }
 
 impl TableFiles {
-    /// Takes over from the tree that `lsm-tree` has opened.
+    /// Creates the state that all tables share, from the tree that `lsm-tree` has opened.
     pub(super) fn new(keyspace: LockedKeyspace, opened: &AnyTree, table_bytes: u64) -> Self {
         let version = opened.current_version();
         Self {
@@ -61,7 +61,8 @@ impl TableFiles {
     }
 }
 
-/// Writes rows in ascending order to as many tables as they need. No table spans two sections.
+/// Writes rows in ascending order to as many tables as they need. All keys in a table have the same first byte
+/// (section).
 ///
 /// The tables are durable but marked as deleted, so they disappear unless a manifest that lists them is committed.
 pub(super) struct TableWriter<'a> {
@@ -75,7 +76,7 @@ pub(super) struct TableWriter<'a> {
 
 struct OpenTable {
     writer: lsm_tree::table::Writer,
-    /// A second handle, because the writer does not expose its own.
+    /// A second handle to the table file, because the `lsm-tree` writer does not expose its own.
     file: File,
     path: RemoveOnDrop,
     /// The size of the rows before prefix compression.
@@ -125,7 +126,7 @@ impl<'a> TableWriter<'a> {
         let Some(OpenTable { writer, mut path, .. }) = self.open.take() else { return Ok(()) };
         let (_, checksum) = writer.finish()?.expect("a table is created for its first row");
         let TableFiles { tree_id, cache, descriptors, .. } = self.files;
-        // Filters and indexes are not pinned, so that memory does not grow with the data.
+        // The table's filters and indexes are not pinned in memory, so that memory use does not grow with the data.
         let table = Table::recover(
             path.path.clone(),
             checksum,
@@ -163,7 +164,8 @@ impl OpenTable {
         Ok(Self { writer, file, path, row_bytes: 0, unsynced_bytes: 0, next_sync: Instant::now() })
     }
 
-    /// Syncs the bytes written so far. On a slow disk, skips pieces so that syncs take at most half of the time.
+    /// Syncs the part of the table written so far. On a slow disk, skips some syncs so that syncing takes at most half
+    /// of the time.
     fn sync_piece(&mut self) -> io::Result<()> {
         self.unsynced_bytes = 0;
         let start = Instant::now();
@@ -175,7 +177,7 @@ impl OpenTable {
     }
 }
 
-/// Removes the file of an unfinished table.
+/// A guard that removes the file of an unfinished table when it is dropped.
 struct RemoveOnDrop {
     path: PathBuf,
     is_kept: bool,
@@ -184,7 +186,7 @@ struct RemoveOnDrop {
 impl Drop for RemoveOnDrop {
     fn drop(&mut self) {
         if !self.is_kept {
-            let _ = fs::remove_file(&self.path); // Otherwise removed at the next start.
+            let _ = fs::remove_file(&self.path); // If removing the file fails, the next start removes it.
         }
     }
 }

@@ -32,7 +32,7 @@ fn disk_usage(directory: &Path) -> u64 {
     let size = |path: &Path| match fs::metadata(path) {
         Ok(metadata) if metadata.is_dir() => disk_usage(path),
         Ok(metadata) => metadata.len(),
-        Err(_) => 0, // Deleted in the meantime.
+        Err(_) => 0, // The file was deleted after the directory was listed.
     };
     fs::read_dir(directory).unwrap().map(|entry| size(&entry.unwrap().path())).sum()
 }
@@ -59,7 +59,8 @@ fn a_keyspace_without_its_manifest_pointer_is_kept_for_the_operator() {
     assert_eq!(disk_usage(directory.path()), before);
 }
 
-/// The store keeps some keys for a long time, and a block may be megabytes large.
+/// The store keeps some keys in memory for a long time, so they must not pin their table block, which may be megabytes
+/// large.
 #[test]
 fn a_small_row_does_not_keep_its_block_in_memory() {
     let directory = tempfile::tempdir().unwrap();

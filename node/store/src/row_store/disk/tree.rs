@@ -26,7 +26,8 @@ use crate::row_store::Change;
 const CACHE_BYTES: u64 = 24 << 20;
 /// The maximum number of table files that are kept open for reads. macOS allows a process only 256 files by default.
 const OPEN_TABLES_MAX: usize = if cfg!(target_os = "macos") { 150 } else { 900 };
-/// An appended table bypasses compaction if it has at least this fraction of the usual size.
+/// A table of keys that sort after all existing ones bypasses compaction if it has at least this fraction of the usual
+/// size.
 const APPEND_DIVISOR: u64 = 16;
 
 pub(super) struct Tree {
@@ -36,7 +37,7 @@ pub(super) struct Tree {
 }
 
 struct Committed {
-    /// The manifest that describes the current version.
+    /// The ID of the manifest that lists the tree's current tables.
     manifest_id: u64,
     /// Replaced tables. They are kept here so that a reader never drops the last reference, which deletes a file.
     obsolete: Run,
@@ -45,7 +46,7 @@ struct Committed {
 impl Tree {
     pub(super) fn open(directory: &Path, table_bytes: u64) -> fjall::Result<Self> {
         let keyspace = directory::open(directory)?;
-        // Opening also removes the tables and manifests that an interrupted change left behind.
+        // Opening the tree also removes the tables and manifests that an interrupted change left behind.
         let opened =
             lsm_tree::Config::new(&keyspace.path, SequenceNumberCounter::default(), Default::default())
                 .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
@@ -54,7 +55,8 @@ impl Tree {
                 .index_block_pinning_policy(PinningPolicy::all(false))
                 .open()?;
         let stored = opened.current_version();
-        // Only level 0 may have several runs here. Any other such level joins level 0, with all levels above it.
+        // This build allows several sorted runs only in level 0. If a deeper level has several, it becomes part of
+        // level 0, along with all levels above it.
         let stacked = (1..=LAST_LEVEL).rfind(|&level| stored.level(level).is_some_and(|runs| runs.len() > 1));
         let mut levels = stored
             .iter_levels()
@@ -80,8 +82,9 @@ impl Tree {
 
     /// Adds sorted rows atomically and durably. Calls must not overlap.
     ///
-    /// Rows above the last key of their section go directly to the last level. History grows this way, so most of the
-    /// store's bytes are written only once. Compaction cannot interfere, because it never extends a section.
+    /// Rows above the last key of their section (the keys with the same first byte) go directly to the last level.
+    /// History grows this way, so most of the store's bytes are written only once. Compaction cannot interfere, because
+    /// it never extends a section.
     pub(super) fn ingest(&self, rows: &mut dyn Iterator<Item = Change>) -> lsm_tree::Result<()> {
         let before = self.current();
         let seqno = self.next_seqno();
@@ -110,7 +113,8 @@ impl Tree {
         self.update(|current| Some(current.with_added(0, &level_0).with_added(LAST_LEVEL, &appended)))
     }
 
-    /// Commits the version that `change` derives from the current one. Does nothing if `change` returns `None`.
+    /// Commits the version of the tree that `change` derives from the current one. Does nothing if `change` returns
+    /// `None`.
     pub(super) fn update(&self, change: impl FnOnce(&Version) -> Option<Version>) -> lsm_tree::Result<()> {
         let mut committed = self.lock();
         let Some(next) = change(&self.current()) else { return Ok(()) };
@@ -118,7 +122,7 @@ impl Tree {
         self.commit(&mut committed, next, manifest)
     }
 
-    /// Commits a version that is unrelated to the current one.
+    /// Replaces all tables of the tree by committing a version that is unrelated to the current one.
     pub(super) fn replace(&self, next: Version, manifest: PendingManifest) -> lsm_tree::Result<()> {
         self.commit(&mut self.lock(), next, manifest)
     }
@@ -127,7 +131,7 @@ impl Tree {
     pub(super) fn delete_obsolete_tables(&self) {
         let unread: Run =
             self.lock().obsolete.extract_if(.., |table| Arc::strong_count(table) == 1).collect();
-        drop(unread); // Outside the lock, because deleting files is slow.
+        drop(unread); // Drop the obsolete tables outside the lock, because deleting their files is slow.
     }
 
     fn commit(
@@ -157,7 +161,7 @@ impl Tree {
     }
 }
 
-/// Returns the highest key of the tables that overlap a section.
+/// Returns the highest key of the tables that overlap a section (the keys with the same first byte).
 fn last_key(version: &Version, section: u8) -> Option<&Slice> {
     let section = KeySpan::section(section);
     version.runs().iter().filter_map(|run| section.tables_in(run).last()).map(|table| max_key(table)).max()

@@ -28,12 +28,12 @@ pub(super) type Run = Vec<Arc<Table>>;
 pub(super) struct Version {
     /// The runs of level 0, followed by exactly one run, possibly empty, for each deeper level.
     runs: Vec<Run>,
-    /// Declared last, so that the directory stays locked until the tables have been dropped.
+    /// This field is declared last, so that the directory stays locked until the tables have been dropped.
     files: Arc<TableFiles>,
 }
 
 impl Version {
-    /// Builds a version from the tables of level 0, newest first, and the runs of levels 1 to 6.
+    /// Builds a version of the tree from the tables of level 0, newest first, and the sorted runs of levels 1 to 6.
     pub(super) fn new(
         files: Arc<TableFiles>,
         level_0: impl IntoIterator<Item = Arc<Table>>,
@@ -41,7 +41,7 @@ impl Version {
     ) -> Self {
         let mut runs: Vec<Run> = Vec::new();
         for table in level_0 {
-            // A table goes below every newer table that it overlaps.
+            // In level 0, a table goes into a run below every newer table that it overlaps.
             let span = KeySpan::of(&table);
             let depth = runs.iter().rposition(|run| !span.tables_in(run).is_empty()).map_or(0, |run| run + 1);
             if depth == runs.len() {
@@ -59,21 +59,22 @@ impl Version {
         Self { runs, files }
     }
 
-    /// Returns a version that consists of these tables alone.
+    /// Returns a version of the tree that consists of these tables alone.
     pub(super) fn with_only(&self, tables: Run) -> Self {
         let mut deeper = vec![Run::new(); LAST_LEVEL - 1];
         deeper.push(tables);
         Self::new(Arc::clone(&self.files), [], deeper)
     }
 
-    /// Returns a version in which `replace` has turned each table into any number of tables within the same key range.
+    /// Returns a version of the tree in which `replace` has turned each table into any number of tables within the same
+    /// key range.
     pub(super) fn with_replaced(&self, replace: impl Fn(&Arc<Table>) -> Run) -> Self {
         let level_0 = self.level_0().iter().flatten().flat_map(&replace);
         let deeper = self.deeper().iter().map(|run| run.iter().flat_map(&replace).collect());
         Self::new(Arc::clone(&self.files), level_0, deeper.collect())
     }
 
-    /// Returns a version with more tables in a level. In level 0, they become the newest tables.
+    /// Returns a version of the tree with `tables` added to a level. In level 0, they become the newest tables.
     pub(super) fn with_added(&self, level: usize, tables: &[Arc<Table>]) -> Self {
         let mut level_0: Run = self.level_0().concat();
         let mut deeper = self.deeper().to_vec();
@@ -86,7 +87,7 @@ impl Version {
         &self.files
     }
 
-    /// Returns all runs, newest first.
+    /// Returns all sorted runs of tables, newest first.
     pub(super) fn runs(&self) -> &[Run] {
         &self.runs
     }
@@ -95,12 +96,12 @@ impl Version {
         &self.runs[..self.runs.len() - LAST_LEVEL]
     }
 
-    /// Returns the runs of levels 1 to 6.
+    /// Returns the sorted runs of tables in levels 1 to 6.
     pub(super) fn deeper(&self) -> &[Run] {
         &self.runs[self.runs.len() - LAST_LEVEL..]
     }
 
-    /// Returns the run of a level from 1 to 6.
+    /// Returns the sorted run of tables in a level from 1 to 6.
     pub(super) fn level(&self, level: usize) -> &Run {
         &self.deeper()[level - 1]
     }
@@ -109,7 +110,7 @@ impl Version {
         self.runs.iter().flatten()
     }
 
-    /// Returns whether this version keeps tables on disk that the current version no longer has.
+    /// Returns whether this version of the tree keeps tables on disk that the current version no longer has.
     pub(super) fn has_obsolete_tables(&self) -> bool {
         self.tables().any(|table| table.is_deleted.load(Ordering::Relaxed))
     }

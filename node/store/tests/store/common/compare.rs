@@ -10,7 +10,8 @@ use balsa_store::{
 };
 use bytes::Bytes;
 
-/// Compares the applied leases and locks, taking only published clears into account.
+/// Compares the store's applied leases and locks with the model's. Only clears (delete-all) that have been published
+/// count.
 pub(crate) fn check_leases(store: &Store, model: &Model, cleared: u64) {
     let view = store.reader().view();
     let shown = |at: &LeaseInfo| (at.number, at.ttl_ms, at.deadline_ms, at.kind == LeaseKind::OfKey);
@@ -78,7 +79,7 @@ pub(crate) fn check_view(view: &View, model: &Model) {
     let all = view.range(Bound::Unbounded, Bound::Unbounded, 100, usize::MAX).unwrap();
     assert_eq!(all.items, wanted);
     assert!(!all.more);
-    // In pages of two, each starting after the last key of the previous one.
+    // Read the keys in pages of two, each starting after the last key of the previous page.
     let mut paged = Vec::new();
     let mut from = Bound::Unbounded;
     loop {
@@ -130,7 +131,7 @@ fn check_past(view: &View, model: &Model) {
         }
         back.reverse();
         assert_eq!(back, wanted, "at {revision}, backwards");
-        // A part of them, with and without the keys at its ends.
+        // Read a subrange of the keys, once with inclusive and once with exclusive bounds.
         let (first, last) = (&b"a\0"[..], &b"b"[..]);
         for with_ends in [true, false] {
             let (start, end) = match with_ends {
@@ -160,7 +161,7 @@ fn check_past(view: &View, model: &Model) {
     }
     assert!(matches!(view.get_at(b"a", newest + 1), Err(HistoryError::Future { .. })));
 
-    // All changes in pages of three, and those of one key in pages limited by bytes.
+    // Read all changes in pages of three, and the changes of one key in pages limited by bytes.
     for (only, rows_max, bytes_max) in [(None, 3, usize::MAX), (Some("a"), usize::MAX, 10)] {
         let wanted = |key: &[u8]| only.is_none_or(|only: &str| only.as_bytes() == key);
         let mut found: std::collections::BTreeMap<(u64, Bytes), _> = std::collections::BTreeMap::new();
@@ -168,7 +169,7 @@ fn check_past(view: &View, model: &Model) {
         while after < newest {
             let page = view.changes(after, wanted, rows_max, bytes_max).unwrap();
             assert!(page.through > after, "a page goes further");
-            // All but the last revision fit.
+            // A page of changes must stay within its limits, apart from the changes of its last revision.
             let last = page.items.last().map_or(page.through, |last| last.revision);
             let before = page.items.iter().filter(|change| change.revision < last);
             let bytes: usize = before.clone().map(|change| bytes_of(&change.what)).sum();

@@ -17,22 +17,22 @@ use proptest::prelude::*;
 #[derive(Debug, Clone)]
 #[expect(clippy::large_enum_variant, reason = "a history has few steps")]
 pub(crate) enum Step {
-    /// An entry, this many milliseconds after the last one. A session request refers to its session by its position among
-    /// all sessions ever opened, newest first.
+    /// Apply a log entry, this many milliseconds after the previous one. A session request refers to its session by its
+    /// position among all sessions ever opened, newest first.
     Apply {
         after_ms: u64,
         command: Command,
     },
-    /// An entry that is not a command.
+    /// Apply a log entry that is not a command.
     ApplyEmpty,
     Publish,
     /// Keep a view of the published state, and check that it does not change.
     Hold,
-    /// Freeze the overlay, unless a flush is running.
+    /// Freeze the overlay (memtable), unless a flush is running.
     Rotate,
-    /// Run the flush, and tell the store.
+    /// Run the pending flush, and report its result to the store.
     Flush,
-    /// Run the flush, and lose power before the store is told.
+    /// Run the pending flush, and lose power before its result is reported to the store.
     FlushAndCrash,
     /// Lose power. A flush that was planned does not happen.
     Crash,
@@ -49,7 +49,7 @@ fn any_key() -> impl Strategy<Value = Bytes> {
 fn any_value() -> impl Strategy<Value = Bytes> {
     prop_oneof![
         4 => "[a-z]{0,8}".prop_map(|value| text(&value)),
-        // Too large for a key row, and too large for an arena chunk.
+        // Values can be too large to be stored in a key's row, and too large for a chunk of the memtable's arena.
         1 => (1000usize..20_000, any::<u8>()).prop_map(|(len, byte)| Bytes::from(vec![byte; len])),
     ]
 }
@@ -63,7 +63,7 @@ fn any_condition() -> impl Strategy<Value = Option<Condition>> {
     prop_oneof![3 => Just(None), 1 => kind.prop_map(|kind| Some(Condition { kind: Some(kind) }))]
 }
 
-/// Returns a lease by its position among those granted (0: none), or a time to live.
+/// Generates how a key or lock expires: a lease by its position among those granted (0: none), or a time to live.
 fn any_end() -> impl Strategy<Value = (u64, u64)> {
     prop_oneof![
         6 => Just((0, 0)),

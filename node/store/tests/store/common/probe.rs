@@ -12,15 +12,15 @@ use bytes::Bytes;
 #[derive(Clone)]
 pub(crate) struct Probe {
     row_store: MemoryRows,
-    /// How many more reads succeed. Reading that there are no more rows counts too.
+    /// The number of reads that still succeed before reads start to fail. Reaching the end of a scan counts as a read.
     pub(crate) reads_left: Arc<AtomicI64>,
     /// The bytes of all rows read. A scan that finds nothing counts as one byte.
     pub(crate) read: Arc<AtomicUsize>,
-    /// The largest number of bytes staged at once.
+    /// The largest number of snapshot bytes passed to the row store in one call.
     pub(crate) staged: Arc<AtomicUsize>,
     /// The number of attempted ingestions.
     pub(crate) tried: Arc<AtomicU64>,
-    /// The free space on its disk, in bytes.
+    /// The free disk space that the row store reports, in bytes.
     pub(crate) free: Arc<AtomicU64>,
 }
 

@@ -1,4 +1,4 @@
-//! The production row store as the disk of a rig.
+//! The production row store as the disk of the model-based test rig.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -14,7 +14,8 @@ use super::rig::Disk;
 /// With tables this small, a short history fills several levels, and compaction runs all the time.
 const TABLE_BYTES: u64 = 8 << 10;
 
-/// A crash is a `kill -9`: the next start finds the files as they were at one moment, even during a compaction.
+/// A test disk backed by real files. A crash is a `kill -9`: the next start finds the files as they were at one moment,
+/// even during a compaction.
 pub(crate) struct RealDisk {
     directory: TempDir,
     frozen: Option<TempDir>,
@@ -32,7 +33,7 @@ impl Disk for RealDisk {
     }
 
     fn freeze(&mut self) {
-        // The copy is consistent if no manifest was committed while it was made.
+        // The copy of the directory is consistent if no manifest was committed during the copying.
         while self.frozen.is_none() {
             let (before, copy) = (manifest_pointers(self.directory.path()), temporary_directory());
             copy_directory(self.directory.path(), copy.path()).unwrap();
@@ -49,7 +50,8 @@ impl Disk for RealDisk {
     }
 }
 
-/// Prefers memory, where syncs cost nothing. A `kill -9` does not depend on them.
+/// Creates a temporary directory, preferably in memory, where syncs cost nothing. Surviving a `kill -9` does not depend
+/// on syncs.
 fn temporary_directory() -> TempDir {
     TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).unwrap()
 }

@@ -16,7 +16,7 @@ use balsa_store::row_store::RowStore;
 use balsa_store::{FlushJob, LockStatus, MemoryRows, StagedSnapshot, Store, StoreConfig, View};
 use bytes::Bytes;
 
-/// The storage of a rig, with its behaviour on power failure.
+/// The storage of the test rig, with its behaviour on power failure.
 pub(crate) trait Disk {
     /// Opens the row store, as after a restart.
     fn open(&mut self) -> Arc<dyn RowStore>;
@@ -44,7 +44,7 @@ impl Disk for MemoryDisk {
     }
 }
 
-/// A store with its model, and with another store that never flushes.
+/// A test rig: the store under test, its reference model, and a second store that never flushes.
 pub(crate) struct Rig<D: Disk> {
     config: StoreConfig,
     disk: D,
@@ -54,7 +54,7 @@ pub(crate) struct Rig<D: Disk> {
     pub(crate) model: Model,
     published: Model,
     unflushed: Store,
-    /// The sender of snapshots. It catches up with the log only when it sends one.
+    /// The store that sends snapshots to the store under test. It catches up with the log only when it sends one.
     leader: Store,
     /// A snapshot that has been received, but not installed.
     staged: Option<StagedSnapshot>,
@@ -96,7 +96,8 @@ impl<D: Disk> Rig<D> {
         match step {
             Step::Apply { after_ms, mut command } => {
                 if let Some(RequestId::Session(id)) = &mut command.request {
-                    // A session by its position, or one that never existed.
+                    // Replace the session's position (newest first) with its real number, or with a number that never
+                    // existed.
                     id.session = self.sessions.iter().rev().nth(id.session as usize).copied().unwrap_or(9999);
                 }
                 self.name_leases(&mut command);
@@ -146,7 +147,7 @@ impl<D: Disk> Rig<D> {
         self.check_published();
     }
 
-    /// Applies a command and compares all results.
+    /// Applies a command to the stores and the model, and compares their results.
     pub(crate) fn apply(&mut self, after_ms: u64, command: &Command) -> Reply {
         let time_ms = self.model.time_ms + after_ms;
         let entry = command::stamp(command::encode(command), time_ms);
@@ -187,7 +188,8 @@ impl<D: Disk> Rig<D> {
         self.tokens.iter().copied().chain([index]).map(|token| (token, standing(token))).collect()
     }
 
-    /// Replaces small numbers with the most recent leases and tokens.
+    /// Replaces the command's placeholder numbers with real leases and lock tokens: 1 is the newest, 2 the second
+    /// newest.
     fn name_leases(&self, command: &mut Command) {
         let newest = |of: &[u64], nth: u64| match nth {
             0 => 0,
@@ -265,7 +267,8 @@ impl<D: Disk> Rig<D> {
 
     fn start(&mut self, durable: u64) {
         let store = Store::open(self.disk.open(), self.config.clone()).unwrap();
-        // The replay would hide lost rows. A real log has released the entries that were durable.
+        // Check before replaying the log, because the replay would hide lost rows. A real log has already released the
+        // durable entries.
         assert!(store.applied_index() >= durable, "durable entries are lost");
         self.replay(store);
     }

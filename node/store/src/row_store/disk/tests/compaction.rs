@@ -32,7 +32,7 @@ fn delete(number: u64) -> Change {
     (key(number), None)
 }
 
-/// The pattern of history: each write appends a row and deletes an older one at random.
+/// Imitates the writes to the history table: each write appends a row and deletes an older one at random.
 #[test]
 fn overwritten_values_of_any_size_take_bounded_space() {
     const LIVE_BYTES: usize = 80 * SMALL_TABLE_BYTES as usize;
@@ -162,7 +162,7 @@ fn on_a_full_disk_abandoned_rows_free_space_without_taking_any() {
     assert_eq!(present(&*before), [true, true]);
 }
 
-/// A clear deletes each key with a tombstone, which takes space before it frees any.
+/// A clear (delete-all) deletes each key with a tombstone, which takes disk space before it frees any.
 #[test]
 fn a_nearly_full_disk_has_space_again_after_a_clear() {
     let directory = tempfile::tempdir().unwrap();
@@ -173,7 +173,7 @@ fn a_nearly_full_disk_has_space_again_after_a_clear() {
     };
     let apply = |store: &mut Store, operation| {
         store.apply(store.applied_index() + 1, &command::encode(&Command::of(operation))).unwrap();
-        store.publish(); // Otherwise, readers would keep the files of an old state.
+        store.publish(); // Publish the new state, or readers would keep the files of an old state on disk.
     };
     let flush = |store: &mut Store, mut next: Option<FlushJob>| {
         while let Some(job) = next {

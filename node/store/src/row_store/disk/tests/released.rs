@@ -1,4 +1,5 @@
-//! Directories that pass between this build and released builds, which use fjall for everything.
+//! Upgrade and rollback tests: data directories that pass between this build and released builds, which use the fjall
+//! library for everything.
 
 use fjall::{AbstractTree, Database, Keyspace, PersistMode};
 use lsm_tree::compaction::{Leveled, MoveDown};
@@ -8,7 +9,7 @@ use super::super::directory::{
 };
 use super::*;
 
-/// Makes the same calls to fjall as the row store of `35f9389`.
+/// An imitation of a released build's row store. It makes the same calls to fjall as commit `35f9389`.
 struct Released {
     database: Database,
     pointer: Keyspace,
@@ -17,7 +18,7 @@ struct Released {
 }
 
 impl Released {
-    /// Returns `None` if fjall has deleted the current rows.
+    /// Opens the directory as a released build does. Returns `None` if fjall has deleted the current rows.
     fn open(directory: &Path) -> Option<Self> {
         let database = open_database(directory).unwrap();
         let pointer = database.keyspace(POINTER_KEYSPACE, keyspace_options).unwrap();
@@ -51,7 +52,7 @@ impl Released {
         ingestion.finish().unwrap();
     }
 
-    /// Stages an image in this many parts. Each part takes a sequence number.
+    /// Stages the rows of a snapshot in this many parts. Each part takes one fjall sequence number.
     fn stage(&self, value: u8, parts: usize) -> Keyspace {
         let staged = self.database.keyspace(&rows_name(self.number + 1), keyspace_options).unwrap();
         (0..parts).for_each(|_| Self::ingest(&staged, one_row(value)));
@@ -86,7 +87,8 @@ enum Event {
     KillWhileStaging,
 }
 
-/// Returns the rows that the directory must have, or `None` if the released build lost them on the way.
+/// Runs the events on a released build. Returns the rows that the directory must then have, or `None` if that build
+/// lost them.
 fn run_released(directory: &Path, events: &[Event]) -> Option<Rows> {
     let mut released = Released::create(directory);
     Released::ingest(&released.rows, one_row(0));
@@ -110,7 +112,7 @@ fn run_released(directory: &Path, events: &[Event]) -> Option<Rows> {
     Some(released.all_rows())
 }
 
-/// Confirms the defect that the catalog's repair is for.
+/// Confirms the data loss in released builds that the repair of fjall's catalog guards against.
 #[test]
 fn a_released_build_deletes_its_rows_after_an_aborted_and_an_installed_snapshot() {
     let directory = tempfile::tempdir().unwrap();
@@ -129,10 +131,10 @@ fn every_directory_that_a_released_build_leaves_opens_whole_and_can_go_back() {
         (0..4usize.pow(length))
             .map(move |number| (0..length).map(|at| all[number / 4usize.pow(at) % 4]).collect())
     });
-    // Here, two IDs are reused, and both have had the name of the current rows.
+    // In this sequence, two keyspace IDs are reused, and both have had the name of the keyspace with the current rows.
     let ambiguous = vec![Abort, Abort, Restart, Install, KillWhileStaging];
     for events in exhaustive.chain([ambiguous]) {
-        // In memory if possible, where the many syncs cost nothing.
+        // Put the directory in memory if possible, where the many syncs cost nothing.
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let Some(rows) = run_released(directory.path(), &events) else { continue };
         for _ in 0..2 {
@@ -179,7 +181,7 @@ fn a_torn_pointer_does_not_lose_the_rows() {
     }
 }
 
-/// Each build overwrites and deletes rows that the other one wrote, and compacts its tables.
+/// This build and a released build each overwrite and delete rows that the other wrote, and compact the other's tables.
 #[test]
 fn both_builds_take_turns_on_one_directory() {
     let directory = tempfile::tempdir().unwrap();

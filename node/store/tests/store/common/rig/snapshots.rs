@@ -1,4 +1,4 @@
-//! Snapshots that the rig's own node receives, and restores from a backup.
+//! Test rig actions in which the store under test receives a snapshot, or is restored from a backup.
 
 use balsa_store::Succession;
 
