@@ -39,7 +39,7 @@ pub struct ServeArgs {
     #[command(flatten)]
     pub settings: Settings,
     /// Former name of --client-threads, which takes precedence if both are set
-    // A separate argument, because clap has no aliases for environment variables.
+    // The former name needs its own argument, because clap has no aliases for environment variables.
     #[arg(long, env = "BALSA_DOOR_THREADS", value_name = "N", help_heading = "Deprecated options")]
     #[arg(value_parser = parser::<usize>("door_threads"))]
     pub door_threads: Option<usize>,
@@ -71,7 +71,7 @@ pub enum ConfigError {
         /// The I/O error message.
         why: String,
     },
-    /// The settings file does not contain valid settings.
+    /// The settings file is malformed.
     #[error("the settings file {} is invalid: {why}", path.display())]
     Malformed {
         /// The path of the settings file.
@@ -84,9 +84,9 @@ pub enum ConfigError {
     Setting {
         /// The setting's name.
         setting: &'static str,
-        /// The rejected value.
+        /// The setting's rejected value.
         value: String,
-        /// A description of the allowed values.
+        /// A description of the setting's allowed values.
         right: String,
     },
 }
@@ -367,7 +367,7 @@ impl FromStr for Roles {
     }
 }
 
-/// The slot and peer address of each initial member, ordered by slot. [`Config::complete`] adds missing ports.
+/// The member slot and peer address of each initial member, ordered by slot. [`Config::complete`] adds missing ports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InitialPeers(pub Vec<(u32, String)>);
 
@@ -438,7 +438,7 @@ impl fmt::Display for InitialPeers {
 }
 
 impl Config {
-    /// Returns this node's slot for bootstrap: the `slot` setting, or its entry in `initial_peers`, or 0.
+    /// Returns this node's member slot for bootstrap: the `slot` setting, or its entry in `initial_peers`, or 0.
     pub fn bootstrap_slot(&self) -> u32 {
         let own = self.peer_address();
         let mut initial = self.initial_peers.iter().flat_map(|peers| &peers.0);
@@ -478,8 +478,8 @@ impl Config {
     }
 }
 
-/// Returns the default number of client threads: one per CPU, minus one for the engine. With one or two CPUs it is 0,
-/// and the engine thread serves clients itself.
+/// Returns the default number of client threads: one per CPU, minus one for the Raft engine. With one or two CPUs the
+/// default is 0, and the engine thread serves clients itself.
 fn threads_for_clients(processors: usize) -> usize {
     if processors <= 2 { 0 } else { processors - 1 }
 }

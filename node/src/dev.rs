@@ -17,7 +17,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::{Child, Command};
 
-/// The arguments of `dev`.
+/// The arguments of the `dev` command.
 #[derive(Clone, Debug, Args)]
 pub struct DevArgs {
     /// Number of nodes
@@ -48,7 +48,7 @@ const CERTIFICATES: &str = "ca.crt";
 const PEER_PORTS_ABOVE: u16 = 300;
 /// Offset from a node's client port down to its etcd port, chosen so that the default is etcd's usual 2379.
 const ETCD_PORTS_BELOW: u16 = 3000 - 2379;
-/// Environment variables that only make sense for a single node. The child processes inherit all variables but these.
+/// Environment variables that only make sense for a single node. The child processes inherit all other variables.
 const PER_NODE_VARIABLES: [&str; 4] =
     ["BALSA_ADVERTISE", "BALSA_PEER_ADVERTISE", "BALSA_JOIN", "BALSA_KUBERNETES_STATEFUL_SET"];
 /// Interval between requests for the cluster status while waiting for the first leader.
@@ -56,7 +56,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a node may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Prints a line. If stdout is closed, the nodes keep running.
+/// Prints a line and ignores errors, so that the nodes keep running if stdout is closed.
 macro_rules! say {
     ($($text:tt)*) => {{
         let _ = writeln!(std::io::stdout(), $($text)*);
@@ -247,7 +247,8 @@ fn spawn(program: &Path, arguments: &[String], folder: &Path) -> anyhow::Result<
         .map_err(|error| anyhow!("cannot start {}: {error}", program.display()))
 }
 
-/// Prints the list of nodes once a leader is elected, and reports each node that exits. Fails when all have exited.
+/// Prints the list of nodes once a leader is elected, and reports each node that exits. Fails when all nodes have
+/// exited.
 async fn watch(
     program: &Path,
     nodes: &mut [Node],
@@ -372,7 +373,7 @@ async fn next_end(nodes: &mut [Node]) -> (usize, String) {
 async fn stop(nodes: &mut [Node]) {
     for node in nodes.iter().filter(|node| !node.ended) {
         if let Some(pid) = node.child.id().and_then(|pid| rustix::process::Pid::from_raw(pid.cast_signed())) {
-            // The node may have exited already.
+            // Ignore errors, because the node may have exited already.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
         }
     }
@@ -383,7 +384,7 @@ async fn stop(nodes: &mut [Node]) {
         }
     }
     for node in nodes.iter().filter(|node| !is_in_use(&node.folder)) {
-        // A killed node leaves its PID file behind, and another process may reuse the ID.
+        // Delete the PID file that a killed node leaves behind, because another process may reuse the PID.
         let _ = fs::remove_file(node.folder.join(PID_FILE));
     }
 }

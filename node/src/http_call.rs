@@ -37,7 +37,7 @@ pub enum HttpError {
     /// The response body is incomplete or too large.
     #[error(transparent)]
     Body(Box<dyn std::error::Error + Send + Sync>),
-    /// The timeout elapsed.
+    /// The request timed out.
     #[error("no answer in time")]
     Timeout,
 }

@@ -35,7 +35,8 @@ pub fn start(config: &Config) -> anyhow::Result<()> {
     }
     let is_journal = matches!(config.log_format, LogFormat::Text) && goes_to_journal();
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
-    // Internal errors would be printed to standard error directly, which may block or fail.
+    // Disable the subscriber's internal errors, which it would print to standard error directly, where writing may
+    // block or fail.
     let builder = builder.log_internal_errors(false).with_writer(Lines { is_journal });
     match config.log_format {
         LogFormat::Text if is_journal => builder.with_ansi(false).without_time().with_level(false).init(),
@@ -54,7 +55,7 @@ pub fn write_line(line: impl Into<Vec<u8>>) {
     }
 }
 
-/// Waits briefly for queued lines to be written. Call this before the process exits.
+/// Waits briefly for queued log lines to be written. Call this before the process exits.
 pub fn flush() {
     if let Some(queue) = QUEUE.get() {
         queue.flush();
@@ -64,7 +65,7 @@ pub fn flush() {
 fn start_queue() -> io::Result<()> {
     std::thread::Builder::new().name("balsa-stderr".into()).spawn(|| QUEUE.wait().write_forever())?;
     QUEUE.get_or_init(Queue::default);
-    // A panic aborts the process. The default hook would lose the queued lines, or block instead of aborting.
+    // A panic aborts the process. The default panic hook would lose the queued log lines, or block instead of aborting.
     std::panic::set_hook(Box::new(|panic| {
         write_line(format!("thread '{}' {panic}\n", std::thread::current().name().unwrap_or("<unnamed>")));
         let backtrace = Backtrace::capture();

@@ -103,7 +103,7 @@ fn main() -> ExitCode {
     let code = match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Every message already includes its cause, so printing the source chain would repeat it.
+            // Every error message already includes its cause, so printing the source chain would repeat the cause.
             print_message(&error);
             ExitCode::FAILURE
         }
@@ -140,7 +140,7 @@ fn print_message(what: impl Display) {
 
 fn serve(args: ServeArgs) -> anyhow::Result<()> {
     let unknown = environment::warning(std::env::vars_os());
-    // A misspelled variable may be the reason why the settings are invalid.
+    // A misspelled environment variable may be the reason why the settings are invalid.
     let config = args.load().inspect_err(|_| unknown.iter().for_each(print_message))?;
     logging::start(&config)?;
     if let Some(unknown) = unknown {
@@ -371,7 +371,7 @@ fn run(threads: usize, future: impl Future<Output = anyhow::Result<()>>) -> anyh
         .build();
     let runtime = runtime.map_err(|error| anyhow!("cannot start threads: {error}"))?;
     let outcome = runtime.block_on(future);
-    runtime.shutdown_background(); // do not wait for the remaining tasks
+    runtime.shutdown_background(); // exit without waiting for the runtime's remaining tasks
     outcome
 }
 

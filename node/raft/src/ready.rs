@@ -9,8 +9,8 @@ use crate::types::{Entry, HardState, Index, NodeId, Term};
 use std::fmt;
 use std::sync::Arc;
 
-/// The work that the driver must do as a result of all inputs since the previous `Ready`. An empty field needs no
-/// action.
+/// The work that the driver (the code that runs the Raft core) must do as a result of all inputs since the previous
+/// `Ready`. An empty field needs no action.
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct Ready {
@@ -36,7 +36,7 @@ pub struct Ready {
 }
 
 impl Ready {
-    /// Returns whether there is no work for the driver.
+    /// Returns whether this `Ready` contains no work.
     pub fn is_empty(&self) -> bool {
         self.send.is_empty()
             && self.persist.is_none()
@@ -75,12 +75,12 @@ pub struct Persist {
     pub token: PersistToken,
     /// The new term and vote, if either has changed.
     pub hard_state: Option<HardState>,
-    /// Entries to append. Existing entries at or after the first new index must be truncated first.
+    /// Entries to append to the log. Existing entries at or after the first new index must be truncated first.
     pub entries: Vec<Entry>,
     /// If set, the driver discards its whole log, including entries after the snapshot, and restarts the log at this
     /// snapshot. The snapshot itself is already durable. Any entries to keep are in `entries`.
     pub snapshot: Option<SnapshotMeta>,
-    /// Messages to send after this write is durable.
+    /// Messages to send after this log write is durable.
     pub then_send: Vec<Message>,
 }
 
@@ -95,7 +95,7 @@ pub struct SnapshotMeta {
     pub index: Index,
     /// The term of the last entry that the snapshot includes.
     pub term: Term,
-    /// The membership effective at `index`.
+    /// The cluster membership in effect at the snapshot's index.
     pub membership: Arc<Membership>,
 }
 
@@ -106,7 +106,7 @@ pub struct ReadId(pub u64);
 /// A read for which a quorum of voters confirmed this node's leadership after the read arrived (ReadIndex, thesis 6.4).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadConfirmed {
-    /// The ID that the driver gave the read.
+    /// The ID that the caller chose when it started the read.
     pub id: ReadId,
     /// The read index: the state machine must apply this index before it serves the read.
     pub index: Index,

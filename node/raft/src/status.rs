@@ -30,9 +30,9 @@ pub struct Status {
     pub leader: Option<NodeId>,
     /// The candidate that this node voted for in the current term, if any.
     pub vote: Option<NodeId>,
-    /// The highest index known to be committed.
+    /// The highest log index known to be committed.
     pub commit: Index,
-    /// The highest index that the driver has reported as applied.
+    /// The highest log index that has been reported as applied to the state machine.
     pub applied: Index,
     /// The index of the last log entry.
     pub last: Index,
@@ -70,7 +70,7 @@ pub struct PeerStatus {
 /// The mode in which the leader replicates to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum PeerState {
-    /// The leader sends one append at a time to find where the logs match.
+    /// The leader sends one append at a time to find where the peer's log matches its own.
     Probe,
     /// The leader pipelines appends without waiting for responses.
     Replicate,

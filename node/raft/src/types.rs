@@ -55,13 +55,13 @@ print_as_number!(NodeId, "{:x}");
 print_as_number!(Term, "{}");
 print_as_number!(Index, "{}");
 
-/// The type of a log entry. The core does not interpret the payload of a command.
+/// The type of a log entry. The Raft core does not interpret the payload of a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum EntryKind {
     /// An empty entry that every new leader appends. Committing it also commits all entries of earlier terms (thesis
     /// 3.6.2, 6.4).
     Noop,
-    /// Opaque bytes for the state machine.
+    /// A command for the state machine, whose bytes are opaque to Raft.
     Command,
     /// A membership change, which takes effect when it is appended. The payload is an encoded
     /// [`crate::membership::Membership`].
@@ -77,12 +77,12 @@ pub struct Entry {
     pub term: Term,
     /// The entry's type.
     pub kind: EntryKind,
-    /// The payload. The log, the peer connections and the store share it without copying.
+    /// The entry's payload. The log, the peer connections and the store share it without copying.
     pub data: Bytes,
 }
 
 impl Entry {
-    /// The fixed number of bytes that size limits charge for each entry, in addition to its payload.
+    /// The fixed number of bytes that size limits charge for each log entry, in addition to its payload.
     pub const OVERHEAD_BYTES: usize = 32;
 
     /// Returns the size that counts toward size limits: the payload plus a fixed overhead, in bytes.

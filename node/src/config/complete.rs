@@ -67,7 +67,8 @@ fn api_of_this_pod() -> Option<String> {
 /// Normalizes a log filter: separates its directives with commas, and translates level names such as `warning`.
 fn log_filter(text: &str) -> String {
     if text.contains('[') {
-        return text.to_owned(); // A span filter can contain any character, so it must not be split.
+        // A log filter with a `tracing` span directive can contain any character, so it must not be split.
+        return text.to_owned();
     }
     let separates = |c: char| matches!(c, ',' | ';') || c.is_whitespace();
     let parts = text.split(separates).filter(|part| !part.is_empty()).map(|part| {

@@ -78,7 +78,7 @@ fn hint(text: &str, error: &serde_json::Error) -> &'static str {
     let line = text.lines().nth(error.line().saturating_sub(1)).unwrap_or_default();
     let before = line.char_indices().nth(error.column().saturating_sub(1)).map_or(line.len(), |(at, _)| at);
     if error.is_data() {
-        "" // valid JSON of the wrong type
+        "" // no syntax hint for valid JSON of the wrong type
     } else if !text.trim_start().starts_with('{') {
         "; the file must be JSON, as in {\"listen\": \"127.0.0.1:3000\"}, not YAML, TOML or a list of variables"
     } else if line[before..].starts_with(['/', '#']) {
@@ -136,7 +136,7 @@ pub(super) fn setting(name: &str) -> Result<&'static str, FieldError> {
     let plain = |name: &str| name.replace(['-', '_', '.', ' '], "").to_lowercase();
     let (settings, wanted) = (Settings::NAMES, plain(name));
     let wanted = wanted.strip_prefix("balsa").unwrap_or(&wanted);
-    // Released settings files use this former name.
+    // Existing settings files use `door_threads`, the former name of `client_threads`.
     let wanted = if wanted == "doorthreads" { "clientthreads" } else { wanted };
     let found = settings.iter().find(|setting| plain(setting) == wanted);
     found.copied().ok_or_else(|| {

@@ -58,7 +58,8 @@ impl Config {
                 })?;
                 let slot = self.bootstrap_slot();
                 if self.kubernetes_stateful_set.is_some() {
-                    return Ok(()); // A Pod whose slot is not in `initial_peers` joins the cluster after bootstrap.
+                    // A Pod whose member slot is not in `initial_peers` joins the cluster after bootstrap.
+                    return Ok(());
                 }
                 require(peers.0.iter().any(|(founder, _)| *founder == slot), "slot", slot, || {
                     format!(

@@ -55,14 +55,15 @@ pub fn without_empty_variables(command: Command) -> Command {
             std::env::var_os(name).is_some_and(|text| text.to_str().is_some_and(|text| bare(text).is_empty()))
         };
         match argument.get_env().filter(is_empty).map(|name| format!("{}=", name.display())) {
-            // Point the argument at `NAME=`, which cannot be a variable's name but looks the same in `--help`.
+            // To ignore an empty variable, make clap read `NAME=` instead, which cannot be a variable's name but looks
+            // the same in `--help`.
             Some(name) => argument.env(&*name.leak()).hide_env_values(true),
             None => argument,
         }
     })
 }
 
-/// Strips surrounding whitespace and quotes.
+/// Strips whitespace and quotes around a setting's value.
 pub(super) fn bare(text: &str) -> &str {
     let text = text.trim();
     let quoted = ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote));

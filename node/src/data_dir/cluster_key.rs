@@ -30,12 +30,12 @@ pub fn read(path: &Path) -> Result<(Vec<u8>, ClusterKeys), KeyFileError> {
     Ok((file, keys))
 }
 
-/// Returns the path of the key's copy in the data directory `folder`, if the copy exists.
+/// Returns the path of the cluster key's copy in the data directory `folder`, if the copy exists.
 pub fn copy_in(folder: &Path) -> Option<PathBuf> {
     Some(folder.join(COPY)).filter(|copy| copy.exists())
 }
 
-/// Saves a copy of the key file atomically and durably, readable only by this user.
+/// Saves a copy of the cluster key file atomically and durably, readable only by this user.
 pub fn save(folder: &DiskDir, file: &[u8]) -> io::Result<()> {
     let (path, new) = (folder.path.join(COPY), folder.path.join(format!("{COPY}.new")));
     let _ = fs::remove_file(&new); // a crash may have left this temporary file behind

@@ -21,13 +21,14 @@ pub struct Identity {
     pub cluster: Option<ClusterId>,
     /// This node's ID.
     pub node: NodeId,
-    /// The node's slot, or `None` if it is joining and lets the cluster assign one.
+    /// The node's member slot, or `None` if it is joining and lets the cluster assign one.
     pub slot: Option<u32>,
     /// The cluster's initial members if this node took part in bootstrap; empty if it joined later.
     pub founders: Vec<InitialMember>,
-    /// Whether this node proposed the bootstrap.
+    /// Whether this node proposed the cluster's bootstrap to the other initial members.
     pub proposer: bool,
-    /// Whether bootstrap is complete. The proposer sets this once all initial members have created their logs.
+    /// Whether bootstrap is complete. The node that proposed the bootstrap sets this once all initial members have
+    /// created their logs.
     pub founded: bool,
     /// Whether the node has created its log, and so may have voted or acknowledged entries. If that log is lost, this
     /// identity must never be used again.
@@ -65,9 +66,9 @@ impl Identity {
 /// An initial member of a cluster, as listed in the bootstrap proposal.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InitialMember {
-    /// The member's slot.
+    /// The member's slot, the number of its position in the cluster.
     pub slot: u32,
-    /// The node ID that the proposer generated for the member.
+    /// The node ID that the proposer of the bootstrap generated for the member.
     #[serde(with = "hex_id")]
     pub node: u64,
     /// The member's peer address, as `host:port`.
@@ -80,7 +81,7 @@ pub enum IdentityError {
     /// A disk operation failed.
     #[error("{FILE} cannot be read or written: {0}")]
     Io(#[from] io::Error),
-    /// The file is corrupt or has an unknown format.
+    /// The identity file is corrupt or has an unknown format.
     #[error(
         "{FILE} is damaged ({0}), so the node does not know its identity. Restore the file, or move the data directory away so \
          that the node joins again under a new identity"
@@ -134,7 +135,7 @@ pub fn load(folder: &DiskDir) -> Result<Option<Identity>, IdentityError> {
     }))
 }
 
-/// Saves the identity atomically. It is durable when this returns.
+/// Saves the node's identity atomically. It is durable when this returns.
 pub fn save(folder: &DiskDir, identity: &Identity) -> Result<(), IdentityError> {
     let stored = Stored {
         format: FORMAT,

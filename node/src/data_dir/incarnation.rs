@@ -9,10 +9,11 @@ use balsa_log::durable_file;
 use std::io;
 
 const FILE: &str = "incarnation";
-/// Largest incarnation number. A request ID is the incarnation shifted left by 12 bits, and must fit into 64 bits.
+/// Largest incarnation number (the number that identifies one start of a node). A request ID is the incarnation shifted
+/// left by 12 bits, and must fit into 64 bits.
 const MAX: u64 = (1 << 52) - 1;
-/// Minimum increase between two starts. A process that sends more than 2^12 requests uses the request IDs of the
-/// incarnations after its own, so the next start must skip those.
+/// Minimum increase of the incarnation number between two starts. A process that sends more than 2^12 requests uses the
+/// request IDs of the incarnations after its own, so the next start must skip those incarnations.
 const APART: u64 = 1 << 20;
 
 /// Returns the incarnation number for a start at `now_us` (microseconds since the Unix epoch), and stores it durably.

@@ -19,7 +19,8 @@ pub fn record(folder: &DiskDir, at: SystemTime) {
     }
 }
 
-/// Returns the last recorded time, or the Unix epoch if there is none.
+/// Returns the last time at which the store on disk was recorded as up to date, or the Unix epoch if there is no
+/// record.
 pub fn read(folder: &DiskDir) -> SystemTime {
     let bytes = durable_file::read(folder, FILE).ok().flatten().unwrap_or_default();
     let since_1970_ms = String::from_utf8(bytes).ok().and_then(|text| text.strip_suffix('\n')?.parse().ok());

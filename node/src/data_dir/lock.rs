@@ -32,7 +32,7 @@ pub struct DataDirLock {
 /// An error from locking a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// Another process holds the lock.
+    /// Another process holds the data directory's lock.
     #[error("another process holds the data directory")]
     Held,
     /// The path cannot be used as a data directory.
@@ -52,7 +52,8 @@ impl DataDirLock {
             folder: folder.to_owned(),
             why: match error.kind() {
                 _ if folder.is_file() => "it is a file".into(),
-                // In a container, the usual cause is a volume that another user owns, so report the user ID.
+                // In a container, the usual cause of a permission error is a volume that another user owns, so report
+                // the user ID.
                 io::ErrorKind::PermissionDenied => {
                     format!("{error}; this process runs as user {}", rustix::process::geteuid())
                 }

@@ -18,12 +18,13 @@ use balsa_engine::boot;
 use balsa_log::DiskDir;
 use balsa_raft::NodeId;
 
-/// Name prefix of a directory with set-aside data. The removed member's node ID follows.
+/// Name prefix of a directory that holds a removed member's old data. The member's node ID follows the prefix.
 pub const PREFIX: &str = "removed-";
 /// Name of the store's subdirectory.
 const STATE: &str = "state";
 
-/// Sets aside the data of the member `removed`, and returns the new identity under which the node rejoins.
+/// Moves the data of the member `removed` into a subdirectory, and returns the new identity under which the node
+/// rejoins.
 pub fn set_aside(folder: &DiskDir, removed: &Identity, new_id: u64) -> Result<Identity, IdentityError> {
     move_data(folder, removed)?;
     let (disk, kept) = (&folder.disk, kept_in(folder, removed.node));

@@ -1,4 +1,4 @@
-//! The state of a call: the request context, and the conventions that all of etcd's methods share.
+//! The state of an etcd API call: the request context, and the conventions that all of etcd's methods share.
 
 use super::error::EtcdError;
 use super::messages::ResponseHeader;
@@ -10,9 +10,9 @@ use balsa_store::command::{CommandResult, EtcdTxn, Operation};
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The metadata key in which etcd's clients send their token.
+/// The gRPC metadata key in which etcd's clients send their authentication token.
 const TOKEN: HeaderName = HeaderName::from_static("token");
-/// The metadata key that `WithRequireLeader` sets.
+/// The gRPC metadata key that the etcd client's `WithRequireLeader` option sets.
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
 /// Reads a request's credentials. etcd's clients send the token without a scheme, in `token` or in `Authorization`.
@@ -30,13 +30,13 @@ pub(super) fn needs_leader(headers: &HeaderMap) -> bool {
     headers.get(HAS_LEADER).is_some_and(|value| value == "true")
 }
 
-/// Describes a finished call to the service. `path` is the method's name or its gateway path.
+/// Summarizes a finished call for the metrics and logs. `path` is the gRPC method's name or its JSON gateway path.
 pub(super) fn summary<'a>(path: &'static str, error: Option<&'a EtcdError>) -> RequestSummary<'a> {
     let status = error.map_or(200, |error| error.http_status().as_u16());
     RequestSummary { method: "POST", route: path, path, status, error: error.map(|error| &*error.report) }
 }
 
-/// A unary call, a stream, or one request on a stream.
+/// An etcd API call: a unary call, a stream, or one request on a stream.
 pub(super) struct Call {
     pub(super) context: RequestContext,
     /// The offset between the client port and the etcd port, which must be the same on every member.
@@ -56,14 +56,14 @@ impl Call {
         Call::new(self.context.next_request(), self.port_offset, self.needs_leader)
     }
 
-    /// Records a request on a stream in the metrics and logs. The router does this for the call as a whole.
+    /// Records one request of a stream in the metrics and logs. The router records the stream as a whole.
     pub(super) fn finish(&self, path: &'static str, error: Option<&EtcdError>) {
         // A message on a stream has no headers that could carry `Server-Timing`.
         let _: Option<HeaderValue> =
             self.context.service.finish_request(&self.context.trace, &summary(path, error));
     }
 
-    /// Returns whether the call may have changed anything.
+    /// Returns whether the call may have changed the store.
     pub(super) fn has_written(&self) -> bool {
         self.has_written.load(Ordering::Relaxed)
     }
@@ -79,7 +79,7 @@ impl Call {
         })
     }
 
-    /// Makes sure that the store has a revision, because etcd's clients take 0 for "unknown".
+    /// Ensures that the store's revision is above 0, because etcd's clients take revision 0 for "unknown".
     pub(super) async fn ensure_revision(&self) -> Result<(), EtcdError> {
         if self.context.view().revision() == 0 {
             let first = EtcdTxn { revision_min: 1, ..EtcdTxn::default() };
@@ -89,7 +89,7 @@ impl Call {
         Ok(())
     }
 
-    /// Returns the state for a linearizable read, if the caller passes `may`.
+    /// Returns a view of the store for a linearizable read, if the caller passes the permission check `may`.
     pub(super) async fn linearizable_view(
         &self,
         may: impl Fn(&Caller) -> Result<(), AccessError>,
@@ -97,7 +97,7 @@ impl Call {
         self.read_view(Consistency::Linearizable, may).await
     }
 
-    /// Returns the state for a read, if the caller passes `may`.
+    /// Returns a view of the store for a read, if the caller passes the permission check `may`.
     pub(super) async fn read_view(
         &self,
         consistency: Consistency,
@@ -108,7 +108,7 @@ impl Call {
         Ok(self.context.view_if(may)?)
     }
 
-    /// Admits and executes a write whose request has `size` bytes.
+    /// Passes a write through admission control and executes it. `size` is the request's size in bytes.
     pub(super) async fn apply(&self, operation: Operation, size: usize) -> Result<CommandResult, EtcdError> {
         self.ensure_revision().await?;
         let _permit = self.context.admit(size)?;

@@ -1,4 +1,5 @@
-//! Connections: HTTP/2 for gRPC, HTTP/1.1 for the gateway, both with or without TLS on the same port.
+//! Client connections of the etcd API: HTTP/2 for gRPC and HTTP/1.1 for the JSON gateway, both with or without TLS on
+//! the same port.
 
 use super::delayed_acks::DelayedAcks;
 use super::router::{Client, Router, router};
@@ -22,27 +23,30 @@ use tokio::net::TcpListener;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// The most concurrent calls on a connection. Clients multiplex everything on a single one.
+/// Maximum number of concurrent gRPC calls on a connection. Clients multiplex all their calls on one connection.
 const STREAMS_MAX: u32 = 16_384;
-/// How many calls a client may cancel before they are accepted. More close its connection.
+/// Maximum number of calls that a client may cancel before the server has accepted them. A client that cancels more is
+/// disconnected.
 const RESETS_MAX: usize = 4_096;
-/// The flow control window of a call, in bytes.
+/// The HTTP/2 flow control window of one gRPC call, in bytes.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// The flow control window of a connection, in bytes.
+/// The HTTP/2 flow control window of a connection, in bytes.
 ///
-/// h2 charges almost 256 bytes for each small DATA frame that it buffers, and closes the connection (`too_many_data_frames`) when
-/// that exceeds half of this window. A burst of keep-alives or watch requests must be stopped by the stream's window first, so
-/// the budget has to cover a full stream window of the smallest request, which takes 7 bytes.
+/// h2 charges almost 256 bytes for each small DATA frame that it buffers, and closes the connection
+/// (`too_many_data_frames`) when the total exceeds half of this window. A burst of keep-alives or watch requests must
+/// be stopped by the stream's window first, so the connection's window has to cover the charge for a full stream window
+/// of the smallest request, which takes 7 bytes.
 const CONNECTION_WINDOW_BYTES: u32 = 2 * 256 * (STREAM_WINDOW_BYTES / 7);
-/// How often an idle client is pinged.
+/// Interval between HTTP/2 pings to an idle client.
 const PING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a client may take to acknowledge a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often a client's certificate is verified again. It may have expired, or its CA may have been removed.
+/// Interval at which a connected client's certificate is verified again, because the certificate may have expired or
+/// its CA may have been removed.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Serves the etcd API on `listener` until `shutdown` resolves and the calls in flight have finished. `port_offset` is its port
-/// minus the port of the HTTP API.
+/// Serves the etcd API on `listener` until `shutdown` resolves and the calls in flight have finished. `port_offset` is
+/// the etcd port minus the port of the HTTP API.
 pub async fn serve(
     listener: TcpListener,
     service: Arc<Service>,
@@ -51,7 +55,7 @@ pub async fn serve(
     shutdown: impl Future<Output = ()>,
 ) {
     let mut builder = auto::Builder::new(SpawnExecutor(Arc::clone(&spawn)));
-    // This timeout starts at the end of the previous response.
+    // Hyper's header timeout starts at the end of the previous response, so it serves as the idle timeout.
     builder.http1().timer(TokioTimer::new()).header_read_timeout(service.connection_limits.idle_timeout);
     builder
         .http2()
@@ -96,7 +100,7 @@ impl ConnectionHandler for EtcdApi {
         let limits = &self.service.connection_limits;
         let certificates = stream.certificates().to_vec();
         let certificate_name = || self.service.tls.as_ref()?.name_in(&certificates);
-        // Other nodes do not use this port, so the cluster key grants nothing here.
+        // Other nodes do not use the etcd port, so the cluster key grants no permissions on it.
         let connection = ConnectionInfo { node_key: None, ..stream.info() };
         let client = Client { connection, certificate_name: certificate_name().map(Into::into) };
         let is_certified = client.certificate_name.is_some();
@@ -133,7 +137,8 @@ impl ConnectionHandler for EtcdApi {
             sleep(limits.idle_timeout).await;
             !is_used.load(Ordering::Relaxed)
         };
-        // GOAWAY cannot lose a request, so HTTP/2 clients are sent elsewhere at once. HTTP/1.1 waits for the drain.
+        // GOAWAY cannot lose a request, so HTTP/2 clients are sent to other nodes as soon as shutdown begins. HTTP/1.1
+        // connections stay open until the node drains.
         let mut leaving = state.clone();
         let http2_leaves = async {
             is_http2.notified().await;

@@ -9,23 +9,23 @@ use hyper::StatusCode;
 use serde::Serialize;
 use tonic::{Code, Status};
 
-/// A gRPC status, which the gateway writes as JSON.
+/// An error of the etcd API: a gRPC status, which the JSON gateway writes as JSON.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct EtcdError {
     pub(super) code: Code,
-    /// The message, which clients compare verbatim.
+    /// The error message, which etcd's clients compare verbatim.
     pub(super) message: String,
-    /// The report for the metrics and the logs. Boxed to keep results small.
+    /// The error report for the metrics and the logs. Boxed to keep `Result`s small.
     pub(super) report: Box<ErrorReport>,
 }
 
 impl EtcdError {
-    /// Creates an error with one of etcd's messages.
+    /// Creates an error with one of etcd's own messages, adding the prefix `etcdserver: `.
     pub(super) fn new(code: Code, message: &str) -> EtcdError {
         EtcdError::plain(code, format!("etcdserver: {message}"))
     }
 
-    /// Creates an error with any message.
+    /// Creates an error whose message is used as given, without etcd's prefix.
     pub(super) fn plain(code: Code, message: impl ToString) -> EtcdError {
         EtcdError { code, message: message.to_string(), report: Box::default() }
     }
@@ -48,8 +48,8 @@ impl EtcdError {
     }
 
     /// Adapts the error to a watch stream. After a transient error, the client should resume its watches on another
-    /// node. But any message other than "server stopped" ends them for good, so "no leader" is only sent to a client
-    /// that `needs_leader`.
+    /// node. But any message other than "server stopped" ends the watches for good, so "no leader" is only sent to a
+    /// client that `needs_leader`.
     pub(super) fn for_watches(self, needs_leader: bool) -> EtcdError {
         let keep = !self.is_transient() || (needs_leader && self == EtcdError::no_leader());
         if keep { self } else { EtcdError { report: self.report, ..EtcdError::stopped() } }
@@ -81,7 +81,7 @@ impl EtcdError {
         Error::UnexpectedReply.into()
     }
 
-    /// Converts the result of a command that the store rejected.
+    /// Converts the result of a command that the store rejected into an etcd error.
     pub(super) fn from_reply(answer: CommandResult) -> EtcdError {
         match answer {
             CommandResult::NoLease(_) => EtcdError::no_lease(),
@@ -127,7 +127,8 @@ impl From<EtcdTxnError> for EtcdError {
     }
 }
 
-/// Clients retry reads that fail with `Unavailable`. Where etcd has no message for an error, Balsa's own is used.
+/// etcd's clients retry reads that fail with `Unavailable`. Where etcd has no message for an error, Balsa's own is
+/// used.
 impl From<Error> for EtcdError {
     fn from(error: Error) -> EtcdError {
         let unavailable = |why: &Unavailable| match why {
@@ -182,7 +183,7 @@ impl From<EtcdError> for Status {
 }
 
 impl EtcdError {
-    /// Returns the equivalent HTTP status.
+    /// Returns the HTTP status that corresponds to the error's gRPC code.
     pub(super) fn http_status(&self) -> StatusCode {
         match self.code {
             Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
@@ -196,14 +197,14 @@ impl EtcdError {
         }
     }
 
-    /// Returns the error as the gateway writes it.
+    /// Returns the error as the JSON gateway writes it.
     pub(super) fn to_json(&self) -> ErrorBody {
         let detail = self.report.denied.as_ref().map(ToString::to_string);
         ErrorBody { code: self.code as i32, detail, message: self.message.clone() }
     }
 }
 
-/// The gateway's representation of an error.
+/// The JSON gateway's representation of an error.
 #[derive(Serialize)]
 pub(super) struct ErrorBody {
     code: i32,

@@ -1,4 +1,4 @@
-//! Health checks, by gRPC and by plain HTTP. They need no authentication.
+//! The health checks of the etcd API, over gRPC and plain HTTP. They need no authentication.
 
 use super::call::Call;
 use super::error::EtcdError;
@@ -13,33 +13,34 @@ use std::sync::Arc;
 use tonic::Code;
 
 const SERVING: i32 = 1;
-/// The parameter with which `/health` skips the quorum check.
+/// The query parameter that makes `/health` skip the quorum check.
 const SERIALIZABLE: &str = "serializable=true";
 
-/// The body of `/health`.
+/// The response body of `/health`.
 #[derive(Serialize)]
 struct Health {
     health: &'static str,
     reason: String,
 }
 
-/// `grpc.health.v1.Health/Check`: the same checks as `/readyz`.
+/// Handles `grpc.health.v1.Health/Check`, which runs the same checks as `/readyz`.
 pub(super) async fn check(call: Arc<Call>, _: Empty) -> Result<HealthCheckResponse, EtcdError> {
     check_ready(&call.context).await?;
     Ok(HealthCheckResponse { status: SERVING })
 }
 
-/// `GET /livez`.
+/// Handles `GET /livez`, the liveness probe.
 pub(super) async fn live(State(service): State<Arc<Service>>) -> impl IntoResponse {
     plain_text(service.check_alive().map_err(EtcdError::from))
 }
 
-/// `GET /readyz`.
+/// Handles `GET /readyz`, the readiness probe.
 pub(super) async fn ready(State(service): State<Arc<Service>>) -> impl IntoResponse {
     plain_text(check_ready(&probe_context(service)).await)
 }
 
-/// `GET /health`: checks liveness, free space and the quorum. Liveness probes skip the last two with parameters.
+/// Handles `GET /health`: checks liveness, free space and the quorum. Liveness probes skip the last two checks with
+/// query parameters.
 pub(super) async fn health(
     State(service): State<Arc<Service>>,
     RawQuery(query): RawQuery,

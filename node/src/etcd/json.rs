@@ -7,15 +7,15 @@ use serde_json::Value;
 use std::fmt::Display;
 use std::str::FromStr;
 
-/// Fields whose names in the protocol have capitals.
+/// The fields whose names contain capital letters in etcd's protocol.
 const CAPITALISED: [&str; 7] = ["ID", "TTL", "memberID", "targetID", "peerURLs", "clientURLs", "isLearner"];
 
-/// Whether a field is left out.
+/// Returns whether a field has its default value, and is therefore omitted from the JSON.
 pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Reads a message. An empty text is an empty message.
+/// Parses a message from JSON. Empty input gives an empty message.
 pub(super) fn read<T: DeserializeOwned + Default>(text: &[u8]) -> Result<T, serde_json::Error> {
     if text.trim_ascii().is_empty() {
         return Ok(T::default());
@@ -23,7 +23,7 @@ pub(super) fn read<T: DeserializeOwned + Default>(text: &[u8]) -> Result<T, serd
     serde_json::from_value(in_snake_case(serde_json::from_slice(text)?))
 }
 
-/// Reads any number of messages, one after another.
+/// Parses any number of concatenated JSON messages.
 pub(super) fn read_many<T: DeserializeOwned>(text: &[u8]) -> Result<Vec<T>, serde_json::Error> {
     let values = serde_json::Deserializer::from_slice(text).into_iter();
     values.map(|value| serde_json::from_value(in_snake_case(value?))).collect()
@@ -54,7 +54,7 @@ fn snake(name: &str) -> String {
     snake
 }
 
-/// A number, or its digits as a string.
+/// A number in JSON, written either as a number or as a string of digits.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Digits<T> {
@@ -73,7 +73,7 @@ impl<T: FromStr> Digits<T> {
     }
 }
 
-/// 64-bit numbers.
+/// Serde adapter for 64-bit numbers, which are written as JSON strings.
 pub(super) mod number {
     use super::*;
 
@@ -93,7 +93,7 @@ pub(super) mod number {
     }
 }
 
-/// 64-bit numbers that may be absent.
+/// Serde adapter for optional 64-bit numbers.
 pub(super) mod maybe_number {
     use super::*;
 
@@ -127,7 +127,7 @@ fn decode_base64<E: serde::de::Error>(text: &str) -> Result<::bytes::Bytes, E> {
         .ok_or_else(|| E::custom("keys and values must be base64"))
 }
 
-/// Bytes.
+/// Serde adapter for byte strings, which are written as base64.
 pub(super) mod bytes {
     use super::*;
 
@@ -145,7 +145,7 @@ pub(super) mod bytes {
     }
 }
 
-/// Bytes that may be absent.
+/// Serde adapter for optional byte strings.
 pub(super) mod maybe_bytes {
     use super::*;
 
@@ -163,7 +163,7 @@ pub(super) mod maybe_bytes {
     }
 }
 
-/// Lists of bytes.
+/// Serde adapter for lists of byte strings.
 pub(super) mod many_bytes {
     use super::*;
 
@@ -189,7 +189,7 @@ enum EnumValue {
     Name(String),
 }
 
-/// The number of a name.
+/// Returns the number of an enum value that is given by number or by name.
 fn number_of<E: serde::de::Error>(value: EnumValue, names: &[&str]) -> Result<i32, E> {
     match value {
         EnumValue::Number(number) => Ok(number),
@@ -200,17 +200,17 @@ fn number_of<E: serde::de::Error>(value: EnumValue, names: &[&str]) -> Result<i3
     }
 }
 
-/// Reads a number or its name.
+/// Deserializes an enum value from its number or its name.
 pub(super) fn read_name<'de, D: Deserializer<'de>>(from: D, names: &[&str]) -> Result<i32, D::Error> {
     number_of(EnumValue::deserialize(from)?, names)
 }
 
-/// Reads numbers or their names.
+/// Deserializes a list of enum values from their numbers or names.
 pub(super) fn read_names<'de, D: Deserializer<'de>>(from: D, names: &[&str]) -> Result<Vec<i32>, D::Error> {
     Vec::<EnumValue>::deserialize(from)?.into_iter().map(|value| number_of(value, names)).collect()
 }
 
-/// The name of a number; without a name, its digits.
+/// Returns the name of an enum value, or its number as text if the value has no name.
 pub(super) fn name_of(number: i32, names: &[&str]) -> String {
     let name = usize::try_from(number).ok().and_then(|at| names.get(at));
     name.map_or_else(|| number.to_string(), |name| (*name).to_owned())
@@ -234,7 +234,7 @@ macro_rules! names {
                 json::read_name(from, NAMES)
             }
 
-            /// Lists of them.
+            /// Serde adapter for lists of this enum's values.
             pub(super) mod many {
                 use super::{NAMES, json};
 

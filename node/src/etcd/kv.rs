@@ -1,4 +1,4 @@
-//! The KV service. Reads, writes and transactions are all translated into the store's [`EtcdTxn`].
+//! etcd's KV service. Reads, writes and transactions are all translated into the store's [`EtcdTxn`].
 
 use super::call::Call;
 use super::error::EtcdError;
@@ -19,10 +19,10 @@ use prost::Message;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The largest request, in bytes.
+/// Maximum size of a KV request, in bytes.
 const REQUEST_BYTES_MAX: usize = 1536 * 1024;
 
-/// Reads keys.
+/// Handles etcd's `Range`, which reads a key or a range of keys.
 pub(super) async fn range(call: Arc<Call>, request: RangeRequest) -> Result<RangeResponse, EtcdError> {
     let steps = EtcdTxn::of([EtcdOpKind::Read(select(&request)?)]);
     let (revision, result) = read(&call, steps, request.serializable).await?;
@@ -37,7 +37,7 @@ pub(super) async fn range(call: Arc<Call>, request: RangeRequest) -> Result<Rang
     }
 }
 
-/// Runs an operation that only reads.
+/// Runs a read-only KV operation.
 async fn read(call: &Call, steps: EtcdTxn, is_stale: bool) -> Result<(u64, EtcdOpResultKind), EtcdError> {
     let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
     let view = call.read_view(consistency, |caller| caller.check_steps(&steps)).await?;
@@ -51,17 +51,17 @@ async fn read(call: &Call, steps: EtcdTxn, is_stale: bool) -> Result<(u64, EtcdO
     }?)
 }
 
-/// Returns the revision and the result of the only operation.
+/// Returns the revision and the result of a transaction that has exactly one operation.
 fn single_result(done: EtcdTxnDone) -> Result<(u64, EtcdOpResultKind), EtcdError> {
     let result = done.results.into_iter().next().and_then(|result| result.kind);
     Ok((done.revision, result.ok_or_else(EtcdError::unexpected_reply)?))
 }
 
-/// Sets a key.
+/// Handles etcd's `Put`, which sets a key's value.
 pub(super) async fn put(call: Arc<Call>, request: PutRequest) -> Result<PutResponse, EtcdError> {
     let (size, lease) = (request.encoded_len(), lease_of_id(request.lease));
     let put = write(&call, EtcdTxn::of([EtcdOpKind::Put(step_put(request)?)]), size).await;
-    // Outside of transactions, etcd checks the lease before the key.
+    // Outside of transactions, etcd reports a missing lease before a missing key.
     let lacks_lease = |error: &EtcdError| {
         *error == RejectReason::NoKey.into() && lease != 0 && call.context.view().lease(lease).is_none()
     };
@@ -75,7 +75,7 @@ pub(super) async fn put(call: Arc<Call>, request: PutRequest) -> Result<PutRespo
     }
 }
 
-/// Deletes keys.
+/// Handles etcd's `DeleteRange`, which deletes a key or a range of keys.
 pub(super) async fn delete(
     call: Arc<Call>,
     request: DeleteRangeRequest,
@@ -93,7 +93,7 @@ pub(super) async fn delete(
     }
 }
 
-/// Runs a transaction.
+/// Handles etcd's `Txn`, which runs a transaction.
 pub(super) async fn txn(call: Arc<Call>, request: TxnRequest) -> Result<TxnResponse, EtcdError> {
     let size = request.encoded_len();
     txn_size::check(&request)?;
@@ -113,7 +113,7 @@ pub(super) async fn txn(call: Arc<Call>, request: TxnRequest) -> Result<TxnRespo
     }
 }
 
-/// Discards the history before a revision.
+/// Handles etcd's `Compact`, which discards the history before a revision.
 pub(super) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Result<Done, EtcdError> {
     let view = call.linearizable_view(|caller| caller.check(Permission::Admin, ALL)).await?;
     call.context.audit();
@@ -124,8 +124,8 @@ pub(super) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Resu
     // etcd keeps the compaction revision readable and watchable, so the store must discard one revision less.
     let kept = wanted.checked_sub(1).and_then(|kept| u64::try_from(kept).ok());
     let revision = kept.ok_or(EtcdError::from(RejectReason::Compacted))?;
-    // The command is sent even if it is late: it postpones automatic compaction, so that the client's next one is in
-    // time.
+    // Send the compaction even if its revision is already compacted: the command postpones automatic compaction, so
+    // that the client's next compaction is not too late as well.
     let is_late = view.compacted_revision() >= revision.max(1);
     match call.apply(Operation::Compact(Compact { revision, is_regular: true }), 0).await? {
         CommandResult::Compacted(_) if is_late => Err(RejectReason::Compacted.into()),
@@ -188,7 +188,7 @@ fn largest_put(steps: &EtcdTxn, size: impl Fn(&EtcdPut) -> usize) -> usize {
     largest
 }
 
-/// Converts etcd's `key` and `range_end` to a span.
+/// Converts etcd's `key` and `range_end` to the store's key range.
 pub(super) fn span(key: &Bytes, range_end: &Bytes) -> Result<Span, EtcdError> {
     if key.is_empty() {
         return Err(EtcdError::invalid("key is not provided"));
@@ -243,7 +243,7 @@ fn step_delete(request: DeleteRangeRequest) -> Result<EtcdDelete, EtcdError> {
     Ok(EtcdDelete { span: span(&request.key, &request.range_end)?, want_previous: request.prev_kv })
 }
 
-/// Returns whether a transaction has operations, and all are serializable reads.
+/// Returns whether a transaction is non-empty and contains only serializable (possibly stale) reads.
 fn reads_only_stale(txn: &TxnRequest) -> bool {
     let mut ops = txn.success.iter().chain(&txn.failure).peekable();
     ops.peek().is_some() && ops.all(|op| op.request_range.as_ref().is_some_and(|range| range.serializable))
@@ -285,8 +285,8 @@ fn comparison(compare: Compare) -> Result<Comparison, EtcdError> {
     Ok(Comparison { span, relation: relation as i32, given: Some(given) })
 }
 
-/// Returns the keys that a branch may put and the ranges that it may delete. Fails if any path through the branch
-/// writes a key twice, unless both writes are deletes.
+/// Returns the keys that a transaction branch may put and the ranges that it may delete. Fails if any path through the
+/// branch writes a key twice, unless both writes are deletes.
 fn check_duplicates(
     steps: &[balsa_store::command::EtcdOp],
 ) -> Result<(BTreeSet<&Bytes>, Vec<&Span>), EtcdError> {
@@ -321,7 +321,7 @@ fn check_duplicates(
     Ok((puts, deletes))
 }
 
-/// Converts an item to etcd's `KeyValue`.
+/// Converts an item from a transaction's result to etcd's `KeyValue`.
 pub(super) fn key_value(item: TxnItem) -> KeyValue {
     let TxnItem { key, value } = item;
     key_and_value(key, &value.unwrap_or_default())
@@ -344,7 +344,7 @@ fn txn_response(chosen: ConditionalDone) -> TxnResponse {
     TxnResponse { header: Some(ResponseHeader::default()), succeeded: chosen.held, responses }
 }
 
-/// Converts the result of an operation in a transaction. Its header has only the revision.
+/// Converts the result of one operation in a transaction to etcd's response, whose header has only the revision.
 fn response_op(result: EtcdOpResult) -> ResponseOp {
     let header =
         Some(ResponseHeader { revision: result.revision.cast_signed(), ..ResponseHeader::default() });

@@ -1,4 +1,4 @@
-//! Leases. Clients choose their IDs, or get random ones.
+//! etcd's Lease service. A client chooses the ID of a new lease, or gets a random one.
 
 use super::call::Call;
 use super::error::EtcdError;
@@ -20,19 +20,20 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 use tonic::Code;
 
-/// The shortest lease, in seconds. Shorter ones are extended to it.
+/// Minimum time to live of a lease, in seconds. A shorter one is raised to this minimum.
 const TTL_SECONDS_MIN: i64 = 2;
-/// The longest lease, in seconds.
+/// Maximum time to live of a lease, in seconds.
 const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
-/// How many keys of a revoked lease are deleted at once. The others follow, as when it expires.
+/// Maximum number of keys that revoking a lease deletes at once. Any remaining keys are deleted gradually, as when a
+/// lease expires.
 const REVOKE_KEYS_MAX: u32 = 100_000;
-/// How many leases of a stream are kept alive at once.
+/// Maximum number of lease keep-alives in flight on one stream.
 const KEEP_ALIVES_IN_FLIGHT: usize = 256;
-/// How long a keep-alive that has failed waits for its next attempt.
+/// Delay before a failed lease keep-alive is retried.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Grants a lease.
+/// Handles etcd's `LeaseGrant`, which creates a lease.
 pub(super) async fn grant(
     call: Arc<Call>,
     request: LeaseGrantRequest,
@@ -46,7 +47,8 @@ pub(super) async fn grant(
         id => lease_of_id(id),
     };
     if !is_client_lease_id(number) {
-        return Err(EtcdError::new(Code::FailedPrecondition, "lease already exists")); // reserved for IDs that the store assigns
+        // The requested lease ID is in the range that is reserved for IDs that the store assigns.
+        return Err(EtcdError::new(Code::FailedPrecondition, "lease already exists"));
     }
     let grant = GrantLease { ttl_ms: seconds.unsigned_abs() * 1_000, number };
     match call.apply(Operation::GrantLease(grant), 0).await? {
@@ -66,7 +68,7 @@ fn random_number() -> Result<u64, EtcdError> {
     Ok(1 << 53 | drawn >> 16 << 1)
 }
 
-/// Ends a lease with all its keys.
+/// Handles etcd's `LeaseRevoke`, which deletes a lease and all its keys.
 pub(super) async fn revoke(call: Arc<Call>, request: LeaseRequest) -> Result<Done, EtcdError> {
     let revoke = RevokeLease { lease: lease_of_id(request.ID), keys_max: REVOKE_KEYS_MAX };
     match call.apply(Operation::RevokeLease(revoke), 0).await? {
@@ -75,7 +77,8 @@ pub(super) async fn revoke(call: Arc<Call>, request: LeaseRequest) -> Result<Don
     }
 }
 
-/// Keeps leases alive. A client sends all its leases on one stream, so several are under way at once; the responses keep their order.
+/// Handles etcd's `LeaseKeepAlive`. A client renews all its leases on one stream, so several renewals run concurrently.
+/// The responses keep the order of the requests.
 pub(super) fn keep_alive(
     call: Arc<Call>,
     requests: Messages<LeaseRequest>,
@@ -84,7 +87,7 @@ pub(super) fn keep_alive(
     let mut responses = requests
         .map_ok(move |request| Box::pin(keep(Arc::clone(&call), request)))
         .try_buffered(KEEP_ALIVES_IN_FLIGHT);
-    // Clients never close this stream, so a stopping node has to end it.
+    // Clients never close the keep-alive stream, so a stopping node has to end it.
     Box::pin(stream::poll_fn(move |context| match responses.poll_next_unpin(context) {
         Poll::Pending => stops.poll_unpin(context).map(|()| Some(Err(EtcdError::stopped()))),
         response => response,
@@ -117,8 +120,8 @@ async fn keep_one(
     Ok(LeaseKeepAliveResponse { header, ID: request.ID, TTL: ttl_ms.div_ceil(1_000).cast_signed() })
 }
 
-/// Renews a lease. An error ends the stream for all its leases, so a keep-alive bypasses admission control and is
-/// retried until its deadline. It is idempotent, so this is safe even if it may have been applied.
+/// Renews a lease. An error ends the keep-alive stream for all its leases, so a renewal bypasses admission control and
+/// is retried until its deadline. Renewal is idempotent, so a retry is safe even if an earlier attempt was applied.
 async fn renew(call: &Call, lease: u64) -> Result<CommandResult, Error> {
     loop {
         match call.context.write(None, Operation::KeepLease(KeepLease { lease })).await {
@@ -137,7 +140,7 @@ fn seconds(ms: u64) -> i64 {
     (ms / 1_000).cast_signed()
 }
 
-/// Returns the remaining time of a lease.
+/// Handles etcd's `LeaseTimeToLive`, which returns the remaining time of a lease.
 pub(super) async fn time_to_live(
     call: Arc<Call>,
     request: LeaseTimeToLiveRequest,

@@ -1,4 +1,4 @@
-//! The Cluster, Maintenance and Auth services.
+//! etcd's Cluster, Maintenance and Auth services.
 
 use super::call::Call;
 use super::error::EtcdError;
@@ -23,7 +23,7 @@ pub(super) const VERSION: &str = "3.6.14";
 const ACTIVATE: i32 = 1;
 const NO_SPACE: i32 = 1;
 
-/// `MemberList`.
+/// Handles etcd's `MemberList`, which lists the cluster's members.
 pub(super) async fn list(
     call: Arc<Call>,
     request: MemberListRequest,
@@ -44,18 +44,20 @@ pub(super) async fn list(
     Ok(MemberListResponse { members: members.collect(), header: call.header(call.context.view().revision()) })
 }
 
-/// Returns a member's etcd address, assuming that it has the same port offset as this node.
+/// Returns a member's etcd address, assuming that its etcd port has the same offset from its client port as on this
+/// node.
 fn etcd_address(client_address: &str, port_offset: i32) -> String {
     let Some((host, port)) = host_and_port(client_address) else { return client_address.to_owned() };
     let port = i32::from(port).saturating_add(port_offset).clamp(1, i32::from(u16::MAX));
     format!("{host}:{port}")
 }
 
-/// `Status`.
+/// Handles etcd's `Status`, which reports this node's Raft state and store size.
 pub(super) async fn status(call: Arc<Call>, _: Empty) -> Result<StatusResponse, EtcdError> {
     call.ensure_revision().await?;
     let status = call.context.status();
-    let bytes = call.context.service.metrics.store_bytes.get().max(1); // clients divide by it
+    // Report a store size of at least 1, because etcd's clients divide by the size.
+    let bytes = call.context.service.metrics.store_bytes.get().max(1);
     let no_leader = status.leader.is_none().then(|| "etcdserver: no leader".to_owned());
     let full = status.storage_full.as_ref().map(|_| "NOSPACE".to_owned());
     Ok(StatusResponse {
@@ -74,7 +76,7 @@ pub(super) async fn status(call: Arc<Call>, _: Empty) -> Result<StatusResponse, 
     })
 }
 
-/// `Alarm`. Alarms are raised and cleared automatically.
+/// Handles etcd's `Alarm`. Balsa raises and clears alarms automatically.
 pub(super) async fn alarm(call: Arc<Call>, request: AlarmRequest) -> Result<AlarmResponse, EtcdError> {
     if request.action == ACTIVATE {
         return Err(EtcdError::plain(
@@ -94,13 +96,13 @@ pub(super) async fn alarm(call: Arc<Call>, request: AlarmRequest) -> Result<Alar
     })
 }
 
-/// `Defragment`, which does nothing, because disk space is reclaimed automatically.
+/// Handles etcd's `Defragment` by doing nothing, because disk space is reclaimed automatically.
 pub(super) async fn defragment(_: Arc<Call>, _: Empty) -> Result<Empty, EtcdError> {
     Ok(Empty {})
 }
 
-/// `Hash` and `HashKV`: the digest of the current state. Members that have applied the same entries have the same
-/// digest.
+/// Handles etcd's `Hash` and `HashKV` by returning the digest of the store's current state. Members that have applied
+/// the same entries have the same digest.
 pub(super) async fn hash(call: Arc<Call>, request: HashKVRequest) -> Result<HashKVResponse, EtcdError> {
     let view = call.linearizable_view(|caller| caller.check(Permission::Read, ALL)).await?;
     let newest = view.revision();
@@ -117,7 +119,7 @@ pub(super) async fn hash(call: Arc<Call>, request: HashKVRequest) -> Result<Hash
     })
 }
 
-/// `MoveLeader`.
+/// Handles etcd's `MoveLeader`, which transfers leadership.
 pub(super) async fn move_leader(call: Arc<Call>, request: MoveLeaderRequest) -> Result<Done, EtcdError> {
     let status = call.context.status();
     if status.leader.is_none() || status.leader != status.node {
@@ -132,15 +134,15 @@ pub(super) async fn move_leader(call: Arc<Call>, request: MoveLeaderRequest) -> 
     Ok(Done { header: call.header(call.context.view().revision()) })
 }
 
-/// `AuthStatus`.
+/// Handles etcd's `AuthStatus`, which reports whether authentication is enabled.
 pub(super) async fn auth_status(call: Arc<Call>, _: Empty) -> Result<AuthStatusResponse, EtcdError> {
     let enabled = call.context.service.is_authentication_enabled();
     Ok(AuthStatusResponse { header: call.header(call.context.view().revision()), enabled, authRevision: 1 })
 }
 
-/// `Authenticate`. The password is a Balsa token, and is returned as the etcd token. A valid token is accepted even
-/// before authentication is enabled: a client that is told "not enabled" opens its streams anonymously, and would lose
-/// them later.
+/// Handles etcd's `Authenticate`. The password is a Balsa token, and is returned as the etcd token. A valid token is
+/// accepted even before authentication is enabled: a client that is told "not enabled" opens its streams anonymously,
+/// and would lose them once authentication is enabled.
 pub(super) async fn authenticate(
     call: Arc<Call>,
     request: AuthenticateRequest,

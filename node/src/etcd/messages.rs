@@ -7,7 +7,7 @@
 use super::json::{self, is_default};
 use bytes::Bytes;
 
-/// Declares messages. Each field has a number, a name and a type.
+/// Declares Protocol Buffers messages. Each field has a number, a name and a type.
 macro_rules! messages {
     ($($(#[$doc:meta])* $name:ident { $($fields:tt)* })*) => {
         $(message! { [$(#[$doc])* $name] [] $($fields)* })*
@@ -124,23 +124,23 @@ macro_rules! message {
 }
 
 json::names! {
-    /// The order of items.
+    /// The sort order of the keys in a range response.
     orders: "NONE", "ASCEND", "DESCEND"
 }
 json::names! {
-    /// The field to sort by.
+    /// The field by which a range response is sorted.
     sort_targets: "KEY", "VERSION", "CREATE", "MOD", "VALUE"
 }
 json::names! {
-    /// The operator of a comparison.
+    /// The operator of a comparison in a transaction.
     relations: "EQUAL", "GREATER", "LESS", "NOT_EQUAL"
 }
 json::names! {
-    /// The target of a comparison.
+    /// The field of a key that a comparison in a transaction examines.
     compare_targets: "VERSION", "CREATE", "MOD", "VALUE", "LEASE"
 }
 json::names! {
-    /// The type of an event.
+    /// The type of a watch event.
     event_types: "PUT", "DELETE"
 }
 json::names! {
@@ -157,33 +157,33 @@ json::names! {
 }
 
 messages! {
-    /// The header of every response.
+    /// The header of every etcd response.
     ResponseHeader { 1 cluster_id uint64, 2 member_id uint64, 3 revision int64, 4 raft_term uint64, }
     /// A key and its value.
     KeyValue {
         1 key bytes, 2 create_revision int64, 3 mod_revision int64, 4 version int64, 5 value bytes, 6 lease int64,
     }
-    /// A change of a key.
+    /// A watch event: one change to a key.
     Event { 1 r#type one of "event_types", 2 kv KeyValue, 3 prev_kv KeyValue, }
 
-    /// Reads keys.
+    /// A request to read a key or a range of keys.
     RangeRequest {
         1 key bytes, 2 range_end bytes, 3 limit int64, 4 revision int64,
         5 sort_order one of "orders", 6 sort_target one of "sort_targets",
         7 serializable bool, 8 keys_only bool, 9 count_only bool,
         10 min_mod_revision int64, 11 max_mod_revision int64, 12 min_create_revision int64, 13 max_create_revision int64,
     }
-    /// The keys that were read.
+    /// The response to a range read, with the keys that were found.
     RangeResponse { 1 header ResponseHeader, 2 kvs many KeyValue, 3 more bool, 4 count int64, }
-    /// Sets a key.
+    /// A request to set a key's value.
     PutRequest { 1 key bytes, 2 value bytes, 3 lease int64, 4 prev_kv bool, 5 ignore_value bool, 6 ignore_lease bool, }
-    /// The key was set.
+    /// The response to a put, with the previous value if it was requested.
     PutResponse { 1 header ResponseHeader, 2 prev_kv KeyValue, }
-    /// Deletes keys.
+    /// A request to delete a key or a range of keys.
     DeleteRangeRequest { 1 key bytes, 2 range_end bytes, 3 prev_kv bool, }
-    /// Keys were deleted.
+    /// The response to a delete, with the number of deleted keys.
     DeleteRangeResponse { 1 header ResponseHeader, 2 deleted int64, 3 prev_kvs many KeyValue, }
-    /// A transaction.
+    /// A request to run a transaction: comparisons, and the operations for their success and failure.
     TxnRequest { 1 compare many Compare, 2 success many RequestOp, 3 failure many RequestOp, }
     /// A comparison in a transaction.
     Compare {
@@ -191,31 +191,31 @@ messages! {
         4 version maybe int64, 5 create_revision maybe int64, 6 mod_revision maybe int64, 7 value maybe bytes,
         8 lease maybe int64, 64 range_end bytes,
     }
-    /// One of these operations.
+    /// One operation in a transaction. Only one of the fields is set.
     RequestOp {
         1 request_range RangeRequest, 2 request_put PutRequest, 3 request_delete_range DeleteRangeRequest,
         4 request_txn TxnRequest,
     }
-    /// The response to the operation at the same position.
+    /// The result of one operation in a transaction, at the same position as the operation in the request.
     ResponseOp {
         1 response_range RangeResponse, 2 response_put PutResponse, 3 response_delete_range DeleteRangeResponse,
         4 response_txn TxnResponse,
     }
-    /// The transaction was run.
+    /// The response to a transaction: whether its comparisons succeeded, and the result of each operation.
     TxnResponse { 1 header ResponseHeader, 2 succeeded bool, 3 responses many ResponseOp, }
-    /// Discards history.
+    /// A request to discard the history before a revision.
     CompactionRequest { 1 revision int64, 2 physical bool, }
 
-    /// One of these requests, on the stream of a client's watches.
+    /// A request on a client's watch stream. Only one of the fields is set.
     WatchRequest {
         1 create_request WatchCreateRequest, 2 cancel_request WatchCancelRequest, 3 progress_request Empty,
     }
-    /// Begins a watch.
+    /// A request to create a watch.
     WatchCreateRequest {
         1 key bytes, 2 range_end bytes, 3 start_revision int64, 4 progress_notify bool, 5 filters many of "filters::many",
         6 prev_kv bool, 7 watch_id int64, 8 fragment bool,
     }
-    /// Ends a watch.
+    /// A request to cancel a watch.
     WatchCancelRequest { 1 watch_id int64, }
     /// A message on a watch stream.
     WatchResponse {
@@ -223,53 +223,53 @@ messages! {
         6 cancel_reason string, 7 fragment bool, 11 events many Event,
     }
 
-    /// Grants a lease.
+    /// A request to create a lease.
     LeaseGrantRequest { 1 TTL int64, 2 ID int64, }
-    /// The lease was granted.
+    /// The response to a lease grant, with the new lease's ID and time to live.
     LeaseGrantResponse { 1 header ResponseHeader, 2 ID int64, 3 TTL int64, 4 error string, }
-    /// Names a lease.
+    /// A request to revoke or renew the lease with this ID.
     LeaseRequest { 1 ID int64, }
-    /// The renewed time to live, or 0 if the lease has expired.
+    /// The response to a lease keep-alive: the renewed time to live, or 0 if the lease has expired.
     LeaseKeepAliveResponse { 1 header ResponseHeader, 2 ID int64, 3 TTL int64, }
     /// Requests the remaining time of a lease.
     LeaseTimeToLiveRequest { 1 ID int64, 2 keys bool, }
     /// The remaining time of a lease, or -1 if it has expired.
     LeaseTimeToLiveResponse { 1 header ResponseHeader, 2 ID int64, 3 TTL int64, 4 grantedTTL int64, 5 keys many bytes, }
-    /// All leases.
+    /// The response that lists all leases.
     LeaseLeasesResponse { 1 header ResponseHeader, 2 leases many LeaseStatus, }
-    /// A lease in a list.
+    /// One entry in the list of leases.
     LeaseStatus { 1 ID int64, }
 
-    /// Requests the members.
+    /// A request to list the cluster's members.
     MemberListRequest { 1 linearizable bool, }
-    /// The members.
+    /// The response that lists the cluster's members.
     MemberListResponse { 1 header ResponseHeader, 2 members many Member, }
-    /// A member.
+    /// A cluster member and its URLs.
     Member { 1 ID uint64, 2 name string, 3 peerURLs many string, 4 clientURLs many string, 5 isLearner bool, }
-    /// Requests alarms, or changes them.
+    /// A request to list, raise or clear alarms.
     AlarmRequest { 1 action one of "alarm_actions", 2 memberID uint64, 3 alarm one of "alarm_types", }
-    /// The present alarms.
+    /// The response that lists the active alarms.
     AlarmResponse { 1 header ResponseHeader, 2 alarms many AlarmMember, }
-    /// The alarm of a member.
+    /// An alarm that is active on one member.
     AlarmMember { 1 memberID uint64, 2 alarm one of "alarm_types", }
-    /// The state of a node.
+    /// The response to a status request, which describes one node.
     StatusResponse {
         1 header ResponseHeader, 2 version string, 3 dbSize int64, 4 leader uint64, 5 raftIndex uint64, 6 raftTerm uint64,
         7 raftAppliedIndex uint64, 8 errors many string, 9 dbSizeInUse int64, 10 isLearner bool, 11 storageVersion string,
         12 dbSizeQuota int64,
     }
-    /// Requests the digest of everything up to a revision.
+    /// A request for the digest of the store up to a revision.
     HashKVRequest { 1 revision int64, }
-    /// The digest.
+    /// The response that contains the store's digest.
     HashKVResponse { 1 header ResponseHeader, 2 hash uint32, 3 compact_revision int64, 4 hash_revision int64, }
-    /// Names the member that is to lead.
+    /// A request to transfer leadership to a member.
     MoveLeaderRequest { 1 targetID uint64, }
 
-    /// Requests a token.
+    /// A request to exchange a name and password for an authentication token.
     AuthenticateRequest { 1 name string, 2 password string, }
-    /// The token.
+    /// The response that contains an authentication token.
     AuthenticateResponse { 1 header ResponseHeader, 2 token string, }
-    /// Whether callers need a token.
+    /// The response that reports whether authentication is enabled.
     AuthStatusResponse { 1 header ResponseHeader, 2 enabled bool, 3 authRevision uint64, }
 
     /// An empty message.

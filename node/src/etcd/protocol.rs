@@ -1,7 +1,7 @@
-//! The two encodings of messages: gRPC, and the JSON gateway.
+//! The two encodings of etcd's messages: gRPC, and the JSON gateway.
 //!
-//! Unary messages are decoded and encoded here, so that their bytes count against the node's limits for as long as they are in
-//! memory. gRPC streams use tonic's codec.
+//! Unary messages are decoded and encoded here, so that their bytes count against the node's limits for as long as they
+//! are in memory. gRPC streams use tonic's codec.
 
 use super::call::Call;
 use super::error::{ErrorBody, EtcdError};
@@ -28,24 +28,25 @@ use tonic::codec::{BufferSettings, EncodeBody};
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-/// Larger requests count among the writes in flight while they arrive.
+/// A request above this size, in bytes, counts against the limit on writes in flight while its body arrives.
 const UNCOUNTED_BYTES: usize = 4 << 10;
 /// The largest request on a stream or from an unauthenticated client: enough for two keys, or a token.
 pub(super) const SMALL_BYTES_MAX: usize = 32 << 10;
 /// The length of gRPC's message prefix: a compression flag and the message's length.
 const PREFIX_BYTES: usize = 5;
-/// How long the head of a stream's response waits for the first response, so that both travel in one packet.
+/// How long the HTTP headers of a streaming response wait for the first message, so that headers and message travel in
+/// one packet.
 const HEAD_WAIT: Duration = Duration::from_millis(50);
 
 /// The requests or responses of a stream.
 pub(super) type Messages<M> = BoxStream<'static, Result<M, EtcdError>>;
 
-/// A message that has both encodings.
+/// An etcd message that can be encoded both as Protocol Buffers and as JSON.
 pub(super) trait Message: prost::Message + Default + Serialize + DeserializeOwned + 'static {}
 
 impl<M: prost::Message + Default + Serialize + DeserializeOwned + 'static> Message for M {}
 
-/// One line of a gateway stream.
+/// One line of a streaming response from the JSON gateway.
 #[derive(Serialize)]
 #[serde(rename_all = "lowercase")]
 enum StreamLine<M> {
@@ -53,7 +54,7 @@ enum StreamLine<M> {
     Error(ErrorBody),
 }
 
-/// The encoding of a call.
+/// The encoding of a call: gRPC or the JSON gateway.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
     Grpc,
@@ -61,13 +62,13 @@ pub(super) enum Protocol {
 }
 
 impl Protocol {
-    /// Returns the encoding that a path implies.
+    /// Returns whether a request path belongs to gRPC or to the JSON gateway.
     pub(super) fn of(path: &str) -> Protocol {
         let is_service = path.split('/').nth(1).is_some_and(|first| first.contains('.'));
         if is_service { Protocol::Grpc } else { Protocol::Gateway }
     }
 
-    /// Reads the message of a unary call.
+    /// Reads and decodes the request of a unary call.
     pub(super) async fn read<Q: Message>(
         self,
         call: &Call,
@@ -91,7 +92,7 @@ impl Protocol {
         }
     }
 
-    /// Reads the requests of a stream. Through the gateway, they all arrive at once.
+    /// Reads the requests of a streaming call. With the JSON gateway, all requests arrive at once.
     pub(super) async fn read_stream<Q: Message>(
         self,
         call: &Call,
@@ -134,11 +135,12 @@ impl Protocol {
         Ok(self.response(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>))))))
     }
 
-    /// Encodes a streaming response. Through the gateway, each message is a line. The stream breaks if the response
-    /// budget is exhausted, and its client reconnects.
+    /// Encodes a streaming response. With the JSON gateway, each message is a line. The stream breaks if the node's
+    /// memory budget for responses is exhausted, and the client reconnects.
     pub(super) async fn stream_response<A: Message>(self, call: &Call, responses: Messages<A>) -> Response {
         let mut responses = responses.peekable();
-        let _ = tokio::time::timeout(HEAD_WAIT, Pin::new(&mut responses).peek()).await; // after the timeout, the head is sent alone
+        // After the timeout, the response headers are sent without a message.
+        let _ = tokio::time::timeout(HEAD_WAIT, Pin::new(&mut responses).peek()).await;
         self.response(match self {
             Protocol::Grpc => {
                 let (encoder, responses) =
@@ -159,7 +161,7 @@ impl Protocol {
         })
     }
 
-    /// Encodes an error.
+    /// Encodes an error as a gRPC or JSON gateway response.
     pub(super) fn error_response(self, error: EtcdError) -> Response {
         match self {
             Protocol::Grpc => Status::from(error).into_http(),
@@ -178,7 +180,7 @@ impl Protocol {
     }
 }
 
-/// Returns a body whose frames count against the response budget.
+/// Returns a body whose frames count against the node's memory budget for responses.
 fn counted(
     call: &Call,
     frames: impl Stream<Item = Result<Frame<Bytes>, axum::Error>> + Send + 'static,
@@ -195,7 +197,8 @@ fn counted(
     })))
 }
 
-/// Returns a stream's buffer settings: small at first, like most messages, and up to 32 KiB are sent together.
+/// Returns the buffer settings for a gRPC stream. The buffer starts small, because most messages are, and up to 32 KiB
+/// of messages are sent together.
 fn buffer() -> BufferSettings {
     BufferSettings::new(256, 32 << 10)
 }

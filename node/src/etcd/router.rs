@@ -1,4 +1,5 @@
-//! The table of etcd's methods, each by gRPC and through the gateway, and the steps that all calls share.
+//! The routing table of etcd's methods, with their gRPC and JSON gateway paths, and the processing that all calls
+//! share.
 
 use super::call::{self, Call, needs_leader};
 use super::error::EtcdError;
@@ -24,7 +25,7 @@ use tonic::Code;
 use tower::ServiceExt;
 use tracing::Instrument;
 
-/// The largest request that is read. As JSON, it needs a third more than its content.
+/// Maximum size of a request body, in bytes. In JSON, base64 makes keys and values a third larger.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
 /// The etcd features that Balsa offers in another way: path prefixes, the feature, and the command to use instead.
@@ -44,11 +45,11 @@ const UNIMPLEMENTED: [([&str; 2], &str, &str); 8] = [
 #[derive(Clone)]
 pub(super) struct Client {
     pub(super) connection: ConnectionInfo,
-    /// The common name in its verified certificate.
+    /// The common name in the client's verified certificate.
     pub(super) certificate_name: Option<Arc<str>>,
 }
 
-/// The body of `/version`.
+/// The response body of `/version`.
 #[derive(Clone, Serialize)]
 struct Version {
     etcdcluster: &'static str,
@@ -58,14 +59,14 @@ struct Version {
 
 /// Dispatches requests to their handlers.
 pub(super) struct Router {
-    /// The methods by path. Paths have no variable parts, and routing them through axum would add a tenth to the cost
-    /// of a read.
+    /// The etcd methods by path. Paths have no variable parts, and routing them through axum would add a tenth to the
+    /// cost of a read.
     calls: HashMap<String, Arc<Route>>,
     others: axum::Router,
 }
 
 impl Router {
-    /// Handles a request. The future is moved several times, so it holds no more than a call needs.
+    /// Handles a request. The returned future is kept small, because it is moved several times.
     pub(super) fn respond(
         &self,
         request: Request<Incoming>,
@@ -95,7 +96,7 @@ impl Router {
     }
 }
 
-/// Builds the router. Older clients know some methods by a second gateway path.
+/// Builds the etcd API's router. Some methods have a second JSON gateway path, which older clients use.
 #[rustfmt::skip]
 pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
     let version = Version { etcdcluster: "3.6.0", etcdserver: members::VERSION, storage: "3.6.0" };
@@ -133,7 +134,7 @@ pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
     Router { calls, others }
 }
 
-/// Rejects any other path.
+/// Rejects a request for a path that has no route.
 async fn unknown(uri: Uri) -> Response {
     let path = uri.path();
     let error =
@@ -150,12 +151,12 @@ async fn unknown(uri: Uri) -> Response {
     Protocol::of(path).error_response(error)
 }
 
-/// Collects the routes.
+/// A builder for the etcd API's routing table.
 struct RouterBuilder {
     service: Arc<Service>,
     port_offset: i32,
     routes: HashMap<String, Arc<Route>>,
-    /// Whether the routes that are added next require at least one permission.
+    /// Whether the routes that are added next require the caller to have at least one permission.
     needs_permission: bool,
 }
 
@@ -165,7 +166,7 @@ impl RouterBuilder {
         RouterBuilder { needs_permission: false, ..self }
     }
 
-    /// Adds a unary method.
+    /// Adds the routes of a unary gRPC method.
     fn unary<Q: Message, A: Message, F>(
         self,
         kind: EtcdCall,
@@ -188,7 +189,7 @@ impl RouterBuilder {
         )
     }
 
-    /// Adds a bidirectional streaming method.
+    /// Adds the routes of a bidirectional streaming gRPC method.
     fn stream<Q: Message, A: Message>(
         self,
         kind: EtcdCall,
@@ -232,7 +233,7 @@ type Handler = Arc<
     dyn Fn(Protocol, Arc<Call>, Incoming) -> BoxFuture<'static, Result<Response, EtcdError>> + Send + Sync,
 >;
 
-/// A method at one of its paths.
+/// An etcd method at one of its paths (gRPC or JSON gateway).
 struct Route {
     service: Arc<Service>,
     port_offset: i32,
@@ -244,7 +245,7 @@ struct Route {
 }
 
 impl Route {
-    /// Runs a call inside its span, and reports it to the service when it has a response.
+    /// Runs a call inside its tracing span, and records it in the metrics and logs once it has a response.
     async fn respond(self: Arc<Route>, headers: HeaderMap, body: Incoming, client: Client) -> Response {
         let trace = RequestTrace::start(client.connection);
         let span = trace.span("POST", self.path);

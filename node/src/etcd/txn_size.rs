@@ -5,30 +5,33 @@ use super::error::EtcdError;
 use super::messages::TxnRequest;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-/// The most comparisons, or operations in a branch, of a transaction and those in it.
+/// Maximum width of a transaction: its number of comparisons, or of operations in one branch. A nested transaction may
+/// only use the width that the enclosing ones leave.
 const OPS_MAX: usize = 128;
-/// The most comparisons and operations in all branches at all depths together.
+/// Maximum total number of comparisons and operations in a transaction, over all branches and nesting levels.
 const ALL_OPS_MAX: usize = 4_096;
-/// The deepest nesting of transactions. Each adds two levels to the log entry, and every node stops at an entry with
-/// more than the 100 levels that it can decode.
+/// Maximum nesting depth of transactions. Each nested transaction adds two levels to the encoded log entry, and every
+/// node would stop at an entry deeper than the 100 levels that it can decode.
 const DEPTH_MAX: usize = 32;
-/// The most values in the JSON of a comparison or operation.
+/// Maximum number of JSON values in one comparison or operation of a transaction.
 const JSON_VALUES_PER_OP: usize = 20;
-/// The field numbers of [`TxnRequest::compare`] and of a nested transaction.
+/// The Protocol Buffers field numbers of [`TxnRequest::compare`] and of a nested transaction.
 const COMPARE_TAG: u32 = 1;
 const TXN_TAG: u32 = 4;
 
-/// Rejects a transaction that is too wide, too deep, or has too many parts.
+/// Rejects a transaction that is too wide, is nested too deeply, or has too many comparisons and operations in total.
 pub(super) fn check(txn: &TxnRequest) -> Result<(), EtcdError> {
     within(parts(txn, OPS_MAX, DEPTH_MAX), ALL_OPS_MAX)
 }
 
-/// Rejects an encoded transaction that [`check`] would reject for its depth or its number of parts.
+/// Rejects a transaction before it is decoded if it is nested too deeply or has too many comparisons and operations in
+/// total.
 pub(super) fn check_encoded(txn: &[u8]) -> Result<(), EtcdError> {
     within(encoded_parts(txn, DEPTH_MAX), ALL_OPS_MAX)
 }
 
-/// Rejects JSON with more values than the largest transaction. Keys and values are base64, which has none of these characters.
+/// Rejects a request with more JSON values than the largest allowed transaction. It counts commas and opening brackets
+/// and braces, which cannot occur in the base64 of keys and values.
 pub(super) fn check_json(request: &[u8]) -> Result<(), EtcdError> {
     let values = request.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count();
     within(Some(values), JSON_VALUES_PER_OP * ALL_OPS_MAX)
@@ -39,7 +42,7 @@ fn within(count: Option<usize>, limit: usize) -> Result<(), EtcdError> {
     if fits { Ok(()) } else { Err(EtcdError::invalid("too many operations in txn request")) }
 }
 
-/// The number of comparisons and operations in a transaction; `None` if it is wider or deeper than this.
+/// Counts the comparisons and operations in a transaction. Returns `None` if it exceeds `width` or `depth`.
 fn parts(txn: &TxnRequest, width: usize, depth: usize) -> Option<usize> {
     let widths = [txn.compare.len(), txn.success.len(), txn.failure.len()];
     let (width, depth) = (width.checked_sub(*widths.iter().max()?)?, depth.checked_sub(1)?);
@@ -47,7 +50,7 @@ fn parts(txn: &TxnRequest, width: usize, depth: usize) -> Option<usize> {
     inner.map(|txn| parts(txn, width, depth)).chain(widths.map(Some)).sum()
 }
 
-/// Like [`parts`], for an encoded transaction of any width.
+/// Counts the comparisons and operations in an encoded transaction. Returns `None` if its nesting exceeds `depth`.
 fn encoded_parts(txn: &[u8], depth: usize) -> Option<usize> {
     let depth = depth.checked_sub(1)?;
     let of_part = |(tag, part)| {
@@ -57,7 +60,8 @@ fn encoded_parts(txn: &[u8], depth: usize) -> Option<usize> {
     fields(txn).map(of_part).sum()
 }
 
-/// Iterates over the length-delimited fields of a message, with their numbers. Stops where the decoder would fail.
+/// Iterates over the length-delimited fields of a Protocol Buffers message, with their field numbers. Stops where the
+/// decoder would fail.
 fn fields(mut rest: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
         while !rest.is_empty() {
@@ -80,7 +84,7 @@ mod tests {
 
     #[test]
     fn encoded_and_decoded_transactions_have_the_same_count() {
-        // Its value looks like operations.
+        // The put's value looks like encoded operations, but must not be counted as such.
         let put =
             PutRequest { key: "a".into(), value: vec![0x22, 2, 0x12, 0].into(), ..PutRequest::default() };
         let put = RequestOp { request_put: Some(put), ..RequestOp::default() };

@@ -1,12 +1,13 @@
-//! The Watch service: any number of watches on one stream. [`Multiplex`] decides what to send next, and this module
-//! encodes it.
+//! etcd's Watch service: any number of watches on one stream. [`Multiplex`] decides what to send next, and this module
+//! encodes the responses.
 //!
-//! A session only runs while its connection can send more. So a client that does not read only holds up its own watches, which then go
-//! on from history.
+//! A stream only runs while its connection can send more. A client that does not read therefore holds up only its own
+//! watches, which later catch up from history.
 //!
-//! A client resumes a watch from the last revision that it was sent. Unlike etcd, Balsa compacts by default, so a quiet watch could
-//! not be resumed after many unrelated writes. It is therefore sent progress that it has not requested, but only when automatic
-//! compaction is about to pass it, and before this node ends the stream.
+//! A client resumes a watch from the last revision that it was sent. Unlike etcd, Balsa compacts by default, so a quiet
+//! watch could not be resumed after many unrelated writes. Such a watch is therefore sent unrequested progress
+//! notifications, but only when automatic compaction is about to pass its revision, and before this node ends the
+//! stream.
 
 use super::call::Call;
 use super::error::EtcdError;
@@ -31,12 +32,12 @@ use std::time::Instant;
 use tokio::sync::watch::Receiver;
 use tonic::Code;
 
-/// The approximate size of a fragment, for clients that accept fragments.
+/// Approximate size of each fragment of a large watch response, in bytes, for clients that accept fragments.
 const FRAGMENT_BYTES: usize = 1 << 20;
-/// The ID in responses that concern no watch, or all.
+/// The watch ID in responses that apply to no watch, or to all watches of the stream.
 const NO_WATCH: i64 = -1;
 
-/// Serves the requests of a stream until the client is gone, or an error sends it to another node.
+/// Serves a watch stream until the client disconnects, or an error makes the client move to another node.
 pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
     let mut head = call.context.service.hub.subscribe();
     let seen = *head.borrow_and_update();
@@ -58,25 +59,25 @@ pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messag
     }))
 }
 
-/// A stream of requests and its watches.
+/// The state of one watch stream: its incoming requests and its watches.
 struct Session {
     call: Arc<Call>,
     requests: stream::Fuse<Messages<WatchRequest>>,
-    /// Nothing else happens before these are sent, so nothing comes between the fragments of a response.
+    /// Queued responses. They are sent before any other work, so nothing comes between the fragments of a response.
     responses: VecDeque<WatchResponse>,
     multiplex: Multiplex,
     watches: BTreeMap<i64, Watch>,
     next_id: i64,
     news: ChangedWatches,
     head: Receiver<Head>,
-    /// The hub's state when it last woke all watches.
+    /// The watch hub's state when it last woke all watches.
     seen: Head,
-    /// When all watches were last sent progress because history is compacted by age.
+    /// When all watches were last sent a progress notification to stay ahead of age-based history compaction.
     refreshed: Instant,
     ending: Option<Ending>,
 }
 
-/// The end of a stream, which follows one last round for progress.
+/// The pending end of a watch stream. The watches get a last progress notification before the stream ends.
 struct Ending {
     error: EtcdError,
     has_last_round_begun: bool,
@@ -91,7 +92,7 @@ struct Watch {
 }
 
 impl Session {
-    /// Returns the next response, or `None` if the client has closed its side and no watch is left.
+    /// Returns the next watch response, or `None` if the client has closed its side of the stream and no watch is left.
     async fn next(&mut self) -> Result<Option<WatchResponse>, EtcdError> {
         while self.responses.is_empty() {
             match self.multiplex.next(self.call.context.service.hub.ring()) {
@@ -99,10 +100,11 @@ impl Session {
                 Some(Step::Progress(id, revision)) => {
                     self.responses.push_back(self.response(id.unwrap_or(NO_WATCH), revision));
                 }
-                // A watch that is catching up must not delay the others' failover.
+                // When the stream is ending, drop a watch that is still catching up, so that it does not delay the
+                // failover of the other watches.
                 Some(Step::ReadHistory(id)) if self.ending.is_some() => self.multiplex.remove(id),
                 Some(Step::ReadHistory(id)) => self.read_history(id).await?,
-                // The client then lists the keys again.
+                // Cancel the watch as if its revision were compacted, which makes the client list the keys again.
                 Some(Step::TooLarge(id, revision)) => self.cancel(id, revision + 1, ""),
                 None if self.requests.is_done() && self.watches.is_empty() => break,
                 None if self.ending.is_some() => self.finish()?,
@@ -112,7 +114,8 @@ impl Session {
         Ok(self.responses.pop_front())
     }
 
-    /// Begins a round, and takes a request if there is one. Waits for anything new if the round has nothing to do.
+    /// Begins a round of serving the stream's watches, and takes a client request if there is one. Waits for new work
+    /// if the round has none.
     async fn begin_round(&mut self) -> Result<(), EtcdError> {
         while let Some(Some(ids)) = self.news.next().now_or_never() {
             ids.for_each(|id| self.multiplex.wake(id));
@@ -137,7 +140,7 @@ impl Session {
         Ok(())
     }
 
-    /// Handles a change of the hub's state that concerns all watches.
+    /// Handles a change in the watch hub's state that concerns all watches.
     fn follow_hub(&mut self) {
         let head = *self.head.borrow_and_update();
         let before = std::mem::replace(&mut self.seen, head);
@@ -155,7 +158,8 @@ impl Session {
         self.refresh_before_compaction(head.newest.1);
     }
 
-    /// Sends progress to watches that would resume from the older half of the history that automatic compaction keeps.
+    /// Sends a progress notification to watches that would resume from the older half of the history that automatic
+    /// compaction keeps.
     fn refresh_before_compaction(&mut self, newest: u64) {
         let limits = self.call.context.limits();
         if limits.history_age.is_some_and(|age| self.refreshed.elapsed() >= age / 2) {
@@ -166,7 +170,8 @@ impl Session {
         }
     }
 
-    /// Begins the last round of a stream that is ending, or returns its error once that round is over.
+    /// Begins the last round of responses on a stream that is ending, or returns the stream's error once that round is
+    /// over.
     fn finish(&mut self) -> Result<(), EtcdError> {
         if let Some(ending) = self.ending.take_if(|ending| ending.has_last_round_begun) {
             return Err(ending.error);
@@ -190,7 +195,8 @@ impl Session {
         Ok(())
     }
 
-    /// Creates a watch or rejects it. A transient error ends the stream, because only that makes a client retry.
+    /// Creates a watch or rejects it. A transient error ends the whole stream, because a client retries only after its
+    /// stream has ended.
     async fn create(&mut self, create: WatchCreateRequest) -> Result<WatchResponse, EtcdError> {
         if create.watch_id != 0 && self.watches.contains_key(&create.watch_id) {
             return Ok(self.canceled(NO_WATCH, "mvcc: duplicate watch ID provided on the WatchStream"));
@@ -208,7 +214,8 @@ impl Session {
                 return Ok(self.canceled(NO_WATCH, &full.to_string()));
             }
         };
-        // A client that has just to_etcd_event a key and then watches from now on must not receive that write.
+        // Read the revision linearizably: a client that has just written a key and then watches from the current
+        // revision must not receive that write.
         let call = self.call.next_request();
         let view = call.linearizable_view(|caller| caller.check(Permission::Read, (&span).into())).await;
         call.finish("/etcdserverpb.Watch/Watch", view.as_ref().err());
@@ -243,7 +250,7 @@ impl Session {
     /// sending them.
     fn reauthorize(&mut self) -> Result<(), EtcdError> {
         if self.call.context.caller.has_expired() {
-            return Err(EtcdError::stopped()); // it may have a newer token by now
+            return Err(EtcdError::stopped()); // The client may have a newer token by now, so make it reconnect.
         }
         if self.call.context.caller.is_authorized_at(self.call.context.view().position().access) {
             return Ok(());
@@ -259,7 +266,7 @@ impl Session {
         Ok(())
     }
 
-    /// Reads the next events of a watch from history, and ends it if they are compacted.
+    /// Reads the next events of a watch from history, and cancels the watch if those events are compacted.
     async fn read_history(&mut self, id: i64) -> Result<(), EtcdError> {
         let Some(slot) = self.multiplex.cursor(id) else { return Ok(()) };
         let mut cursor = std::mem::replace(slot, Cursor::new(slot.filter().clone(), 0, 0));
@@ -279,7 +286,7 @@ impl Session {
         Ok(())
     }
 
-    /// Ends a watch. `first`: the first revision that can be watched, if that is the reason.
+    /// Cancels a watch. If compaction is the reason, `first` is the first revision that can still be watched.
     fn cancel(&mut self, id: i64, first: u64, why: &str) {
         if self.watches.remove(&id).is_none() {
             return;
@@ -290,7 +297,7 @@ impl Session {
             .push_back(WatchResponse { compact_revision: first.cast_signed(), ..self.canceled(id, why) });
     }
 
-    /// Queues events as one response, or as fragments if the client accepts them.
+    /// Queues watch events as one response, or as fragments if the client accepts fragments.
     fn send_events(&mut self, id: i64, events: &[Arc<watch::Event>]) {
         let (Some(watch), Some(last)) = (self.watches.get(&id), events.last()) else { return };
         self.call.context.service.metrics.watch_events.inc_by(events.len() as u64);
@@ -321,9 +328,10 @@ impl Session {
     }
 }
 
-/// Returns the keys and the kinds of events that a request selects.
+/// Returns the key range and the event types that a watch request selects.
 fn parse_create(create: &WatchCreateRequest) -> Result<(Span, Filter), EtcdError> {
-    // Copies, because the request is a part of the connection's buffer, and a watch lasts long.
+    // Copy the key, because the request's bytes would keep the connection's buffer alive for as long as the watch
+    // lasts.
     let key = Bytes::copy_from_slice(if create.key.is_empty() { &[0] } else { &create.key });
     let span = span(&key, &Bytes::copy_from_slice(&create.range_end))?;
     if create.start_revision < 0 {
@@ -342,7 +350,7 @@ fn parse_create(create: &WatchCreateRequest) -> Result<(Span, Filter), EtcdError
     Ok((span, Filter { keys, puts: !leaves_out(0), deletes: !leaves_out(1), prev: create.prev_kv }))
 }
 
-/// Converts an event to etcd's message.
+/// Converts a watch event to etcd's `Event` message.
 fn to_etcd_event(event: &watch::Event, with_prev: bool) -> Event {
     let prev = event.prev.as_ref().and_then(Option::as_ref).filter(|_| with_prev);
     let prev_kv = prev.map(|value| key_and_value(event.key.clone(), value));

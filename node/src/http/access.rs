@@ -20,7 +20,7 @@ use balsa_tls::token::{self, NewToken};
 use balsa_wire::{access as wire, secrets};
 use bytes::Bytes;
 
-/// `GET /v1/whoami`.
+/// Handles `GET /v1/whoami`, which describes the caller.
 pub(super) async fn whoami(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     head.query(&[])?;
     let rights = context.caller.rights();
@@ -34,7 +34,7 @@ pub(super) async fn whoami(context: RequestContext, head: RequestHead) -> Result
     .into_response())
 }
 
-/// `GET /v1/roles`.
+/// Handles `GET /v1/roles`, which lists the RBAC roles.
 pub(super) async fn list_roles(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     head.query(&[])?;
     context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
@@ -43,7 +43,7 @@ pub(super) async fn list_roles(context: RequestContext, head: RequestHead) -> Re
     Ok(Json(wire::Roles { roles }).into_response())
 }
 
-/// `GET /v1/roles/{name}`.
+/// Handles `GET /v1/roles/{name}`, which returns one RBAC role.
 pub(super) async fn get_role(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let name = &*head.name()?;
     head.query(&[])?;
@@ -55,7 +55,7 @@ pub(super) async fn get_role(context: RequestContext, head: RequestHead) -> Resu
     }
 }
 
-/// `PUT /v1/roles/{name}`.
+/// Handles `PUT /v1/roles/{name}`, which creates or replaces an RBAC role.
 pub(super) async fn put_role(
     context: RequestContext,
     head: RequestHead,
@@ -81,7 +81,7 @@ pub(super) async fn put_role(
     Ok((Replayed(replayed), Json(roles::write(&name, &role))).into_response())
 }
 
-/// `DELETE /v1/roles/{name}`.
+/// Handles `DELETE /v1/roles/{name}`, which deletes an RBAC role.
 pub(super) async fn delete_role(
     context: RequestContext,
     head: RequestHead,
@@ -107,7 +107,8 @@ pub(super) async fn delete_role(
         .into_response())
 }
 
-/// Returns the committed state, against which the audit log describes a change.
+/// Returns the store's committed state before an access control change, so that the audit log can describe what
+/// changed.
 async fn state_before_change(context: &RequestContext) -> Result<View, Error> {
     context.confirm_read().await?;
     context.view_for(Permission::Admin, ALL)
@@ -118,7 +119,7 @@ fn log_role_change(context: &RequestContext, before: &View, name: &str, after: O
     roles::warn_if_authentication_enabled(before.access(), name, after);
 }
 
-/// `GET /v1/tokens`.
+/// Handles `GET /v1/tokens`, which lists the access tokens.
 pub(super) async fn list_tokens(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     head.query(&[])?;
     context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
@@ -134,7 +135,8 @@ pub(super) async fn list_tokens(context: RequestContext, head: RequestHead) -> R
     Ok(Json(wire::Tokens { tokens }).into_response())
 }
 
-/// `POST /v1/tokens`. The response is not recorded for retries, because it contains the secret.
+/// Handles `POST /v1/tokens`, which creates an access token. The response is not recorded for retries, because it
+/// contains the token's secret.
 pub(super) async fn new_token(
     context: RequestContext,
     head: RequestHead,
@@ -164,7 +166,8 @@ pub(super) async fn new_token(
     Ok(Json(wire::TokenMade { token: text, id, name, ttl_ms }).into_response())
 }
 
-/// `DELETE /v1/tokens/{id}`. A whole token is accepted in place of its ID, so that a leaked one is easy to revoke.
+/// Handles `DELETE /v1/tokens/{id}`. A whole token is accepted in place of its ID, so that a leaked token is easy to
+/// revoke.
 pub(super) async fn revoke_token(
     context: RequestContext,
     head: RequestHead,
@@ -176,7 +179,7 @@ pub(super) async fn revoke_token(
     revoke(context, &head, body, RevokeTokens { id, name: String::new() }).await
 }
 
-/// `DELETE /v1/tokens?name=NAME`.
+/// Handles `DELETE /v1/tokens?name=NAME`, which revokes all tokens with that name.
 pub(super) async fn revoke_tokens(
     context: RequestContext,
     head: RequestHead,

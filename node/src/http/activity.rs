@@ -1,6 +1,7 @@
-//! Tracks the phase of a connection, and whether its client has disconnected.
+//! Tracks the phase of an HTTP connection, and whether its client has disconnected.
 //!
-//! Only the connection's own task writes here. The fields are atomic only because request extensions must be `Sync`.
+//! Only the connection's own task writes this state. The fields are atomic only because request extensions must be
+//! `Sync`.
 
 use super::relay::HeadState;
 use crate::service::{ClientStream, ConnectionInfo, Disconnect};
@@ -18,33 +19,34 @@ const UNMONITORED: u8 = 0;
 const MONITORED: u8 = 1;
 const DISCONNECTED: u8 = 2;
 
-/// The phase of a connection.
+/// The phase of an HTTP connection: idle, reading request headers, or responding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
-    /// Waiting for a request, or for the client to read the last response.
+    /// The connection is waiting for a request, or for the client to read the last response.
     Idle = 0,
-    /// Part of a request's head has arrived.
+    /// Part of a request's headers has arrived.
     ReadingHead = 1,
     /// A request is being handled.
     Responding = 2,
 }
 
-/// The state of a connection. Each of its requests has it as an extension.
+/// The state of an HTTP connection. Each request on the connection carries it as an extension.
 #[derive(Debug)]
 pub(super) struct Activity {
     /// The connection's address and TLS properties.
     pub(super) connection: ConnectionInfo,
     opened: Instant,
     phase: AtomicU8,
-    /// Milliseconds after `opened`.
+    /// When the timer of the connection's current phase started, in milliseconds after the connection was opened.
     since_ms: AtomicU64,
-    /// The target of the current request has a `#`.
+    /// Whether the URL of the current request contains a `#`.
     has_fragment: AtomicBool,
-    /// The progress of a relayed response's head.
+    /// Whether the headers of a watch response have been sent, so that the relay can take over the connection.
     head: Arc<HeadState>,
-    /// [`UNMONITORED`], [`MONITORED`] or [`DISCONNECTED`].
+    /// Whether a request is waiting for the client to disconnect, and whether the client has done so: [`UNMONITORED`],
+    /// [`MONITORED`] or [`DISCONNECTED`].
     disconnect: AtomicU8,
-    /// See [`Activity::may_be_sending`].
+    /// Whether the client may still be sending the body of a rejected request.
     may_be_sending: AtomicBool,
 }
 
@@ -63,7 +65,7 @@ impl Activity {
         }
     }
 
-    /// Returns the progress of a relayed response's head.
+    /// Returns the tracker of whether a watch response's headers have been sent.
     pub(super) fn head(&self) -> &Arc<HeadState> {
         &self.head
     }
@@ -78,16 +80,17 @@ impl Activity {
         self.may_be_sending.store(true, Ordering::Relaxed);
     }
 
-    /// Enters a phase.
+    /// Moves the connection to `phase`.
     pub(super) fn set(&self, phase: Phase) {
         self.phase.store(phase as u8, Ordering::Relaxed);
         if phase != Phase::Responding {
-            self.since_ms.store(self.now_ms(), Ordering::Relaxed); // a request has its own deadline
+            // The responding phase is not timed, because each request has its own deadline.
+            self.since_ms.store(self.now_ms(), Ordering::Relaxed);
         }
         self.disconnect.store(UNMONITORED, Ordering::Relaxed);
     }
 
-    /// Returns the phase and its duration. The duration is meaningless while responding.
+    /// Returns the connection's phase and how long it has lasted. The duration is meaningless while responding.
     pub(super) fn get(&self) -> (Phase, Duration) {
         let phase = match self.phase.load(Ordering::Relaxed) {
             0 => Phase::Idle,
@@ -102,8 +105,8 @@ impl Activity {
         u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Returns whether the target of the current request has a `#`, once. Hyper silently drops everything from there
-    /// on.
+    /// Returns whether the URL of the current request contains a `#`, and clears the flag. Hyper silently drops the `#`
+    /// and the rest of the URL.
     pub(super) fn take_fragment(&self) -> bool {
         self.has_fragment.swap(false, Ordering::Relaxed)
     }
@@ -123,27 +126,29 @@ impl Activity {
     }
 }
 
-/// Returns whether these bytes begin a request whose target has a `#`. It is missed if the request line arrives in
-/// pieces.
+/// Returns whether these bytes begin a request whose URL contains a `#`. The `#` is missed if the request line arrives
+/// in pieces.
 fn begins_with_fragment(bytes: &[u8]) -> bool {
     let line = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
     line.contains(&b'#') && line.windows(8).any(|end| end == b" HTTP/1.")
 }
 
-/// Hyper reads nothing while it waits for a response, so [`TrackedStream`] checks for a disconnect instead. It does that only
-/// for requests that wait for a disconnect.
+/// Hyper reads nothing while it waits for a response, so [`TrackedStream`] checks for a client disconnect instead, but
+/// only for requests that wait for one.
 impl Disconnect for Activity {
     async fn disconnected(&self) {
         poll_fn(|_| match self.disconnect.fetch_max(MONITORED, Ordering::Relaxed) {
             DISCONNECTED => Poll::Ready(()),
-            _ => Poll::Pending, // the stream wakes the connection's task, which polls the request
+            // No waker is needed: on a disconnect, the stream wakes the connection's task, which polls the request.
+            _ => Poll::Pending,
         })
         .await;
     }
 
     async fn is_disconnected(&self) -> bool {
         self.disconnect.fetch_max(MONITORED, Ordering::Relaxed);
-        // The runtime polls for I/O between two polls of a task, and within a poll the stream runs after the request.
+        // Yield twice so that a disconnect is noticed: the runtime checks for I/O only between two polls of a task, and
+        // within a poll the stream is polled after the request.
         for _ in 0..2 {
             yield_now().await;
         }
@@ -151,7 +156,7 @@ impl Disconnect for Activity {
     }
 }
 
-/// A stream that records transfers and disconnects in an [`Activity`].
+/// A client stream that records reads, writes and disconnects in an [`Activity`].
 #[derive(Debug)]
 pub(super) struct TrackedStream<'a> {
     stream: &'a mut ClientStream,
@@ -163,7 +168,7 @@ impl TrackedStream<'_> {
         TrackedStream { stream, activity }
     }
 
-    /// Checks whether the client has disconnected, if the request monitors that.
+    /// Checks whether the client has disconnected, if the current request is waiting for a disconnect.
     fn check_disconnect(&self, cx: &mut Context<'_>) {
         let state = &self.activity.disconnect;
         if state.load(Ordering::Relaxed) != MONITORED {
@@ -171,7 +176,8 @@ impl TrackedStream<'_> {
         }
         if self.stream.poll_disconnect(cx) == Poll::Ready(true) {
             state.store(DISCONNECTED, Ordering::Relaxed);
-            cx.waker().wake_by_ref(); // the request was already polled
+            // The request was already polled, so wake the task again to let it see the disconnect.
+            cx.waker().wake_by_ref();
         }
     }
 

@@ -14,7 +14,7 @@ use hyper::header::{CONTENT_DISPOSITION, CONTENT_TYPE, HeaderName};
 
 const BACKUP_REVISION: HeaderName = HeaderName::from_static(header::BACKUP_REVISION);
 
-/// GET.
+/// Handles `GET /v1/backup`, which streams a backup of the store.
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     head.query(&[])?;
     conditions::check_without_etag(&head.headers)?;

@@ -1,6 +1,6 @@
-//! Parses request bodies.
+//! Parses HTTP request bodies.
 //!
-//! Invariant: a value is a slice of the original body, never copied and never rewritten.
+//! Invariant: a key's new value is a slice of the request body, never copied and never rewritten.
 
 use crate::service::{Limits, TooLarge};
 use bytes::Bytes;
@@ -12,18 +12,18 @@ use serde_json::value::RawValue;
 /// How many bytes the envelope `{"value": …}` may add to the largest value.
 const ENVELOPE_BYTES: usize = 1024;
 
-/// The largest body of requests without a value, in bytes.
+/// Maximum body size of requests that carry no key's value, in bytes.
 pub(super) const SMALL_BYTES: usize = 16 * 1024;
 
-/// Why a body was rejected.
+/// The reason why a request body was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum BodyError {
     /// The body, or a part of it, exceeds its size limit.
     #[error("the {what} is larger than the limit of {limit_bytes} bytes")]
     TooLarge {
-        /// The body, the value, or a sum of them.
+        /// The part that is too large: the body, a value, or the sum of several values.
         what: &'static str,
-        /// The limit.
+        /// The size limit that was exceeded, in bytes.
         limit_bytes: usize,
     },
     /// The body ended before it was complete.
@@ -32,15 +32,15 @@ pub(super) enum BodyError {
     /// The body did not arrive in time.
     #[error("the body did not arrive within {ms} ms")]
     Late {
-        /// The request timeout.
+        /// The request timeout, in milliseconds.
         ms: u128,
     },
-    /// Not the expected JSON.
+    /// The body is not the expected JSON.
     #[error("the body must be {expected}: {why}")]
     Json {
         /// The expected shape of the body.
         expected: &'static str,
-        /// The parser's error.
+        /// The JSON parser's error message.
         why: String,
     },
     /// The body has a field that this endpoint does not support.
@@ -48,19 +48,19 @@ pub(super) enum BodyError {
     UnknownField {
         /// The expected shape of the body.
         expected: &'static str,
-        /// The parser's error, which names the field.
+        /// The JSON parser's error message, which names the unknown field.
         why: String,
     },
-    /// A form.
+    /// The body is an HTML form, which is not accepted as a value.
     #[error(
         "forms are not accepted as values. curl -d sends one, without line breaks, unless you set the type: curl -X PUT -H \
          'Content-Type: application/json' -d '{{\"value\": \"text\"}}' http://HOST/v1/kv/KEY. To store a file unchanged, use: {UPLOAD}"
     )]
     Form,
-    /// A content encoding.
+    /// The body has a `Content-Encoding`, which is not supported.
     #[error("Content-Encoding is not supported; send the body uncompressed")]
     Encoded,
-    /// An invalid content type.
+    /// The `Content-Type` header is invalid.
     #[error(
         "Content-Type must be given once, with at most {CONTENT_TYPE_BYTES_MAX} visible ASCII characters"
     )]
@@ -76,35 +76,36 @@ impl From<TooLarge> for BodyError {
     }
 }
 
-/// The longest content type that is stored, in bytes.
+/// Maximum length of the content type that is stored with a value, in bytes.
 const CONTENT_TYPE_BYTES_MAX: usize = 255;
 
 /// How the body of a PUT is interpreted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Dialect {
-    /// At the root: as JSON, regardless of its content type.
+    /// A PUT to `/{key}`: the body is parsed as JSON, regardless of its content type.
     Root,
-    /// At `/v1/kv`: according to its content type.
+    /// A PUT to `/v1/kv/{key}`: the body is interpreted according to its content type.
     Full,
 }
 
-/// A value from a body.
+/// A key's new value, extracted from a request body.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct NewValue {
-    /// A slice of the body.
+    /// The value's bytes, as a slice of the request body.
     pub(super) value: Bytes,
-    /// `None` for JSON.
+    /// The value's content type, or `None` for a JSON value.
     pub(super) content_type: Option<String>,
 }
 
-/// The location of the value in a body.
+/// The location of a key's new value in a request body.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Format {
-    /// In the field `value` of a JSON object.
+    /// The value is the field `value` of a JSON object.
     Json,
-    /// Like `Json`, in a body that is labelled as a form, which is the default of `curl -d`.
+    /// The value is the field `value` of a JSON object, but the body is labelled as a form, as `curl -d` does by
+    /// default.
     JsonAsForm,
-    /// The whole body, with this content type.
+    /// The value is the whole body, and has this content type.
     Raw(String),
 }
 
@@ -118,7 +119,7 @@ impl Format {
     }
 }
 
-/// Tells from the headers where the value is in the body.
+/// Determines from the request headers where the value is in the body.
 pub(super) fn format(dialect: Dialect, headers: &HeaderMap) -> Result<Format, BodyError> {
     if headers.get_all(CONTENT_ENCODING).iter().any(|encoding| encoding != "identity") {
         return Err(BodyError::Encoded);
@@ -152,7 +153,7 @@ pub(super) fn format(dialect: Dialect, headers: &HeaderMap) -> Result<Format, Bo
     Ok(Format::Raw(text.to_owned()))
 }
 
-/// Whether a raw value may have this content type. The empty type is that of values written through the etcd API.
+/// Returns whether a raw value may have this content type. Values written through the etcd API have an empty type.
 pub(super) fn is_storable_type(text: &str) -> bool {
     let essence = text.split(';').next().unwrap_or(text).trim();
     text.len() <= CONTENT_TYPE_BYTES_MAX
@@ -217,7 +218,7 @@ fn is_text(body: &[u8]) -> bool {
     !matches!(body.trim_ascii_start(), [] | [b'{' | b'[', ..]) && common_mistake(body).is_none()
 }
 
-/// Explains common mistakes, for which the parser would only name a character.
+/// Returns an explanation of a common JSON mistake, for which the parser would only name the unexpected character.
 fn common_mistake(body: &[u8]) -> Option<&'static str> {
     match body.trim_ascii_start() {
         [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] | [0, _, ..] | [_, 0, ..] => {
@@ -235,7 +236,7 @@ fn common_mistake(body: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// An object without fields.
+/// A JSON object without fields.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Empty {}

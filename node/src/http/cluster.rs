@@ -1,4 +1,4 @@
-//! `/v1/cluster`: this node's view of the cluster, and changes of members and leader.
+//! The `/v1/cluster` endpoints: this node's view of the cluster, membership changes and leadership transfer.
 
 use super::body;
 use super::error::HttpError;
@@ -26,12 +26,13 @@ use balsa_wire::cluster::{
 use balsa_wire::verdict::{self, Diagnostics, Outlook};
 use serde::Serialize;
 
-/// `GET /v1/cluster`. Works without a leader.
+/// Handles `GET /v1/cluster`, which returns the cluster status. Works without a leader.
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     head.query(&[])?;
     let status = context.status();
     let view = context.view();
-    // The digest is an unkeyed hash, so it would let a caller confirm a guess about a value that it may not read.
+    // The store's digest is an unkeyed hash, so it would let a caller confirm a guess about a value that the caller may
+    // not read.
     let may_read_all = context.caller.reauthorized(&view).check(Permission::Read, ALL).is_ok();
     let store = StoreState {
         applied_index: view.applied_index(),
@@ -54,7 +55,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
         .into_response())
 }
 
-/// `GET /v1/samples`.
+/// Handles `GET /v1/samples`, which returns this node's recent metric samples.
 pub(super) async fn samples(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::SAMPLES)?;
     let after = query.after.as_deref().map_or(Ok(0), |after| {
@@ -95,7 +96,7 @@ fn security(context: &RequestContext, view: &View) -> Security {
     }
 }
 
-/// `POST /v1/cluster/members`.
+/// Handles `POST /v1/cluster/members`, which adds a member.
 pub(super) async fn add_member(
     context: RequestContext,
     head: RequestHead,
@@ -123,7 +124,7 @@ pub(super) async fn add_member(
     .await
 }
 
-/// `POST /v1/cluster/members/{id}/promote`.
+/// Handles `POST /v1/cluster/members/{id}/promote`, which makes a learner a voter.
 pub(super) async fn promote(
     context: RequestContext,
     head: RequestHead,
@@ -133,7 +134,7 @@ pub(super) async fn promote(
     change(&context, AdminRequest::Promote { id: member_id(head.path_parameter())? }).await
 }
 
-/// `DELETE /v1/cluster/members/{id}`.
+/// Handles `DELETE /v1/cluster/members/{id}`, which removes a member.
 pub(super) async fn remove(
     context: RequestContext,
     head: RequestHead,
@@ -143,7 +144,7 @@ pub(super) async fn remove(
     change(&context, AdminRequest::Remove { id: member_id(head.path_parameter())? }).await
 }
 
-/// `POST /v1/cluster/transfer-leadership`.
+/// Handles `POST /v1/cluster/transfer-leadership`.
 pub(super) async fn transfer_leadership(
     context: RequestContext,
     head: RequestHead,
@@ -154,7 +155,7 @@ pub(super) async fn transfer_leadership(
     change(&context, AdminRequest::TransferLeadership { to }).await
 }
 
-/// Checks and reads the request of any change.
+/// Validates a request for a membership change or leadership transfer, and parses its body.
 async fn read<T: serde::de::DeserializeOwned>(
     context: &RequestContext,
     head: &RequestHead,
@@ -180,13 +181,13 @@ async fn change(context: &RequestContext, request: AdminRequest) -> Result<Respo
     Ok(Json(MembershipAnswer { cluster: cluster.to_string(), members: members.collect() }).into_response())
 }
 
-/// Parses a member's ID in a body.
+/// Parses a member's ID from a field of the request body.
 fn node_id(field: &str, text: &str) -> Result<NodeId, HttpError> {
     let why = || format!("`{field}` is `{text}`; it must be 1 to 16 hexadecimal digits, not 0");
     parse_id(text).ok_or_else(|| HttpError::Field(why()))
 }
 
-/// Parses a member's ID in a path.
+/// Parses a member's ID from the request path.
 fn member_id(text: &str) -> Result<NodeId, HttpError> {
     let why = "invalid member ID; expected 1 to 16 hexadecimal digits, not 0";
     parse_id(text).ok_or(HttpError::Parameters(why))

@@ -1,7 +1,8 @@
-//! `If-Match` and `If-None-Match` (RFC 9110 section 13).
+//! Conditional requests with `If-Match` and `If-None-Match` (RFC 9110 section 13).
 //!
-//! Writes accept only the forms that mean one revision, and reject all others: to ignore a condition would cause lost updates.
-//! Reads accept every valid form, because browsers, caches and proxies send them: lists, and tags that a proxy has made weak.
+//! Writes accept only the header forms that mean one revision, and reject all other forms, because ignoring a condition
+//! would cause lost updates. Reads accept every valid form that browsers, caches and proxies send, including lists and
+//! entity tags that a proxy has made weak.
 
 use axum::body::{Body, Bytes};
 use axum::http::StatusCode;
@@ -13,37 +14,37 @@ use hyper::header::{
 };
 use std::convert::Infallible;
 
-/// Why a condition was rejected.
+/// The reason why a conditional header was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum ConditionError {
-    /// The method does not support this header.
+    /// The request's method does not support this conditional header.
     #[error("{header} is not supported on {on}; {instead}")]
     Unsupported {
-        /// The header.
+        /// The name of the unsupported header.
         header: HeaderName,
-        /// The methods.
+        /// The requests that do not support the header, for the error message.
         on: &'static str,
-        /// The suggested alternative.
+        /// The alternative that the error message suggests.
         instead: &'static str,
     },
-    /// Both headers, or one of them twice.
+    /// The request has both `If-Match` and `If-None-Match`, or one of them twice.
     #[error("send only one condition: either If-Match or If-None-Match, with a single value")]
     MoreThanOne,
-    /// A value that is not supported.
+    /// A conditional header has an unsupported value.
     #[error("{header} does not support `{value}`; expected {expected}")]
     Value {
-        /// The header.
+        /// The name of the header with the unsupported value.
         header: HeaderName,
         /// The header's value.
         value: String,
-        /// The supported values.
+        /// A description of the values that the header supports.
         expected: &'static str,
     },
 }
 
 const ONLY_KEYS: &str = "conditions work only on single keys";
 
-/// The condition of a PUT or DELETE.
+/// Parses the `If-Match` or `If-None-Match` condition of a PUT or DELETE.
 pub(super) fn for_write(headers: &HeaderMap) -> Result<Option<Condition>, ConditionError> {
     reject_dates(headers)?;
     let kind = match (single_value(headers, IF_MATCH)?, single_value(headers, IF_NONE_MATCH)?) {
@@ -63,7 +64,8 @@ pub(super) fn for_write(headers: &HeaderMap) -> Result<Option<Condition>, Condit
     Ok(Some(Condition { kind: Some(kind) }))
 }
 
-/// The conditions of a read of a key. Dates are ignored, as keys have none (RFC 9110 section 13.1.3).
+/// The conditional headers of a single-key read. Date conditions are ignored, because keys have no modification date
+/// (RFC 9110 section 13.1.3).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct ReadConditions {
     if_match: Option<Tags>,
@@ -73,11 +75,11 @@ pub(super) struct ReadConditions {
 /// The result of evaluating the conditions of a read for a key that exists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Evaluation {
-    /// Send the key.
+    /// The conditions hold, so the key is sent.
     Send,
-    /// The client already has it.
+    /// The client already has the key's current revision (304 Not Modified).
     NotModified,
-    /// The condition does not hold.
+    /// The `If-Match` condition does not hold (412 Precondition Failed).
     Failed,
 }
 
@@ -100,8 +102,8 @@ pub(super) fn for_read(headers: &HeaderMap) -> Result<ReadConditions, ConditionE
     })
 }
 
-/// Checks the conditions of a read whose responses have no `ETag`. Dates and tags from elsewhere say nothing about it; any other
-/// condition is a mistake.
+/// Checks the conditional headers of a read whose responses have no `ETag`. Rejects `If-Match` and `If-None-Match: *`.
+/// Dates and other entity tags say nothing about such a response, and are ignored.
 pub(super) fn check_without_etag(headers: &HeaderMap) -> Result<(), ConditionError> {
     let is_any = headers.get_all(IF_NONE_MATCH).iter().any(|value| value.as_bytes().trim_ascii() == b"*");
     for (header, is_rejected) in [(IF_MATCH, headers.contains_key(IF_MATCH)), (IF_NONE_MATCH, is_any)] {
@@ -112,7 +114,7 @@ pub(super) fn check_without_etag(headers: &HeaderMap) -> Result<(), ConditionErr
     Ok(())
 }
 
-/// Rejects all conditions, on a write that is not about a single key.
+/// Rejects all conditional headers, for a write that does not target a single key.
 pub(super) fn reject(headers: &HeaderMap) -> Result<(), ConditionError> {
     for header in [IF_MATCH, IF_NONE_MATCH, IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE] {
         if headers.contains_key(&header) {
@@ -147,30 +149,31 @@ fn single_value(headers: &HeaderMap, name: HeaderName) -> Result<Option<&HeaderV
     }
 }
 
-/// Parses `"N"`, exactly as an `ETag` is written.
+/// Parses a revision in double quotes (`"N"`), exactly as an `ETag` is written.
 fn revision(value: &HeaderValue) -> Option<u64> {
     number(value.as_bytes().strip_prefix(b"\"")?.strip_suffix(b"\"")?)
 }
 
-/// How tags are compared (RFC 9110 section 8.8.3.2).
+/// How entity tags are compared (RFC 9110 section 8.8.3.2).
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Comparison {
-    /// A weak tag matches nothing.
+    /// Strong comparison: a weak entity tag matches nothing.
     Strong,
-    /// `W/"7"` is the same as `"7"`.
+    /// Weak comparison: the entity tag `W/"7"` matches `"7"`.
     Weak,
 }
 
-/// The tags of a condition.
+/// The entity tags in an `If-Match` or `If-None-Match` header.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Tags {
-    /// `*`: any revision.
+    /// Whether the header is `*`, which matches any revision.
     any: bool,
-    /// The revisions that they name. A tag that names none is from elsewhere, and matches nothing.
+    /// The revisions that the entity tags name. A tag that is not a revision was not issued by Balsa, and matches
+    /// nothing.
     revisions: Vec<u64>,
 }
 
-/// Parses a list of tags, in one or more headers; `None` without any.
+/// Parses the entity tags in all headers called `name`. Returns `None` if there are none.
 fn tags(headers: &HeaderMap, name: HeaderName, by: Comparison) -> Result<Option<Tags>, ConditionError> {
     let mut found = None;
     for value in headers.get_all(&name) {
@@ -196,7 +199,7 @@ fn tags(headers: &HeaderMap, name: HeaderName, by: Comparison) -> Result<Option<
     Ok(found)
 }
 
-/// Parses digits. Revision 0 is rejected: no key has it, and it would mean "does not exist".
+/// Parses a decimal revision. Revision 0 is rejected: no key has it, and it would mean "does not exist".
 fn number(digits: &[u8]) -> Option<u64> {
     if digits.first() == Some(&b'0') || !digits.iter().all(u8::is_ascii_digit) {
         return None;
@@ -263,7 +266,7 @@ mod tests {
             (&[("if-none-match", " \"1\" ,, W/\"12\",")], NotModified),
             (&[("if-none-match", "\"1\""), ("if-none-match", "\"12\"")], NotModified),
             (&[("if-none-match", "\"1\", \"2\"")], Send),
-            // Foreign tags, and ours as a compressing proxy rewrites them.
+            // Entity tags from other servers, and Balsa's tags as a compressing proxy rewrites them.
             (&[("if-none-match", "\"12-gzip\"")], Send),
             (&[("if-none-match", "\"a, \", \"12\"")], NotModified),
             (&[("if-none-match", "\"012\", \"\"")], Send),

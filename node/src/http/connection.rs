@@ -1,7 +1,8 @@
 //! HTTP/1.1 connections: timeouts, graceful shutdown, and the handover of watches to [`relay`].
 //!
-//! Each connection is a task. Its [`Activity`] is recorded as bytes are transferred and checked periodically, so that requests
-//! need no timers of their own. An idle connection is closed after `idle_timeout`, and a head that does not end gets a 408.
+//! Each connection is a task. Its [`Activity`] is recorded as bytes are transferred and checked periodically, so that
+//! requests need no timers of their own. An idle connection is closed after `idle_timeout`, and a request whose headers
+//! do not arrive in time gets a 408.
 
 use super::activity::{Activity, Phase, TrackedStream};
 use super::error::HttpError;
@@ -33,9 +34,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// The largest head of a request, in bytes: enough for the longest key, percent-encoded, and many headers.
+/// Maximum size of a request line and its headers, in bytes: enough for the longest key, percent-encoded, and many
+/// headers.
 const HEAD_BYTES_MAX: usize = 128 * 1024;
-/// How much of the request on an excess connection is examined, in bytes.
+/// How many bytes of a request are examined on a connection that exceeds the connection limit.
 const REJECT_READ_BYTES: usize = 1024;
 
 /// Serves the HTTP API on `listener` until `shutdown` resolves and the requests in flight have finished.
@@ -53,11 +55,11 @@ pub async fn serve(
 enum Event {
     /// The connection has ended.
     Ended,
-    /// The head of a relayed response has been sent.
+    /// The headers of a watch response have been sent, so the relay can take over the connection.
     HeadSent,
-    /// It is time to check the timeouts.
+    /// The periodic check of the connection's timeouts is due.
     Tick,
-    /// The listener has changed its state.
+    /// The listener's shutdown state has changed.
     ListenerState,
 }
 
@@ -65,7 +67,7 @@ impl ConnectionHandler for HttpApi {
     const PROTOCOLS: Protocols = Protocols::Http1;
 
     async fn serve(&self, mut connection: Connection) {
-        // Boxed so that its memory is freed when a watch takes over the connection.
+        // Box the future so that its memory is freed when a watch takes over the connection.
         let Some(handover) = Box::pin(self.serve_requests(&mut connection)).await else { return };
         let Connection { stream, state } = &mut connection;
         tokio::select! {
@@ -91,7 +93,8 @@ impl ConnectionHandler for HttpApi {
 }
 
 impl HttpApi {
-    /// Serves requests with hyper until the connection ends, or until the head of a relayed response has been sent.
+    /// Serves requests with hyper until the connection ends, or until the headers of a watch response have been sent
+    /// and the relay takes over.
     async fn serve_requests(&self, connection: &mut Connection) -> Option<Handover> {
         let Connection { stream, state } = connection;
         let limits = &self.service.connection_limits;
@@ -104,7 +107,7 @@ impl HttpApi {
             let has_body = !request.body().is_end_stream();
             request.extensions_mut().insert(Arc::clone(&activity));
             let (activity, handover) = (&activity, &handover);
-            // Boxed because hyper keeps the space for this future while the connection is idle.
+            // Box the response future, because hyper keeps the space for it even while the connection is idle.
             let responding = Box::pin(self.respond(request));
             async move {
                 let mut response = responding.await;
@@ -119,11 +122,12 @@ impl HttpApi {
             }
         });
         let mut builder = http1::Builder::new();
-        // A client that half-closes still wants its response. Hyper's own timeout would need a timer for each request.
+        // A client that half-closes the connection still wants its response. Hyper's header timeout is disabled,
+        // because it would need a timer for each request.
         builder.half_close(true).max_buf_size(HEAD_BYTES_MAX).header_read_timeout(None);
         let mut http = builder.serve_connection(io, service);
 
-        // The shutdown may have begun before the first byte arrived.
+        // The node's shutdown may have begun before the connection's first byte arrived.
         state.mark_changed();
         let interval = limits.head_timeout.min(limits.idle_timeout) / 2;
         let mut tick = pin!(sleep_until(Instant::now() + interval));

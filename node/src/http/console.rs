@@ -1,4 +1,5 @@
-//! The web console: static files below `/ui/`. They hold no data, because the browser uses the API like any other client.
+//! The web console: static files below `/ui/`. The files contain no cluster data, because the browser uses the API like
+//! any other client.
 
 use super::conditions;
 use super::error::HttpError;
@@ -14,13 +15,14 @@ use std::borrow::Cow;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::LazyLock;
 
-/// Scripts and styles come from this node only, no text becomes HTML, and no other page can frame this one.
+/// The console's Content Security Policy: scripts and styles come from this node only, no text becomes HTML, and no
+/// other page can frame the console.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; base-uri \
                       'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 const INDEX: &str = "index.html";
 const ICON: &str = "icon.svg";
 
-/// A file that is embedded in the binary.
+/// A console file that is embedded in the binary.
 struct File {
     name: &'static str,
     content_type: &'static str,
@@ -49,7 +51,7 @@ const FILES: &[File] = files! {
     "locks.js" "text/javascript; charset=utf-8",
 };
 
-/// The `ETag` of all files. It changes when any of them does.
+/// The `ETag` that all console files share. It changes when any of the files does.
 static BUILD: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = DefaultHasher::new();
     FILES.iter().for_each(|file| file.bytes.hash(&mut hasher));
@@ -69,14 +71,14 @@ impl File {
     }
 }
 
-/// `GET /ui/{file}`.
+/// Handles `GET /ui/{file}`, which serves a file of the web console.
 pub(super) async fn file(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let path = head.uri.path();
     let name = match path.strip_prefix("/ui") {
         Some("") => return Ok(to_index()),
         Some("/") => INDEX,
         Some(below) => below.trim_start_matches('/'),
-        None => ICON, // at /favicon.ico, where browsers look by themselves
+        None => ICON, // the request is for /favicon.ico, which browsers fetch by themselves
     };
     if !context.service.console.is_on {
         return Err(HttpError::NoSuchRoute("the console is disabled; enable it with --console on"));
@@ -113,7 +115,7 @@ mod tests {
     use super::*;
     use std::path::Path;
 
-    /// The size budget of a first visit.
+    /// The size budget for the files that a first visit to the console loads, in bytes.
     const BYTES_MAX: usize = 160 << 10;
 
     #[test]

@@ -24,31 +24,31 @@ use balsa_wire::problem::{self, AccessCode, Code, Outcome, Problem};
 use serde::Serialize;
 use std::sync::Arc;
 
-/// An error of the service, or one that only exists in HTTP.
+/// An error of the HTTP API: either from the service layer, or specific to HTTP.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HttpError {
-    /// The service rejected the request or could not complete it.
+    /// The service layer rejected the request or could not complete it.
     #[error(transparent)]
     Service(#[from] Error),
-    /// The path cannot be decoded.
+    /// The request path cannot be percent-decoded.
     #[error("the path cannot be decoded: {0}")]
     Path(DecodeError),
-    /// The request's target contains a `#`.
+    /// The request's URL contains a `#`.
     #[error("the request's path or query contains a `#`; write it as %23")]
     Fragment,
-    /// The name is not available as a key at the root.
+    /// The name is reserved, so it cannot be used as a key at `/{key}`.
     #[error("`{name}` is a reserved name at the root; /v1/kv/{{key}} accepts any key: use /v1/kv/{name}")]
     ReservedName { name: &'static str },
-    /// The query is invalid.
+    /// The query string is invalid.
     #[error(transparent)]
     Query(#[from] QueryError),
-    /// A condition is invalid.
+    /// A conditional header such as `If-Match` is invalid.
     #[error(transparent)]
     Condition(#[from] ConditionError),
-    /// `Idempotency-Key` or `Balsa-Session` is invalid.
+    /// The `Idempotency-Key` or `Balsa-Session` header is invalid.
     #[error(transparent)]
     RequestId(#[from] RequestIdError),
-    /// The body is invalid.
+    /// The request body is invalid.
     #[error(transparent)]
     Body(#[from] BodyError),
     /// A field of the body has an invalid value.
@@ -68,19 +68,19 @@ pub(super) enum HttpError {
         "the events up to revision {oldest} have been compacted; read the current state, then watch from the revision after it"
     )]
     EventsCompacted { oldest: u64 },
-    /// A parameter is invalid, missing, or conflicts with another.
+    /// A query parameter is invalid or missing, or conflicts with another parameter.
     #[error("{0}")]
     Parameters(&'static str),
-    /// `Last-Event-ID` is invalid.
+    /// The `Last-Event-ID` header is invalid.
     #[error("Last-Event-ID must be a revision: the `id` of the last event received")]
     LastEventId,
-    /// `Balsa-Owner` is invalid.
+    /// The `Balsa-Owner` header is invalid.
     #[error("Balsa-Owner must be percent-encoded text of at most 256 bytes")]
     Owner,
-    /// `Balsa-Timeout-Ms` is invalid.
+    /// The `Balsa-Timeout-Ms` header is invalid.
     #[error("Balsa-Timeout-Ms must be a number of milliseconds from {TIMEOUT_MS_MIN} to {TIMEOUT_MS_MAX}")]
     Timeout,
-    /// The head of a request was not complete in time.
+    /// The request's headers did not arrive in time.
     #[error("the request headers did not arrive in time")]
     Head,
     /// The metrics could not be written.
@@ -88,7 +88,8 @@ pub(super) enum HttpError {
     Metrics(String),
 }
 
-/// Renders the error as for a read, and attaches it to the response so that the middleware can record it and add the outcome.
+/// Renders the error without a write outcome. The error is also attached to the response, so that the middleware can
+/// record it and add the outcome for a write.
 impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         let mut response = self.to_response(None);
@@ -133,7 +134,7 @@ impl HttpError {
         }
     }
 
-    /// Renders the problem document and its headers.
+    /// Renders the error as a response with a problem document (RFC 9457).
     pub(super) fn to_response(&self, outcome: Option<Outcome>) -> Response {
         if let HttpError::Service(Error::Access(denied)) = self {
             let problem = AccessProblem { outcome, ..access_problem(denied) };
@@ -210,7 +211,7 @@ fn service_code(error: &Error) -> Code {
         Error::KeyEmpty { .. } => Code::InvalidKey,
         Error::KeyTooLong { .. } => Code::KeyTooLong,
         Error::Origin(_) => Code::CrossOrigin,
-        Error::Access(_) => Code::Other, // these have their own codes: see `access_problem`
+        Error::Access(_) => Code::Other, // access errors get their codes from `access_problem`
         Error::ClusterKeyRequired | Error::DeclaredRole | Error::Admin(AdminError::Refused(_)) => {
             Code::ChangeRefused
         }

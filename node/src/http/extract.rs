@@ -1,4 +1,4 @@
-//! Extractors: the authenticated [`RequestContext`], and the [`RequestHead`].
+//! The axum extractors: the authenticated [`RequestContext`], and the [`RequestHead`].
 
 use super::activity::Activity;
 use super::conditions;
@@ -40,7 +40,7 @@ impl FromRequestParts<RouteState> for RequestContext {
         if let Some(timeout) = requested_timeout(&parts.headers)? {
             context.limit_timeout(timeout);
         }
-        // The console's files hold no data, so other sites may link to them.
+        // The console's files contain no cluster data, so other sites may link to them.
         if *route != Route::Ui {
             service.check_origin(&parts.headers)?;
         }
@@ -80,7 +80,7 @@ impl FromRequestParts<RouteState> for RequestHead {
 }
 
 impl RequestHead {
-    /// Returns the variable part of the path, not decoded.
+    /// Returns the variable part of the request path, such as the key, without percent-decoding it.
     pub(super) fn path_parameter(&self) -> &str {
         let (before, after) = self.route.around_variable();
         self.uri.path().strip_prefix(before).and_then(|rest| rest.strip_suffix(after)).unwrap_or_default()
@@ -96,13 +96,13 @@ impl RequestHead {
         Ok(query::parse(self.uri.query(), allowed)?)
     }
 
-    /// Rejects conditional headers, for a write that is not about a single key.
+    /// Rejects conditional headers, for a write that does not target a single key.
     pub(super) fn reject_conditions(&self) -> Result<(), HttpError> {
         Ok(conditions::reject(&self.headers)?)
     }
 }
 
-/// Parses `Balsa-Timeout-Ms`.
+/// Parses the `Balsa-Timeout-Ms` header, in which a client requests a timeout.
 fn requested_timeout(headers: &HeaderMap) -> Result<Option<Duration>, HttpError> {
     let Some(value) = headers.get(TIMEOUT_MS) else { return Ok(None) };
     let digits =

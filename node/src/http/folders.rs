@@ -1,7 +1,7 @@
-//! One level of a tree of keys: `GET /v1/kv?prefix=P&delimiter=/`.
+//! Lists one level of the key hierarchy, like a directory: `GET /v1/kv?prefix=P&delimiter=/`.
 //!
-//! A folder is a common prefix up to the next delimiter. Its keys are counted up to a limit and then skipped, so the
-//! cost of a listing depends on its size, not on the number of keys below it.
+//! A folder is a common key prefix up to the next delimiter. Its keys are counted up to a limit and then skipped, so
+//! the cost of a listing depends on the listing's size, not on the number of keys in its folders.
 
 use super::item::Item;
 use super::page::{PAGE_BYTES_MAX, PageEnd};
@@ -13,24 +13,25 @@ use serde::Serialize;
 use std::borrow::Cow;
 use std::ops::Bound;
 
-/// The most keys of a folder that are counted.
+/// Maximum number of keys that are counted in one folder.
 const FOLDER_COUNT_MAX: usize = 1_000;
-/// The most keys that are counted for one response. In folders after that, only the first key is.
+/// Maximum number of keys that are counted for one response. Past this limit, only the first key of each folder is
+/// counted.
 const COUNTED_MAX: usize = 50_000;
-/// How many keys are read at a time, while there are no folders.
+/// Maximum number of keys that a listing reads at a time while it encounters no folder.
 const STEP_MAX: usize = 256;
-/// Appended to a folder's name in a cursor, to continue after all its keys.
+/// The byte that is appended to a folder's name in a pagination cursor, to continue after all keys in the folder.
 const AFTER_FOLDER: u8 = 0xFF;
 
-/// A level of the tree.
+/// One level of the key hierarchy, defined by a prefix and a delimiter.
 pub(super) struct Level {
-    /// The length of the prefix that all keys of the level share.
+    /// The length of the prefix that all keys on this level of the hierarchy share.
     pub(super) above: usize,
     pub(super) delimiter: String,
 }
 
 impl Level {
-    /// Returns the folder on this level that contains a key, including its delimiter.
+    /// Returns the folder (common prefix, including the delimiter) on this level that contains `key`.
     fn folder(&self, key: &Bytes) -> Option<Bytes> {
         let below = key.get(self.above..)?;
         let delimiter = self.delimiter.as_bytes();
@@ -39,7 +40,7 @@ impl Level {
     }
 }
 
-/// The keys and folders of a level.
+/// The keys and folders on one level of the key hierarchy.
 #[derive(Default)]
 pub(super) struct Listing {
     items: Vec<(Bytes, Value)>,
@@ -50,7 +51,7 @@ pub(super) struct Listing {
     last: Option<Bytes>,
 }
 
-/// Lists up to `limit` keys and folders of a level.
+/// Lists up to `limit` keys and folders on one level of the key hierarchy.
 pub(super) fn list(
     view: &View,
     revision: u64,
@@ -62,7 +63,7 @@ pub(super) fn list(
     let mut from = scan.start.map(Bytes::copy_from_slice);
     let (mut step, mut bytes, mut counted) = (1, 0, 0);
     loop {
-        // Keys that are not UTF-8 may be greater than that mark.
+        // Skip to the true end of the folder, because keys that are not UTF-8 may sort after the cursor's 0xFF marker.
         if let Bound::Excluded(last) = &from
             && let Some(folder) = level.folder(last).filter(|folder| last[folder.len()..] == [AFTER_FOLDER])
             && let Some(end) = end_of_prefix(&folder)
@@ -105,7 +106,7 @@ pub(super) fn list(
             from = Bound::Excluded(after_folder);
             listing.folders.push((folder, count.keys, count.more));
             jumped = true;
-            break; // the rest of the page may be in that folder
+            break; // the remaining keys of this page may be in the folder that was just skipped
         }
         if !jumped && !page.more {
             return Ok(listing);
@@ -131,7 +132,7 @@ struct FolderResponse<'a> {
 }
 
 impl Listing {
-    /// Returns the response body.
+    /// Returns the listing as a JSON response body.
     pub(super) fn to_json(&self, keys_only: bool, revision: u64) -> impl Serialize {
         let items = self.items.iter().map(|(key, value)| {
             if keys_only { Item::without_value(key, value) } else { Item::new(key, value) }
@@ -169,7 +170,7 @@ mod tests {
         store.reader().view()
     }
 
-    /// All pages of a level, as `key` or `folder/=count`.
+    /// Lists all pages of one level of the key hierarchy, with each entry as `key` or `folder/=count`.
     fn level(view: &View, prefix: &str, delimiter: &str, limit: usize) -> Vec<String> {
         let (end, mut all) = (end_of_prefix(prefix.as_bytes()), Vec::new());
         let mut start = Bound::Included(Bytes::copy_from_slice(prefix.as_bytes()));

@@ -18,13 +18,14 @@ const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static(header::IDEMPOT
 /// Tells caches that the representation depends on `Accept`.
 pub(super) const VARY_ACCEPT: [(HeaderName, HeaderValue); 1] = [(VARY, HeaderValue::from_static("Accept"))];
 
-/// `Balsa-Revision`: the revision of the response. [`StatusHeaders::add_to`] raises it to the node's revision.
+/// The `Balsa-Revision` header: the revision of the response. [`StatusHeaders::add_to`] raises it to the node's
+/// revision.
 pub(super) struct Revision(pub(super) u64);
 
-/// `ETag`: the revision of a key.
+/// The `ETag` header, which holds the revision of a key.
 pub(super) struct Etag(pub(super) u64);
 
-/// `Idempotency-Replayed`: whether this is the recorded response to an earlier, identical request.
+/// The `Idempotency-Replayed` header: whether the response is the recorded one of an earlier, identical request.
 pub(super) struct Replayed(pub(super) bool);
 
 /// `Balsa-Applied-Age-Ms`: the maximum age of the state that a stale read saw, in milliseconds.
@@ -69,7 +70,7 @@ fn with_header(mut parts: ResponseParts, name: HeaderName, value: Option<HeaderV
     parts
 }
 
-/// The headers that report the node's status, cached until it changes.
+/// The response headers that report the node's status, cached until the status changes.
 #[derive(Debug, Default)]
 pub(super) struct StatusHeaders {
     cluster: Option<ClusterId>,
@@ -81,7 +82,7 @@ pub(super) struct StatusHeaders {
 }
 
 impl StatusHeaders {
-    /// Makes the headers for `status`.
+    /// Builds the response headers that report the node's `status`.
     pub(super) fn new(status: &Status) -> StatusHeaders {
         let leader = status.leader_client_address();
         StatusHeaders {
@@ -90,12 +91,12 @@ impl StatusHeaders {
             leader: leader.map(str::to_owned),
             cluster_value: status.cluster.and_then(|id| HeaderValue::try_from(id.to_string()).ok()),
             term_value: Some(HeaderValue::from(status.term.0)),
-            // An address that is not a valid header value is left out: it is only a hint.
+            // The leader's address is only a hint, so it is omitted if it is not a valid header value.
             leader_value: leader.and_then(|address| HeaderValue::from_str(address).ok()),
         }
     }
 
-    /// Returns whether the headers still describe `status`.
+    /// Returns whether the cached headers still describe the node's `status`.
     pub(super) fn matches(&self, status: &Status) -> bool {
         self.term_value.is_some()
             && self.term == status.term
@@ -103,7 +104,8 @@ impl StatusHeaders {
             && self.leader.as_deref() == status.leader_client_address()
     }
 
-    /// Adds the headers to a response. `revision` is the node's; a newer one that the handler set is kept.
+    /// Adds the status headers to a response. `revision` is the node's revision; if the handler has set a newer one,
+    /// that one is kept.
     pub(super) fn add_to(&self, headers: &mut HeaderMap, revision: u64) {
         let values = [(CLUSTER, &self.cluster_value), (TERM, &self.term_value), (LEADER, &self.leader_value)];
         for (name, value) in values {

@@ -1,4 +1,4 @@
-//! `/livez`, `/readyz`, `/metrics` and `/`, for probes and scrapers. They accept any parameters.
+//! `/livez`, `/readyz`, `/metrics` and `/`, for probes and scrapers. These endpoints accept any query parameters.
 
 use super::console;
 use super::error::HttpError;
@@ -22,7 +22,7 @@ pub(super) async fn root(context: RequestContext, head: RequestHead) -> Result<R
     Ok(text.into_response())
 }
 
-/// `GET /livez`.
+/// Handles `GET /livez`, the liveness probe.
 pub(super) async fn live(context: RequestContext) -> Result<&'static str, HttpError> {
     liveness(&context.service)
 }
@@ -33,7 +33,7 @@ pub(super) fn liveness(service: &Service) -> Result<&'static str, HttpError> {
     Ok("alive\n")
 }
 
-/// `GET /readyz`.
+/// Handles `GET /readyz`, the readiness probe.
 pub(super) async fn ready(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let checks = context.service.check_ready()?;
     if query::is_verbose(head.uri.query(), query::READY) {
@@ -43,7 +43,7 @@ pub(super) async fn ready(context: RequestContext, head: RequestHead) -> Result<
     }
 }
 
-/// `GET /metrics`.
+/// Handles `GET /metrics`, which serves the Prometheus metrics.
 pub(super) async fn metrics(context: RequestContext) -> Result<Response, HttpError> {
     let text = context.service.metrics.render().map_err(|error| HttpError::Metrics(error.to_string()))?;
     Ok(([(CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())

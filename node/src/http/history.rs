@@ -1,4 +1,4 @@
-//! History compaction.
+//! The HTTP endpoint that compacts the store's history.
 
 use super::body;
 use super::error::HttpError;
@@ -24,7 +24,7 @@ pub(super) async fn compact(
     let AdmittedWrite { body, request_id, permit: _permit } =
         receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
     let CompactRequest { revision } = body::parse(&body, "{\"revision\": N}")?;
-    // A revision in the future would discard all history, and is most likely a mistake.
+    // Compacting at a future revision would discard all history, and is most likely a mistake.
     context.confirm_read().await?;
     let newest = context.view_for(Permission::Admin, ALL)?.revision();
     if revision > newest {

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 
-/// The fields that name a key. A key that was written through the etcd API may not be UTF-8.
+/// The JSON fields that name a key. A key that was written through the etcd API may not be UTF-8.
 #[derive(Serialize)]
 pub(super) struct Key<'a> {
     key: Cow<'a, str>,
@@ -55,7 +55,7 @@ enum InlineValue<'a> {
 }
 
 impl<'a> Item<'a> {
-    /// Creates an item with its value.
+    /// Creates the JSON representation of a key, including its value.
     pub(super) fn new(key: &'a [u8], stored: &'a Value) -> Item<'a> {
         let value = match stored.content_type {
             None => serde_json::from_slice(&stored.value).ok().map(InlineValue::Json),
@@ -69,7 +69,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Creates an item for `keys_only`.
+    /// Creates the JSON representation of a key without its value, for `?keys_only`.
     pub(super) fn without_value(key: &'a [u8], stored: &Value) -> Item<'a> {
         let Key { key, key_base64 } = Key::new(key);
         Item {
@@ -92,7 +92,8 @@ impl<'a> Item<'a> {
     }
 }
 
-/// The field `prev`: absent unless it was requested, and `null` if the key did not exist.
+/// The response field `prev`, with a key's previous value: absent unless requested, and `null` if the key did not
+/// exist.
 pub(super) type Previous<'a> = Option<Option<Item<'a>>>;
 
 /// Returns the field `prev` for a key that had the value `stored`.

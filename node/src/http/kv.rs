@@ -1,4 +1,4 @@
-//! Single keys: `/{key}` and `/v1/kv/{key}`, and `POST /clear`.
+//! The endpoints for single keys (`/{key}` and `/v1/kv/{key}`), and `POST /clear`.
 
 use super::body::{self, BodyError, Dialect};
 use super::conditions::{self, Evaluation};
@@ -40,7 +40,7 @@ struct DeleteResponse<'a> {
     prev: Previous<'a>,
 }
 
-/// GET and HEAD.
+/// Handles GET and HEAD of a single key.
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let key = &*head.name()?;
     context.check_key(key)?;
@@ -90,7 +90,7 @@ fn not_found_hint(path: &str) -> &'static str {
     }
 }
 
-/// PUT.
+/// Handles PUT of a single key.
 pub(super) async fn put(
     context: RequestContext,
     head: RequestHead,
@@ -116,7 +116,7 @@ pub(super) async fn put(
 
     let admitted = receive::read_write(&context, &head, body, format.body_bytes_max(limits)).await;
     let AdmittedWrite { body, request_id, permit: _permit } = admitted.map_err(|error| match error {
-        // The limit on values is more useful to the client than the limit on bodies.
+        // Report the size limit on values, which is more useful to the client than the limit on bodies.
         HttpError::Body(BodyError::TooLarge { .. }) => {
             BodyError::TooLarge { what: "value", limit_bytes: limits.value_bytes }.into()
         }
@@ -142,7 +142,7 @@ pub(super) async fn put(
     Ok((Revision(done.revision), Etag(done.revision), Replayed(replayed), Json(response)).into_response())
 }
 
-/// DELETE.
+/// Handles DELETE of a single key.
 pub(super) async fn delete(
     context: RequestContext,
     head: RequestHead,
@@ -163,7 +163,7 @@ pub(super) async fn delete(
     Ok((Revision(done.revision), Replayed(replayed), Json(response)).into_response())
 }
 
-/// `POST /clear`.
+/// Handles `POST /clear`, which deletes all keys.
 pub(super) async fn clear(
     context: RequestContext,
     head: RequestHead,
@@ -180,11 +180,12 @@ pub(super) async fn clear(
     Ok((Revision(done.revision), Replayed(replayed), Json(response)).into_response())
 }
 
-/// Returns the bytes of a value with its content type. Both come from a user, so browsers must not run them as a page.
+/// Returns a response with a value's bytes and its content type. A user supplied the bytes and the type, so browsers
+/// must not run the response as a web page.
 fn raw_response(value: &Value) -> Response {
     let content_type = match value.content_type.as_deref() {
         None => Some(HeaderValue::from_static("application/json")),
-        // Values that were written through the etcd API have no type.
+        // Values that were written through the etcd API have no content type.
         Some("") => Some(HeaderValue::from_static("application/octet-stream")),
         Some(content_type) => HeaderValue::from_str(content_type).ok(),
     };
@@ -193,13 +194,14 @@ fn raw_response(value: &Value) -> Response {
     headers.extend(content_type.map(|content_type| (CONTENT_TYPE, content_type)));
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    // Over plain HTTP, browsers do not report which site loads a script or an image, so they have to enforce this themselves.
+    // Over plain HTTP, browsers do not report which site loads a script or an image, so tell the browser to block
+    // cross-origin loads itself.
     headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
     response
 }
 
-/// Returns whether `Accept` requests the value's bytes instead of the envelope: it names `application/octet-stream` with a greater
-/// weight than `application/json` (RFC 9110 section 12.5.1).
+/// Returns whether the `Accept` header requests the value's bytes instead of the JSON envelope, by giving
+/// `application/octet-stream` a greater weight than `application/json` (RFC 9110 section 12.5.1).
 fn accepts_raw(headers: &HeaderMap) -> bool {
     let weight_of = |wanted: &str| {
         let ranges = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
@@ -209,7 +211,7 @@ fn accepts_raw(headers: &HeaderMap) -> bool {
     headers.contains_key(ACCEPT) && weight_of("application/octet-stream") > weight_of("application/json")
 }
 
-/// The weight of a media range in thousandths, if it names `wanted`.
+/// Returns the weight of a media range in an `Accept` header, in thousandths, if the range names the type `wanted`.
 fn weight(range: &str, wanted: &str) -> Option<u32> {
     let mut parts = range.split(';').map(str::trim);
     if !parts.next()?.eq_ignore_ascii_case(wanted) {

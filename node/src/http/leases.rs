@@ -17,26 +17,27 @@ use balsa_wire::duration;
 use balsa_wire::leases::{GrantLease as Grant, LeaseAnswer, LeaseState, LeasesAnswer, RevokeAnswer};
 use bytes::Bytes;
 
-/// The shortest and the longest time to live, in milliseconds.
+/// The allowed range of a lease's time to live, in milliseconds.
 pub const TTL_MS: std::ops::RangeInclusive<u64> = 100..=365 * 86_400_000;
 /// Describes a valid time to live, for error messages.
 pub(super) const TTL_EXPECTED: &str = "a number with the unit ms, s, m or h, from 100ms to 8760h";
-/// How many keys one log entry deletes. The remaining keys of a larger lease follow gradually.
+/// Maximum number of a lease's keys that one log entry deletes. The remaining keys of a larger lease are deleted
+/// gradually.
 const KEYS_MAX: u32 = 256;
-/// The most leases, or keys of a lease, in one response.
+/// Maximum number of leases, or of a lease's keys, in one response.
 const LIST_MAX: usize = 1_000;
 
-/// Parses a time to live.
+/// Parses a time to live such as `10s` into milliseconds.
 pub(super) fn ttl_ms(text: &str) -> Option<u64> {
     duration::parse_ms(text).filter(|ms| TTL_MS.contains(ms))
 }
 
-/// Parses the field `ttl` of a body.
+/// Parses the time to live in the field `ttl` of a request body.
 pub(super) fn ttl_field(text: &str) -> Result<u64, HttpError> {
     ttl_ms(text).ok_or_else(|| HttpError::Field(format!("`ttl` is `{text}`; it must be {TTL_EXPECTED}")))
 }
 
-/// `POST /v1/leases`.
+/// Handles `POST /v1/leases`, which creates a lease.
 pub(super) async fn grant(
     context: RequestContext,
     head: RequestHead,
@@ -52,7 +53,7 @@ pub(super) async fn grant(
     lease_response(applied, replayed)
 }
 
-/// `POST /v1/leases/{id}/keepalive`.
+/// Handles `POST /v1/leases/{id}/keepalive`, which renews a lease.
 pub(super) async fn keep_alive(
     context: RequestContext,
     head: RequestHead,
@@ -72,7 +73,7 @@ fn lease_response(applied: CommandResult, replayed: bool) -> Result<Response, Ht
     Ok((Replayed(replayed), Json(LeaseAnswer { lease: lasts.lease, ttl_ms: lasts.ttl_ms })).into_response())
 }
 
-/// `DELETE /v1/leases/{id}`.
+/// Handles `DELETE /v1/leases/{id}`, which revokes a lease.
 pub(super) async fn revoke(
     context: RequestContext,
     head: RequestHead,
@@ -95,7 +96,7 @@ pub(super) async fn revoke(
         .into_response())
 }
 
-/// `GET /v1/leases/{id}`.
+/// Handles `GET /v1/leases/{id}`, which returns a lease and its keys.
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::LEASE_GET)?;
     let lease = number(head.path_parameter())?;
@@ -107,7 +108,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let is_own = view.owner_of_lease(lease).map(|owner| owner == caller.name());
     let found = view.lease(lease).filter(|_| is_own != Some(false) || rights.is_admin());
     let found = found.ok_or_else(no_lease)?;
-    // This may be slow after very many keys were cleared, because each is passed over.
+    // Listing the lease's keys may be slow after very many keys were cleared, because the scan skips each cleared key.
     let mut keys = context.read_history(move || Ok(view.keys_of_lease(lease, LIST_MAX + 1))).await?;
     let may_read = |key: &Bytes| rights.check(Permission::Read, Scope::One(key)).is_ok();
     if is_own.is_none() && !keys.iter().all(may_read) {
@@ -120,7 +121,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     Ok((AppliedAge(age_ms), Json(LeaseState { keys, more, ..state(&context, &found) })).into_response())
 }
 
-/// `GET /v1/leases`.
+/// Handles `GET /v1/leases`, which lists the leases.
 pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::LEASE_LIST)?;
     let above = match query.after.as_deref() {
@@ -158,7 +159,7 @@ pub(super) fn remaining_ms_of(context: &RequestContext, view: &View, lease: u64)
     view.lease(lease).map(|lease| remaining_ms(context, &lease))
 }
 
-/// Parses a lease's number from a path or parameter.
+/// Parses a lease ID from a request path or query parameter.
 pub(super) fn number(text: &str) -> Result<u64, HttpError> {
     let valid = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let number = text.parse().ok().filter(|number| valid && *number > 0);

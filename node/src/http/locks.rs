@@ -1,4 +1,5 @@
-//! Locks: `/v1/locks` and `/v1/locks/{name}`, where names may contain slashes. [`LockWaiter`] does the waiting.
+//! The lock endpoints: `/v1/locks` and `/v1/locks/{name}`, where names may contain slashes. [`LockWaiter`] waits for a
+//! lock that is held.
 
 use super::activity::Activity;
 use super::body::{self, BodyError};
@@ -25,16 +26,17 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The default time to live of a lock's own lease, in milliseconds.
+/// The default time to live of the lease that is created for a lock, in milliseconds.
 const TTL_MS: u64 = 10_000;
-/// The longest wait without a lease, in milliseconds. Nothing else ends the queue entry of a client that is gone.
+/// Maximum time that a client without a lease may wait for a lock, in milliseconds. Only this timeout removes such a
+/// client from the lock's queue once it is gone.
 const WAIT_MS_MAX: u64 = 600_000;
-/// The longest wait with a lease, in milliseconds: a year.
+/// Maximum time that a client with a lease may wait for a lock, in milliseconds: a year.
 pub const LEASED_WAIT_MS_MAX: u64 = 8_760 * 3_600_000;
-/// The most locks in one response.
+/// Maximum number of locks in one response.
 const LIST_MAX: usize = 1_000;
 
-/// POST.
+/// Handles `POST /v1/locks/{name}`, which acquires a lock.
 pub(super) async fn acquire(
     context: RequestContext,
     head: RequestHead,
@@ -54,7 +56,8 @@ pub(super) async fn acquire(
     let wait = Duration::from_millis(command.wait_ms);
     let is_resumable = request_id.is_some();
     let (applied, replayed) = context.write(request_id, Operation::AcquireLock(command)).await?;
-    // Waiting requests are limited by the size of the lock queues, not by write admission.
+    // Release the write permit before waiting: lock waiters are limited by the size of the lock queues, not by write
+    // admission control.
     drop((permit, request, body));
     let CommandResult::LockQueued(entry) = applied else {
         return Err(Error::from_reply(applied, replayed).into());
@@ -67,7 +70,7 @@ pub(super) async fn acquire(
         is_resumable,
         replayed,
     };
-    // Without a connection, nothing reports a disconnect.
+    // A request that did not arrive on a client connection gets a placeholder, which never reports a disconnect.
     let client = connection
         .map_or_else(|| Arc::new(Activity::new(context.trace.connection)), |Extension(activity)| activity);
     waiter.acquire(&*client).await?;
@@ -117,10 +120,10 @@ fn to_command(context: &RequestContext, name: &str, request: &Acquire) -> Result
     })
 }
 
-/// Parses `Balsa-Owner`, the client's name for itself.
+/// Parses the `Balsa-Owner` header, with which a client names itself as a lock's holder.
 fn owner(head: &RequestHead) -> Result<String, HttpError> {
     let Some(owner) = head.headers.get(header::OWNER) else { return Ok(String::new()) };
-    // A value that cannot be decoded is taken literally, because its percent sign may be meant as one.
+    // An owner name that cannot be percent-decoded is taken literally, because it may contain a literal percent sign.
     let decoded = owner.to_str().ok().map(|owner| percent::decode(owner).unwrap_or(Cow::Borrowed(owner)));
     decoded
         .filter(|owner| owner.len() <= header::OWNER_BYTES_MAX)
@@ -128,7 +131,7 @@ fn owner(head: &RequestHead) -> Result<String, HttpError> {
         .ok_or(HttpError::Owner)
 }
 
-/// `DELETE ?token=N`.
+/// Handles `DELETE /v1/locks/{name}?token=N`, which releases a lock.
 pub(super) async fn release(
     context: RequestContext,
     head: RequestHead,
@@ -149,7 +152,8 @@ pub(super) async fn release(
     };
     let (released, revision) = (done.released, done.revision);
     if released {
-        context.wait_for_lease_cleanup(token, revision).await; // the number of a lock's own lease is the token
+        // A lease that was created for the lock has the lock's token as its ID.
+        context.wait_for_lease_cleanup(token, revision).await;
     }
     Ok((
         Revision(done.revision),
@@ -159,7 +163,7 @@ pub(super) async fn release(
         .into_response())
 }
 
-/// GET of one lock.
+/// Handles `GET /v1/locks/{name}`, which returns one lock.
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let name = &*head.name()?;
     let query = head.query(query::LOCK_GET)?;
@@ -192,7 +196,7 @@ fn details(context: &RequestContext, view: &View, entry: &LockInfo) -> HolderDet
     }
 }
 
-/// GET of the list.
+/// Handles `GET /v1/locks`, which lists the locks.
 pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::LOCK_LIST)?;
     let age_ms = context.prepare_read(query.consistency, Permission::Read, ALL).await?;

@@ -1,4 +1,5 @@
-//! The middleware around every handler: tracing, metrics, audit, the response budget, and cleanup after errors.
+//! The middleware around every HTTP handler: tracing, metrics, audit, the memory budget for responses, and cleanup
+//! after errors.
 
 use super::activity::Activity;
 use super::body::BodyError;
@@ -15,11 +16,12 @@ use axum::response::{IntoResponse, Response};
 use std::sync::Arc;
 use tracing::Instrument;
 
-/// A response extension that marks a POST that changed nothing, so that it may be rejected like a read.
+/// A response extension that marks a POST that changed nothing, so that its response may be rejected like that of a
+/// read when the memory budget for responses is exhausted.
 #[derive(Clone, Copy)]
 pub(super) struct ReadOnly;
 
-/// Runs a request inside its span, and reports it to the service when it has a response.
+/// Runs a request inside its tracing span, and records it in the metrics and logs once it has a response.
 pub(super) async fn observe(State(state): State<RouteState>, mut request: Request, next: Next) -> Response {
     let RouteState { service, route } = state;
     let connection = request.extensions().get::<Arc<Activity>>().map(|activity| activity.connection);
@@ -46,7 +48,7 @@ pub(super) async fn observe(State(state): State<RouteState>, mut request: Reques
     response
 }
 
-/// Runs the handler and completes its response. Also returns the error, if the response is one.
+/// Runs the handler and completes its response. Also returns the error behind an error response.
 async fn run(service: &Service, mut request: Request, next: Next) -> (Response, Option<Arc<HttpError>>) {
     let is_write = !matches!(*request.method(), Method::GET | Method::HEAD);
     let unread = receive::recover_unread(&mut request);
@@ -56,7 +58,7 @@ async fn run(service: &Service, mut request: Request, next: Next) -> (Response, 
     if is_write {
         response = error.to_response(Some(error.outcome()));
     }
-    // A body that was late or cut off is not waited for a second time.
+    // Do not wait a second time for a request body that timed out or was cut off.
     if !matches!(*error, HttpError::Body(BodyError::Late { .. } | BodyError::Incomplete))
         && let Some(rest) = unread.and_then(|mut unread| unread.try_recv().ok())
     {
@@ -65,14 +67,14 @@ async fn run(service: &Service, mut request: Request, next: Next) -> (Response, 
     (response, Some(error))
 }
 
-/// Counts a large body against the response budget until the client has read it.
+/// Counts a large response body against the node's memory budget for responses until the client has read it.
 async fn track_size(service: &Service, response: Response, is_write: bool) -> Result<Response, HttpError> {
     if response.body().size_hint().exact().is_none_or(|bytes| bytes < LARGE_BYTES as u64) {
         return Ok(response);
     }
     let has_written = is_write && response.extensions().get::<ReadOnly>().is_none();
     let (parts, body) = response.into_parts();
-    // A body of known size is a single buffer, so this neither waits nor copies.
+    // A body of known size is a single buffer, so collecting it neither waits nor copies.
     let bytes = axum::body::to_bytes(body, usize::MAX).await.map_err(|_| Error::UnexpectedReply)?;
     Ok(Response::from_parts(parts, Body::from(service.track_response(bytes, LARGE_BYTES, has_written)?)))
 }

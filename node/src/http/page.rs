@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use serde::Serialize;
 
-/// The approximate maximum size of a page in bytes, both of its keys and values and of its JSON.
+/// Approximate maximum size of a page of keys, in bytes. It limits both the raw keys and values and their JSON
+/// encoding.
 pub(super) const PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// The position and revision at which a page begins.
+/// A pagination cursor: the position and revision at which a page of keys begins.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Cursor {
     pub(super) revision: u64,
@@ -34,7 +35,7 @@ impl Cursor {
     }
 }
 
-/// The last fields of every page.
+/// The pagination fields at the end of every page of keys.
 #[derive(Serialize)]
 pub(super) struct PageEnd {
     more: bool,
@@ -44,7 +45,7 @@ pub(super) struct PageEnd {
 }
 
 impl PageEnd {
-    /// Ends a page whose last key is `last`.
+    /// Creates the pagination fields for a page whose last key is `last`.
     pub(super) fn new(more: bool, last: Option<&Bytes>, revision: u64) -> PageEnd {
         let cursor = last.filter(|_| more).map(|key| Cursor { revision, key: key.clone() }.text());
         PageEnd { more, cursor, revision }

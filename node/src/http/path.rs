@@ -1,11 +1,12 @@
-//! Path normalization.
+//! Normalizes request paths before they are routed.
 
 use super::query;
 use axum::extract::Request;
 use balsa_wire::percent;
 use std::borrow::Cow;
 
-/// The names at the root that are not keys, because something is served there or may be in the future.
+/// The names that cannot be used as keys at `/{key}`, because an endpoint is served at that path or may be in the
+/// future.
 pub const RESERVED: [&str; 9] =
     ["v1", "clear", "metrics", "livez", "readyz", "healthz", "ui", "openapi.json", "favicon.ico"];
 
@@ -25,19 +26,19 @@ pub(super) fn normalize_request(mut request: Request) -> Request {
     request
 }
 
-/// Removes redundant slashes and decodes reserved names. Leading slashes are redundant, because clients often join a
-/// base URL that ends in one with a path that begins with one. So is a trailing slash, unless a name could follow it.
-/// Inside keys and lock names, every slash counts.
+/// Removes redundant slashes from a request path, and decodes reserved names. Extra leading slashes are redundant,
+/// because clients often join a base URL that ends in a slash with a path that begins with one. So is a trailing slash,
+/// unless a name could follow it. Inside keys and lock names, every slash counts.
 pub(super) fn normalize<'a>(path: &'a str, query: Option<&str>) -> Cow<'a, str> {
     if path == "*" {
-        return "/".into(); // load balancers send this with OPTIONS
+        return "/".into(); // load balancers send the path `*` with OPTIONS
     }
     let rest = path.trim_start_matches('/');
     if rest.is_empty() || rest.len() == path.len() {
         return path.into();
     }
     if rest.starts_with("ui/") {
-        return path[path.len() - rest.len() - 1..].into(); // there, the last slash counts
+        return path[path.len() - rest.len() - 1..].into(); // In the console's paths, a trailing slash is significant.
     }
     let Some(below) = rest.strip_prefix("v1/") else {
         let name = rest.strip_suffix('/').unwrap_or(rest);
@@ -60,7 +61,7 @@ pub(super) fn normalize<'a>(path: &'a str, query: Option<&str>) -> Cow<'a, str> 
     if path.len() == "/v1/".len() + below.len() { path.into() } else { format!("/v1/{below}").into() }
 }
 
-/// Returns whether a query has a parameter that only ranges accept, as in `/v1/kv/?prefix=a`.
+/// Returns whether a query has a parameter that only key range requests accept, as in `/v1/kv/?prefix=a`.
 fn means_range(query: Option<&str>) -> bool {
     let key_params = [query::KEY_GET, query::KEY_DELETE].concat();
     let mut range_params = [query::RANGE_GET, query::RANGE_DELETE].concat();

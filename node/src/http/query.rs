@@ -1,5 +1,5 @@
-//! Query parameters: percent-decoded (`+` is a space), each allowed at most once. Unknown ones are rejected by name, except by
-//! health checks.
+//! Parses query parameters. They are percent-decoded (`+` is a space), and each is allowed at most once. All endpoints
+//! except the health checks reject an unknown parameter with an error that names it.
 
 use crate::service::Consistency;
 use balsa_store::Order;
@@ -11,11 +11,11 @@ use std::borrow::Cow;
 pub enum Param {
     /// `?prev`: a write also returns the previous value.
     Prev,
-    /// `?raw`: the value's bytes instead of the JSON envelope.
+    /// `?raw`: return the value's bytes instead of the JSON envelope.
     Raw,
-    /// `?consistency=linearizable|stale`.
+    /// `?consistency=linearizable|stale`: the consistency level of a read.
     Consistency,
-    /// `?revision=N`: the state at that revision.
+    /// `?revision=N`: read the state at revision N.
     Revision,
     /// `?key=KEY`: the key to watch.
     Key,
@@ -23,39 +23,39 @@ pub enum Param {
     Prefix,
     /// `?from=N`: the first revision of a watch.
     From,
-    /// `?events=put|delete`: watch only these events.
+    /// `?events=put|delete`: watch only puts or only deletes.
     Events,
     /// `?start=KEY`: the first key of a range.
     Start,
-    /// `?end=KEY`: the first key after a range.
+    /// `?end=KEY`: the exclusive end of a key range.
     End,
-    /// `?limit=N`: the most items to return.
+    /// `?limit=N`: the maximum number of items to return.
     Limit,
-    /// `?cursor=CURSOR`: where the previous page ended.
+    /// `?cursor=CURSOR`: continue a range read where the previous page ended.
     Cursor,
-    /// `?order=asc|desc`.
+    /// `?order=asc|desc`: the sort order of the keys in a range.
     Order,
-    /// `?delimiter=TEXT`: one level of a tree.
+    /// `?delimiter=TEXT`: list one level of the key hierarchy, grouping keys by this separator.
     Delimiter,
     /// `?until=N`: the last revision of a watch.
     Until,
-    /// `?keys_only`: without values.
+    /// `?keys_only`: return keys without their values.
     KeysOnly,
-    /// `?count_only`: only the number of keys.
+    /// `?count_only`: return only the number of keys.
     CountOnly,
-    /// `?all`: confirms that every key is meant.
+    /// `?all`: confirms that a range delete is meant to delete every key.
     All,
     /// `?ttl=TIME`: the key is deleted after this time.
     Ttl,
-    /// `?lease=N`: the key is deleted when this lease ends; `?lease=keep`: as before.
+    /// `?lease=N`: the key is deleted when lease N ends. With `?lease=keep`, the key keeps its current lease.
     Lease,
     /// `?token=N`: the token of a lock's holder.
     Token,
     /// `?after=TEXT`: where the previous page of a list ended.
     After,
-    /// `?name=NAME`: the owner of the tokens.
+    /// `?name=NAME`: the name whose access tokens are revoked.
     Name,
-    /// `?verbose`: the result of each check.
+    /// `?verbose`: report the result of each readiness check.
     Verbose,
 }
 
@@ -136,71 +136,71 @@ pub const READY: &[Param] = &[Param::Verbose];
 /// The kind of events that a watch receives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Events {
-    /// Only `put`.
+    /// The watch receives only `put` events.
     Puts,
-    /// Only `delete`.
+    /// The watch receives only `delete` events.
     Deletes,
 }
 
-/// The parameters of a request.
+/// The parsed query parameters of a request.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Query {
-    /// See [`Param::Prev`].
+    /// Whether a write also returns the previous value (`?prev`).
     pub prev: bool,
-    /// See [`Param::Raw`].
+    /// Whether to return the value's bytes instead of the JSON envelope (`?raw`).
     pub raw: bool,
-    /// See [`Param::Consistency`].
+    /// The consistency level of a read (`?consistency`).
     pub consistency: Consistency,
-    /// See [`Param::Revision`].
+    /// The revision at which to read (`?revision`).
     pub revision: Option<u64>,
-    /// See [`Param::Key`].
+    /// The key to watch (`?key`).
     pub key: Option<String>,
-    /// See [`Param::Prefix`].
+    /// The prefix that selects a range of keys (`?prefix`).
     pub prefix: Option<String>,
-    /// See [`Param::From`]; from 1.
+    /// The first revision of a watch (`?from`), at least 1.
     pub from: Option<u64>,
-    /// See [`Param::Events`].
+    /// The only event type that a watch receives (`?events`).
     pub events: Option<Events>,
-    /// See [`Param::Start`].
+    /// The first key of a range (`?start`).
     pub start: Option<String>,
-    /// See [`Param::End`].
+    /// The exclusive end of a key range (`?end`).
     pub end: Option<String>,
-    /// See [`Param::Limit`]; from 1.
+    /// The maximum number of items to return (`?limit`), at least 1.
     pub limit: Option<u64>,
-    /// See [`Param::Cursor`].
+    /// The pagination cursor from the previous page of a range (`?cursor`).
     pub cursor: Option<String>,
-    /// See [`Param::Order`].
+    /// The sort order of the keys in a range (`?order`).
     pub order: Order,
-    /// See [`Param::Delimiter`].
+    /// The separator by which a listing groups keys into folders (`?delimiter`).
     pub delimiter: Option<String>,
-    /// See [`Param::Until`]; from 1.
+    /// The last revision of a watch (`?until`), at least 1.
     pub until: Option<u64>,
-    /// See [`Param::KeysOnly`].
+    /// Whether to return keys without their values (`?keys_only`).
     pub keys_only: bool,
-    /// See [`Param::CountOnly`].
+    /// Whether to return only the number of keys (`?count_only`).
     pub count_only: bool,
-    /// See [`Param::All`].
+    /// Whether the client has confirmed that it means to delete every key (`?all`).
     pub all: bool,
-    /// See [`Param::Ttl`]; not parsed yet.
+    /// The time after which the key is deleted (`?ttl`), as unparsed text.
     pub ttl: Option<String>,
-    /// See [`Param::Lease`]; from 1.
+    /// The ID of the lease to attach the key to (`?lease`), at least 1.
     pub lease: Option<u64>,
     /// `?lease=keep`: the key keeps its current lease.
     pub keep_lease: bool,
-    /// See [`Param::Token`]; from 1.
+    /// The token of a lock's holder (`?token`), at least 1.
     pub token: Option<u64>,
-    /// See [`Param::After`].
+    /// The position at which the previous page of a list ended (`?after`).
     pub after: Option<String>,
-    /// See [`Param::Name`].
+    /// The name whose access tokens are revoked (`?name`).
     pub name: Option<String>,
-    /// See [`Param::Verbose`].
+    /// Whether to report the result of each readiness check (`?verbose`).
     pub verbose: bool,
 }
 
-/// Why a query was rejected.
+/// The reason why a query string was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum QueryError {
-    /// This call does not know the parameter.
+    /// The endpoint does not support the query parameter.
     #[error("unknown query parameter `{name}`; {known}")]
     Unknown {
         /// The parameter's decoded name.
@@ -208,28 +208,28 @@ pub enum QueryError {
         /// The parameters that this endpoint supports.
         known: String,
     },
-    /// Given twice.
+    /// A query parameter was given twice.
     #[error("the query parameter `{name}` is given twice")]
     Twice {
         /// The parameter's name.
         name: &'static str,
     },
-    /// Invalid value.
+    /// A query parameter has an invalid value.
     #[error("invalid value `{value}` for the query parameter `{name}`; expected {expected}")]
     Value {
         /// The parameter's name.
         name: &'static str,
-        /// The decoded value.
+        /// The invalid value, percent-decoded.
         value: String,
-        /// The allowed values.
+        /// A description of the parameter's allowed values.
         expected: &'static str,
     },
-    /// Invalid percent-encoding.
+    /// The query string has invalid percent-encoding.
     #[error("the query cannot be decoded: {0}")]
     Malformed(#[from] DecodeError),
 }
 
-/// Parses `query` (the part after the `?`) for a call that knows the parameters in `allowed`.
+/// Parses `query` (the part after the `?`) for an endpoint that supports the parameters in `allowed`.
 pub fn parse(query: Option<&str>, allowed: &[Param]) -> Result<Query, QueryError> {
     let mut parsed = Query::default();
     let Some(query) = query else {
@@ -278,13 +278,13 @@ pub fn parse(query: Option<&str>, allowed: &[Param]) -> Result<Query, QueryError
 }
 
 /// Returns whether a health check requests details. Other systems send all kinds of parameters with their checks, and a
-/// healthy node must not fail because of an unknown one.
+/// healthy node must not fail a check because of an unknown parameter.
 pub fn is_verbose(query: Option<&str>, allowed: &[Param]) -> bool {
     let mut parts = query.unwrap_or_default().split('&');
     parts.any(|part| parse(Some(part), allowed).is_ok_and(|query| query.verbose))
 }
 
-/// Whether `query` has a parameter with one of these names.
+/// Returns whether `query` contains any of the parameters in `params`.
 pub fn contains_any(query: Option<&str>, params: &[Param]) -> bool {
     let mut names = query.unwrap_or_default().split('&').map(|part| part.split('=').next().unwrap_or(part));
     names.any(|name| params.iter().any(|param| param.name() == name))
@@ -318,7 +318,7 @@ fn consistency(value: &str) -> Result<Consistency, QueryError> {
     }
 }
 
-/// A decimal number from 1.
+/// Parses a parameter's value as a decimal number that is at least 1.
 fn number(param: Param, value: &str) -> Result<u64, QueryError> {
     match value.parse() {
         Ok(number) if number > 0 && value.bytes().all(|byte| byte.is_ascii_digit()) => Ok(number),

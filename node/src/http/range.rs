@@ -1,8 +1,9 @@
-//! Ranges: `GET` and `DELETE /v1/kv`.
+//! Key ranges: `GET` and `DELETE /v1/kv`.
 //!
-//! A page is limited in items and bytes, and says where the next one begins. The cursor contains the revision, so that all
-//! pages show the same state. A range is deleted in batches, each at its own revision, so that other requests are not held
-//! up. A recognised retry goes through the finished batches again, and continues from there.
+//! A range is read in pages. A page is limited in items and bytes, and has a cursor for the next page. The cursor
+//! contains the revision, so that all pages show the same state. A range is deleted in batches, each at its own
+//! revision, so that other requests are not held up. A retry with the same request ID replays the results of the
+//! finished batches, and continues from there.
 
 use super::body;
 use super::conditions;
@@ -29,16 +30,17 @@ use serde_json::value::{RawValue, to_raw_value};
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
-/// The limit_max items in a page.
+/// Maximum number of keys in one page of a range.
 const PAGE_ITEMS_MAX: u64 = 1_000;
-/// The limit_max keys that one call counts.
+/// Maximum number of keys that one `?count_only` request counts.
 const COUNT_MAX: u64 = 100_000;
-/// A search for the first key that takes longer than this would hold up writes too much.
+/// A search for a range's first existing key counts as slow above this duration, because repeating it while the delete
+/// is applied would hold up other writes.
 const SLOW_SEARCH: Duration = Duration::from_millis(5);
-/// The limit_max keys that are deleted at one revision.
+/// Maximum number of keys that a range delete removes in one batch, at one revision.
 const BATCH_KEYS: u32 = 1_000;
 
-/// A range: its first key, and the first key after it.
+/// A range of keys, with an inclusive start and an exclusive end.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Span {
     pub(super) start: Bytes,
@@ -46,13 +48,13 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// All keys with a prefix.
+    /// Returns the range of all keys with a prefix.
     pub(super) fn from_prefix(prefix: &str) -> Span {
         let prefix = prefix.as_bytes();
         Span { start: Bytes::copy_from_slice(prefix), end: end_of_prefix(prefix) }
     }
 
-    /// The range that the parameters describe; `None` if they conflict.
+    /// Returns the key range that the query parameters describe, or `None` if they conflict.
     pub(super) fn new(prefix: Option<&str>, start: Option<&str>, end: Option<&str>) -> Option<Span> {
         if let Some(prefix) = prefix {
             return (start.is_none() && end.is_none()).then(|| Span::from_prefix(prefix));
@@ -66,7 +68,7 @@ impl Span {
             .ok_or(HttpError::Parameters("use either `prefix`, or `start` and `end`"))
     }
 
-    /// The rest of the range from `first`, its first existing key. Empty if there is none.
+    /// Returns the rest of the range from `first`, its first existing key. The result is empty if `first` is `None`.
     fn beginning_at(self, first: Option<Bytes>) -> Span {
         match first {
             Some(key) => Span { start: key, end: self.end },
@@ -83,7 +85,7 @@ impl Span {
     }
 }
 
-/// GET and HEAD.
+/// Handles GET and HEAD of `/v1/kv`, which read a range of keys.
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::RANGE_GET)?;
     conditions::check_without_etag(&head.headers)?;
@@ -171,8 +173,8 @@ struct PageResponse {
 }
 
 impl PageResponse {
-    /// Serializes the items one by one, and ends the page early if it grows too large. Escaping can make a value up to six times
-    /// as long.
+    /// Serializes a page's items one by one, and ends the page early if it grows too large. JSON escaping can make a
+    /// value up to six times as long.
     fn new(page: &Page, keys_only: bool, revision: u64) -> PageResponse {
         let (mut items, mut bytes, mut last) = (Vec::with_capacity(page.items.len()), 0, None);
         for (key, value) in &page.items {
@@ -190,7 +192,7 @@ impl PageResponse {
     }
 }
 
-/// DELETE.
+/// Handles `DELETE /v1/kv`, which deletes a range of keys.
 pub(super) async fn delete(
     context: RequestContext,
     head: RequestHead,
@@ -235,8 +237,8 @@ pub(super) async fn delete(
     Err(Error::UnexpectedReply.into())
 }
 
-/// Moves the start of the range to its first existing key if that took long to find, because many keys before it were
-/// deleted. Otherwise applying the deletion would repeat the search, and all writes would wait for it.
+/// Moves the start of the range to its first existing key if that key took long to find, because many keys before it
+/// were deleted. Otherwise applying the deletion would repeat the search, and all writes would wait for it.
 async fn skip_tombstones(context: &RequestContext, span: Span) -> Result<Span, Error> {
     let over = Scope::Range(&span.start, span.end.as_deref());
     context.authorize(Permission::Write, over).await?;
@@ -254,7 +256,7 @@ async fn skip_tombstones(context: &RequestContext, span: Span) -> Result<Span, E
     context.read_history(find).await
 }
 
-/// The request ID of each batch after the first: an idempotency key that no client can send.
+/// Returns the request ID for a later batch of a range delete: an idempotency key that no client can send.
 fn batch_request_id(request: &RequestId, batch: u64) -> RequestId {
     let (name, fingerprint) = match request {
         _ if batch == 0 => return request.clone(),

@@ -1,6 +1,6 @@
-//! Receives request bodies, within the limits on their size, their time and the writes in flight.
+//! Receives request bodies, enforcing the size limit, the request timeout and the limit on writes in flight.
 //!
-//! Invariant: a body never uses more memory than its limit.
+//! Invariant: a body never uses more memory than its size limit.
 
 use super::body::{BodyError, Empty, SMALL_BYTES, parse};
 use super::error::HttpError;
@@ -24,16 +24,16 @@ use tokio::time::timeout_at;
 const DRAIN_BYTES: u64 = 16 << 20;
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 
-/// A write that has been admitted, and whose body has been read.
+/// A write that has passed admission control, and whose body has been read.
 pub(super) struct AdmittedWrite<'a> {
     pub(super) body: Bytes,
     pub(super) request_id: Option<RequestId>,
-    /// Counts the write as in flight until it is dropped.
+    /// The permit that counts the write as in flight until the permit is dropped.
     pub(super) permit: WritePermit<'a>,
 }
 
-/// Admits a write and reads its body of at most `limit_bytes`. Memory for a large body is reserved only when the client has
-/// begun to send it, so that slow clients do not hold up others.
+/// Passes a write through admission control and reads its body of at most `limit_bytes`. Memory for a large body is
+/// reserved only when the client has begun to send it, so that slow clients do not hold up other clients.
 pub(super) async fn read_write<'a>(
     context: &'a RequestContext,
     head: &RequestHead,
@@ -50,7 +50,8 @@ pub(super) async fn read_write<'a>(
     Ok(AdmittedWrite { body, request_id, permit })
 }
 
-/// Executes a write whose body must be missing or an empty object. Returns the result and whether it was replayed.
+/// Executes a write whose body must be missing or an empty object. Returns the result, and whether it was replayed from
+/// an earlier attempt.
 pub(super) async fn write_without_body(
     context: &RequestContext,
     head: &RequestHead,
@@ -89,13 +90,14 @@ async fn read(
         let mut joined = Vec::new();
         while let Some(frame) = body.frame().await {
             let Ok(data) = frame.map_err(|_| BodyError::Incomplete)?.into_data() else {
-                continue; // trailers
+                continue; // skip HTTP trailers
             };
             let bytes = whole.len() + joined.len() + data.len();
             if bytes > limit_bytes {
                 return Err(BodyError::TooLarge { what: "body", limit_bytes }.into());
             }
-            // Without an announced length, memory is reserved in steps, because most bodies are far smaller than the limit.
+            // Without a `Content-Length`, memory is reserved in steps, because most bodies are far smaller than the
+            // limit.
             let capacity = announced.filter(|_| bytes > SMALL_BYTES).unwrap_or(bytes.next_power_of_two());
             let capacity = capacity.clamp(bytes, limit_bytes);
             if bytes > SMALL_BYTES {
@@ -179,6 +181,6 @@ pub(super) async fn drain(mut body: Body) {
             }
         }
     };
-    // The response is the same whether or not this finishes.
+    // The error response is sent whether or not the rejected body is drained in time.
     let _ = tokio::time::timeout(DRAIN_TIME, draining).await;
 }

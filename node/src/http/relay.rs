@@ -1,8 +1,9 @@
-//! The relay that sends the body of a watch. No other response uses it.
+//! The relay that sends the body of a watch response. No other response uses it.
 //!
-//! Hyper keeps buffers of 16 KiB and more on each connection. With ten thousand watchers, they would need most of the memory. So
-//! once hyper has sent the head of a response that is marked [`Relayed`], this module takes over the connection and writes the
-//! body as chunks (RFC 9112 section 7.1). From then on, input is only read to detect a disconnect.
+//! Hyper keeps buffers of 16 KiB and more on each connection. With ten thousand watchers, these buffers would take most
+//! of the node's memory. So once hyper has sent the headers of a response that is marked [`Relayed`], this module takes
+//! over the connection and writes the body as chunks (RFC 9112 section 7.1). From then on, input is only read to detect
+//! a disconnect.
 
 use crate::service::ClientStream;
 use axum::body::{Body, BodyDataStream};
@@ -18,23 +19,23 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// The approximate number of bytes in a single write.
+/// Approximate number of bytes in one write to a watcher's connection.
 const WRITE_BYTES: usize = 32 << 10;
-/// The most frames in a single write.
+/// Maximum number of body frames in one write to a watcher's connection.
 const WRITE_FRAMES: usize = 64;
 
-/// A response extension that requests the relay for a long-lived streaming body.
+/// A response extension that makes the relay, instead of hyper, send a long-lived streaming body.
 #[derive(Clone, Copy)]
 pub(super) struct Relayed;
 
-/// A response body that was taken from hyper.
+/// A response body that the relay has taken over from hyper.
 pub(super) struct Handover {
     body: BodyDataStream,
-    /// Whether the head announced chunked encoding.
+    /// Whether the response headers announced chunked encoding.
     is_chunked: bool,
 }
 
-/// Tracks whether the head of a relayed response has been written and flushed.
+/// Tracks whether the headers of a relayed (watch) response have been written and flushed.
 #[derive(Default, Debug)]
 pub(super) struct HeadState(AtomicU8);
 
@@ -48,7 +49,7 @@ impl HeadState {
         self.advance(WRITTEN, FLUSHED);
     }
 
-    /// Returns whether the head has been sent.
+    /// Returns whether the response headers have been sent.
     pub(super) fn is_sent(&self) -> bool {
         self.0.load(Ordering::Relaxed) == FLUSHED
     }
@@ -58,8 +59,8 @@ impl HeadState {
     }
 }
 
-/// Takes the body of a [`Relayed`] response, and leaves hyper a placeholder that never yields. Hyper polls a body only after
-/// it has written the head, which the placeholder records in `head`.
+/// Takes the body of a [`Relayed`] response, and leaves hyper a placeholder that never yields. Hyper polls a body only
+/// after it has written the headers, so the placeholder records in `head` that they are written.
 pub(super) fn take(response: &mut Response, head: &Arc<HeadState>, is_chunked: bool) -> Option<Handover> {
     response.extensions().get::<Relayed>()?;
     let head = Arc::clone(head);
@@ -81,7 +82,7 @@ pub(super) async fn send(stream: &mut ClientStream, handover: Handover, write_ti
             gathered = gather(&mut body) => gathered,
             read = stream.read(&mut scratch) => match read {
                 Ok(0) | Err(_) => return,
-                Ok(_) => continue, // ignore further input
+                Ok(_) => continue, // ignore further input from the client
             },
         };
         let writing = async {
@@ -101,14 +102,15 @@ pub(super) async fn send(stream: &mut ClientStream, handover: Handover, write_ti
             stream.flush().await?; // TLS may buffer the last record
             std::io::Result::Ok(())
         };
-        // A client that does not read is disconnected, and can continue from the last event that it has.
+        // A client that stops reading is disconnected, and can resume its watch from the last event that it received.
         if !matches!(timeout(write_timeout, writing).await, Ok(Ok(()))) || has_ended {
             return;
         }
     }
 }
 
-/// Waits for the next frame and joins it with all that are ready. Also returns whether the body has ended.
+/// Waits for the next body frame and joins it with all further frames that are ready. Also returns whether the body has
+/// ended.
 async fn gather(body: &mut BodyDataStream) -> (Bytes, bool) {
     let mut ready: Vec<Bytes> = Vec::new();
     let has_ended = poll_fn(|cx| {

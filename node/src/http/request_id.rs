@@ -1,8 +1,9 @@
-//! Request IDs, by which the retry of a write is recognised: `Idempotency-Key` or `Balsa-Session`, with a fingerprint of the request.
+//! Request IDs, by which the retry of a write is recognised: `Idempotency-Key` or `Balsa-Session`, with a fingerprint
+//! of the request.
 //!
-//! The fingerprint is stored in the reply tables, in snapshots and on disk, so its definition never changes within a command
-//! version. It covers everything that the response depends on, each part with its length, so that different requests never
-//! produce the same bytes.
+//! The fingerprint is stored with the recorded responses, in snapshots and on disk, so its definition never changes
+//! within a command version. It covers everything that the response depends on, each part with its length, so that
+//! different requests never produce the same bytes.
 
 use balsa_store::command::{IdempotencyKey, RequestId, SessionRequest};
 use bytes::Bytes;
@@ -19,43 +20,44 @@ const KEY_BYTES_MAX: usize = 255;
 /// Why `Idempotency-Key` or `Balsa-Session` was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum RequestIdError {
-    /// Invalid idempotency key.
+    /// The `Idempotency-Key` header is invalid.
     #[error("Idempotency-Key must have 1 to {KEY_BYTES_MAX} visible ASCII characters")]
     Key,
-    /// Invalid `Balsa-Session`.
+    /// The `Balsa-Session` header is invalid.
     #[error(
         "Balsa-Session must be NUMBER:SEQ:LOWEST_UNFINISHED, such as 12:3:2: three decimal numbers, SEQ from 1, \
          LOWEST_UNFINISHED from 1 to SEQ"
     )]
     Session,
-    /// More than one header.
+    /// The request has more than one `Idempotency-Key` or `Balsa-Session` header.
     #[error("send only one of Idempotency-Key and Balsa-Session, and only once")]
     MoreThanOne,
-    /// This call does not support the header.
+    /// The endpoint does not support request ID headers.
     #[error("this endpoint does not support {header}, because its response is not recorded")]
     Unsupported {
-        /// The header.
+        /// The name of the unsupported header.
         header: HeaderName,
     },
 }
 
-/// The content of the header. The fingerprint is added once the body has been read.
+/// The parsed `Idempotency-Key` or `Balsa-Session` header. The request's fingerprint is added once the body has been
+/// read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum RequestIdHeader {
-    /// `Idempotency-Key`.
+    /// The value of an `Idempotency-Key` header.
     Key(String),
-    /// `Balsa-Session`.
+    /// The fields of a `Balsa-Session` header.
     Session {
-        /// The session's number.
+        /// The ID of the client session.
         session: u64,
-        /// The request's number in it.
+        /// The request's sequence number within the session.
         sequence: u64,
-        /// The client has received responses for all lower numbers.
+        /// The lowest sequence number for which the client has not received a response yet.
         lowest_unfinished: u64,
     },
 }
 
-/// Parses the headers.
+/// Parses the `Idempotency-Key` or `Balsa-Session` header, if the request has one.
 pub(super) fn parse(headers: &HeaderMap) -> Result<Option<RequestIdHeader>, RequestIdError> {
     let mut keys = headers.get_all(KEY).iter();
     let mut sessions = headers.get_all(SESSION).iter();
@@ -85,7 +87,8 @@ pub(super) fn parse(headers: &HeaderMap) -> Result<Option<RequestIdHeader>, Requ
     Ok(Some(RequestIdHeader::Session { session, sequence, lowest_unfinished }))
 }
 
-/// Rejects the headers on a request whose response is not recorded, because a retry could not be recognised.
+/// Rejects `Idempotency-Key` and `Balsa-Session` on a request whose response is not recorded, because a retry could not
+/// be recognised.
 pub(super) fn reject(headers: &HeaderMap) -> Result<(), RequestIdError> {
     for header in [KEY, SESSION] {
         if headers.contains_key(&header) {
@@ -96,7 +99,7 @@ pub(super) fn reject(headers: &HeaderMap) -> Result<(), RequestIdError> {
 }
 
 impl RequestIdHeader {
-    /// Adds the request's fingerprint, for the log.
+    /// Combines the header with the request's fingerprint into the request ID that is stored in the Raft log.
     pub(super) fn into_request_id(
         self,
         method: &Method,
@@ -114,7 +117,7 @@ impl RequestIdHeader {
     }
 }
 
-/// XXH3-128 over method, target, content type, conditions and body.
+/// Returns a request's fingerprint: the XXH3-128 hash of its method, target, content type, conditions and body.
 fn fingerprint(method: &Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Bytes {
     let header = |name| headers.get(name).map_or(&b""[..], |value| value.as_bytes());
     let target = uri.path_and_query().map_or("", |target| target.as_str());
@@ -134,7 +137,7 @@ fn fingerprint(method: &Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> 
 }
 
 fn number(text: &str) -> Option<u64> {
-    // `parse` alone would accept a sign.
+    // Check for digits, because `parse` alone would accept a leading `+`.
     text.parse().ok().filter(|_| text.bytes().all(|b| b.is_ascii_digit()))
 }
 
@@ -221,9 +224,9 @@ mod tests {
             assert_eq!(one.len(), 16);
             assert!(!all[at + 1..].contains(one), "{at}");
         }
-        // It is stored on disk, so its definition never changes.
+        // The fingerprint is stored on disk, so its definition must never change.
         assert_eq!(hex(&all[0]), "54be5672e0e2a2942c15c9c8726fb5e1");
-        // The server's address and other headers do not matter.
+        // The server's address and the `Host` header do not affect the fingerprint.
         let again = fingerprint(&parts("PUT", "http://other:3000/a", &[json[0], ("host", "h")]), b"1");
         assert_eq!(again, all[0]);
     }

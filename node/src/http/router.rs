@@ -29,17 +29,18 @@ const OPENAPI: &[u8] = include_bytes!("../../../docs/openapi.json");
 pub struct HttpApi {
     pub(super) service: Arc<Service>,
     router: Router,
-    /// The headers for the latest status. The first response that sees another status replaces them.
+    /// The cached response headers for the node's latest status. The first response after a status change replaces
+    /// them.
     status_headers: ArcSwap<StatusHeaders>,
 }
 
 impl HttpApi {
-    /// Builds the router.
+    /// Builds the HTTP API's router.
     pub fn new(service: Arc<Service>) -> HttpApi {
         HttpApi { router: router(&service), service, status_headers: ArcSwap::default() }
     }
 
-    /// Handles one request. Errors become problem documents.
+    /// Handles one request. Errors become problem documents (RFC 9457).
     pub async fn respond<B>(&self, request: Request<B>) -> Response
     where
         B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
@@ -56,8 +57,8 @@ impl HttpApi {
     /// Adds the headers that every response has.
     pub(super) fn add_common_headers(&self, mut response: Response) -> Response {
         let headers = response.headers_mut();
-        // Caches would otherwise guess a lifetime (RFC 9111 section 4.2.2), and confuse the representations of a key, which
-        // share one `ETag`.
+        // Without `Cache-Control: no-store`, caches would guess a lifetime (RFC 9111 section 4.2.2), and confuse the
+        // representations of a key, which share one `ETag`.
         headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
         if self.service.is_stopping() {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
@@ -78,7 +79,8 @@ impl HttpApi {
 fn router(service: &Arc<Service>) -> Router {
     let endpoint = |route, handlers: MethodRouter<RouteState>| -> MethodRouter {
         let state = RouteState { service: Arc::clone(service), route };
-        // The state is provided first, so that axum builds each layered handler once instead of for every request.
+        // The router state is provided before the layer, so that axum builds each layered handler once instead of for
+        // every request.
         handlers.with_state(state.clone()).layer(from_fn_with_state(state, middleware::observe))
     };
     let unknown = || endpoint(Route::Nothing, any(not_found));
@@ -134,7 +136,7 @@ fn handlers(route: Route) -> Option<MethodRouter<RouteState>> {
         Route::Metrics => get(health::metrics),
         Route::OpenApi => get(openapi),
         Route::Ui => get(console::file),
-        Route::Root => get(health::root).options(health::root), // OPTIONS is the default of HAProxy
+        Route::Root => get(health::root).options(health::root), // HAProxy checks health with OPTIONS
         Route::Nothing => return None,
     })
 }
@@ -169,7 +171,7 @@ async fn not_found(_: RequestContext, head: RequestHead) -> HttpError {
     }))
 }
 
-/// Returns an error if the request would write a key at the root whose name is reserved.
+/// Returns an error if the request would write a key at `/{key}` whose name is reserved.
 fn reserved_name(head: &RequestHead) -> Option<HttpError> {
     let path = head.uri.path().strip_prefix('/')?;
     let name = RESERVED.into_iter().find(|name| *name == path)?;
@@ -177,7 +179,7 @@ fn reserved_name(head: &RequestHead) -> Option<HttpError> {
     writes.then_some(HttpError::ReservedName { name })
 }
 
-/// `GET /openapi.json`.
+/// Handles `GET /openapi.json`, which serves the OpenAPI document.
 async fn openapi(_: RequestContext, head: RequestHead) -> Result<impl IntoResponse, HttpError> {
     head.query(&[])?;
     Ok(([(CONTENT_TYPE, "application/json")], OPENAPI))
@@ -285,7 +287,8 @@ mod tests {
                 let (found, response) = send(&api, method, &path).await;
                 let announced = route.allow().split(", ").any(|allowed| allowed == method);
                 let rejected = response.status() == StatusCode::METHOD_NOT_ALLOWED
-                    || response.status() == StatusCode::BAD_REQUEST && !announced; // a reserved name
+                    // A write to a reserved name is rejected with 400 instead of 405.
+                    || response.status() == StatusCode::BAD_REQUEST && !announced;
                 assert_eq!((found, rejected), (route, !announced), "{method} {path}: {}", response.status());
             }
         }

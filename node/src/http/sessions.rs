@@ -1,4 +1,4 @@
-//! `POST /v1/sessions`: opens a session. Its number comes from the log.
+//! Client sessions, which let the cluster recognise retried writes. A session's ID comes from the Raft log.
 
 use super::error::HttpError;
 use super::extract::RequestHead;
@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use balsa_store::command::{CommandResult, OpenSession, Operation};
 use balsa_wire::kv::SessionAnswer;
 
-/// POST.
+/// Handles `POST /v1/sessions`, which opens a client session.
 pub(super) async fn open(
     context: RequestContext,
     head: RequestHead,

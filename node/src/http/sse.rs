@@ -1,7 +1,7 @@
-//! Writes events as server-sent events (WHATWG HTML standard, section 9.2).
+//! Encodes watch events as server-sent events (WHATWG HTML standard, section 9.2).
 //!
-//! Data may contain line breaks, because JSON values are kept byte for byte. Each line becomes its own `data:` field.
-//! Clients join them with line feeds, which means the same in JSON.
+//! Event data may contain line breaks, because JSON values are kept byte for byte. Each line becomes its own `data:`
+//! field. Clients join the lines with line feeds, which does not change the meaning of the JSON.
 
 use super::item::{self, Item, Key, Previous};
 use crate::watch::{Event, EventKind, Revision};
@@ -9,10 +9,10 @@ use balsa_wire::history::{CompactedEvent, ProgressEvent};
 use bytes::Bytes;
 use serde::Serialize;
 
-/// The content type.
+/// The content type of a stream of server-sent events.
 pub(super) const CONTENT_TYPE: &str = "text/event-stream";
 
-/// Writes the events of a revision. Only the revision's last event has its `id`.
+/// Encodes the events of a revision as server-sent events. Only the revision's last event has an `id` field.
 pub(super) fn revision(revision: &Revision, with_prev: bool) -> Bytes {
     let written = |event: &Event| written(event, with_prev);
     match &revision.events[..] {
@@ -41,17 +41,17 @@ fn written(event: &Event, with_prev: bool) -> Bytes {
     event.written(with_prev, |event| write(event, with_prev))
 }
 
-/// A `progress` event: the watcher has received everything up to this revision.
+/// Encodes a `progress` event, which tells the watcher that it has received everything up to `revision`.
 pub(super) fn progress(revision: u64) -> Bytes {
     encode(Some(revision), "progress", &ProgressEvent { revision })
 }
 
-/// A `compacted` event: the next events no longer exist.
+/// Encodes a `compacted` event, which tells the watcher that its next events no longer exist.
 pub(super) fn compacted(oldest: u64) -> Bytes {
     encode(None, "compacted", &CompactedEvent { oldest_revision: oldest })
 }
 
-/// A comment, for people and proxies; clients ignore it.
+/// Encodes a comment line in the event stream, for people and proxies. Clients ignore it.
 pub(super) fn comment(text: &str) -> Bytes {
     format!(": {text}\n\n").into()
 }
@@ -93,7 +93,7 @@ fn write(event: &Event, with_prev: bool) -> Bytes {
     }
 }
 
-/// Encodes an event. Its `id` is the first line, so that [`revision`] can cut it off.
+/// Encodes one server-sent event. Its `id` field is the first line, so that [`revision`] can cut that line off.
 fn encode(id: Option<u64>, name: &str, data: &impl Serialize) -> Bytes {
     let json =
         serde_json::to_vec(data).expect("structs of strings, numbers and parsed JSON always serialize");
@@ -111,7 +111,7 @@ fn encode(id: Option<u64>, name: &str, data: &impl Serialize) -> Bytes {
     out.into()
 }
 
-/// Returns the length of the first line.
+/// Returns the length of an encoded event's first line, which holds its `id`.
 fn id_bytes(written: &[u8]) -> usize {
     written.iter().position(|byte| *byte == b'\n').map_or(0, |at| at + 1)
 }

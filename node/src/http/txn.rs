@@ -1,6 +1,6 @@
-//! `POST /v1/txn`: conditions and operations on several keys at one revision.
+//! `POST /v1/txn`: a transaction, with conditions and operations on several keys at one revision.
 //!
-//! Each part is parsed separately, so that an error can name the invalid part by its path into the request.
+//! Each condition and operation is parsed separately, so that an error can name the invalid one by its JSON path.
 
 use super::body::{self, BodyError};
 use super::error::HttpError;
@@ -29,14 +29,15 @@ use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// How many bytes the envelopes around the values may add.
+/// How many bytes the JSON around the values may add to a transaction's request body.
 const ENVELOPE_BYTES: usize = 128 << 10;
-/// The largest transaction in the log, in bytes. The rest of a record is for the request's ID and time.
+/// Maximum size of an encoded transaction in the Raft log, in bytes. The rest of a log record is for the request's ID
+/// and time.
 const ENCODED_BYTES_MAX: usize = RECORD_BYTES_MAX - (16 << 10);
-/// The most keys that all ranges of a branch together may return.
+/// Maximum total number of keys that the range reads in one branch of a transaction may return.
 const RANGE_ITEMS_MAX: u64 = 16_000;
 
-/// The request, with its parts not parsed yet.
+/// A transaction request whose conditions and operations are not parsed yet.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawTxn {
@@ -48,7 +49,7 @@ struct RawTxn {
     otherwise: Vec<Box<RawValue>>,
 }
 
-/// POST.
+/// Handles `POST /v1/txn`, which runs a transaction.
 pub(super) async fn post(
     context: RequestContext,
     head: RequestHead,
@@ -89,7 +90,7 @@ pub(super) async fn post(
     Ok((Revision(done.revision), Replayed(replayed), read_only, Json(response)).into_response())
 }
 
-/// Limits the total size of the values that are written or compared to the limit of a single value.
+/// Checks that all values that a transaction writes or compares together fit within the size limit of a single value.
 fn check_values(txn: &Txn, limits: &Limits) -> Result<(), BodyError> {
     let size = |value: &[u8], is_json: bool| if is_json { unescaped_len(value) } else { value.len() };
     let mut bytes = 0;
@@ -111,8 +112,8 @@ fn check_values(txn: &Txn, limits: &Limits) -> Result<(), BodyError> {
     Ok(())
 }
 
-/// Limits the ranges of each branch: their results are recorded, and must fit into a message between nodes, including what
-/// each item has besides its key and value.
+/// Limits the range reads in each branch of a transaction. Their results are recorded for retries, and must fit into a
+/// message between nodes, including each item's metadata.
 fn check_ranges(txn: &Txn) -> Result<(), TxnRejected> {
     for (branch, ops) in [("then", &txn.then), ("else", &txn.otherwise)] {
         let mut items = 0;
@@ -156,7 +157,7 @@ fn parse_txn(context: &RequestContext, parts: &RawTxn) -> Result<Txn, HttpError>
 fn parse_part<T: DeserializeOwned>(path: &str, part: &RawValue) -> Result<T, HttpError> {
     serde_json::from_str(part.get()).map_err(|error| {
         let why = body::describe_json_error(&error);
-        // The position in this part means nothing to the sender of the whole request.
+        // Drop the parser's line and column, which are relative to this part instead of the whole request.
         at_path(path, invalid("", why.rsplit_once(" at line ").map_or(&why[..], |(why, _)| why)))
     })
 }
@@ -179,7 +180,7 @@ fn parse_op(path: &str, part: &RawValue) -> Result<Op, HttpError> {
     })
 }
 
-/// An invalid part: its path relative to the enclosing part, and the reason.
+/// An invalid part of a transaction: its JSON path relative to the enclosing part, and the reason.
 type Invalid = (String, String);
 
 fn at_path(path: &str, (below, why): Invalid) -> HttpError {
@@ -300,7 +301,7 @@ enum OpResult<'a> {
     Range { items: Vec<Item<'a>>, more: bool },
 }
 
-/// Combines a result with the key of its operation, which the store does not repeat.
+/// Combines the result of a transaction's operation with the operation's key, which the store does not repeat.
 fn op_result<'a>(result: &'a TxnResult, op: &'a TxnOp) -> Option<OpResult<'a>> {
     let key: &[u8] = match &op.kind {
         Some(TxnOpKind::Get(key) | TxnOpKind::Delete(key)) => key,

@@ -31,12 +31,12 @@ pub const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// Tells proxies not to buffer the response.
 const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
-/// GET.
+/// Handles `GET /v1/watch`, which streams changes as server-sent events.
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     match open(&context, &head).await {
         Err(error) if error.is_transient() && is_event_source(&head.headers) => {
             context.service.count_rejection(&error.report());
-            // The next connection may reach another node.
+            // Close the connection, so that the client's retry may reach another node.
             Ok(([(CONNECTION, "close")], retry_later(&error.to_string())).into_response())
         }
         result => result,
@@ -52,7 +52,7 @@ async fn open(context: &RequestContext, head: &RequestHead) -> Result<Response, 
     let last_id = last_event_id(&head.headers)?;
     let hub = context.service.hub.clone();
     let registration = hub.register(filter).map_err(Error::from)?;
-    // The first progress event must be true, so a quorum has to confirm it.
+    // The first progress event claims that the watch is up to date, so a quorum has to confirm the revision.
     context.confirm_read().await?;
     let view = context.view_for(Permission::Read, over(&span))?;
     let newest = view.revision();
@@ -88,8 +88,8 @@ fn is_event_source(headers: &HeaderMap) -> bool {
     headers.get_all(ACCEPT).iter().any(|accept| accept.to_str().is_ok_and(accepts))
 }
 
-/// Tells an `EventSource` to reconnect. This replaces a 503, because any status but 200 stops it for good (WHATWG HTML standard,
-/// section 9.2.3).
+/// Tells an `EventSource` to reconnect. This response replaces a 503, because any status but 200 stops an `EventSource`
+/// for good (WHATWG HTML standard, section 9.2.3).
 pub(super) fn retry_later(why: &str) -> Response {
     ([(CONTENT_TYPE, sse::CONTENT_TYPE)], sse::retry_later(why)).into_response()
 }
@@ -120,12 +120,12 @@ fn filter(context: &RequestContext, query: &Query) -> Result<Filter, HttpError> 
     Ok(Filter { keys, puts, deletes, prev: query.prev })
 }
 
-/// The last revision that the client has received.
+/// Parses the `Last-Event-ID` header: the last revision that the client has received.
 fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, HttpError> {
     let Some(id) = headers.get(LAST_EVENT_ID) else { return Ok(None) };
     let id = id.to_str().unwrap_or_default();
     if id.is_empty() {
-        return Ok(None); // browsers send this before the first event
+        return Ok(None); // browsers send an empty ID before the first event
     }
     match id.parse() {
         Ok(revision) if id.bytes().all(|byte| byte.is_ascii_digit()) => Ok(Some(revision)),
@@ -146,9 +146,9 @@ struct EventStream {
     first: Option<Bytes>,
     /// The last revision to send.
     until: Option<u64>,
-    /// The hub's count of proofs at the last progress event.
+    /// The watch hub's count of quorum confirmations when the last progress event was sent.
     proofs_seen: Option<u64>,
-    /// The newest revision that was sent as an `id`.
+    /// The newest revision that was sent to the client as an event's `id`.
     last_id_sent: u64,
     has_ended: bool,
 }
@@ -169,8 +169,8 @@ fn over((start, end): &Span) -> Scope<'_> {
 }
 
 impl EventStream {
-    /// Returns whether the caller may still read these keys, by a state that is no older than the events about to be
-    /// sent.
+    /// Returns whether the caller may still read the watched keys, according to a state that is no older than the
+    /// events about to be sent.
     fn is_still_authorized(&mut self) -> bool {
         if !self.caller.is_authorized_at(self.service.access_changed_at()) {
             self.caller = self.caller.reauthorized(&self.service.view());
@@ -178,7 +178,7 @@ impl EventStream {
         !self.caller.has_expired() && self.caller.check(Permission::Read, over(&self.span)).is_ok()
     }
 
-    /// The next bytes to send; `None` at the end.
+    /// Returns the next bytes to send to the watcher, or `None` at the end of the stream.
     async fn next(mut self: Box<EventStream>) -> Option<(Bytes, Box<EventStream>)> {
         if let Some(first) = self.first.take() {
             self.proofs_seen = Some(self.registration.head().proofs);

@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const CACHE_FILE: &str = "service-account-keys.json";
-/// Minimum time between two fetches of the keys.
+/// Minimum time between two fetches of the service account keys.
 const FETCH_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval at which the keys are refreshed even if no token refers to an unknown key, so that revoked keys are
-/// dropped.
+/// Interval at which the service account keys are refreshed even if no token refers to an unknown key, so that revoked
+/// keys are dropped.
 const RENEW_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Returns a task that keeps `accounts` supplied with the Kubernetes cluster's current service account keys.
@@ -33,8 +33,8 @@ pub fn follow_account_keys(
     follow(api, config.kubernetes_jwks.clone(), issuers, folder, accounts)
 }
 
-/// Refreshes the keys forever, from `file` if given and otherwise from the API server. Tokens are accepted from
-/// `issuers` and from the issuer of the Pod's own token.
+/// Refreshes the service account keys forever, from `file` if given and otherwise from the API server. Tokens are
+/// accepted from `issuers` and from the issuer of the Pod's own token.
 async fn follow(
     api: Api,
     file: Option<PathBuf>,

@@ -33,9 +33,9 @@ const PEERS_MAX: u32 = 64;
 /// A client for the Kubernetes API that authenticates as this Pod's service account. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Api {
-    /// `https://host:port`, or `http://host:port` of a proxy that adds the credentials.
+    /// The API server's URL: `https://host:port`, or `http://host:port` of a proxy that adds the credentials.
     url: Arc<str>,
-    /// The directory with `token`, `ca.crt` and `namespace`.
+    /// The service account directory, with the files `token`, `ca.crt` and `namespace`.
     account: Arc<PathBuf>,
     stateful_set: Arc<str>,
 }
@@ -105,7 +105,7 @@ struct PodSpec {
 
 impl Default for PodSpec {
     fn default() -> PodSpec {
-        PodSpec { termination_grace_period_seconds: 30 } // the Kubernetes default
+        PodSpec { termination_grace_period_seconds: 30 } // Kubernetes' default grace period
     }
 }
 
@@ -186,7 +186,7 @@ impl Api {
         }
     }
 
-    /// Reads the bootstrap marker.
+    /// Reads the bootstrap marker, the ConfigMap that records which cluster was bootstrapped.
     pub async fn mark(&self) -> Result<MarkContents, ApiError> {
         let (status, body) = self.call(Method::GET, &self.mark_path()?, None).await?;
         match status {

@@ -26,7 +26,7 @@ use std::time::Duration;
 pub struct StatefulSet {
     /// The desired number of Pods.
     pub replicas: u32,
-    /// The ordinal of the first Pod, usually 0. A Pod's ordinal is the slot of its member.
+    /// The ordinal of the first Pod, usually 0. A Pod's ordinal is also its member slot.
     pub first_ordinal: u32,
     /// Whether the StatefulSet has a deletion timestamp.
     pub being_deleted: bool,
@@ -43,7 +43,7 @@ pub enum StatefulSetLookup {
     Found(StatefulSet),
     /// The API server reports that the StatefulSet does not exist.
     Missing,
-    /// The request failed or its response was invalid. Contains the error message.
+    /// The StatefulSet request failed or its response was invalid. Contains the error message.
     Unanswered(String),
 }
 
@@ -83,7 +83,8 @@ impl StatefulSetLookup {
         }
     }
 
-    /// Returns whether the StatefulSet includes the Pod of `slot`. `Ok(false)` means that the Pod was scaled in.
+    /// Returns whether the StatefulSet includes the Pod for member slot `slot`. `Ok(false)` means that the Pod was
+    /// scaled in.
     pub fn wants(&self, slot: u32) -> Result<bool, Inconclusive> {
         self.conclusive().map(|set| set.wants(slot))
     }
@@ -109,7 +110,7 @@ pub enum Decision {
     HandOver {
         /// The ID of the new leader.
         to: NodeId,
-        /// The slot of the new leader.
+        /// The member slot of the new leader.
         slot: u32,
     },
     /// Leave the membership as it is for now.
@@ -123,9 +124,9 @@ pub enum NoChangeReason {
     AllWanted,
     /// The StatefulSet is unavailable, being deleted or scaled to zero.
     Inconclusive(Inconclusive),
-    /// The replica count changed too recently.
+    /// The StatefulSet's replica count changed too recently to remove a member.
     JustChanged,
-    /// None of the remaining members is a voter yet.
+    /// None of the members that remain after the scale-in is a voter yet.
     NoVoterStays,
     /// The leader was scaled in, but no remaining voter is responsive enough to take over.
     NobodyTakesOver,

@@ -17,7 +17,7 @@ pub enum ApiError {
     /// The API server responded with an error status, and with a message if it sent a Status object.
     #[error("the API server says {0}{suffix}", suffix = .1.as_ref().map_or_else(String::new, |message| format!(": {message}")))]
     Status(StatusCode, Option<String>),
-    /// The named object is malformed.
+    /// The named Kubernetes object is malformed.
     #[error("cannot parse {0}: {1}")]
     Parse(String, Box<dyn Error + Send + Sync>),
     /// A mounted file cannot be read.
@@ -38,7 +38,7 @@ pub enum ApiError {
     /// The cluster key in the named Secret is not valid base64.
     #[error("cluster.key in the Secret {0} is not valid base64")]
     KeyNotBase64(String),
-    /// The named Secret is empty, and another node is responsible for filling it.
+    /// The named Secret is empty, and another node is responsible for storing the cluster key in it.
     #[error("no other node has written the key into the Secret {0} yet")]
     KeyPending(String),
     /// Generating a cluster key failed.
@@ -52,10 +52,10 @@ pub enum ApiError {
 /// The reason why a request to the API server got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
-    /// The configured URL has no scheme.
+    /// The API server's configured URL has no scheme.
     #[error("not a URL")]
     NotUrl,
-    /// The token or the CA certificate cannot be read.
+    /// The service account's token or CA certificate cannot be read.
     #[error(transparent)]
     File(#[from] FileError),
     /// The CA certificate is malformed.
@@ -64,7 +64,7 @@ pub enum RequestError {
     /// The connection or the HTTP exchange failed.
     #[error(transparent)]
     Http(#[from] HttpError),
-    /// The timeout elapsed.
+    /// The request to the API server timed out.
     #[error("no answer within {} s", .0.as_secs())]
     Timeout(Duration),
 }

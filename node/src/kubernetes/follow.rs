@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 /// Interval at which the leader reads its StatefulSet.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay before the next read after a membership change. It is short because more changes may be pending.
+/// Delay before the next read of the StatefulSet after a membership change. It is short because more changes may be
+/// pending.
 const NEXT_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for one member removal or leadership transfer.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +38,7 @@ pub async fn follow(api: Api, handle: Handle) {
 struct Reconciler {
     api: Api,
     handle: Handle,
-    /// The last term in which this node was the leader. The fields below are reset when the term changes.
+    /// The last term in which this node was the leader. The rest of the reconcile state is reset when the term changes.
     term: Term,
     /// The first ordinal and replica count last read from the StatefulSet. `since` is when they last changed.
     wanted: Option<(u32, u32)>,
@@ -60,7 +61,7 @@ impl LastWarning {
         }
     }
 
-    /// Clears the warning. Returns whether there was one.
+    /// Clears the last warning, and returns whether there was one.
     fn over(&mut self) -> bool {
         self.0.take().is_some()
     }
@@ -78,7 +79,8 @@ impl Reconciler {
         }
         self.maybe_mark().await;
         let seen = self.api.stateful_set().await;
-        let status = self.handle.status(); // The status may have changed during the API request, so read it again.
+        // The node's status may have changed during the Kubernetes API request, so read it again.
+        let status = self.handle.status();
         if !leads(&status) {
             return POLL_INTERVAL;
         }
@@ -168,7 +170,7 @@ async fn mark(api: &Api, cluster: ClusterId) -> Result<(), MarkError> {
         return Ok(());
     }
     if read.given_up.contains(&cluster) {
-        return Err(MarkError::GivenUp(cluster)); // this node is about to stop
+        return Err(MarkError::GivenUp(cluster)); // this node's cluster was abandoned, so the node will stop
     }
     match read.cluster {
         Some(other) => {

@@ -33,14 +33,14 @@ impl Object {
 /// The node's state that determines whether it may fill an empty cluster key Secret.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyBootstrap<'a> {
-    /// The copy of the key from the node's data directory, if any.
+    /// The copy of the cluster key from the node's data directory, if any.
     pub copy: Option<&'a [u8]>,
     /// Whether the node's data directory has an identity.
     pub is_member: bool,
-    /// Whether the node has the lowest slot among the initial members.
+    /// Whether the node has the lowest member slot among the initial members.
     pub is_first: bool,
-    /// Whether the node's settings require a key. If so, a key is generated even for a cluster that was bootstrapped
-    /// without one.
+    /// Whether the node's settings require a cluster key. If so, a key is generated even for a cluster that was
+    /// bootstrapped without one.
     pub needs_key: bool,
 }
 
@@ -65,8 +65,8 @@ impl Api {
                     if is_founded && !claim.needs_key && !self.data_needs_key().await? {
                         return Ok(None);
                     }
-                    // In an existing cluster, only a member may generate a key. A new node cannot know that there is
-                    // none yet: a member with a copy would refill the Secret within seconds.
+                    // In an existing cluster, only a member may generate a cluster key. A new node cannot know that the
+                    // cluster has no key yet: a member with a copy would refill the Secret within seconds.
                     let may_make = if is_founded { claim.is_member } else { claim.is_first };
                     if !may_make {
                         return Err(ApiError::KeyPending(secret.to_owned()));
@@ -129,8 +129,8 @@ mod tests {
     use super::*;
     use axum::extract::Request;
 
-    /// Returns the key that a node without a copy gets if the Secret is empty and the bootstrap marker has the data
-    /// `mark`.
+    /// Returns the cluster key that a node without a local copy gets if the Secret is empty and the bootstrap marker
+    /// has the data `mark`.
     async fn key_beside(mark: Value, is_member: bool) -> Result<Option<Vec<u8>>, ApiError> {
         let mark = json!({"metadata": {}, "data": mark}).to_string();
         let routes = axum::Router::new().fallback(async move |request: Request| {

@@ -34,14 +34,14 @@ use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for which the hook retries if the API server or the node does not respond, before it lets the Pod stop. The Pod
-/// may have been scaled in, and then its member should be removed first.
+/// Time for which the preStop hook retries if the API server or the node does not respond, before it lets the Pod stop.
+/// The Pod may have been scaled in, and then its member should be removed first.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time for which a Pod delays a restart because the other members need it for a quorum.
 const STOP_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Timeout for transferring leadership.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time allowed for shutdown on top of the handover and drain timeouts.
+/// Time allowed for the node's shutdown on top of the leadership transfer and drain timeouts.
 const STOP_MARGIN: Duration = Duration::from_secs(2);
 
 /// The reason why the preStop hook lets the Pod stop.
@@ -53,7 +53,7 @@ pub enum StopReason {
     NoMember,
     /// The Pod was not scaled in, so it will come back. Leadership was transferred if possible.
     HandedOver,
-    /// The node does not respond, so there is nothing to wait for.
+    /// The Pod's node process does not respond, so the hook has nothing to wait for.
     NodeGone,
 }
 
@@ -79,10 +79,10 @@ enum PreStopAction {
     Wait,
 }
 
-/// The elapsed times and the time limit that determine the hook's next action.
+/// The elapsed times and the time limit that determine the preStop hook's next action.
 #[derive(Clone, Copy, Debug)]
 struct PreStopTimes {
-    /// Time since the hook started.
+    /// Time since the preStop hook started.
     waited: Duration,
     /// Time since the API server and the node last both responded.
     silent: Duration,
@@ -129,7 +129,7 @@ pub async fn wait(config: &Config) -> anyhow::Result<StopReason> {
 
 /// The clock and the requests that [`wait_for`] uses, as a trait so that tests can script them.
 trait Pod {
-    /// Returns the time since the hook started.
+    /// Returns the time since the preStop hook started.
     fn waited(&self) -> Duration;
     /// Sleeps for `time`.
     async fn rest(&self, time: Duration);
@@ -168,8 +168,8 @@ async fn wait_for(pod: &impl Pod, slot: u32, stop_time: Duration) -> StopReason 
     }
 }
 
-/// Returns the part of the grace period that the hook may use, reserving `stop_time` for the node's shutdown. Shutdown
-/// rarely takes that long, so the hook always gets at least a third.
+/// Returns the part of the Pod's grace period that the preStop hook may use, reserving `stop_time` for the node's
+/// shutdown. Shutdown rarely takes that long, so the hook always gets at least a third of the grace period.
 fn waiting_time(grace_period: Duration, stop_time: Duration) -> Duration {
     grace_period.saturating_sub(stop_time).max(grace_period / 3)
 }
@@ -179,7 +179,7 @@ struct OwnPod {
     api: Api,
     /// The node's client address.
     node: String,
-    /// The peer TLS credentials that authenticate the hook to the node as an administrator.
+    /// The peer TLS credentials that authenticate the preStop hook to the node as an administrator.
     tls: Option<PeerTls>,
 }
 
@@ -221,7 +221,7 @@ impl Pod for OwnPod {
             )
             .await;
             if !matches!(asked, Ok((StatusCode::OK, _))) {
-                return; // No member can take over now. The node tries again when it receives SIGTERM.
+                return; // No member can take over leadership now. The node tries again when it receives SIGTERM.
             }
         }
     }
@@ -253,7 +253,7 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// Builds the cluster status that slot 0 reports, with one member for each entry of `health`.
+    /// Builds the cluster status that the node in member slot 0 reports, with one member for each entry of `health`.
     fn told(phase: &str, leader: Option<&str>, health: &[&str]) -> ClusterAnswer {
         let member = |(id, health): (usize, &str)| {
             serde_json::json!({"id": id.to_string(), "slot": id, "membership": "voter", "leader": false, "health": health,
@@ -333,7 +333,8 @@ mod tests {
         }
     }
 
-    /// Runs the hook for slot 0. Returns the stop reason, the elapsed seconds and the number of handover attempts.
+    /// Runs the preStop hook for member slot 0. Returns the stop reason, the elapsed seconds and the number of attempts
+    /// to transfer leadership.
     async fn released(
         says: impl Fn(u64) -> (StatefulSetLookup, Option<ClusterAnswer>),
     ) -> (StopReason, u64, usize) {

@@ -8,12 +8,12 @@ use std::io::{self, Write};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Capacity of the queue, in bytes.
+/// Capacity of the log queue, in bytes.
 const BYTES_MAX: usize = 4 << 20;
-/// Maximum time that an exiting process waits for queued lines to be written.
+/// Maximum time that an exiting process waits for queued log lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The lines that have not been written yet.
+/// A queue of the log lines that have not been written yet.
 #[derive(Default)]
 pub(super) struct Queue {
     state: Mutex<State>,
@@ -24,14 +24,14 @@ pub(super) struct Queue {
 #[derive(Default)]
 struct State {
     lines: VecDeque<Vec<u8>>,
-    /// Total size of `lines` and of the line that is being written, in bytes.
+    /// Total size of the queued log lines and of the line that is being written, in bytes.
     bytes: usize,
-    /// The number of dropped lines that have not been reported yet.
+    /// The number of dropped log lines that have not been reported yet.
     dropped: u64,
 }
 
 impl Queue {
-    /// Adds a line, or drops it if the queue is full. Never waits for the reader.
+    /// Adds a log line, or drops it if the queue is full. Never waits for the reader of standard error.
     pub(super) fn push(&self, line: Vec<u8>) {
         let mut state = self.state();
         if state.bytes + line.len() > BYTES_MAX {
@@ -43,12 +43,12 @@ impl Queue {
         self.pushed.notify_one();
     }
 
-    /// Waits until all lines are written, for at most [`FLUSH_TIMEOUT`].
+    /// Waits until all queued log lines are written, for at most [`FLUSH_TIMEOUT`].
     pub(super) fn flush(&self) {
         drop(self.drained.wait_timeout_while(self.state(), FLUSH_TIMEOUT, |state| state.bytes > 0));
     }
 
-    /// Writes lines to standard error until the process exits.
+    /// Writes queued log lines to standard error until the process exits.
     pub(super) fn write_forever(&self) -> ! {
         loop {
             let dropped = self.write_next(&mut io::stderr());
@@ -58,12 +58,12 @@ impl Queue {
         }
     }
 
-    /// Waits for a line and writes it. If the queue is then empty, returns and resets the number of dropped lines;
+    /// Waits for a log line and writes it. If the queue is then empty, returns and resets the number of dropped lines;
     /// otherwise returns 0.
     fn write_next(&self, output: &mut impl Write) -> u64 {
         let waited = self.pushed.wait_while(self.state(), |state| state.lines.is_empty());
         let line = waited.unwrap_or_else(PoisonError::into_inner).lines.pop_front().unwrap_or_default();
-        let _ = output.write_all(&line); // there is nowhere to report a failure
+        let _ = output.write_all(&line); // a failure to write the log cannot be reported anywhere
         let mut state = self.state();
         state.bytes -= line.len();
         if state.bytes > 0 {

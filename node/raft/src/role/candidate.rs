@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Candidacy {
     votes: BTreeMap<NodeId, bool>,
-    /// Whether a connection event, instead of the election timer, started this pre-vote. Other nodes have then probably
-    /// started theirs at the same moment.
+    /// Whether a connection event, instead of the election timer, started this pre-vote. In that case, other nodes have
+    /// probably started their pre-votes at the same moment.
     pub(crate) early: bool,
 }
 
@@ -93,8 +93,8 @@ impl Raft {
 
     pub(crate) fn handle_pre_vote_reply(&mut self, from: NodeId, term: Term, granted: bool) {
         let requested_term = self.hard_state.term.next();
-        // A grant carries the requested term, and a rejection carries the responder's term. A reply with any other term
-        // belongs to an earlier pre-vote.
+        // A granted pre-vote carries the requested term, and a rejection carries the responder's term. A reply with any
+        // other term belongs to an earlier pre-vote.
         let current = if granted { term == requested_term } else { term == self.hard_state.term };
         if let RoleState::PreCandidate(candidacy) = &mut self.role
             && current

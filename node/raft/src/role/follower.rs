@@ -71,8 +71,8 @@ impl Raft {
         let open = term > self.hard_state.term || self.may_vote_for(from);
         let mut granted = open && !self.is_leader_alive() && self.log.is_up_to_date(last_index, last_term);
         // Extension (early elections): when the leader's connections break, all followers start a pre-vote at once. To
-        // avoid a split vote, the node with the lowest ID goes first among those with equal logs. The others step back,
-        // but keep their election timers running.
+        // avoid a split vote, the node with the lowest ID goes first among those with equal logs. The other nodes
+        // abandon their pre-votes, but keep their election timers running.
         if let RoleState::PreCandidate(candidacy) = &self.role
             && granted
             && candidacy.early
@@ -142,7 +142,8 @@ impl Raft {
         }
         let verified = Index(prev_index.0 + entries.len() as u64);
         self.append_unless_known(entries);
-        // Entries after `verified` have not been compared with the leader's log, so they must not commit (hazard 6).
+        // Entries after the index `verified` have not been compared with the leader's log, so they must not commit
+        // (hazard 6).
         self.log.commit_to(commit.min(verified));
         self.send(After::Log, from, Body::AppendAccepted { match_index: verified });
     }
@@ -186,7 +187,7 @@ impl Raft {
         Body::AppendRejected { prev_index, hint_index, hint_term }
     }
 
-    // Extensions: early elections, leadership transfer and snapshots.
+    // Extensions to basic Raft: early elections, leadership transfer and snapshots.
 
     /// Reports that the connection to `peer` was lost. If `peer` is the leader, this node starts a pre-vote without
     /// waiting for the election timeout. The driver must first deliver all messages received on that connection.

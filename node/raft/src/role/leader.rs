@@ -43,8 +43,8 @@ pub(crate) struct Leader {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transfer {
     pub(crate) to: NodeId,
-    /// Whether `TimeoutNow` has been sent to the target. Cleared every heartbeat interval, so that a lost message is
-    /// resent.
+    /// Whether `TimeoutNow` has been sent to the target of the leadership transfer. Cleared every heartbeat interval,
+    /// so that a lost message is resent.
     pub(crate) timeout_now_sent: bool,
     ticks: u32,
 }
@@ -272,7 +272,7 @@ impl Raft {
         }
     }
 
-    // Extension: leadership transfer.
+    // Extension to basic Raft: leadership transfer.
 
     /// Steps down and tells the most up-to-date voter to start an election. If that voter is down, the others elect a
     /// leader after their election timeouts.

@@ -67,7 +67,7 @@ impl Raft {
         self.log.commit() >= leader.term_start
     }
 
-    // Extensions: follower reads and leadership transfer.
+    // Extensions to basic Raft: follower reads and leadership transfer.
 
     /// Starts a linearizable read on behalf of the follower `peer`, which sent its ReadIndex request in `term`.
     ///

@@ -21,10 +21,10 @@ use crate::types::{Index, NodeId};
 pub enum SnapshotOutcome {
     /// The peer has received the whole snapshot.
     Done {
-        /// The snapshot's index.
+        /// The last log index that the snapshot includes.
         index: Index,
     },
-    /// The transfer failed, or no snapshot was available.
+    /// The snapshot transfer failed, or no snapshot was available.
     Failed,
 }
 
@@ -53,7 +53,8 @@ impl Raft {
                 while let Some(body) = next_append(peer, &self.log, window, max_append_bytes, self.now) {
                     messages.push((id, body));
                     if gathers && peer.next > self.log.last() {
-                        peer.gather(self.now); // Extension: append batching
+                        // Extension to basic Raft: batch new entries while an append to the peer is unacknowledged.
+                        peer.gather(self.now);
                     }
                 }
             }
@@ -105,7 +106,7 @@ impl Raft {
     }
 }
 
-/// Returns whether an append is due for the peer but its next entry has been compacted.
+/// Returns whether the peer needs a snapshot: an append is due, but the next entry to send has been compacted.
 fn needs_snapshot(peer: &Progress, log: &Log, window: Window, now: u64) -> bool {
     peer.state() != PeerState::Snapshot
         && peer.next <= log.compacted()

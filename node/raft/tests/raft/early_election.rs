@@ -34,7 +34,7 @@ fn a_pre_vote_starts_once_a_quorum_is_reachable() {
     raft.maybe_start_first_election(|id| id == OTHER);
     assert_eq!((raft.role(), asks_pre_votes(&mut raft)), (Role::PreCandidate, 2));
     assert_eq!(raft.term(), Term(4), "asking changes nobody's term");
-    // The responses were lost, so the next connection triggers another pre-vote.
+    // The pre-vote responses were lost, so the next new connection triggers another pre-vote.
     raft.maybe_start_first_election(|_| true);
     assert_eq!(asks_pre_votes(&mut raft), 2);
     let body = Body::PreVoteReply { granted: true };

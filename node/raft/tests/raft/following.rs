@@ -54,7 +54,7 @@ fn a_new_read_context_always_gets_a_reply() {
     assert_eq!(ask(THIRD, 3, 5, 2), answer(2));
 }
 
-/// Acknowledgements in one `Ready` merge into the one with the highest match index.
+/// Append acknowledgements in one `Ready` merge into a single one with the highest match index.
 #[test]
 fn appends_in_one_ready_share_an_acknowledgement() {
     let mut raft = started(&three());
@@ -128,8 +128,8 @@ fn a_paused_leader_stretches_the_timeout_but_a_failed_one_does_not() {
     }
 }
 
-/// A node that cannot campaign grants pre-votes while its connection to the leader is broken, and stops once it is
-/// restored.
+/// A node that cannot campaign grants pre-votes while its connection to the leader is broken, and stops granting them
+/// once the connection is restored.
 #[test]
 fn a_leader_counts_as_alive_only_while_connected() {
     // Node 9 is a leader from a membership that this node has not received yet.

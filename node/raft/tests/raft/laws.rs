@@ -61,7 +61,7 @@ proptest! {
         prop_assert_eq!(has_quorum(&membership, |id| yes.contains(&id)), quorum_of(&membership, &yes));
     }
 
-    /// `joint_reached` returns the highest value such that the nodes at or above it form a quorum.
+    /// `joint_reached` returns the highest value that a quorum of the voters has reached or exceeded.
     #[test]
     fn quorum_values_match_brute_force(membership in joint(), values in vec(0..6u64, 8)) {
         let value = |id: NodeId| values[id.0 as usize - 1];
@@ -95,7 +95,7 @@ proptest! {
         }
     }
 
-    /// After a sequence of changes, each node has the role given by the last change that names it.
+    /// After a sequence of membership changes, each node has the role given by the last change that names it.
     #[test]
     fn the_last_change_decides_each_role(voters in nodes(5), changes in vec(change(), 0..6)) {
         prop_assume!(!voters.is_empty());

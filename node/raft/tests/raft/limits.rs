@@ -256,7 +256,7 @@ fn a_follower_with_reads_is_sent_the_commit_index() {
     assert!(tells(&cluster), "{:?}", cluster.network);
 }
 
-/// The read limit applies to waiting reads only, so confirmed reads free their capacity.
+/// The limit on pending reads counts only unconfirmed ones, so a confirmed read frees its capacity.
 #[test]
 fn confirmed_reads_free_their_capacity() {
     let mut cluster = led_by_one(Config { max_pending_reads: 2, ..config() });
@@ -307,7 +307,7 @@ fn entries_are_batched_for_at_most_one_tick() {
         propose(&mut cluster);
     }
     assert_eq!(appends(&cluster), [[first]], "the others wait for its answer");
-    // The acknowledgement releases the batched entries, split into as many appends as they need.
+    // The follower's acknowledgement releases the batched entries, split into as many appends as they need.
     let find = |cluster: &Cluster, from, to| {
         let mut network = cluster.network.iter();
         network
@@ -361,7 +361,7 @@ fn a_transfer_needs_a_target() {
     );
     let mut cluster = led_by_one(config());
     assert!(!cluster.raft(NodeId(1)).is_some_and(Raft::is_transferring));
-    // Repeating the request, or requesting another target, does not change the transfer in progress.
+    // Repeating the request, or requesting another target, does not change the leadership transfer in progress.
     for (to, answer) in [
         (None, Ok(NodeId(2))),
         (None, Ok(NodeId(2))),
@@ -436,7 +436,8 @@ fn peer_status_matches_the_full_status() {
     assert!(cluster.raft(NodeId(2)).is_some_and(|raft| raft.peer_status(NodeId(3)).is_none()));
 }
 
-/// The leader finds a transfer target even just after a quorum check, before any follower has responded again.
+/// The leader finds a target for a leadership transfer even just after a quorum check, before any follower has
+/// responded again.
 #[test]
 fn a_leader_with_responsive_followers_always_has_a_transfer_target() {
     let mut cluster = led_by_one(config());
@@ -510,7 +511,8 @@ fn alone_with_an_entry() -> (Cluster, NodeId, Message) {
     (cluster, me, deposed)
 }
 
-/// A candidate's own vote does not count when only an earlier write completes (hazard 4).
+/// A candidate's vote for itself does not count when only an earlier disk write, without the vote, completes (hazard
+/// 4).
 #[test]
 fn an_own_vote_waits_for_its_own_write() {
     let (mut cluster, me, deposed) = alone_with_an_entry();
@@ -524,7 +526,8 @@ fn an_own_vote_waits_for_its_own_write() {
     assert!(cluster.raft(me).is_some_and(Raft::is_leader));
 }
 
-/// A candidate's own vote does not count before it is passed to the driver, even if all earlier writes are durable.
+/// A candidate's vote for itself does not count before a `Ready` has handed it out to be persisted, even if all earlier
+/// writes are durable.
 #[test]
 fn an_own_vote_waits_for_the_ready_that_hands_it_out() {
     let (mut cluster, me, deposed) = alone_with_an_entry();

@@ -32,7 +32,7 @@ fn has_centre(nodes: u64, cut: impl Fn(u64, u64) -> bool) -> bool {
     })
 }
 
-/// Proposes an entry on every node that considers itself the leader, and returns whether any of them commits.
+/// Proposes an entry on every node that considers itself the leader, and returns whether any of the entries commits.
 fn makes_progress(cluster: &mut Cluster, nodes: u64) -> bool {
     let before = cluster.oracle.max_committed();
     for id in (1..=nodes).map(NodeId) {

@@ -177,7 +177,7 @@ impl RandomRun {
         if self.cluster.network.is_empty() {
             return;
         }
-        // Deliver the oldest message 70% of the time, and otherwise a random one.
+        // Deliver the oldest message 70% of the time, and otherwise a random message.
         let len = self.cluster.network.len();
         let at = if self.random.percent(70) { 0 } else { self.random.below(len) };
         if self.random.percent(self.loss) {

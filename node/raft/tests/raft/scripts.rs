@@ -70,7 +70,7 @@ impl Script {
         Script { cluster: Cluster::new(config), parked: VecDeque::new(), delayed: Vec::new() }
     }
 
-    /// Executes one line and returns its output.
+    /// Executes one line of a test script and returns its output.
     fn run(&mut self, line: &str) -> String {
         let words: Words<'_> = line.split_whitespace().collect();
         let mut out = String::new();
@@ -336,7 +336,7 @@ impl Script {
         }
     }
 
-    /// Returns the positions of the in-flight messages that match a link and a message type.
+    /// Returns the positions of the in-flight messages that match a link (such as `1->2`) and a message type.
     fn find(&self, filter: &[&str]) -> Vec<usize> {
         let link = filter.iter().find_map(|word| word.split_once("->"));
         let kind = filter.iter().find(|word| word.starts_with(|first: char| first.is_ascii_uppercase()));

@@ -23,7 +23,7 @@ fn bootstrapped() -> Cluster {
     Cluster::bootstrapped(Config::with_defaults(ME, 1), &three())
 }
 
-/// Returns an append with the entries after `prev` up to `last`, all in `term`.
+/// Returns an append message with the entries after `prev` up to `last`, all in `term`.
 fn append_behind(prev: (u64, u64), term: u64, last: u64, commit: u64) -> Message {
     let entry = |index| Entry {
         index: Index(index),
@@ -36,7 +36,7 @@ fn append_behind(prev: (u64, u64), term: u64, last: u64, commit: u64) -> Message
     Message { from: OTHER, to: ME, term: Term(term), body }
 }
 
-/// Returns an append with entries 2 to `last`, in term 2.
+/// Returns an append message with entries 2 to `last`, in term 2.
 fn append(last: u64, commit: u64) -> Message {
     append_behind((1, 1), 2, last, commit)
 }
@@ -45,7 +45,7 @@ fn offer(cluster: &mut Cluster, term: u64, meta: &SnapshotMeta) -> Option<Snapsh
     cluster.input(ME, |raft| raft.offer_snapshot(OTHER, Term(term), meta))
 }
 
-/// Returns the in-flight messages from this node to the other one.
+/// Returns the in-flight messages that the follower under test has sent to its peer.
 fn sent(cluster: &Cluster) -> Vec<(Term, Body)> {
     let to_other = cluster.network.iter().filter(|message| (message.from, message.to) == (ME, OTHER));
     to_other.map(|message| (message.term, message.body.clone())).collect()
@@ -79,7 +79,8 @@ fn an_offer_from_an_earlier_term_is_rejected_with_the_current_term() {
     assert_eq!(cluster.raft(ME).and_then(Raft::leader), Some(OTHER));
 }
 
-/// A snapshot from a later term than the offer's is rejected, because the log's last term would exceed the node's term.
+/// A snapshot whose term is later than that of the leader offering it is rejected, because the log's last term would
+/// exceed the node's term.
 #[test]
 fn a_snapshot_from_a_future_term_is_rejected() {
     let mut cluster = bootstrapped();
@@ -144,7 +145,7 @@ fn a_log_that_catches_up_during_a_snapshot_is_kept() {
     assert_eq!(cluster.input(ME, |raft| raft.install_snapshot(meta(6, 2))), Some(false));
     let status = cluster.raft(ME).map(Raft::status).unwrap();
     assert_eq!((status.commit, status.stable, status.last), (Index(6), Index(9), Index(9)));
-    // Crash with only part of the next write on disk.
+    // Crash the node with only part of its next log write on disk.
     cluster.crash(ME, 0, 1);
     cluster.restart(ME);
     assert_eq!(cluster.raft(ME).map(Raft::last_index), Some(Index(9)));

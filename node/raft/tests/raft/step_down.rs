@@ -28,7 +28,7 @@ fn a_silent_quorum_is_tolerated_longer_if_no_successor_can_be_elected() {
         answer_heartbeat(&mut raft);
         let (reason, ticks) = tick_until_step_down(&mut raft, |_| {});
         assert_eq!(reason, StepDownReason::QuorumSilent);
-        // The quorum is checked once per election timeout.
+        // The leader checks its quorum only once per election timeout, so it may step down up to one timeout late.
         assert!((least..=least + TIMEOUT_TICKS).contains(&ticks), "{voters} voters: after {ticks} ticks");
     }
 }

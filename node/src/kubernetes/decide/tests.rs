@@ -72,7 +72,8 @@ fn which_member_leaves_next() {
         ("0 1 2 3l 4", 0, 3, remove(3)),
         ("0 1 2 3? 4", 0, 3, remove(3)),
         ("0 1 2 3?l 4l", 0, 3, remove(3)),
-        // Slot 0 lost its volume and has only a learner, which must become a voter before the others leave.
+        // Member slot 0 lost its volume and has only a learner, which must become a voter before the other members
+        // leave.
         ("0l 1 2", 1, 1, nobody(NoChangeReason::NoVoterStays)),
         ("0? 0'l 1 2", 1, 1, nobody(NoChangeReason::NobodyTakesOver)),
         // The only member was scaled in, but removing it would leave no voter.

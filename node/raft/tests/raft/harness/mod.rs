@@ -81,7 +81,7 @@ pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) raft: Option<Raft>,
     pub(crate) disk: Disk,
-    /// Writes that the core has issued but that are not durable yet.
+    /// Log writes that the Raft core has issued but that are not durable yet.
     pub(crate) pending: VecDeque<Persist>,
     /// The in-memory state machine.
     pub(crate) state: State,
@@ -118,7 +118,8 @@ pub(crate) struct Cluster {
     /// The messages in flight, in the order in which they were sent.
     pub(crate) network: VecDeque<Message>,
     pub(crate) events: Vec<Event>,
-    /// Pending snapshot requests, as the leader, the follower and the leader's term at the time of the request.
+    /// Pending snapshot requests. Each holds the leader, the follower, and the leader's term at the time of the
+    /// request.
     pub(crate) snapshots_wanted: Vec<(NodeId, NodeId, Term)>,
     pub(crate) oracle: Oracle,
     pub(crate) config: Config,
@@ -245,7 +246,7 @@ impl Cluster {
         node.pending.extend(ready.persist);
     }
 
-    /// Makes the oldest `count` pending writes durable, and reports the last of them.
+    /// Makes a node's oldest `count` pending writes durable, and reports the last of them to its Raft core.
     pub(crate) fn persist(&mut self, id: NodeId, count: usize) {
         let node = self.node_mut(id);
         let count = count.min(node.pending.len());
@@ -484,7 +485,7 @@ fn check_promise(disk: &Disk, message: &Message) {
     assert!(kept, "{message:?} leaves, and on disk are {:?} and {:?}", disk.hard_state, disk.entries);
 }
 
-/// Returns the one-letter abbreviation of an entry kind, as used in scripts.
+/// Returns the one-letter abbreviation of a log entry's kind, as used in the test scripts.
 pub(crate) fn kind_letter(kind: EntryKind) -> char {
     match kind {
         EntryKind::Noop => 'n',

@@ -41,7 +41,7 @@ pub(crate) struct Group {
     changing: bool,
     /// Whether to hold back the messages with which the leader leaves joint consensus.
     stays_joint: bool,
-    /// The messages held back while `stays_joint` is set.
+    /// The messages that would leave joint consensus, held back until the script asks to leave it.
     kept: VecDeque<Message>,
     /// A mapping from etcd's terms to Balsa's.
     terms: BTreeMap<u64, u64>,
@@ -210,7 +210,8 @@ impl Group {
             })
             .collect();
         let refused = command.output.iter().any(|line| line.contains("ignoring conf change"));
-        // Balsa changes a single voter without joint consensus, so it lacks the entry with which etcd leaves it.
+        // Balsa changes a single voter without joint consensus, so its log lacks the entry with which etcd leaves joint
+        // consensus.
         let leaves_at_once = command.option("transition") == Some("implicit") && changes.len() == 1;
         self.changing = true;
         let explicit = command.option("transition") == Some("explicit");
@@ -349,7 +350,7 @@ impl Group {
                 cluster.input_only(id, |raft| *raft = trial);
                 return;
             }
-            // The election timer would expire too early, so reset it with a heartbeat.
+            // The follower's election timer would expire too early, so reset it with a heartbeat.
             let body = Body::Heartbeat { commit: Index::ZERO, context: 0 };
             cluster.input_only(id, |raft| raft.step(Message { from: leader, to: id, term, body }));
         }

@@ -3,13 +3,13 @@
 
 use super::group::Group;
 
-/// One command with its input and output.
+/// One command of an etcd interaction script, with its input and output.
 pub(crate) struct Command<'a> {
     /// The command line, split into words.
     pub(crate) words: Vec<&'a str>,
-    /// Lines between the command and its output.
+    /// The command's input: the script lines between the command and its output.
     pub(crate) input: Vec<&'a str>,
-    /// The output of etcd's nodes.
+    /// The output that the script recorded from etcd's nodes for this command.
     pub(crate) output: Vec<&'a str>,
 }
 
@@ -75,7 +75,8 @@ pub(crate) struct Members {
     pub(crate) learners: Vec<u64>,
 }
 
-/// Runs a script. Returns the number of values compared, or the first difference.
+/// Runs an etcd interaction script. Returns the number of values compared, or the first difference between etcd and
+/// Balsa.
 pub(crate) fn run(text: &str, group: &mut Group) -> Result<usize, String> {
     let mut known: Vec<EtcdNodeState> = Vec::new();
     let mut compared = 0;

@@ -7,7 +7,7 @@ mod quorum;
 use std::io::Write as _;
 use std::path::PathBuf;
 
-/// One command of a table, with the expected result.
+/// One test case from etcd's tables: a command and its expected result.
 struct Case {
     /// The test case's file and line, for failure messages.
     place: String,
