@@ -32,9 +32,9 @@ struct Artifact {
     /// The name of the file.
     name: &'static str,
     package: &'static str,
-    /// The environment variable that overrides the path; empty: none.
+    /// The environment variable that overrides the built file's path, or empty if there is none.
     variable: &'static str,
-    /// Workspace paths that cover at least all sources of the file.
+    /// Workspace paths that together contain all sources of the built file.
     sources: &'static [&'static str],
     /// Whether to always use the debug profile, for files that are slow to optimize and never benchmarked.
     debug: bool,
@@ -151,7 +151,8 @@ fn build(profile_folder: &Path, artifact: &Artifact) -> Outcome<()> {
         command.arg("--profile").arg(profile);
     }
     if profile.is_none() && !name.ends_with(".so") {
-        // Enables the same features as `cargo test --workspace`, so that its dependencies are not compiled again.
+        // `--workspace` enables the same features as `cargo test --workspace`, so the binary's dependencies are not
+        // compiled again.
         command.args(["--workspace", "--bin", name]);
     } else {
         command.args(["--package", package]);
@@ -175,7 +176,7 @@ fn is_fresh(binary: &Path, sources: &[&str]) -> bool {
     all.iter().all(|source| modified(source).is_ok_and(|modified| modified <= built))
 }
 
-/// Returns the sources that Cargo has listed.
+/// Returns the source files that Cargo's dep-info file lists for `binary`.
 fn listed_sources(binary: &Path) -> Option<Vec<PathBuf>> {
     let listed = std::fs::read_to_string(binary.with_extension("d")).ok()?;
     let (_, sources) = listed.split_once(": ")?;
@@ -184,7 +185,7 @@ fn listed_sources(binary: &Path) -> Option<Vec<PathBuf>> {
     Some(sources.split_whitespace().map(|source| PathBuf::from(source.replace('\0', " "))).collect())
 }
 
-/// Adds this file, or all files below this directory except those of tests.
+/// Adds `path` to `files` if it is a file. For a directory, adds all files below it except test files.
 fn add_files(path: &Path, files: &mut Vec<PathBuf>) {
     if !path.is_dir() {
         files.push(path.to_owned());
@@ -194,7 +195,7 @@ fn add_files(path: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-/// Returns a path as text, for arguments.
+/// Converts a path to a string for use as a command line argument.
 pub(crate) fn text(path: &Path) -> Outcome<&str> {
     path.to_str().ok_or_else(|| Failure(format!("{} is not UTF-8", path.display())))
 }

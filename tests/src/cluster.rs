@@ -50,7 +50,7 @@ pub const OWN_ADDRESS: &str = "OWN-ADDRESS";
 /// The kind of disk for the nodes' data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Disks {
-    /// This machine's disk, unchanged.
+    /// This machine's disk, without fault injection.
     Normal,
     /// This machine's disk, with injectable stalls and errors for each node ([`Cluster::disk`]).
     Faulty,
@@ -93,12 +93,13 @@ impl Cluster {
         Cluster::start_on(Disks::Normal, count, arguments).await
     }
 
-    /// Like [`Cluster::start`], on this kind of disk.
+    /// Starts a cluster of `count` nodes on the given kind of disk, and waits until all nodes are ready.
     pub async fn start_on(disks: Disks, count: usize, arguments: &[&str]) -> Outcome<Cluster> {
         Cluster::start_build(binary::node()?, disks, count, arguments).await
     }
 
-    /// Like [`Cluster::start_on`], with this binary.
+    /// Starts a cluster from the given `balsa-node` binary on the given kind of disk, and waits until all nodes are
+    /// ready.
     pub async fn start_build(
         binary: PathBuf,
         disks: Disks,
@@ -115,8 +116,8 @@ impl Cluster {
         Err(Failure(format!("ports were already in use in all of {START_ATTEMPTS} attempts to start")))
     }
 
-    /// Starts a cluster like [`Cluster::start_on`], with each node in a namespace of `network`. The network may have
-    /// spare namespaces for nodes that join later.
+    /// Starts a cluster with each node in its own namespace of `network`. The network may have spare namespaces for
+    /// nodes that join later.
     pub async fn start_in(
         network: Network,
         disks: Disks,
@@ -219,7 +220,8 @@ impl Cluster {
         self.add(&peer_address, &["--join".to_string(), url])
     }
 
-    /// Like [`Cluster::join`], with a proxy in front of the new node's peer port; see [`Proxy::start`].
+    /// Starts another node, which joins through node `by` and has a proxy in front of its peer port. The proxy breaks
+    /// snapshot streams at the byte counts in `cuts`; see [`Proxy::start`].
     pub async fn join_behind_proxy(&mut self, by: usize, cuts: &[u64]) -> Outcome<(usize, Proxy)> {
         let url = format!("http://{}", self.address(by));
         let peer_address = format!("127.0.0.1:{}", ports::free()?);
@@ -228,7 +230,8 @@ impl Cluster {
         Ok((self.add(&peer_address, &place)?, proxy))
     }
 
-    /// Starts another node at this slot, which serves clients at `address` and joins through node `by`. Returns its number.
+    /// Starts another node in member slot `slot`, which serves clients at `address` and joins through node `by`.
+    /// Returns the new node's number.
     pub fn join_as(&mut self, by: usize, slot: u32, address: &str) -> Outcome<usize> {
         let url = format!("http://{}", self.address(by));
         let peer_address = free_address()?;
@@ -236,7 +239,8 @@ impl Cluster {
         self.add_at(address.to_string(), &peer_address, &place)
     }
 
-    /// Starts another node at `slot`, with the same `--initial-peers` as node 0. Returns the new node's number.
+    /// Starts another node in member slot `slot`, with the same `--initial-peers` as node 0. Returns the new node's
+    /// number.
     pub fn add_non_initial_member(&mut self, slot: u32) -> Outcome<usize> {
         let founders = self.argument(0, "--initial-peers")?;
         let peer_address = free_address()?;
@@ -538,8 +542,8 @@ pub async fn eventually<T>(
     eventually_at(POLL_INTERVAL, what, timeout, look).await
 }
 
-/// Polls like [`eventually`], with a custom `pause` between calls. Use it when frequent polling would slow down the
-/// system under test.
+/// Polls a condition until it returns `Some` or times out, with a custom `pause` between calls. Use this instead of
+/// [`eventually`] when frequent polling would slow down the system under test.
 pub async fn eventually_at<T>(
     pause: Duration,
     what: &str,

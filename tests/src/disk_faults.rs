@@ -8,7 +8,7 @@ use crate::failure::{Context, Outcome};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A node's disk.
+/// A handle for injecting faults into a node's disk.
 #[derive(Debug, Clone)]
 pub struct FaultyDisk {
     file: PathBuf,
@@ -19,7 +19,8 @@ const EIO: u32 = 5;
 const ENOSPC: u32 = 28;
 
 impl FaultyDisk {
-    /// Returns the disk with the data directory `data`, of a process that was started with [`environment`].
+    /// Returns the fault injection handle for the data directory `data`. The process that uses the directory must be
+    /// started with [`environment`].
     pub fn of(data: &Path) -> FaultyDisk {
         FaultyDisk { file: data.with_extension("disk") }
     }
@@ -55,21 +56,23 @@ impl FaultyDisk {
         self.tell("keeps_before 1\n")
     }
 
-    /// Records writes like [`FaultyDisk::keep_before`], and also directory entries, for the next process that starts on
-    /// an empty data directory. The process exits at its `call`th write, truncation or sync.
+    /// Prepares a simulated power loss for the next process that starts on an empty data directory. Old file contents
+    /// and directory entries are recorded until they are synced, and the process exits at its `call`th write,
+    /// truncation or sync.
     pub fn keep_before_until(&self, call: u64) -> Outcome<()> {
         let names = self.records().with_extension("names");
-        let _ = std::fs::remove_dir_all(&names); // The directory may not exist.
+        let _ = std::fs::remove_dir_all(&names); // Ignore errors, because the directory may not exist.
         std::fs::create_dir(&names).context(format!("create {}", names.display()))?;
         self.tell(&format!("keeps_before 1\nkeeps_names 1\nends_at_call {call}\n"))
     }
 
-    /// A process started from now on fails at its `call`th write, truncation or sync, and only there.
+    /// Makes the `call`th write, truncation or sync fail in any process started from now on. All other calls succeed.
     pub fn fail_at(&self, call: u64) -> Outcome<()> {
         self.tell(&format!("fails_at_call {call}\n"))
     }
 
-    /// Returns the file with these records; see [`crate::nemesis::power`].
+    /// Returns the file that records old file contents and syncs for a simulated power loss; see
+    /// [`crate::nemesis::power`].
     pub fn records(&self) -> PathBuf {
         self.file.with_extension("before")
     }

@@ -6,7 +6,7 @@ use std::fmt;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Failure(pub String);
 
-/// The result of a step.
+/// The result of a test or of one of its steps.
 pub type Outcome<T> = Result<T, Failure>;
 
 impl fmt::Display for Failure {

@@ -172,7 +172,8 @@ impl Connection {
         self.send_with_body(request, request.body_bytes(), timeout).await
     }
 
-    /// Sends a request like [`Connection::send`], but with `body`, which need not be text, in place of the request's own.
+    /// Sends a request with the binary `body` in place of the request's own text body, and waits for the whole
+    /// response.
     pub async fn send_with_body(
         &mut self,
         request: Request<'_>,
@@ -235,7 +236,7 @@ impl Connection {
         if !usable {
             let not_sent = |error: &dyn std::fmt::Display| RequestError::NotSent(error.to_string());
             let stream = TcpStream::connect(&self.address).await.map_err(|error| not_sent(&error))?;
-            let _ = stream.set_nodelay(true); // A failure here only affects latency.
+            let _ = stream.set_nodelay(true); // Failing to set `TCP_NODELAY` only affects latency.
             let (sender, connection) =
                 handshake(TokioIo::new(stream)).await.map_err(|error| not_sent(&error))?;
             tokio::spawn(connection);

@@ -15,7 +15,7 @@ pub enum StopMethod {
     Terminate,
 }
 
-/// A [`Striker`] for a [`Cluster`].
+/// A [`Striker`] that stops and restarts the leader of a local [`Cluster`] for the failover test.
 #[derive(Debug)]
 pub struct LeaderStopper<'a> {
     cluster: &'a mut Cluster,

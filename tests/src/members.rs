@@ -32,7 +32,7 @@ impl Cluster {
         self.request_ok(by, Request { method: "DELETE", ..Request::get(&path) }).await.map(|_| ())
     }
 
-    /// Moves leadership to a node, and waits until node `by` knows.
+    /// Transfers leadership to `node`, and waits until node `by` reports it as the leader.
     pub async fn transfer_leadership_to(&self, node: usize, by: usize) -> Outcome<()> {
         let id = self.identity(node).await?;
         let body = format!("{{\"to\":\"{id}\"}}");
@@ -42,13 +42,14 @@ impl Cluster {
             if leader.as_ref() == Some(&id) {
                 return Ok(Some(()));
             }
-            let _ = self.request(by, request()).await; // an aborted transfer is repeated
+            // Ignore errors, because the loop retries an aborted leadership transfer.
+            let _ = self.request(by, request()).await;
             Ok(None)
         })
         .await
     }
 
-    /// Removes a node from the cluster, waits until it knows, and stops it.
+    /// Removes a node from the cluster, waits until that node learns of its removal, and stops it.
     pub async fn retire(&mut self, node: usize, by: usize) -> Outcome<()> {
         let id = self.identity(node).await?;
         self.remove(by, &id).await?;

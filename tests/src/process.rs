@@ -167,7 +167,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        let _ = self.kill(); // errors cannot be handled here
+        let _ = self.kill(); // Ignore errors, because `drop` cannot report them.
     }
 }
 

@@ -31,16 +31,17 @@ struct Shared {
     /// The numbers of TLS and plaintext connections so far.
     encrypted: AtomicU64,
     plain: AtomicU64,
-    /// Bytes forwarded to the target on bulk streams.
+    /// The number of bytes forwarded to the target on bulk (snapshot) streams.
     bulk_bytes: AtomicU64,
-    /// The numbers of bytes, over all bulk streams, at which a stream is cut.
+    /// The byte counts, summed over all bulk (snapshot) streams, at which the proxy cuts a stream.
     cuts: Mutex<VecDeque<u64>>,
-    /// Bulk streams are paused while `bulk_bytes` is at least this.
+    /// The value of `bulk_bytes` at which the proxy pauses bulk (snapshot) streams.
     pause_at: watch::Sender<Option<u64>>,
 }
 
 impl Proxy {
-    /// Starts a proxy for `target`. Bulk streams to it break each time the total of forwarded bytes reaches one of `cuts`.
+    /// Starts a proxy for `target`. Bulk (snapshot) streams to the target break each time their total of forwarded
+    /// bytes reaches one of `cuts`.
     pub async fn start(target: String, cuts: &[u64]) -> Outcome<Proxy> {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.context("open a proxy")?;
         let address = listener.local_addr().context("open a proxy")?.to_string();
@@ -72,17 +73,17 @@ impl Proxy {
         (self.shared.encrypted.load(Ordering::Relaxed), self.shared.plain.load(Ordering::Relaxed))
     }
 
-    /// Bytes forwarded to the target on bulk streams.
+    /// Returns the number of bytes forwarded to the target on bulk (snapshot) streams.
     pub fn bulk_bytes(&self) -> u64 {
         self.shared.bulk_bytes.load(Ordering::Relaxed)
     }
 
-    /// Pauses bulk streams once they have forwarded `bytes` in total. `None` lets them continue.
+    /// Pauses bulk (snapshot) streams once they have forwarded `bytes` in total. `None` lets them continue.
     pub fn pause_bulk_at(&self, bytes: Option<u64>) {
         self.shared.pause_at.send_replace(bytes);
     }
 
-    /// Returns the number of cuts still to come.
+    /// Returns how many more times the proxy will cut a snapshot stream.
     pub fn cuts_left(&self) -> usize {
         self.shared.cuts.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
@@ -95,7 +96,8 @@ impl Drop for Proxy {
 }
 
 impl Shared {
-    /// Counts a connection by its first byte. Returns true if it must break.
+    /// Counts a connection as TLS or plaintext, based on its first byte. Returns true if the proxy must reject the
+    /// connection.
     fn is_broken(&self, first: u8) -> bool {
         let speaks_tls = first == FIRST_BYTE_OF_TLS;
         let counter = if speaks_tls { &self.encrypted } else { &self.plain };
@@ -105,7 +107,7 @@ impl Shared {
 
     async fn wait_while_bulk_is_paused(&self) {
         let forwarded = self.bulk_bytes.load(Ordering::Relaxed);
-        // Cannot fail, because `self` holds the sender.
+        // Waiting cannot fail, because `self` holds the watch channel's sender.
         let _ = self.pause_at.subscribe().wait_for(|at| at.is_none_or(|at| forwarded < at)).await;
     }
 
@@ -128,7 +130,7 @@ async fn forward(shared: Arc<Shared>, mut near: TcpStream) {
         return;
     }
     let Ok(far) = TcpStream::connect(&shared.target).await else { return };
-    let _ = (near.set_nodelay(true), far.set_nodelay(true)); // A failure here only affects latency.
+    let _ = (near.set_nodelay(true), far.set_nodelay(true)); // Failing to set `TCP_NODELAY` only affects latency.
     let (mut near_in, mut near_out) = near.into_split();
     let (mut far_in, mut far_out) = far.into_split();
     let there = async {

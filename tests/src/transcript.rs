@@ -14,7 +14,7 @@ use crate::failure::{Failure, Outcome, ensure};
 /// A command and its expected result.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
-    /// The line where the command begins, from 1.
+    /// The 1-based number of the transcript line on which the command begins.
     pub line: usize,
     /// The comment above the command.
     pub about: String,
@@ -62,7 +62,7 @@ pub fn result(printed: &str, status: Option<i32>) -> String {
 }
 
 impl Step {
-    /// Returns whether this is the expected result.
+    /// Returns whether `result` matches the command's expected output and exit status.
     pub fn matches(&self, result: &str) -> bool {
         page::matches(&self.expected, result)
     }

@@ -19,14 +19,14 @@ use std::time::Duration;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of calls between two comparisons of the watch events.
 const CALLS_WATCHED: u64 = 200;
-/// The keys that the calls use. There are few enough that etcd's unstable sort behaves like a stable one.
+/// The keys that the random etcd API calls use. There are so few that etcd's unstable sort behaves like a stable sort.
 const KEYS: [&[u8]; 8] = [b"a", b"a\0", b"ab", b"b", b"b/", b"b/c", b"c", b"\xff\xfe"];
 /// The key that nested transactions delete, and no transaction sets.
 const NESTED_KEY: &[u8] = b"n";
 /// A sentinel key, written as the last change before watch events are compared.
 const MARK: &[u8] = b"mark";
 
-/// Options of the test.
+/// Options of the `etcd-same` test.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// The number of calls to send.
@@ -35,7 +35,7 @@ pub struct Options {
     pub seed: u64,
 }
 
-/// Runs the test, and returns a summary.
+/// Runs the `etcd-same` test, and returns a summary.
 pub async fn run(options: &Options) -> Outcome<String> {
     let binary = etcd::find().ok_or_else(|| {
         Failure("no etcd to compare with: put it on the PATH, or set BALSA_ETCD to its binary".to_owned())
@@ -86,11 +86,12 @@ fn normal(path: &str, mut response: Value) -> Value {
     without_ids(&mut response);
     for list in ["leases", "keys"] {
         if let Some(items) = response.get_mut(list).and_then(Value::as_array_mut) {
-            items.sort_by_key(ToString::to_string); // etcd returns these in arbitrary order.
+            items.sort_by_key(ToString::to_string); // etcd lists leases and their keys in arbitrary order.
         }
     }
     if path == "lease/timetolive" && response["TTL"] != "-1" {
-        response["TTL"] = Value::Null; // A second may have passed between the two calls.
+        // The remaining TTL may differ, because a second may pass between the calls to etcd and to Balsa.
+        response["TTL"] = Value::Null;
     }
     response
 }
@@ -113,7 +114,7 @@ fn number(value: &Value) -> u64 {
 }
 
 impl Pair {
-    /// Sends a call to both servers and compares the responses. Returns whether the call succeeded.
+    /// Sends a call to both etcd and Balsa, and compares the responses. Returns whether the call succeeded.
     async fn compare(&mut self, path: &'static str, body: &Value) -> Outcome<bool> {
         let (route, text) = (format!("/v3/{path}"), body.to_string());
         let request = || Request { method: "POST", ..Request::put(&route, &text) };
@@ -261,7 +262,7 @@ impl Pair {
         txn.into()
     }
 
-    /// Returns a random call: its path, and its body.
+    /// Returns the path and body of a random etcd API call.
     fn call(&mut self) -> (&'static str, Value) {
         let random = &mut self.random;
         match random.below(1000) {
@@ -285,8 +286,8 @@ impl Pair {
         }
     }
 
-    /// Watches all keys on both servers from revision `from`, and compares the events. Returns the next revision to
-    /// watch from.
+    /// Watches all keys on both etcd and Balsa from revision `from`, and compares the events. Returns the next revision
+    /// to watch from.
     async fn compare_watches(&mut self, from: u64) -> Outcome<u64> {
         let from = from.max(self.compacted).max(1);
         let mark = json!({"key": base64::encode(MARK), "value": self.value()});

@@ -11,7 +11,7 @@ use crate::leader_stop::{LeaderStopper, StopMethod, plan};
 use balsa_client::failover::{self, Plan, Report};
 use std::time::Duration;
 
-/// Options of the test.
+/// Options of the `failover` and `handover` tests.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// How the leader is stopped.
@@ -27,7 +27,7 @@ const KILL_GAP_MAX: Duration = Duration::from_millis(1_500);
 /// The limit for the write outage after SIGTERM.
 const TERMINATE_GAP_MAX: Duration = Duration::from_millis(100);
 
-/// Runs the test, and returns its measurements.
+/// Runs the `failover` or `handover` test, and returns its measurements.
 pub async fn run(options: &Options) -> Outcome<Verdict> {
     disk::require_real()?;
     let mut cluster = Cluster::start(NODES, &[]).await?;
@@ -52,7 +52,7 @@ async fn strike_and_evaluate(cluster: &mut Cluster, plan: &Plan, how: StopMethod
     Ok(evaluate(&report, how))
 }
 
-/// Checks that nothing was lost or applied twice, and that no operation failed within its deadline.
+/// Checks that no write was lost or applied twice, and that no operation failed within its deadline.
 pub(super) fn ensure_no_failures(report: &Report) -> Outcome<()> {
     let violations = report.violations();
     ensure(violations.is_empty(), || {

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 /// The size of each write in bytes.
 const APPEND_BYTES: usize = 4096;
-/// The size of the file. Writing continues at its start when the end is reached.
+/// The size of the scratch file. Writes wrap around to the start of the file when they reach its end.
 const FILE_BYTES: usize = 16 << 20;
-/// A file for the measurement.
+/// A scratch file for measuring fdatasync latency.
 #[derive(Debug)]
 pub struct Probe {
     file: File,
@@ -32,7 +32,7 @@ impl Probe {
         Ok(Probe { file, at: 0, took: Vec::new() })
     }
 
-    /// Writes and syncs for `duration`, and returns the median time.
+    /// Repeatedly writes and syncs the file for `duration`, and returns the median latency.
     pub fn measure(&mut self, duration: Duration) -> Outcome<Duration> {
         let began = Instant::now();
         let first = self.took.len();

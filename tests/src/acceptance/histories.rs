@@ -9,13 +9,13 @@ use balsa_check::{Kind, Verdict as Judgement, check, foreign};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// The number of histories with known verdicts.
+/// The number of test histories for which the linearizability checker's correct verdict is known.
 const VERDICTS: usize = 108;
 
 /// A history of 10^5 operations must be checked within this time.
 const LARGE_MAX: Duration = Duration::from_secs(2);
 
-/// Runs the test, and returns its measurements.
+/// Runs the `histories` test, and returns its measurements.
 pub fn run() -> Outcome<Verdict> {
     let folder = std::env::var_os("BALSA_TESTDATA")
         .ok_or_else(|| Failure("set BALSA_TESTDATA to the directory with the histories".into()))?;

@@ -11,12 +11,12 @@ use std::path::Path;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// How long a step may take.
+/// The timeout for each wait in this test.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The chart's objects that make up a node's account.
+/// The kinds of chart objects that give a node its access to the Kubernetes API.
 const OBJECTS: [&str; 4] = ["ServiceAccount", "ConfigMap", "Role", "RoleBinding"];
 
-/// Runs the test, and returns its measurements.
+/// Runs the `k8s-account` test, and returns its measurements.
 pub async fn run() -> Outcome<String> {
     Namespace::with("balsa-account", async |namespace| run_a_node(namespace).await).await
 }
@@ -63,7 +63,7 @@ async fn tells(cluster: &mut Cluster, told: usize, words: &str) -> Outcome<usize
     .await
 }
 
-/// Creates the chart's objects for an account, without any Pod.
+/// Creates the chart's ServiceAccount and related objects, without any Pod.
 async fn make_account(namespace: &Namespace) -> Outcome<()> {
     let lab = namespace.lab();
     let chart = chart();

@@ -31,9 +31,10 @@ const OPENSHIFT: &[&str] = &[
     "podSecurityContext.runAsGroup=null",
     "podSecurityContext.fsGroup=null",
 ];
-/// Objects of this group are known to the API server only if the Prometheus operator is installed.
+/// The API group whose objects the API server only knows if the Prometheus operator is installed.
 const FOREIGN: &str = "monitoring.coreos.com/";
-/// Settings that cannot work, and a part of the error message. Settings are as for `--set`, or whole arguments.
+/// Chart settings that must be rejected, each with a part of the expected error message. A setting is either a value
+/// for `--set` or a whole Helm argument.
 const REFUSED: &[(&[&str], &str)] = &[
     (&["replicaCount=0"], "nobody is there to found"),
     (&["replicaCount=three"], "replicaCount is three: it must be a whole number from 0 to 64"),
@@ -102,12 +103,12 @@ const TAKEN: &[(&[&str], &str)] = &[
     (&["config.tick_ms=1.5"], "value: \"1.5\"\n"),
     (&["config.election-timeout-ms=1000"], "name: BALSA_ELECTION_TIMEOUT_MS\n"),
     (&["config.BALSA_LOG_FILTER=debug"], "name: BALSA_LOG_FILTER\n"),
-    // Sizes.
+    // Accepted ways to write sizes.
     (&["persistence.size=10G"], "storage: 10G\n"),
     (&["persistence.size=1.5Ti"], "storage: 1.5Ti\n"),
     (&["--set-json=persistence.size=10737418240"], "storage: 10737418240\n"),
     (&["persistence.storageClass=-"], "storageClassName: \"\"\n"),
-    // Images.
+    // Accepted ways to name the image.
     (
         &["image.repository=registry.example:5000/team/balsa"],
         "image: registry.example:5000/team/balsa:0.2.0\n",
@@ -148,7 +149,7 @@ const NAMES: [(&str, &str); 4] = [
     ("platform.configuration-store-production-eu-west-1", "platform-configuration-store-production"),
 ];
 
-/// Runs the test, and returns its measurements.
+/// Runs the `k8s-chart` test, and returns its measurements.
 pub async fn run() -> Outcome<String> {
     let mut figures = vec![
         Namespace::with("balsa-chart", check).await?,
@@ -163,7 +164,8 @@ pub async fn run() -> Outcome<String> {
     Ok(figures.join("; "))
 }
 
-/// Installs a parent chart with Balsa switched off, and then on. The Pod gets a user from OpenShift's range.
+/// Installs a parent chart with its Balsa dependency disabled, and then enabled. The Pod runs with a user ID from
+/// OpenShift's range.
 async fn as_dependency(namespace: &Namespace) -> Outcome<String> {
     let lab = namespace.lab();
     let parent = tempfile::tempdir().context("create a directory for the parent chart")?;
@@ -190,7 +192,7 @@ async fn as_dependency(namespace: &Namespace) -> Outcome<String> {
         ["wait", "statefulset/shop-balsa", "--for=jsonpath={.status.readyReplicas}=1", "--timeout=55s"];
     namespace.kubectl(&ready).await?;
 
-    // The plugin needs no --name, until there is a second installation.
+    // The kubectl plugin only needs `--name` once there is a second installation.
     let plugin = binary::deploy()?;
     let status = async || {
         let mut command = lab.command(text(&plugin)?);
@@ -215,7 +217,7 @@ async fn as_dependency(namespace: &Namespace) -> Outcome<String> {
     Ok("as a dependency off and on".to_owned())
 }
 
-/// Applies the output of `helm template`, and applies it again with another tag.
+/// Applies the output of `helm template`, and applies it again with a different image tag.
 async fn apply_twice(namespace: &Namespace) -> Outcome<String> {
     let (lab, chart, release) = (namespace.lab(), chart(), Release::existing(namespace));
     for image in [lab.old_image()?, lab.image()] {
@@ -232,8 +234,8 @@ async fn apply_twice(namespace: &Namespace) -> Outcome<String> {
     Ok("rendered and applied with two tags".to_owned())
 }
 
-/// Checks the chart's notes for an installation that awaits a restore, and for one without authentication on volumes
-/// that have it enabled.
+/// Checks the chart's notes in two cases: the installation awaits a restore, or its values disable authentication while
+/// its volumes have authentication enabled.
 async fn check_notes(namespace: &Namespace) -> Outcome<String> {
     let release =
         Release::install(namespace, &["replicaCount=0", "initialSize=1", "security.closed=true"]).await?;
@@ -251,7 +253,7 @@ async fn check_notes(namespace: &Namespace) -> Outcome<String> {
     Ok("notes fit a restore and existing volumes".to_owned())
 }
 
-/// Upgrades from a released chart and keeps its values, which lack everything that was added since.
+/// Upgrades from a released chart and reuses that chart's values, which lack every setting added since the release.
 async fn upgrade_from(namespace: &Namespace, commit: &str) -> Outcome<String> {
     let (_directory, released) = released_chart(commit)?;
     let release = Release::install_chart(namespace, &released, &["replicaCount=1"]).await?;
@@ -276,7 +278,7 @@ async fn check(namespace: &Namespace) -> Outcome<String> {
     for set in &sets {
         let values = text(set)?;
         lab.call("helm", &["lint", "--strict", chart, "--values", values], "", LIMIT).await?;
-        // A fixed namespace, so that the recorded output does not depend on this run.
+        // Render with a fixed namespace, so that the golden files do not depend on the test run.
         let rendered = render(lab, "golden", values).await?;
         if !is_recorded(&set.with_extension("golden.yaml"), &without_embedded_files(rendered)?)? {
             changed.push(set.display().to_string());
@@ -360,7 +362,7 @@ fn is_recorded(record: &Path, rendered: &str) -> Outcome<bool> {
     Ok(recorded == rendered)
 }
 
-/// Returns the files with values, sorted.
+/// Returns the sorted paths of the Helm values files to test.
 fn value_sets() -> Outcome<Vec<PathBuf>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("k8s/values");
     let entries = std::fs::read_dir(&folder).context(format!("list {}", folder.display()))?;

@@ -12,12 +12,12 @@ use serde_json::Value;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long a step may take.
+/// The timeout for each wait in this test.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const INITIAL_MEMBERS: u32 = 3;
 const VALUE: &str = "{\"value\":\"kept\"}";
 
-/// Runs the test, and returns its measurements.
+/// Runs the `k8s-deploy` test, and returns its measurements.
 pub async fn run() -> Outcome<String> {
     Namespace::with("balsa-deploy", async |namespace| use_the_tool(namespace).await).await
 }
@@ -42,7 +42,7 @@ async fn use_the_tool(namespace: &Namespace) -> Outcome<String> {
     let started = Instant::now();
     for size in [5, 1, 3] {
         deploy(namespace, &["scale", &size.to_string()]).await?;
-        // The tool has already waited for the members.
+        // A short timeout is enough, because `balsa-deploy` has already waited for the members.
         release.wait_until_healthy(size, Duration::from_secs(5)).await?;
         walked.push_str(&format!("-{size}"));
     }
@@ -56,7 +56,8 @@ async fn use_the_tool(namespace: &Namespace) -> Outcome<String> {
     deploy(namespace, &["upgrade", lab.image()]).await?;
     release.wait_until_healthy(INITIAL_MEMBERS, WAIT_TIMEOUT).await?;
 
-    // Kubernetes alone would never reach a failed Pod 0 without restarting the others. The override replaces it first.
+    // A StatefulSet rollout would only reach a failed Pod 0 after restarting the other Pods. With
+    // `--allow-degraded`, `balsa-deploy upgrade` replaces Pod 0 first.
     namespace.kubectl(&["set", "image", &format!("pod/{NAME}-0"), "balsa=no-such-image:1"]).await?;
     eventually("Pod 0 to fail", WAIT_TIMEOUT, async || {
         let output = deploy(namespace, &["status"]).await.unwrap_or_else(|Failure(output)| output);
@@ -76,7 +77,8 @@ async fn use_the_tool(namespace: &Namespace) -> Outcome<String> {
     namespace.kubectl(&["patch", &statefulset, "--patch", &retention("Retain")]).await?;
     deploy(namespace, &["scale", "0"]).await?;
     expect_output(namespace, &["status"], "The cluster is scaled to zero").await?;
-    // There are five volumes, and a single Pod could neither serve requests nor remove members.
+    // Scaling to one Pod must be rejected: with five members' volumes, a single Pod could neither serve requests nor
+    // remove members.
     expect_error(namespace, &["scale", "1"], "3 are needed for a quorum").await?;
     expect_output(namespace, &["recover"], "The cluster is scaled to zero").await?;
     deploy(namespace, &["scale", &size]).await?;
@@ -91,7 +93,8 @@ async fn use_the_tool(namespace: &Namespace) -> Outcome<String> {
     ))
 }
 
-/// Restores into the same installation, which is only allowed once it is scaled to zero and its volumes are empty.
+/// Restores a backup into the installation that it came from. This is only allowed once the installation is scaled to
+/// zero and its volumes are empty.
 async fn restore_here(
     namespace: &Namespace,
     release: &Release<'_>,
@@ -121,7 +124,7 @@ async fn restore_here(
     Ok(restored)
 }
 
-/// Waits until Pods count as available. Until then, an update would wait before the first Pod.
+/// Waits until the StatefulSet counts its Pods as available. Until then, a rolling update would not replace any Pod.
 async fn wait_until_available(namespace: &Namespace, replicas: &str) -> Outcome<()> {
     let path = "jsonpath={.status.availableReplicas}";
     eventually("all Pods to have been ready for a while", WAIT_TIMEOUT, async || {
@@ -131,7 +134,7 @@ async fn wait_until_available(namespace: &Namespace, replicas: &str) -> Outcome<
     .await
 }
 
-/// Takes a backup, checks all of it, and returns its length.
+/// Takes a backup, verifies the whole file, and returns its length.
 async fn back_up(namespace: &Namespace, cluster: &Value, file: &Path) -> Outcome<u64> {
     deploy(namespace, &["backup", binary::text(file)?]).await?;
     let bytes = std::fs::read(file).context("read the backup")?;

@@ -10,7 +10,7 @@ use balsa_wire::cluster::ClusterAnswer;
 use rustix::process::Signal;
 use std::time::{Duration, SystemTime};
 
-/// Options of the test.
+/// Options of the `k8s-failover` test.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// How many times to kill the leader's process.
@@ -29,7 +29,7 @@ const REPLACED_LIMIT: Duration = Duration::from_secs(30);
 const CALM_WRITES: u64 = 200;
 const MEMBERS: u32 = 3;
 
-/// Runs the test, and returns its measurements.
+/// Runs the `k8s-failover` test, and returns its measurements.
 pub async fn run(options: &Options) -> Outcome<String> {
     Namespace::with("balsa-failover", async |namespace| strike_and_evaluate(namespace, options).await).await
 }
@@ -132,7 +132,7 @@ async fn calm_leader(release: &Release<'_>) -> Outcome<(Pod, ClusterAnswer)> {
     })
 }
 
-/// Waits for a leader of a later term. It may be the old one, if it was back quickly.
+/// Waits for a leader in a later term. The old leader may be re-elected if it restarted quickly.
 async fn wait_until_elected(release: &Release<'_>, old: &Pod, term: u64, at: SystemTime) -> Outcome<()> {
     let elected = eventually("another leader", REPLACED_LIMIT, async || {
         one_writer_each()?;

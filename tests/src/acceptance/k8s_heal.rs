@@ -10,9 +10,9 @@ use crate::failure::{Failure, Outcome, ensure};
 use crate::k8s::{Load, LoadReport, NAME, NODE_PODS, Namespace, Pod, Release, Steady};
 use std::time::{Duration, Instant};
 
-/// How long it may take until there are three voters again.
+/// How long the cluster may take to have three voters again after a fault.
 const HEAL_LIMIT: Duration = Duration::from_secs(60);
-/// The timeout for all other waits.
+/// The timeout for waits that have no specific limit.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long a node is cut off from the network.
 const CUT: Duration = Duration::from_secs(60);
@@ -20,7 +20,7 @@ const CUT: Duration = Duration::from_secs(60);
 const WATCHED: Duration = Duration::from_secs(10);
 const MEMBERS: u32 = 3;
 
-/// Runs the test, and returns its measurements. `quick`: lost volumes only.
+/// Runs the `k8s-heal` test, and returns its measurements. With `quick`, only lost volumes are tested.
 pub async fn run(quick: bool) -> Outcome<String> {
     Namespace::with("balsa-heal", async |namespace| heal_and_evaluate(namespace, quick).await).await
 }
@@ -117,7 +117,7 @@ async fn all_pods(release: &Release<'_>) -> Outcome<()> {
     ensure(cluster_id(release).await? == before, || "another cluster replaced the first".into())
 }
 
-/// Drains the leader's node, and then makes it available again, because its volume cannot move.
+/// Drains the leader's Kubernetes node, and then uncordons it, because the leader's volume cannot move to another node.
 async fn drain(release: &Release<'_>) -> Outcome<()> {
     let lab = release.namespace().lab();
     let leader = release.wait_until_healthy(MEMBERS, WAIT_TIMEOUT).await?;
@@ -139,7 +139,7 @@ async fn drain(release: &Release<'_>) -> Outcome<()> {
     report.await?.ensure_no_failures()
 }
 
-/// Returns a node with a member, and the node that runs the cluster's DNS.
+/// Returns the Kubernetes nodes to disconnect: one that hosts a Balsa member, and the one that runs cluster DNS.
 async fn nodes_to_cut(release: &Release<'_>) -> Outcome<Vec<String>> {
     let lab = release.namespace().lab();
     let path = "jsonpath={.items[*].spec.nodeName}";
@@ -159,7 +159,8 @@ async fn cut(release: &Release<'_>, node: &str) -> Outcome<()> {
     let name = format!("cut-{node}");
     let report = under_load(release, &name, Some(node), async || {
         lab.script(&["cut", node]).await?;
-        tokio::time::sleep(CUT).await; // a fixed time, because the length of the outage is part of the test
+        // Sleep for a fixed time, because the length of the network outage is part of the test.
+        tokio::time::sleep(CUT).await;
         lab.script(&["heal", node]).await?;
         release.wait_until_healthy(MEMBERS, WAIT_TIMEOUT).await.map(|_| ())
     });
@@ -185,7 +186,7 @@ async fn last_volume(release: &Release<'_>) -> Outcome<()> {
     while Instant::now() < until {
         let ready = release.pods().await?.iter().any(|pod| pod.ready);
         ensure(!ready, || "a blank disk replaced the lost cluster".into())?;
-        // Poll for the whole period, because the state must not change.
+        // Poll for the whole period, because the node with the empty disk must never bootstrap a cluster.
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     eventually("the node with the blank disk to keep waiting", WAIT_TIMEOUT, waits).await

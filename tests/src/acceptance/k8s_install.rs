@@ -12,7 +12,7 @@ use crate::k8s::{Disruptions, Forward, NAME, Namespace, PodWatch, Release, run_c
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// The limit from `helm install` to three ready voters.
+/// The time limit from `helm install` until three voters are ready.
 const INSTALL_MAX: Duration = Duration::from_secs(30);
 /// The limit for one run of the failover test: Helm's default timeout, and a margin.
 const TEST_LIMIT: Duration = Duration::from_secs(310);
@@ -20,7 +20,7 @@ const MEMBERS: u32 = 3;
 /// The chart's default for `failoverTest.kills`.
 const DEFAULT_KILLS: usize = 3;
 
-/// Runs the test, and returns its measurements.
+/// Runs the `k8s-install` test, and returns its measurements.
 pub async fn run(quick: bool) -> Outcome<String> {
     let installed =
         Namespace::with("balsa-install", async |namespace| install(namespace, quick).await).await?;

@@ -15,11 +15,11 @@ const MEMBERS: u32 = 3;
 const MEMBERS_SCALED: u32 = 5;
 /// The scrape interval in seconds.
 const INTERVAL_S: u32 = 2;
-/// How long it may take until all expressions have data: rates need several scrapes.
+/// How long all alert and dashboard expressions may take to have data. Rates need several Prometheus scrapes.
 const DATA_LIMIT: Duration = Duration::from_secs(60);
 const WHOLE_LIMIT: Duration = Duration::from_secs(60);
 
-/// Runs the test, and returns its measurements.
+/// Runs the `k8s-metrics` test, and returns its measurements.
 pub async fn run() -> Outcome<String> {
     Namespace::with("balsa-metrics", async |namespace| scrape(namespace).await).await
 }
@@ -66,7 +66,7 @@ async fn scrape(namespace: &Namespace) -> Outcome<String> {
     ))
 }
 
-/// Waits until the targets are exactly the first `count` Pods, each once, and all of them are up.
+/// Waits until Prometheus's scrape targets are exactly the first `count` Pods, each listed once and up.
 async fn wait_for_targets(prometheus: &Prometheus, namespace: &Namespace, count: u32) -> Outcome<()> {
     let expected: Vec<String> = (0..count).map(|slot| format!("{NAME}-{slot}")).collect();
     let query = format!(r#"up{{job="{NAME}", namespace="{}"}}"#, namespace.name());
@@ -101,8 +101,8 @@ async fn has_data(prometheus: &Prometheus, what: &str, expression: &str) -> Outc
     .await
 }
 
-/// Rewrites an expression so that every comparison returns 0 or 1. This distinguishes a false comparison from one without
-/// data. Of an expression with `unless`, only the left side is kept.
+/// Rewrites a PromQL expression so that every comparison returns 0 or 1, which distinguishes a false comparison from
+/// missing data. If the expression contains `unless`, only its left side is kept.
 fn judged(expression: &str) -> String {
     let mut judged = String::new();
     let expression = expression.split("unless").next().unwrap_or_default();

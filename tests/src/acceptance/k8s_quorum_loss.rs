@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 
 /// How soon readiness and status must report that there is no quorum.
 const DETECTION_LIMIT: Duration = Duration::from_secs(15);
-/// How soon the alert must fire.
+/// How soon the alert must fire after the loss of quorum.
 const ALERT_LIMIT: Duration = Duration::from_secs(60);
 const SCRAPE_INTERVAL_S: u32 = 5;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 const MEMBERS: u32 = 3;
-/// The number of writes before and after the loss.
+/// The number of writes before and after the loss of quorum.
 const WRITES: u64 = 400;
 const ALERT: &str = "BalsaNoLeader";
 
-/// Runs the test, and returns its measurements. `quick`: without the alert.
+/// Runs the `k8s-quorum-loss` test, and returns its measurements. With `quick`, the alert is not checked.
 pub async fn run(quick: bool) -> Outcome<String> {
     Namespace::with("balsa-quorum", async |namespace| lose_and_recover(namespace, quick).await).await
 }

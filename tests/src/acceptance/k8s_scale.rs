@@ -10,16 +10,16 @@ use crate::k8s::{Load, NAME, Namespace, Release, Steady};
 use balsa_wire::cluster::StoreState;
 use std::time::{Duration, Instant};
 
-/// How long a change of size may take.
+/// The timeout for scaling the cluster to a new size.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
-/// The number of undisturbed writes before and after the changes.
+/// The number of undisturbed writes before and after scaling.
 const CALM_WRITES: u64 = 200;
-/// The initial size.
+/// The initial number of members.
 const INITIAL_MEMBERS: u32 = 3;
-/// The largest size.
+/// The largest number of members that the test scales to.
 const MOST: u32 = 5;
 
-/// Runs the test, and returns its measurements.
+/// Runs the `k8s-scale` test, and returns its measurements.
 pub async fn run(quick: bool) -> Outcome<String> {
     Namespace::with("balsa-scale", async |namespace| scale_and_evaluate(namespace, quick).await).await
 }
@@ -79,7 +79,7 @@ async fn scale_to_zero_and_back(release: &Release<'_>) -> Outcome<Duration> {
     Ok(started.elapsed())
 }
 
-/// Returns the members' ids, and the revision and digest of their data. There are no writes meanwhile.
+/// Returns the members' IDs, and the revision and digest of their data. No client is writing during the call.
 async fn state(release: &Release<'_>) -> Outcome<(Vec<String>, u64, String)> {
     release.wait_until_digests_agree(WAIT_TIMEOUT).await?;
     let seen = release.wait_for_leader(WAIT_TIMEOUT).await?;

@@ -19,7 +19,8 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(150);
 const MEMBERS: u32 = 3;
 const CALM_WRITES: u64 = 200;
-/// The paths that unauthenticated clients request. They pause for `ANONYMOUS_PAUSE` once every node has rejected them.
+/// The paths that unauthenticated clients request. The clients pause for `ANONYMOUS_PAUSE` once every node has rejected
+/// every path.
 const PATHS: [&str; 3] = ["exampleKey", "v1/cluster", "v1/kv?prefix="];
 const ANONYMOUS_PAUSE: Duration = Duration::from_secs(2);
 /// The commit of the release to upgrade from.
@@ -29,8 +30,8 @@ const ROLES: &str = r#"--set-json=security.roles={"load": {"allow": [{"prefix": 
     {"prefix": "stop/", "can": ["read", "write"]}],
     "members": ["kubernetes:{namespace}/default"]}}"#;
 
-/// Runs the test, and returns its measurements. `quick`: without second installations, and without the upgrade from the released
-/// chart.
+/// Runs the `k8s-security` test, and returns its measurements. `quick` skips the second installations and the upgrade
+/// from the released chart.
 pub async fn run(quick: bool) -> Outcome<String> {
     let fresh =
         Namespace::with("balsa-closed", async |namespace| fresh_install(namespace, quick).await).await?;
@@ -92,7 +93,7 @@ async fn never_served(release: &Release<'_>, done: &AtomicBool) -> Outcome<u64> 
                 }
             }
         }
-        // Starting kubectl in a loop uses a whole CPU, so only do that while a node is starting.
+        // Running kubectl in a tight loop uses a whole CPU, so pause between rounds unless a node is still starting.
         if refused.iter().sum::<u64>() - refused_before == u64::from(MEMBERS) * PATHS.len() as u64 {
             tokio::time::sleep(ANONYMOUS_PAUSE).await;
         }
@@ -212,7 +213,7 @@ async fn published_keys(namespace: &Namespace) -> Outcome<String> {
     namespace.kubectl(&["get", "configmap", &format!("{NAME}-ca"), "--output", "jsonpath={.data.keys}"]).await
 }
 
-/// Installs this key file, and waits until all nodes use it and its CA certificates are published.
+/// Installs a cluster key file, and waits until all nodes use its keys and their CA certificates are published.
 async fn use_keys(release: &Release<'_>, file: &str) -> Outcome<()> {
     let namespace = release.namespace();
     let patch = json!({ "data": { "cluster.key": base64::encode(file.as_bytes()) } }).to_string();

@@ -16,24 +16,26 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-/// The limit for the longest time without writes.
+/// The limit for the longest write outage during a rollout.
 const GAP_MAX_MS: u64 = 300;
 /// How long a rollout may take.
 const ROLLOUT_LIMIT: Duration = Duration::from_secs(150);
 /// The number of undisturbed writes before and after each rollout.
 const CALM_WRITES: u64 = 200;
-/// How soon the level must rise once all Pods have the image.
+/// How soon the feature level must rise once all Pods run the new image.
 const LEVEL_LIMIT: Duration = Duration::from_secs(15);
 /// How long the deploy tool may take.
 const UPGRADE_LIMIT: Duration = Duration::from_secs(240);
-/// The pause between two checks during the upgrade. Each check costs time on the machine that the cluster may share.
+/// The pause between two feature level checks during the upgrade. Each check loads a machine that the cluster may also
+/// be running on.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 const MEMBERS: u32 = 3;
 /// Log fragments that show that a node has begun to shut down, and that it has become a follower.
 const STOPPING: &str = "stopping: handing over leadership";
 const FOLLOWS: &str = "\"role\":\"Follower\"";
 
-/// Runs the test, and returns its measurements. `quick`: no rolling restart and no plain `helm upgrade`.
+/// Runs the `k8s-upgrade` test, and returns its measurements. `quick` skips the rolling restart and the plain `helm
+/// upgrade`.
 pub async fn run(quick: bool) -> Outcome<String> {
     Namespace::with("balsa-upgrade", async |namespace| roll_and_evaluate(namespace, quick).await).await
 }
@@ -65,7 +67,8 @@ async fn roll_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<String
     Ok(format!("{}, level {level} to {}; 0 lost, 0 twice, 0 errors", figures.join("; "), level + 1))
 }
 
-/// Runs the deploy tool's upgrade, and checks that the cluster's level does not rise before all Pods have the image.
+/// Runs `balsa-deploy upgrade`, and checks that the cluster's feature level does not rise before all Pods run the new
+/// image.
 async fn watch_upgrade(release: &Release<'_>, image: &str, level: u32) -> Outcome<()> {
     let arguments = ["upgrade", image];
     let mut upgrading = pin!(deploy(release.namespace(), &arguments));
@@ -79,7 +82,7 @@ async fn watch_upgrade(release: &Release<'_>, image: &str, level: u32) -> Outcom
     }
 }
 
-/// Returns whether the level is above `level` while a Pod still has another image.
+/// Returns whether the cluster's feature level is above `level` while some Pod does not run `image` yet.
 async fn rises_early(release: &Release<'_>, image: &str, level: u32) -> Outcome<bool> {
     let Some((_, seen)) = release.leader().await? else { return Ok(false) };
     Ok(seen.feature_level > level && release.pods().await?.iter().any(|pod| pod.image != image))

@@ -31,11 +31,11 @@ const PUT_CONNECTIONS: usize = 20;
 const PUT_KEYS: u64 = 20;
 /// The maximum factor by which the p99 put latency may grow while leases expire.
 const SLOWER_MAX: f64 = 2.0;
-/// The floor for the baseline latency. A put that takes less than twice this time never counts as slow.
+/// The floor for the baseline put latency. A put that takes less than twice this floor never counts as slow.
 const SLOW_LEAST: Duration = Duration::from_micros(2_500);
 /// The number of individual leases whose expiry delay is measured.
 const SAMPLES: u64 = 40;
-/// The upper bounds of the histogram, in milliseconds.
+/// The upper bounds of the buckets in the expiry delay histogram, in milliseconds.
 const BOUNDS_MS: [u128; 8] = [5, 10, 20, 50, 100, 200, 500, 1_000];
 /// The interval between two checks for remaining leases. Each response lists a thousand leases, so polling more often
 /// would slow down the puts.
@@ -43,18 +43,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A generous timeout for any request.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Options of the test.
+/// Options of the `leases` test.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The number of leases that expire at once.
     pub leases: u64,
     /// The approximate duration of the baseline measurement before the leases expire.
     pub calm: Duration,
-    /// The number of rounds; the median counts.
+    /// The number of rounds. The verdict uses the median round.
     pub rounds: usize,
 }
 
-/// Runs the test, and returns its measurements.
+/// Runs the `leases` test, and returns its measurements.
 pub async fn run(options: &Options) -> Outcome<Verdict> {
     disk::require_real()?;
     let cluster = Cluster::start(NODES, &[]).await?;
@@ -86,23 +86,24 @@ async fn run_on(cluster: &Cluster, options: &Options) -> Outcome<Verdict> {
     Ok(Verdict::of(figures, [slow]))
 }
 
-/// The results of a round.
+/// The measurements from one mass expiry of leases.
 struct Round {
-    /// The p99 put latency before and during the expiry.
+    /// The p99 put latency before and during the mass expiry of leases.
     before: Duration,
     during: Duration,
-    /// The time from the common expiry until all leases were gone.
+    /// The time from the leases' shared expiry time until all leases were deleted.
     took: Duration,
 }
 
 impl Round {
-    /// Returns the factor by which puts became slower.
+    /// Returns the factor by which the p99 put latency grew while the leases expired.
     fn slower(&self) -> f64 {
         self.during.as_secs_f64() / self.before.max(SLOW_LEAST).as_secs_f64()
     }
 }
 
-/// Grants leases that expire at the same moment, and measures puts before it and until the leases are gone.
+/// Grants leases that all expire at the same moment, and measures put latency both before that moment and until all
+/// leases are deleted.
 async fn round(cluster: &Cluster, options: &Options, time: &mut Duration) -> Outcome<Round> {
     let due = grant_in_time(cluster, options, time).await?;
     let workload = Workload { pace: PUT_PACE, ..Workload::overwrite(PUT_CONNECTIONS, PUT_KEYS) };
@@ -141,7 +142,7 @@ async fn grant_in_time(cluster: &Cluster, options: &Options, time: &mut Duration
     Err(Failure(format!("could not grant {} leases within {:?}", thousands(options.leases), *time / 2)))
 }
 
-/// Grants this many leases that expire at the moment `due`. False if not all were granted by `end`.
+/// Grants `leases` leases that expire at `due`. Returns false if not all of them were granted by `end`.
 async fn grant(cluster: &Cluster, leases: u64, end: Instant, due: Instant) -> Outcome<bool> {
     let (begun, next) = (Instant::now(), Arc::new(AtomicU64::new(0)));
     let mut tasks = JoinSet::new();
@@ -194,7 +195,7 @@ async fn has_leases(address: &str) -> Outcome<bool> {
     Ok(!response.leases.is_empty())
 }
 
-/// Waits until no node has a lease left, and returns the time.
+/// Waits until no node has a lease left, and returns the instant at which that was observed.
 pub(super) async fn gone(cluster: &Cluster) -> Outcome<Instant> {
     for node in 0..NODES {
         while has_leases(cluster.address(node)).await? {

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep_until};
 /// The size of a [`value`].
 pub const VALUE_BYTES: usize = 256;
 
-/// The requests of a load.
+/// A description of the requests that the load generator sends.
 #[derive(Clone, Debug)]
 pub struct Workload {
     /// The number of connections, which are spread evenly over the nodes.
@@ -55,12 +55,12 @@ impl Workload {
 pub enum Operation {
     /// Puts the key's [`value`].
     Put {
-        /// Selects the value.
+        /// The round of writes, which together with the key determines the value.
         round: u64,
     },
     /// Puts random bytes.
     PutIncompressible {
-        /// Selects the value.
+        /// The round of writes, which together with the key determines the random bytes.
         round: u64,
         /// The size of each value.
         bytes: usize,
@@ -72,17 +72,17 @@ pub enum Operation {
     },
     /// Reads the key from the node's local state, and verifies its value.
     GetStale {
-        /// Selects the expected value.
+        /// The round of writes whose value the read expects.
         round: u64,
     },
 }
 
-/// The keys of a load. The load ends when they are exhausted.
+/// The keys that the load generator uses. The load ends when the keys are exhausted.
 #[derive(Clone, Debug)]
 pub enum Keys {
-    /// Each key of the range once, in ascending order.
+    /// Uses each key of the range once, in ascending order.
     Each(Range<u64>),
-    /// Each key of the list once, in the given order.
+    /// Uses each key of the list once, in the given order.
     Listed(Arc<[u64]>),
     /// Uniformly random keys.
     Random {
@@ -180,14 +180,14 @@ impl Load {
     }
 }
 
-/// The results of a load during a period.
+/// The load generator's statistics for one measurement period.
 #[derive(Clone, Debug, Default)]
 pub struct Stats {
-    /// The length of the period.
+    /// The length of the measurement period.
     pub elapsed: Duration,
-    /// The requests that succeeded.
+    /// The latencies of the requests that succeeded.
     pub succeeded: Latencies,
-    /// The requests that were rejected under [`Pace::Overload`].
+    /// The latencies of the requests that were rejected under [`Pace::Overload`].
     pub rejected: Latencies,
     /// The number of requests that were skipped under [`Pace::Overload`].
     pub skipped: u64,
@@ -273,7 +273,7 @@ fn random_value(number: u64, round: u64, bytes: usize, append: impl Fn(&mut Vec<
 struct Shared {
     workload: Workload,
     started: Instant,
-    /// The position in [`Keys::Each`] or [`Keys::Listed`].
+    /// The number of keys taken so far from [`Keys::Each`] or [`Keys::Listed`].
     keys_used: AtomicU64,
     stop: AtomicBool,
     stats: Mutex<Stats>,
@@ -349,7 +349,7 @@ impl Shared {
         let path = format!("/v1/kv/{}{query}", key(number));
         let is_read = matches!(operation, Operation::GetStale { .. });
 
-        // `Connection` would reconnect silently.
+        // Detect a closed connection here, because `Connection` would reconnect silently on the next request.
         ensure(connection.is_open(), || format!("{} closed a connection", connection.address()))?;
         let response = if is_read {
             connection.send(Request::get(&path), timeout).await

@@ -12,7 +12,7 @@ use balsa_wire::leases::LockAnswer;
 use std::time::{Duration, Instant};
 
 const NODES: usize = 3;
-/// The limit for the median time from a release until the next waiter has the lock.
+/// The limit for the median time from a lock's release until the next waiting client holds the lock.
 const HANDOVER_MAX: Duration = Duration::from_millis(5);
 /// The time to live of locks whose holders die.
 const TTL: Duration = Duration::from_secs(2);
@@ -21,16 +21,16 @@ const LATE_MAX: Duration = Duration::from_secs(1);
 /// A generous timeout for any request or wait.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Options of the test.
+/// Options of the `locks` test.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The number of releases.
+    /// The number of lock releases to measure.
     pub handovers: usize,
-    /// The number of holders that die.
+    /// The number of lock holders that die without releasing the lock.
     pub deaths: usize,
 }
 
-/// Runs the test, and returns its measurements.
+/// Runs the `locks` test, and returns its measurements.
 pub async fn run(options: &Options) -> Outcome<Verdict> {
     disk::require_real()?;
     let cluster = Cluster::start(NODES, &[]).await?;

@@ -26,15 +26,17 @@ const DISK_BYTES_MAX: u64 = 1_000_000_000;
 /// The time limits for every node to serve a stale read and a linearizable read after all nodes were killed.
 const STALE_AFTER_MAX: Duration = Duration::from_secs(1);
 const LINEARIZABLE_AFTER_MAX: Duration = Duration::from_secs(2);
-/// The number of keys in the small load, with which the large one is compared.
+/// The number of keys in the small workload, which is the throughput baseline for the workload with many keys.
 const FEW_KEYS: u64 = 10_000;
 /// The minimum write throughput with many keys, relative to the throughput with few keys.
 const SPEED_SHARE_MIN: f64 = 0.6;
-/// The large load is written in this many turns, with a turn of the small load after each.
+/// The number of turns in which the many keys are written. After each turn, the baseline workload with few keys runs.
 const TURNS: u64 = 10;
-/// The factor by which resident memory may grow from the turn that reached [`FILLED_KEYS`] to the last.
+/// The factor by which a node's resident memory may grow between holding [`FILLED_KEYS`] keys and the end of the
+/// writes.
 const GROWTH_MAX: f64 = 1.25;
-/// With this many keys, overlays, caches and the log's margin are full. With fewer, only the absolute limit is checked.
+/// The number of keys at which a node's memtables, caches and retained log are full. With fewer keys, only the absolute
+/// memory limit is checked.
 const FILLED_KEYS: u64 = 500_000;
 /// How often the data directories are measured under load.
 const DISK_INTERVAL: Duration = Duration::from_secs(1);
@@ -174,7 +176,7 @@ fn rate(done: &Stats) -> String {
     format!("{:.0}/s for {:.1} s", done.per_second(), done.elapsed.as_secs_f64())
 }
 
-/// Returns the largest value among the nodes.
+/// Returns the maximum of the measurement `of` over all node processes.
 fn largest(cluster: &mut Cluster, of: impl Fn(&Process) -> Outcome<u64>) -> Outcome<u64> {
     let mut most = 0;
     for node in 0..cluster.size() {
@@ -275,7 +277,7 @@ fn disk_bytes(cluster: &mut Cluster) -> Outcome<u64> {
     largest(cluster, |process| disk::taken_bytes(&process.spec().data))
 }
 
-/// Measures the data directories repeatedly during a load.
+/// A background task that samples the size of the nodes' data directories under load.
 struct DiskWatch {
     peak: Arc<AtomicU64>,
     task: tokio::task::JoinHandle<Outcome<()>>,

@@ -13,19 +13,19 @@ use balsa_client::failover::{self, Plan};
 use balsa_wire::cluster::Phase;
 use std::time::{Duration, Instant};
 
-/// Options of the test.
+/// Options of the `membership` test.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The number of rounds.
+    /// The number of times to grow and shrink the cluster.
     pub rounds: u32,
-    /// The load during the test.
+    /// The client load that runs while the membership changes.
     pub load: Load,
 }
 
-/// The load during the test.
+/// The client load that runs while the membership changes.
 #[derive(Debug, Clone)]
 pub struct Load {
-    /// Writes per second, and as many reads.
+    /// The number of writes per second. Reads run at the same rate.
     pub per_second: u32,
     /// The number of clients.
     pub clients: usize,
@@ -45,7 +45,7 @@ const REPLACED: usize = 2;
 /// How long the load runs undisturbed at the beginning and at the end.
 const CALM: Duration = Duration::from_secs(1);
 
-/// Runs the test, and returns its measurements.
+/// Runs the `membership` test, and returns its measurements.
 pub async fn run(options: &Options) -> Outcome<String> {
     disk::require_real()?;
     let mut walk = Walk::begin().await?;
@@ -56,11 +56,11 @@ pub async fn run(options: &Options) -> Outcome<String> {
 /// The cluster under test and the history of its membership changes.
 struct Walk {
     cluster: Cluster,
-    /// The client address of each slot's member.
+    /// The client address for each member slot.
     addresses: Vec<String>,
-    /// The node at each slot, if there has been one.
+    /// The node in each member slot, or `None` if the slot was never used.
     nodes: Vec<Option<usize>>,
-    /// The steps, and when each began.
+    /// The membership changes so far, each with its start time.
     steps: Vec<(String, Instant)>,
 }
 
@@ -134,7 +134,8 @@ impl Walk {
         self.nodes[slot].ok_or_else(|| Failure(format!("slot {slot} has had no node yet")))
     }
 
-    /// Starts nodes at these slots at once. Former members start with the disks that they were removed with.
+    /// Starts nodes in the given member slots at once. Former members start with the disks that they had when they were
+    /// removed.
     async fn grow(&mut self, what: &str, slots: &[usize]) -> Outcome<()> {
         self.step(what.to_string());
         let mut returned = Vec::new();

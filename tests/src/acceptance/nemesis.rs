@@ -21,20 +21,20 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Options of the test.
+/// Options of the `nemesis` test.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The duration of the run. No new fault starts after it.
     pub duration: Duration,
     /// The shortest and longest time that a fault lasts, in milliseconds.
     pub hold_ms: (u64, u64),
-    /// The seed of everything random.
+    /// The seed for all random choices.
     pub seed: u64,
     /// The kinds of faults to use.
     pub kinds: Vec<Kind>,
-    /// The load.
+    /// The number of clients and their request rate.
     pub rate: Rate,
-    /// Keep all histories, even if nothing is wrong with them.
+    /// Whether to save the operation histories even if they pass all checks.
     pub keep: bool,
     /// The minimum number of operations that the run must check.
     pub operations_least: u64,
@@ -68,7 +68,7 @@ struct Row {
     snapshot_restarts: SnapshotRestarts,
 }
 
-/// Runs the test, and returns its measurements.
+/// Runs the `nemesis` test, and returns its measurements.
 pub async fn run(options: &Options) -> Outcome<String> {
     disk::require_real()?;
     let folder = binary::scratch()?.join("nemesis");
@@ -124,7 +124,7 @@ pub async fn run(options: &Options) -> Outcome<String> {
     ))
 }
 
-/// Runs one era, and returns the number of operations checked.
+/// Runs one era (a new cluster and its series of faults), and returns the number of operations checked.
 async fn run_era(
     mut era: Era,
     options: &Options,

@@ -26,17 +26,17 @@ const FAST: Duration = Duration::from_secs(1);
 const GOODPUT_MIN: f64 = 0.8;
 /// The maximum p99 latency of rejections.
 const REJECTION_P99_MAX: Duration = Duration::from_millis(50);
-/// How long the open loop runs before it is measured.
+/// How long the overload runs before measurement starts.
 const WARM_UP: Duration = Duration::from_secs(2);
 
-/// Options of the test.
+/// Options of the `overload` test.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// How long each run is measured.
     pub span: Duration,
 }
 
-/// Runs the test, and returns its measurements.
+/// Runs the `overload` test, and returns its measurements.
 pub async fn run(options: &Options) -> Outcome<Verdict> {
     disk::require_real()?;
     let mut cluster = Cluster::start(NODES, &[]).await?;

@@ -23,16 +23,16 @@ use upgrade::Security;
 /// The only release without cluster keys, roles and etcd's API.
 const FIRST_RELEASE: &str = "aa0670a";
 
-/// Options of the test.
+/// Options of the `released` test.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Run only one upgrade and rollback for each release.
     pub quick: bool,
-    /// Run only this part.
+    /// The only part of the compatibility test to run, or `None` for all parts.
     pub only: Option<Part>,
 }
 
-/// A part of the test.
+/// A part of the backward compatibility test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Part {
     /// The OpenAPI document and the chart's values and alerts are backward compatible
@@ -45,7 +45,7 @@ pub enum Part {
     Upgrade,
 }
 
-/// Runs the test, and returns its measurements.
+/// Runs the `released` test, and returns its measurements.
 pub async fn run(options: &Options) -> Outcome<String> {
     let folder = folder();
     let mut corrections = Corrections::open(&folder)?;

@@ -46,11 +46,11 @@ const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 const MEMORY_MAX: u64 = 64 << 20;
 /// The number of invalid handshakes in one burst, all open at the same time.
 const CROWD: usize = 1_000;
-/// The number of bursts after the flood, and the memory growth allowed for them: less than half of each connection's 4
-/// KiB buffer.
+/// The number of handshake bursts sent after the handshake flood, and the memory growth allowed during those bursts:
+/// less than half of each connection's 4 KiB buffer.
 const LATER_CROWDS: usize = 4;
 const LATER_MEMORY_MAX: u64 = (LATER_CROWDS * CROWD * 2_000) as u64;
-/// The number of connections on the peer port that a burst leaves free for real peers.
+/// The number of connections on the peer port that a burst of handshakes leaves free for real peers.
 const PEER_CONNECTIONS_FREE: usize = 16;
 /// The maximum heartbeat delay during a burst of handshakes.
 const LATE_MS_MAX: f64 = 20.0;
@@ -291,7 +291,7 @@ fn impostor(files: &KeyFiles) -> Outcome<PeerTls> {
     PeerTls::new(&keys.context("parse the keys")?, true).context("use the keys")
 }
 
-/// Captures the impostor's TLS ClientHello.
+/// Captures the TLS ClientHello of a peer that has the wrong cluster key.
 async fn hello_of(impostor: &PeerTls) -> Outcome<Vec<u8>> {
     let listener = TcpListener::bind("127.0.0.1:0").await.context("listen")?;
     let address = listener.local_addr().context("listen")?;
@@ -311,7 +311,7 @@ async fn crowd(cluster: &Cluster, node: usize, files: &KeyFiles, hello: &[u8]) -
     while held.len() < CROWD {
         held.push(TcpStream::connect(cluster.address(node)).await.context("connect")?);
         if held.len() % 100 == 0 {
-            // This response proves that the node has accepted the earlier connections.
+            // A response to this metrics request proves that the node has accepted the connections opened so far.
             cluster.metric(node, "balsa_http_connections").await?;
         }
     }
@@ -445,11 +445,11 @@ async fn leader_and_term(cluster: &Cluster) -> Outcome<(usize, u64)> {
 struct FloodImpact {
     /// The factor by which the p99 put latency grew during the flood.
     slowed: f64,
-    /// The longest heartbeat delay during the bursts after the flood.
+    /// The longest heartbeat delay during the handshake bursts that follow the flood.
     late_ms: f64,
     /// The largest memory growth of any node, in bytes.
     grown: u64,
-    /// The growth of the leader's memory during the bursts after the flood, in bytes.
+    /// The growth of the leader's memory during the handshake bursts that follow the flood, in bytes.
     kept: u64,
 }
 
@@ -460,7 +460,8 @@ async fn handshake_flood_impact(span: Duration) -> Outcome<FloodImpact> {
     let hello = hello_of(&impostor(&files)?).await?;
     let memory = (0..3).map(|node| cluster.process(node).resident_bytes()).collect::<Outcome<Vec<_>>>()?;
     let slowed = slowed_by_flood(&cluster, leader, &files, &hello, span).await?;
-    // The allocator retains freed memory for a while. If later bursts need no more memory, nothing has leaked.
+    // The allocator retains freed memory for a while. If later handshake bursts need no more memory, nothing has
+    // leaked.
     let flooded = cluster.process(leader).resident_bytes_peak()?;
     let mut waits = Vec::new();
     for _ in 0..LATER_CROWDS {

@@ -18,7 +18,7 @@ const PEER_PORTS_ABOVE: u16 = 300;
 const FOUND: u16 = 200;
 const ABSENT: u16 = 404;
 
-/// Runs the test, and returns its measurements.
+/// Runs the `seed-curl` test, and returns its measurements.
 pub async fn run() -> Outcome<String> {
     let folder = tempfile::Builder::new().prefix("seed-curl-").tempdir_in(binary::scratch()?);
     let folder = folder.context("create a directory")?;
@@ -38,7 +38,8 @@ pub async fn run() -> Outcome<String> {
     });
     let outcome = lines(&mut dev, base_port).await;
     if dev.pid().is_some() {
-        // The dev command is interrupted, because a kill would leave its nodes running. Its exit status no longer matters.
+        // Send SIGINT, because SIGKILL would leave the `dev` command's nodes running. The command's exit status no
+        // longer matters.
         let _ = dev.signal(Signal::INT);
         let _ = dev.wait_for_exit(WAIT_TIMEOUT).await;
     }
@@ -112,7 +113,7 @@ impl Session {
         self.expect(&[&url(port, "exampleKey")], ABSENT, &absent)?;
         self.put(port, "exampleKey", "\"exampleValue\"")?;
         self.put(port, "otherKey", "{\"of\":[\"any\",1,null]}")?;
-        // The clear deletes these two keys, and the key that survived the restart, if it exists.
+        // `POST /clear` deletes the two keys just written, plus the key from before the restart if that key exists.
         let kept = u64::from(self.has_kept(port)?);
         self.revision += 1;
         let cleared = format!("{{\"deleted\":{},\"revision\":{}}}", 2 + kept, self.revision);

@@ -30,7 +30,7 @@ pub struct Ran {
     pub err: String,
 }
 
-/// The results of all scripts of a page.
+/// The results of all scripts on one documentation page.
 #[derive(Debug)]
 pub struct Page {
     /// The result of each script, in order.
@@ -59,7 +59,8 @@ pub async fn run(prelude: &str, scripts: &[String], limit: Duration) -> Outcome<
     });
     let outcome = on_cluster(&mut dev, &ports, folder.path(), prelude, scripts, limit).await;
     if dev.pid().is_some() {
-        // The dev command is interrupted, because a kill would leave its nodes running. Its exit status no longer matters.
+        // Send SIGINT, because SIGKILL would leave the `dev` command's nodes running. The command's exit status no
+        // longer matters.
         let _ = dev.signal(Signal::INT);
         let _ = dev.wait_for_exit(WAIT_TIMEOUT).await;
     }
@@ -114,7 +115,7 @@ async fn on_cluster(
     Ok(Page { ran: ran.collect(), shell: ended, output: read("said".into()) })
 }
 
-/// Puts the programs where the pages expect them: on the `PATH`, and in Cargo's target directory.
+/// Puts the binaries where the documentation expects them: on the `PATH`, and in Cargo's target directory.
 fn programs(folder: &Path) -> Outcome<()> {
     for (place, names) in [("bin", &["balsa", "balsa-node"][..]), ("target/release", &["balsa-node"])] {
         let place = folder.join(place);
@@ -135,11 +136,12 @@ fn path(folder: &Path) -> Outcome<std::ffi::OsString> {
     std::env::join_paths(folders).context("build a PATH")
 }
 
-/// Free ports that replace those in the pages.
+/// Free ports that replace the fixed ports used in the documentation.
 struct Ports {
-    /// Replaces 3000 and the ports after it, with peer ports 300 higher; a multiple of 10.
+    /// The base port, a multiple of 10, that replaces the documented port 3000 and its successors. Peer ports are 300
+    /// higher.
     cluster: u16,
-    /// Replace 4000 and 5000, and the ports after them, in the same way.
+    /// The base ports that replace the documented ports 4000 and 5000 and their successors. Peer ports are 300 higher.
     others: [u16; 2],
 }
 
@@ -153,9 +155,10 @@ impl Ports {
     /// Returns the first of ten free ports, whose peer ports 300 higher are free, too.
     fn ten(taken: &[u16]) -> Outcome<u16> {
         for step in (0..21_000).step_by(210) {
-            let base = (10_000 + (crate::ports::free()? + step) % 21_000) / 10 * 10; // below the ports that systems hand out
+            // Stay below the ephemeral port range.
+            let base = (10_000 + (crate::ports::free()? + step) % 21_000) / 10 * 10;
             let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-            // `dev` also uses ports 621 below its base, for etcd's API.
+            // Keep base ports far apart, because `dev` also serves etcd's API on ports 621 below its base port.
             let is_apart = taken.iter().all(|other| base.abs_diff(*other) > 1_000);
             if is_apart && (base..base + 10).all(|port| free(port) && free(port + 300)) {
                 return Ok(base);
@@ -164,7 +167,8 @@ impl Ports {
         Err(Failure("no free ports for the page's nodes".into()))
     }
 
-    /// Returns the port replacements without their last digit, because a script may compute that digit.
+    /// Returns pairs of a documented port and its replacement, without their last digit, because a script may compute
+    /// that digit.
     fn pairs(&self) -> [(&'static str, u16); 6] {
         let [four, five] = self.others.map(|base| base / 10);
         let three = self.cluster / 10;

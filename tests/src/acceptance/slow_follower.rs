@@ -11,12 +11,12 @@ use crate::cluster::{Cluster, Disks, WAIT_TIMEOUT, eventually};
 use crate::failure::{Outcome, ensure};
 use std::time::Duration;
 
-/// Options of the test.
+/// Options of the `slow-follower` test.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The number of rounds.
     pub rounds: u32,
-    /// How long each span is measured.
+    /// How long throughput is measured in each phase (healthy, dead follower, slow follower).
     pub span: Duration,
     /// The number of clients.
     pub clients: usize,
@@ -31,12 +31,12 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const STALL: Duration = Duration::from_millis(150);
 /// In every second round, only one in this many syncs stalls: an occasional stall is a different problem from a slow disk.
 const SOMETIMES: u32 = 4;
-/// The least share of a healthy cluster's throughput, with one follower dead or slow.
+/// The minimum throughput with one follower dead or slow, as a fraction of a healthy cluster's throughput.
 const SHARE_LEAST: f64 = 0.8;
-/// The time before a span is measured.
+/// The warm-up time before each throughput measurement.
 const WARM_UP: Duration = Duration::from_secs(1);
 
-/// The results of a round.
+/// The measurements of one round: with all nodes healthy, with a dead follower, and with a slow follower.
 #[derive(Debug)]
 struct Round {
     sound: Stats,
@@ -44,7 +44,7 @@ struct Round {
     slow: Stats,
 }
 
-/// Runs the test, and returns its measurements.
+/// Runs the `slow-follower` test, and returns its measurements.
 pub async fn run(options: &Options) -> Outcome<Verdict> {
     disk::require_real()?;
     let mut cluster = Cluster::start_on(Disks::Faulty, NODES, &[]).await?;
@@ -139,7 +139,7 @@ async fn catch_up(cluster: &Cluster) -> Outcome<()> {
     cluster.wait_until_digests_agree().await.map(|_| ())
 }
 
-/// Returns how many entries the slow node's store is behind.
+/// Returns how many log entries the slow follower's store lags behind the leader.
 async fn lag(cluster: &Cluster, leader: usize, victim: usize) -> Outcome<u64> {
     let applied =
         async |node| Ok(cluster.cluster_view(node).await?.map_or(0, |seen| seen.store.applied_index));

@@ -13,14 +13,14 @@ use crate::failure::{Outcome, ensure};
 use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
 
-/// Options of the test.
+/// Options of the `soak` test.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// How long to overwrite keys.
     pub duration: Duration,
     /// The number of clients.
     pub clients: usize,
-    /// Use settings that make a node keep little, so that it reaches the plateau within a minute.
+    /// Whether to use small retention limits, so that a node's disk and memory usage level off within a minute.
     pub small: bool,
 }
 
@@ -31,7 +31,7 @@ const KEYS: u64 = 10_000;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size of a log segment in bytes.
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// The segment size for a run of a minute; about the smallest possible.
+/// The log segment size for a one-minute run. It is close to the smallest size allowed.
 const SMALL_SEGMENT_BYTES: u64 = 9 << 20;
 /// `SMALL_SEGMENT_BYTES` as a command line argument.
 const SMALL_SEGMENT: &str = "9437184";
@@ -46,21 +46,21 @@ const SMALL: [&str; 8] = [
     "--log-margin-bytes",
     SMALL_SEGMENT,
 ];
-/// The maximum growth from the middle third of the samples to the last third, in percent.
+/// The maximum growth of disk or memory usage from the middle third of the run to the last third, in percent.
 const GROWTH_MAX_PERCENT: u64 = 5;
-/// An absolute growth margin that covers one flush, regardless of the total size. The log grows in whole segments, so
-/// its margin is one segment.
+/// An absolute margin for the growth of disk or memory usage, which covers one store flush regardless of the total
+/// size. The log grows in whole segments, so its margin is one segment.
 const GROWTH_MAX_BYTES: u64 = 2 << 20;
-/// The number of progress lines.
+/// The number of progress lines printed during a run.
 const LINES: u32 = 20;
 
 /// The names of the quantities sampled on each node.
 const WATCHED: [&str; 3] = ["log", "store", "memory"];
 
-/// The sample of one second, in bytes: for each node, each of [`WATCHED`].
+/// One second's sample: the size in bytes of each [`WATCHED`] quantity (log, store and memory) on each node.
 type Sample = [[u64; 3]; NODES];
 
-/// Runs the test, and returns its measurements.
+/// Runs the `soak` test, and returns its measurements.
 pub async fn run(options: &Options) -> Outcome<String> {
     disk::require_real()?;
     let settings: &[&str] = if options.small { &SMALL } else { &[] };
@@ -126,7 +126,8 @@ fn sample(cluster: &mut Cluster) -> Outcome<Sample> {
     Ok(sample)
 }
 
-/// Compares the averages of the middle and the last third. Returns a line with the worst node's values of each kind.
+/// Compares average disk and memory usage between the middle and the last third of the run. Returns a line with the
+/// worst node's values for log, store and memory.
 fn evaluate(samples: &[Sample], segment_bytes: u64) -> Outcome<String> {
     let third = samples.len() / 3;
     ensure(third >= 5, || format!("{} samples are too few to see a plateau", samples.len()))?;
@@ -170,7 +171,7 @@ mod tests {
 
     #[test]
     fn detects_slow_growth() {
-        // Grows by one percent per second.
+        // A series of samples that grows by one percent per second.
         let grows = samples(|second| (100 << 20) + second * (1 << 20));
         let Failure(why) = evaluate(&grows, SMALL_SEGMENT_BYTES).expect_err("it grows");
         assert!(why.contains("log grows"), "{why}");

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 const NODES: usize = 3;
 const ROUNDS: usize = 3;
-/// Connections that write keys.
+/// The number of connections that write keys.
 const CONNECTIONS: usize = 96;
 /// Small limits, so that every bounded buffer and cache is full before the first measurement.
 const SETTINGS: [&str; 8] = [
@@ -33,7 +33,7 @@ const SETTINGS: [&str; 8] = [
 const FILL: (usize, usize) = (12, 1 << 20);
 /// The TTL of each key.
 const TTL: Duration = Duration::from_secs(1);
-/// How much more memory the median node may use after the last round than after the one before.
+/// How much the median node's memory may grow between the last two rounds of expiring keys.
 const GROWTH_BYTES_MAX: u64 = 3 << 20;
 /// The number of consecutive unchanged samples after which memory counts as settled.
 const LOOKS: usize = 8;
@@ -41,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A generous timeout for any request, and for memory to settle.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs the test with this number of keys a round, and returns its measurements.
+/// Runs the `ttl-churn` test with `keys` expiring keys per round, and returns its measurements.
 pub async fn run(keys: u64) -> Outcome<Verdict> {
     disk::require_real()?;
     let mut cluster = Cluster::start(NODES, &SETTINGS).await?;
@@ -108,7 +108,7 @@ async fn write_out(cluster: &Cluster) -> Outcome<()> {
     Ok(())
 }
 
-/// The resident memory of each node, once it stays the same.
+/// Waits until each node's resident memory stops changing, and returns it.
 async fn settled(cluster: &mut Cluster) -> Outcome<[u64; NODES]> {
     let (began, mut last, mut looks) = (Instant::now(), [0; NODES], 0);
     while looks < LOOKS {

@@ -10,7 +10,7 @@ use crate::transcript::{self, Step};
 use std::path::Path;
 use std::time::Duration;
 
-/// How long the steps of an area may take.
+/// The time limit for all commands in one transcript file.
 const AREA_TIME: Duration = Duration::from_secs(120);
 
 /// Shell helper functions that are defined before each transcript runs.
@@ -50,7 +50,7 @@ pub async fn run(folder: &str, only: &str) -> Outcome<String> {
     Ok(format!("{forms} forms in {} areas: 0 misread, 0 refused without the cause", areas.len()))
 }
 
-/// Runs one area's transcript, and describes each step that produced an unexpected result.
+/// Runs one transcript file, and describes each command that produced an unexpected result.
 async fn area(steps: &[Step]) -> Outcome<Vec<String>> {
     // Standard error goes where standard output goes, as on a terminal.
     let scripts: Vec<String> = steps.iter().map(|step| format!("(\n{}) 2>&1\n", step.command)).collect();

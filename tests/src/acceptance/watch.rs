@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-/// The limits for a single watcher, from sending a PUT to receiving its event.
+/// The latency limits with only one watcher, from sending a PUT to receiving its event.
 const ALONE_P50_MAX: Duration = Duration::from_millis(1);
 const ALONE_P99_MAX: Duration = Duration::from_millis(4);
 const CROWD_P99_MAX: Duration = Duration::from_millis(500);
@@ -30,19 +30,19 @@ const DIALLED_AT_ONCE: usize = 64;
 const BUCKETS: usize = 1_000_000;
 const BUCKET: Duration = Duration::from_micros(10);
 
-/// Options of the test.
+/// Options of the `watch` test.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// The number of watchers in the large run. The small run uses a tenth of this number.
     pub watchers: usize,
-    /// How long each part lasts.
+    /// The duration of each measurement.
     pub time: Duration,
     /// Whether to enforce the latency limits for a single watcher. That latency is dominated by disk syncs, whose speed
     /// varies from hour to hour.
     pub judges_alone: bool,
 }
 
-/// Runs the test, and returns its measurements.
+/// Runs the `watch` test, and returns its measurements.
 pub async fn run(options: &Options) -> Outcome<Verdict> {
     raise_file_limit(options.watchers as u64 + 2_000)?;
     let mut cluster = Cluster::start(3, &[]).await?;
@@ -99,7 +99,7 @@ struct Crowd {
     lateness: Vec<AtomicU64>,
 }
 
-/// Runs this many watchers of one prefix on one node, while it receives this many PUTs per second.
+/// Runs the given number of watchers on one prefix at one node, while that node receives PUTs at the given rate.
 async fn crowd(
     cluster: &mut Cluster,
     node: usize,
@@ -232,11 +232,13 @@ impl Watcher {
         Ok(())
     }
 
-    /// Returns the next complete change in the input: its number, and when it was sent.
+    /// Parses the next complete change event from the watch stream, and returns its sequence number and the time its
+    /// PUT was sent.
     fn take(&mut self) -> Outcome<Option<(u64, u64)>> {
         const BEFORE: &[u8] = b"\"value\":\"";
         let Some(at) = find(&self.unread, BEFORE) else {
-            // Discards input without a change, except for its end, which may be the start of one.
+            // The buffer holds no change event. Discard all but its last bytes, which may be the start of an event's
+            // value.
             let keep = self.unread.len().min(BEFORE.len() - 1);
             self.unread.drain(..self.unread.len() - keep);
             return Ok(None);

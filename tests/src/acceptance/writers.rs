@@ -18,14 +18,15 @@ use tokio::time::MissedTickBehavior;
 
 /// The deadline of a write, including all retries.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// A client tries another node after this time.
+/// The timeout for one attempt at a write, after which the client tries another node.
 const ATTEMPT: Duration = Duration::from_secs(2);
 /// The number of clients, each with its own connections.
 const CLIENTS: usize = 8;
-/// One in this many writes is larger by this many bytes: enough to make the store flush, but still fast.
+/// How often a write is enlarged (one in `LARGE_EVERY`), and by how many bytes: enough to make the store flush, but
+/// still fast.
 const LARGE_EVERY: u64 = 40;
 const LARGE_BYTES: usize = 20_000;
-/// The shortest and longest pause between attempts, in milliseconds. It doubles each time.
+/// The shortest and longest pause between attempts, in milliseconds. The pause doubles after each attempt.
 const BACKOFF_MS: (u64, u64) = (5, 200);
 
 /// The outcome of a write, as seen by its client.
@@ -47,11 +48,11 @@ pub enum Known {
 pub struct Record {
     /// The write's sequence number, which determines its [`key`] and [`value`].
     pub number: u64,
-    /// The outcome.
+    /// The write's outcome, as seen by its client.
     pub known: Known,
-    /// How many times it was sent.
+    /// How many times the write was sent.
     pub attempts: u32,
-    /// The time from when it was due until the outcome was known.
+    /// The time from the write's scheduled start until its outcome was known.
     pub took: Duration,
 }
 
@@ -66,7 +67,7 @@ pub fn value(number: u64) -> String {
     format!("\"value {number}{}\"", "x".repeat(filler))
 }
 
-/// The running clients.
+/// The running clients that write during the `crash-loop` test.
 #[derive(Debug)]
 pub struct Writers {
     shared: Arc<Shared>,
@@ -123,7 +124,8 @@ impl Writers {
 
 async fn work(shared: Arc<Shared>, interval: Duration, mut random: Random) -> Outcome<Vec<Record>> {
     let mut times = tokio::time::interval(interval);
-    times.set_missed_tick_behavior(MissedTickBehavior::Burst); // the load does not wait for the cluster
+    // Catch up on missed ticks, so that a slow cluster does not lower the write rate.
+    times.set_missed_tick_behavior(MissedTickBehavior::Burst);
     let mut under_way = JoinSet::new();
     let mut records = Vec::new();
     for number in 0.. {
@@ -142,7 +144,7 @@ async fn work(shared: Arc<Shared>, interval: Duration, mut random: Random) -> Ou
     Ok(records)
 }
 
-/// The result of an attempt.
+/// The result of one attempt to send a write.
 enum Attempt {
     Acknowledged(Response),
     NotApplied,
@@ -187,7 +189,7 @@ async fn write(shared: Arc<Shared>, number: u64, mut random: Random) -> Outcome<
     Ok(Record { number, known, attempts, took: started.elapsed() })
 }
 
-/// Combines the results of two requests that were sent at once.
+/// Combines the results of sending the same write to two nodes concurrently.
 fn both(number: u64, one: Attempt, two: Attempt) -> Outcome<Attempt> {
     Ok(match (one, two) {
         (Attempt::Acknowledged(one), Attempt::Acknowledged(two)) => {
@@ -231,7 +233,7 @@ impl Shared {
 
     /// Sends an acknowledged write again: the response must be identical, and marked as a replay.
     async fn repeat(&self, number: u64, node: u64, first: &Response) -> Outcome<()> {
-        // Without a response, there is nothing to compare.
+        // If the repeated write is not acknowledged, there is no response to compare with the first one.
         let Attempt::Acknowledged(again) = self.attempt(number, node, ATTEMPT).await? else { return Ok(()) };
         self.repeated.fetch_add(1, Ordering::Relaxed);
         same(number, first, &again)?;

@@ -39,19 +39,19 @@ enum Test {
     Docs,
     /// Checks that realistic user input gives either the expected result or an error that names the cause.
     UserInput {
-        /// Run only the areas with this text in their name.
+        /// Run only the transcript files with this text in their name.
         #[arg(default_value = "")]
         only: String,
     },
     /// Checks the CLI's output in a terminal, and that its output in a pipe matches the released build's.
     CliOutput {
-        /// Run only the areas with this text in their name.
+        /// Run only the transcript files with this text in their name.
         #[arg(default_value = "")]
         only: String,
     },
     /// Checks backward compatibility with the released builds. Quick: one upgrade and rollback for each release.
     Released {
-        /// Run only this part.
+        /// Run only this part of the compatibility test.
         only: Option<released::Part>,
         /// Do not test; record this build's output as the transcripts in tests/released/COMMIT.
         #[arg(long, value_name = "COMMIT")]
@@ -68,7 +68,7 @@ enum Test {
         /// The number of calls [default: 100000, quick: 10000]
         #[arg(long)]
         calls: Option<u64>,
-        /// The seed for the calls.
+        /// The seed for generating the random etcd API calls.
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
@@ -117,7 +117,7 @@ enum Test {
     /// Checks that the space of overwritten and deleted values is reclaimed. Needs 10 GB of disk. Quick: a twentieth of
     /// the keys, with lower limits.
     DiskGrowth {
-        /// Run only this data shape.
+        /// Run only the workload with this data shape.
         #[arg(long)]
         shape: Option<disk_growth::Shape>,
     },
@@ -187,7 +187,7 @@ enum Test {
     Histories,
     /// Checks that a cluster keeps its throughput at twice the saturating load, and rejects the excess quickly.
     Overload {
-        /// The duration of each load [default: 20, quick: 5]
+        /// The duration of each load in seconds [default: 20, quick: 5]
         #[arg(long)]
         seconds: Option<u64>,
     },
@@ -225,9 +225,10 @@ enum Test {
     },
     /// Checks that the chart passes lint, renders as recorded, and is accepted by the API server.
     K8sChart,
-    /// Runs a node against the real API server: TLS, the service account's permissions, and a replaced account.
+    /// Runs a node against the real Kubernetes API server, and checks TLS, the service account's permissions, and the
+    /// rotation of its token and CA.
     K8sAccount,
-    /// Runs the deploy tool's commands on a cluster that it rendered.
+    /// Runs the `balsa-deploy` commands on a cluster installed from that tool's rendered manifests.
     K8sDeploy,
     /// Runs `helm install`, `helm test`, curl through port-forwards, `deploy/kind-up`, and the failover Job. Quick: only
     /// `helm install`, curl, and `helm test` with one deletion.

@@ -8,14 +8,14 @@ use std::time::Duration;
 use tempfile::NamedTempFile;
 use tokio::process::Child;
 
-/// How long `kubectl attach` may take to end after its Pod.
+/// How long `kubectl attach` may take to exit after its Pod has exited.
 const END_LIMIT: Duration = Duration::from_secs(15);
 
 /// A running `kubectl attach`.
 #[derive(Debug)]
 pub struct Attached {
     child: Child,
-    /// Standard output and standard error, in separate files, because their lines could otherwise be mixed up.
+    /// Separate files for standard output and standard error, so that their lines are not interleaved.
     files: [NamedTempFile; 2],
 }
 
@@ -32,7 +32,7 @@ impl Attached {
         Ok(Attached { child, files })
     }
 
-    /// Waits for the Pod's end, and returns its output, followed by its standard error.
+    /// Waits for the Pod to exit, and returns its standard output followed by its standard error.
     pub async fn wait(&mut self) -> Outcome<String> {
         let ended = tokio::time::timeout(END_LIMIT, self.child.wait()).await;
         ended.context("wait for kubectl attach to end with its Pod")?.context("run kubectl attach")?;

@@ -25,7 +25,7 @@ const NODES: &str = "3";
 pub struct Lab {
     environment: Vec<(String, String)>,
     script: Option<PathBuf>,
-    /// The image, as Pods refer to it.
+    /// The name of the Balsa container image under test, as used in Pod specs.
     image: String,
     /// The image to upgrade from, if there is one.
     old_image: Option<String>,
@@ -34,7 +34,8 @@ pub struct Lab {
 impl Lab {
     /// Finds or starts the cluster, and makes sure that it has the image.
     pub async fn find() -> Outcome<Lab> {
-        crate::binary::deploy()?; // build it now, if necessary, and not while something is measured
+        // Build `balsa-deploy` now if necessary, so that the build does not disturb a measurement.
+        crate::binary::deploy()?;
         let image = std::env::var("BALSA_IMAGE").map_err(|_| Failure("BALSA_IMAGE is not set".into()))?;
         let old_image = std::env::var("BALSA_IMAGE_OLD").ok();
         let mut lab = Lab { environment: Vec::new(), script: None, image, old_image };
@@ -89,7 +90,8 @@ impl Lab {
         self.script(&["load-tar", tar]).await.map(|_| ())
     }
 
-    /// Runs the script that started the cluster. Some faults need it, because a user of the cluster cannot cause them.
+    /// Runs the script that started the Kubernetes cluster. Some faults need this script, because they cannot be caused
+    /// through the Kubernetes API.
     pub async fn script(&self, arguments: &[&str]) -> Outcome<String> {
         let script = self.script.as_ref();
         let script =
@@ -99,7 +101,7 @@ impl Lab {
         run(command, "", START_LIMIT).await
     }
 
-    /// Returns the image, as Pods refer to it.
+    /// Returns the name of the Balsa container image under test, as used in Pod specs.
     pub fn image(&self) -> &str {
         &self.image
     }

@@ -7,16 +7,16 @@ use serde::Deserialize;
 use serde_json::json;
 use std::time::{Duration, SystemTime};
 
-/// The load of the acceptance tests.
+/// The settings of the steady client load in the Kubernetes acceptance tests.
 #[derive(Clone, Debug)]
 pub struct Steady {
-    /// Writes per second, and as many reads.
+    /// The number of writes per second. Reads run at the same rate.
     pub per_second: u32,
     /// The number of clients.
     pub clients: u32,
     /// The number of members whose addresses the clients use, in addition to the Service's address.
     pub members: u32,
-    /// The Kubernetes node to run on; `None`: any.
+    /// The Kubernetes node that the load generator's Pod runs on, or `None` for any node.
     pub node: Option<String>,
     /// Whether the load uses TLS and authenticates with its service account token.
     pub has_name: bool,
@@ -28,7 +28,7 @@ impl Default for Steady {
     }
 }
 
-/// The load's report.
+/// The report that `balsa load` prints when it ends.
 #[derive(Clone, Debug, Deserialize)]
 pub struct LoadReport {
     /// Outcomes of the writes.
@@ -45,13 +45,13 @@ pub struct LoadReport {
     pub lost: Vec<String>,
     /// Writes whose key has an unexpected state, as after being applied twice.
     pub twice: Vec<String>,
-    /// Other responses that contradict the final state of the store.
+    /// Responses that contradict the final state of the store, apart from lost and duplicated writes.
     pub untrue: Vec<String>,
-    /// The first errors.
+    /// The first errors that the load generator encountered.
     pub first_errors: Vec<String>,
 }
 
-/// Operations by outcome.
+/// The numbers of operations with each outcome.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct Counts {
     /// The number of operations that succeeded.
@@ -74,7 +74,8 @@ pub struct Pause {
 }
 
 impl LoadReport {
-    /// Fails if a write was lost or applied twice, or a response was false. This must hold through any outage.
+    /// Fails if a write was lost or applied twice, or a response contradicts the store's final state. No outage excuses
+    /// any of these.
     pub fn ensure_consistent(&self) -> Outcome<()> {
         let violations: Vec<&String> = self.lost.iter().chain(&self.twice).chain(&self.untrue).collect();
         ensure(violations.is_empty(), || {
@@ -90,7 +91,7 @@ impl LoadReport {
         ensure(failed == 0, || format!("{failed} operations failed; the first: {:?}", self.first_errors))
     }
 
-    /// Returns the longest pause that overlaps the time between `from` and `to`, in ms.
+    /// Returns the longest write outage that overlaps the period from `from` to `to`, in ms.
     pub fn pause_between(&self, from: SystemTime, to: SystemTime) -> u64 {
         let (from, to) = (unix_ms(from), unix_ms(to));
         let meets = |pause: &&Pause| pause.began_unix_ms < to && pause.began_unix_ms + pause.ms >= from;
@@ -102,7 +103,7 @@ fn unix_ms(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
-/// The running load.
+/// A running load generator Pod.
 #[derive(Debug)]
 pub struct Load<'a> {
     namespace: &'a Namespace,
@@ -112,9 +113,9 @@ pub struct Load<'a> {
     stop: String,
 }
 
-/// How long the Pod may take to start.
+/// How long the load generator's Pod may take to start.
 const START_LIMIT: Duration = Duration::from_secs(30);
-/// How long the load may take to read everything back.
+/// How long the load generator may take to read back all its writes when it stops.
 const END_LIMIT: Duration = Duration::from_secs(120);
 
 impl Load<'_> {

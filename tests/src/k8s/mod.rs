@@ -30,5 +30,5 @@ pub use tool::deploy;
 
 /// Selects the node Pods of a release.
 pub const NODE_PODS: &str = "app.kubernetes.io/component=node";
-/// The name that the tests give their release, and so its StatefulSet.
+/// The name of the Helm release in the tests, which is also the name of its StatefulSet.
 pub const NAME: &str = "balsa";

@@ -4,7 +4,7 @@ use super::{Lab, NODE_PODS};
 use crate::failure::{Failure, Outcome};
 use std::process::Stdio;
 
-/// If this variable is set, namespaces are kept when their test ends.
+/// The environment variable that, if set, keeps a test's Kubernetes namespace after the test ends.
 const KEEP: &str = "BALSA_KEEP_NAMESPACE";
 
 /// A namespace. Dropping it deletes it with everything in it.

@@ -29,7 +29,7 @@ pub struct Disruptions {
 }
 
 impl PodWatch {
-    /// Starts watching.
+    /// Starts watching the Pods of the Balsa nodes.
     pub fn start(namespace: &Namespace) -> Outcome<PodWatch> {
         let events = NamedTempFile::new().context("create a file for Pod events")?;
         let mut command = namespace.lab().command("kubectl");

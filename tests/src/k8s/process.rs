@@ -1,5 +1,5 @@
-//! The processes of containers that run on this machine. Needs root, and a cluster whose nodes are on this machine, as with
-//! kind or the lab.
+//! Inspects the processes of containers from the host. Needs root, and a Kubernetes cluster whose nodes run on this
+//! machine, as with kind or the `KUBELAB` script.
 
 use crate::failure::{Context, Failure, Outcome};
 use std::collections::BTreeSet;
@@ -37,7 +37,7 @@ pub fn writers() -> Outcome<BTreeSet<((u64, u64), u32)>> {
     Ok(processes()?.into_iter().filter(|pid| is_node(*pid)).filter_map(writer).collect())
 }
 
-/// Pairs of processes that write to the same directory.
+/// Returns the pairs of node processes that write to the same data directory.
 pub fn shared_folders() -> Outcome<Vec<(u32, u32)>> {
     let writers: Vec<_> = writers()?.into_iter().collect();
     let pairs = writers.windows(2).filter(|pair| pair[0].0 == pair[1].0);

@@ -62,7 +62,7 @@ impl Release<'_> {
         Release { namespace, image: namespace.lab().image() }
     }
 
-    /// Adds these settings to the existing ones with an upgrade, without waiting.
+    /// Runs `helm upgrade` to add these settings to the release's existing values, without waiting for the rollout.
     pub async fn upgrade(&self, settings: &[&str]) -> Outcome<()> {
         self.helm("upgrade", &[&["--reuse-values"], settings].concat()).await
     }
@@ -88,7 +88,7 @@ impl Release<'_> {
         self.namespace.lab().call("helm", &test, "", HELM_LIMIT + Duration::from_secs(10)).await.map(drop)
     }
 
-    /// Installs another chart, with the image to upgrade from.
+    /// Installs a chart other than this tree's, with the old image that upgrade tests start from.
     pub async fn install_chart<'a>(
         namespace: &'a Namespace,
         chart: &Path,
@@ -184,8 +184,8 @@ impl Release<'_> {
         eventually("a leader", patience, async || Ok(self.leader().await?.map(|(_, seen)| seen))).await
     }
 
-    /// Waits until the members are exactly the slots below `count`, all of them healthy voters in ready Pods. Returns the
-    /// leader's Pod.
+    /// Waits until the members occupy exactly the member slots below `count`, and all are healthy voters in ready Pods.
+    /// Returns the leader's Pod.
     pub async fn wait_until_healthy(&self, count: u32, patience: Duration) -> Outcome<Pod> {
         let slots: BTreeSet<u32> = (0..count).collect();
         eventually(&format!("{count} healthy voters in ready Pods"), patience, async || {
@@ -254,7 +254,7 @@ pub fn is_401(Failure(why): &Failure) -> bool {
     why.contains("provide credentials")
 }
 
-/// Returns the chart in this tree.
+/// Returns the path of the Helm chart in this source tree.
 pub fn chart() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../charts/balsa")
 }

@@ -5,10 +5,11 @@ use crate::binary;
 use crate::failure::{Context, Outcome};
 use std::time::Duration;
 
-/// How long a command may take.
+/// How long a `balsa-deploy` command may take.
 const LIMIT: Duration = Duration::from_secs(240);
 
-/// Runs a command, and returns its output. A failure contains everything that it printed.
+/// Runs a `balsa-deploy` command, and returns its output. On failure, the error contains everything that the command
+/// printed.
 pub async fn deploy(namespace: &Namespace, arguments: &[&str]) -> Outcome<String> {
     let program = binary::deploy()?;
     let mut command = namespace.lab().command(binary::text(&program)?);

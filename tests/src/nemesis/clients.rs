@@ -30,9 +30,11 @@ use watchers::Watchers;
 const LOCKERS: usize = 4;
 const WATCHERS: usize = 3;
 
-/// Keys that all clients share. Few, so that clients conflict; more than one, so that a clear differs from a delete.
+/// The number of keys that all clients share. It is small so that clients conflict, and above one so that clearing all
+/// keys differs from deleting one.
 const KEYS: usize = 6;
-/// One in this many values is larger by this many bytes, so that stores flush and logs are released.
+/// How often a value is enlarged (one in `LARGE_EVERY`), and by how many bytes. Large values make nodes flush their
+/// stores and truncate their logs.
 const LARGE_EVERY: u64 = 40;
 const LARGE_BYTES: usize = 8_000;
 /// The deadline of an operation, including retries.
@@ -47,7 +49,7 @@ pub struct Rate {
     pub per_second: u32,
 }
 
-/// The running clients.
+/// The running clients of the fault injection test.
 #[derive(Debug)]
 pub struct Clients {
     shared: Arc<Shared>,
@@ -59,11 +61,11 @@ pub struct Clients {
 /// The history that the clients recorded.
 #[derive(Debug)]
 pub struct Recorded {
-    /// All operations.
+    /// All client operations in the history.
     pub operations: Vec<Operation>,
     /// Each acquisition of the lock, with its holder and time.
     pub held: Vec<Held>,
-    /// The fenced writes of the lock's holders.
+    /// The writes that lock holders made with their fencing tokens.
     pub fenced: Vec<Fenced>,
     /// The watchers, which still have to receive the last changes.
     pub watchers: Watchers,
@@ -80,11 +82,11 @@ struct Shared {
     has_revision: AtomicBool,
     began: Instant,
     stop: AtomicBool,
-    /// A client has found an error.
+    /// Whether any client has found an error.
     failed: AtomicBool,
     operations: AtomicU64,
     acknowledged: AtomicU64,
-    /// When the last write was acknowledged, and the longest time without one since the mark.
+    /// The time of the last acknowledged write, and the longest write outage since the last call to `Clients::mark`.
     last_ns: AtomicU64,
     gap_ns: AtomicU64,
 }
@@ -93,7 +95,7 @@ struct Shared {
 #[derive(Debug)]
 struct OperationResult {
     outcome: Known,
-    /// Including the values that were read or deleted.
+    /// The operation, including the values that it read or deleted.
     kind: Kind,
     revision: Option<u64>,
     key_revision: Option<u64>,
@@ -209,13 +211,13 @@ impl Clients {
         self.shared.failed.load(Ordering::Relaxed)
     }
 
-    /// Starts a new measurement of [`Clients::gap`].
+    /// Resets the measurement of the longest write outage, which [`Clients::gap`] returns.
     pub fn mark(&self) {
         self.shared.last_ns.store(self.shared.now_ns(), Ordering::Relaxed);
         self.shared.gap_ns.store(0, Ordering::Relaxed);
     }
 
-    /// Returns the longest time without an acknowledged write since the mark.
+    /// Returns the longest time without an acknowledged write since the last call to [`Clients::mark`].
     pub fn gap(&self) -> Duration {
         let open = self.shared.now_ns().saturating_sub(self.shared.last_ns.load(Ordering::Relaxed));
         Duration::from_nanos(open.max(self.shared.gap_ns.load(Ordering::Relaxed)))
@@ -272,7 +274,7 @@ struct Client {
     number: u64,
     way: Way,
     random: Random,
-    /// The revision of each key that this client saw last; 0: the key did not exist.
+    /// The revision of each key that this client last saw, or 0 if the key did not exist.
     seen: [u64; KEYS],
     asked: u64,
     shared: Arc<Shared>,
@@ -368,7 +370,7 @@ impl Client {
     }
 }
 
-/// Returns the names of the keys.
+/// Returns the names of the keys that all clients share.
 pub fn keys() -> impl Iterator<Item = String> {
     (0..KEYS).map(key).chain([locks::FENCED.to_string()])
 }

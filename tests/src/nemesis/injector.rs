@@ -21,37 +21,37 @@ use std::time::{Duration, Instant};
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
 /// The number of acknowledged writes that shows that the cluster has recovered.
 const WRITES_AGAIN: u64 = 20;
-/// While there is a connected majority, the time without acknowledged writes must not exceed this. It is much longer than
-/// normal: the acceptance test `failover` measures speed.
+/// The longest write outage allowed while a majority of nodes is connected. The limit is generous, because the
+/// `failover` acceptance test measures failover speed.
 const GAP_MAX: Duration = Duration::from_secs(10);
 /// How often to check a condition.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// The results of a round.
+/// The results of injecting one fault.
 #[derive(Clone, Debug)]
 pub struct Injected {
     /// The kind of fault.
     pub kind: Kind,
-    /// A short description with the victims.
+    /// A short description of the fault that names the affected nodes.
     pub what: String,
-    /// The number of operations whose outcome became known meanwhile.
+    /// The number of client operations whose outcome became known during the fault and the recovery.
     pub operations: u64,
     /// The longest time without an acknowledged write.
     pub gap: Duration,
     /// The time from the end of the fault until the whole cluster worked again.
     pub recovery: Duration,
-    /// The restarts during and after snapshots in this round.
+    /// The numbers of node restarts that this fault caused during and after snapshot transfers.
     pub snapshot_restarts: SnapshotRestarts,
 }
 
-/// A cluster under load, and its faults.
+/// Injects faults into a cluster under load.
 #[derive(Debug)]
 pub struct Injector<'a> {
     cluster: &'a mut Cluster,
     clients: &'a Clients,
-    /// The nodes that are members between rounds.
+    /// The nodes that are cluster members while no fault is active.
     members: Vec<usize>,
-    /// The counts of the current round.
+    /// The numbers of restarts during and after snapshot transfers, for the current fault.
     snapshot_restarts: SnapshotRestarts,
 }
 
@@ -62,7 +62,7 @@ impl<'a> Injector<'a> {
         Injector { cluster, clients, members, snapshot_restarts: SnapshotRestarts::default() }
     }
 
-    /// Runs one round.
+    /// Injects one planned fault, heals it, and waits for the cluster to recover.
     pub async fn inject(&mut self, round: &Round) -> Outcome<Injected> {
         let operations = self.clients.operations();
         self.clients.mark();
@@ -180,7 +180,7 @@ impl<'a> Injector<'a> {
         .await
     }
 
-    /// Returns a member other than this one.
+    /// Returns a cluster member other than `than`.
     fn other(&self, than: usize) -> usize {
         self.members.iter().copied().find(|node| *node != than).unwrap_or(than)
     }
@@ -189,7 +189,7 @@ impl<'a> Injector<'a> {
         self.cluster.network()
     }
 
-    /// Waits while the fault holds. Ends early if a client finds an error.
+    /// Waits for the duration of a fault. Returns early if a client finds an error.
     async fn hold(&self, hold: Duration) {
         let began = Instant::now();
         while began.elapsed() < hold && !self.clients.failed() {

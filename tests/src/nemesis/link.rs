@@ -11,30 +11,30 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-/// The size of a read, and how many such pieces may be in transit.
+/// The size of each read from a forwarded connection, and the number of such chunks that may be in transit.
 const PIECE_BYTES: usize = 16 << 10;
 const PIECES_MAX: usize = 64;
 
-/// The condition of a link.
+/// The fault state of a network link between two nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LinkState {
-    /// Whether data gets through.
+    /// Whether and how the link is cut.
     pub cut: Cut,
-    /// The delay of all data.
+    /// The latency that the link adds to all data.
     pub delay: Duration,
-    /// The bandwidth of a connection; `None`: unlimited.
+    /// The bandwidth of each connection over the link, or `None` for no limit.
     pub bytes_per_second: Option<u32>,
 }
 
-/// Whether data gets through.
+/// Whether and how a network link is cut.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Cut {
-    /// Everything gets through.
+    /// The link delivers all data.
     #[default]
     Whole,
-    /// Nothing gets through, without any error.
+    /// The link delivers no data, and its connections report no error.
     Silent,
-    /// Connections break, and so do new ones.
+    /// Existing and new connections over the link are closed.
     Broken,
 }
 
@@ -49,7 +49,7 @@ impl Default for Link {
 }
 
 impl Link {
-    /// Sets the condition of the link.
+    /// Sets the link's fault state.
     pub fn set(&self, link_state: LinkState) {
         self.0.send_replace(link_state);
     }
@@ -65,12 +65,12 @@ impl Link {
     }
 }
 
-/// The route of the connections of a proxy.
+/// The target to which a proxy forwards connections, and the links that they cross.
 #[derive(Clone, Debug)]
 pub struct Route {
-    /// The link from the node that connects to the target.
+    /// The link from the connecting node to the target node.
     pub there: Link,
-    /// The link back.
+    /// The link from the target node back to the connecting node.
     pub back: Link,
     /// The address of the target, as `host:port`.
     pub target: String,
@@ -79,7 +79,7 @@ pub struct Route {
 /// An error that closes both directions of a connection immediately.
 struct Broke;
 
-/// A piece in transit; empty: the end of the stream.
+/// A chunk of data in transit on a link, with its timestamp. An empty chunk marks the end of the stream.
 type Piece = (Instant, Vec<u8>);
 
 /// Forwards a connection until both directions have ended or one of them has broken.
@@ -90,7 +90,7 @@ pub async fn forward(near: TcpStream, route: Route) {
             passes(&mut link.0.subscribe()).await?;
         }
         let far = TcpStream::connect(&route.target).await.map_err(|_| Broke)?;
-        let _ = (near.set_nodelay(true), far.set_nodelay(true)); // A failure here only affects latency.
+        let _ = (near.set_nodelay(true), far.set_nodelay(true)); // Failing to set `TCP_NODELAY` only affects latency.
         let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
         tokio::try_join!(pipe(near_in, far_out, &route.there), pipe(far_in, near_out, &route.back))
     };
@@ -102,11 +102,11 @@ pub async fn forward(near: TcpStream, route: Route) {
 }
 
 async fn broken(link: &Link) {
-    // The sender lives as long as the link.
+    // Waiting cannot fail, because the link owns the watch channel's sender.
     let _ = link.0.subscribe().wait_for(|link_state| link_state.cut == Cut::Broken).await;
 }
 
-/// Waits until data gets through.
+/// Waits until the link is no longer cut.
 async fn passes(link_state: &mut watch::Receiver<LinkState>) -> Result<(), Broke> {
     link_state.wait_for(|link_state| link_state.cut == Cut::Whole).await.map(|_| ()).map_err(|_| Broke)
 }

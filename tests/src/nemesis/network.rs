@@ -43,10 +43,10 @@ const ARP_IGNORE: &str = "/proc/sys/net/ipv4/conf/all/arp_ignore";
 pub struct Network {
     /// `PIDxNUMBER`, which distinguishes this network from others on the machine.
     name: String,
-    /// The first three numbers of all addresses.
+    /// The first three octets of all IP addresses in this network.
     subnet: String,
     size: usize,
-    /// Indexed by sender, then by receiver.
+    /// The directed links between nodes, indexed by sender and then by receiver.
     links: Vec<Vec<Link>>,
     // Dropping the proxies stops accepting connections and closes the open ones.
     proxies: JoinSet<()>,
@@ -77,7 +77,7 @@ impl Network {
         Ok(network)
     }
 
-    /// Returns the number of nodes that fit in.
+    /// Returns the number of nodes that the network can hold.
     pub fn size(&self) -> usize {
         self.size
     }
@@ -190,7 +190,8 @@ fn enter(_namespace: &File) -> std::io::Result<()> {
     Err(std::io::ErrorKind::Unsupported.into())
 }
 
-/// Listens in another namespace. The thread that enters it cannot leave, so it runs in a thread of its own.
+/// Opens listeners in another network namespace. This runs on a dedicated thread, because the thread that enters the
+/// namespace cannot leave it.
 fn listen_in(namespace: &str, addresses: &[String]) -> Outcome<Vec<TcpListener>> {
     let path = Path::new(NAMESPACES).join(namespace);
     let listen = || {
@@ -217,7 +218,8 @@ fn sweep() -> Outcome<()> {
     for (folder, prefix, delete) in
         [(NAMESPACES, NAMESPACE, "netns del"), ("/sys/class/net", INTERFACE, "link del")]
     {
-        let Ok(entries) = std::fs::read_dir(folder) else { continue }; // no namespace was ever created
+        // A missing directory means that no network namespace was ever created.
+        let Ok(entries) = std::fs::read_dir(folder) else { continue };
         for entry in entries.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             let rest = name.strip_prefix(prefix).and_then(|rest| rest.split_once('x'));
@@ -227,7 +229,7 @@ fn sweep() -> Outcome<()> {
             }
         }
     }
-    // Deleting one end of a pair also deletes the other, so some interfaces are already gone.
+    // Deleting one end of a veth pair also deletes the other end, so some interfaces are already gone.
     if !orders.is_empty() {
         let _ = ip(&["-force"], &orders);
     }

@@ -24,7 +24,7 @@ macro_rules! kinds {
             /// All kinds of faults.
             pub const ALL: &[Kind] = &[$(Kind::$name,)*];
 
-            /// Returns the name for output and the command line.
+            /// Returns the fault's name, as used in output and on the command line.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Kind::$name => $text,)*
@@ -112,29 +112,30 @@ pub struct Round {
     pub kind: Kind,
     /// The duration of the fault.
     pub hold: Duration,
-    /// The first victim, unless it is the leader. Further victims are the nodes after it.
+    /// The first node that the fault affects, unless the fault targets the leader. A fault on several nodes also
+    /// affects the nodes numbered after this one.
     pub victim: usize,
-    /// For further random choices.
+    /// The random number generator for choices made while the fault is injected.
     pub random: Random,
 }
 
-/// A cluster and its faults.
+/// The plan for one era of a run: a new cluster and the faults injected into it.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Era {
     /// The initial number of nodes.
     pub size: usize,
-    /// The faults, in this order.
+    /// The faults, in the order in which they are injected.
     pub rounds: Vec<Round>,
     /// The seed for the clients.
     pub clients: Random,
 }
 
-/// An endless sequence of eras, derived from a seed.
+/// An endless sequence of eras (clusters with their planned faults), derived from a seed.
 #[derive(Clone, Debug)]
 pub struct Plan {
     random: Random,
     kinds: Vec<Kind>,
-    /// Kinds that are still due before any is repeated.
+    /// The kinds of faults that must still occur before any kind is repeated.
     deck: Vec<Kind>,
     hold_ms: (u64, u64),
     eras: usize,
@@ -154,8 +155,8 @@ impl Plan {
                 let other = self.random.below(at as u64 + 1) as usize;
                 self.deck.swap(at, other);
             }
-            // Schedule this fault first, so that even a short run includes it and later faults hit a store installed
-            // from a snapshot.
+            // Schedule the snapshot-restarts fault first, so that even a short run includes it and later faults hit a
+            // store installed from a snapshot.
             self.deck.sort_by_key(|kind| *kind == Kind::SnapshotRestarts);
         }
         self.deck.pop().unwrap_or(Kind::KillOne)

@@ -20,20 +20,20 @@ use std::time::SystemTime;
 
 /// The size in bytes that some disks write atomically.
 const SECTOR_BYTES: u64 = 512;
-/// The physical block size in bytes. Other disks write a block atomically if they receive it whole.
+/// The physical block size in bytes. Some disks write a block atomically, but only if they receive the whole block.
 const BLOCK_BYTES: u64 = balsa_log::files::BLOCK_BYTES as u64;
 /// The directory of the log.
 const LOG: &str = "log";
-/// The size of a record's header in bytes; the old content of the file follows.
+/// The header size of a recorded file change, in bytes. The file's old content follows the header.
 const HEAD_BYTES: usize = 1 + 4 * 8 + 2 * 4;
 
 /// Identifies a file regardless of its name: inode and creation time.
 type Id = (u64, u64);
 
-/// The result of a power loss.
+/// Statistics about the data that a simulated power loss destroyed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Loss {
-    /// Writes and changes of length that no sync had made durable.
+    /// The number of writes and file length changes that no sync had made durable.
     pub unsynced: u64,
     /// The number of sectors of unsynced writes that were lost.
     pub lost: u64,
@@ -41,11 +41,11 @@ pub struct Loss {
     pub kept: u64,
     /// The number of unsynced directory entries that were lost.
     pub names: u64,
-    /// Physical blocks of the log that were lost as a whole.
+    /// The number of the log's physical blocks that torn writes destroyed entirely.
     pub torn: u64,
 }
 
-/// A recorded change.
+/// A file change that the disk fault library recorded.
 #[derive(Debug)]
 enum Change<'a> {
     Write { offset: u64, old: &'a [u8], new: &'a [u8] },
@@ -62,7 +62,8 @@ struct Record<'a> {
     change: Change<'a>,
 }
 
-/// Undoes all changes below `data` that were not synced according to the records, except for a random part.
+/// Simulates a power loss: undoes the changes below `data` that `records` shows as unsynced, except for a random
+/// subset.
 pub fn lose(data: &Path, records: &Path, random: &mut Random) -> Outcome<Loss> {
     let kept_names = records.with_extension("names");
     let bytes = std::fs::read(records).context(format!("read {}", records.display()))?;
@@ -97,7 +98,7 @@ pub fn lose(data: &Path, records: &Path, random: &mut Random) -> Outcome<Loss> {
         record.undo(&open[&record.file]).context("undo an unsynced write")?;
     }
     let mut loss = Loss { unsynced: unsynced.len() as u64, names, ..Loss::default() };
-    // Choose how much of the cache reached the disk: almost none, about half, or nearly all.
+    // Choose how much of the unsynced data reached the disk: almost none, about half, or nearly all.
     let per_mille = *random.pick(&[0, 30, 500, 970]);
     for record in &unsynced {
         record.redo(&open[&record.file], per_mille, random, &mut loss).context("redo an unsynced write")?;
@@ -110,7 +111,7 @@ pub fn lose(data: &Path, records: &Path, random: &mut Random) -> Outcome<Loss> {
     Ok(loss)
 }
 
-/// Reads all complete records. The last one may be truncated.
+/// Parses all complete records of file changes and syncs. The last record may be truncated.
 fn read(bytes: &[u8]) -> Vec<Record<'_>> {
     let mut records = Vec::new();
     let mut at = 0;

@@ -40,18 +40,20 @@ impl SmallDisk {
     pub fn fill(&self) -> Outcome<()> {
         let path = self.at.join(BALLAST);
         let ballast = File::create(&path).context(format!("create {}", path.display()))?;
-        // Free space is fragmented, and the ballast file's own metadata uses some of it.
+        // Grow the filler file in ever smaller steps, because free space is fragmented and the file's own metadata uses
+        // some of it.
         let mut length = 0;
         for step in [1 << 20, 64 << 10, 4 << 10] {
             while fallocate(&ballast, FallocateFlags::empty(), length, step).is_ok() {
                 length += step;
             }
         }
-        // Other writers may release space meanwhile, so the space that is free now does not prove anything.
+        // Only check that the filler file grew. Other writers may free space at any time, so the current free space
+        // proves nothing.
         ensure(length > 0, || format!("could not use up any space on {}", self.at.display()))
     }
 
-    /// Frees the space again.
+    /// Frees the space that [`SmallDisk::fill`] used up.
     pub fn empty(&self) -> Outcome<()> {
         let path = self.at.join(BALLAST);
         match std::fs::remove_file(&path) {

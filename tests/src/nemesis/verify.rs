@@ -19,12 +19,12 @@ use std::path::{Path, PathBuf};
 const READERS: u64 = 1_000;
 const WATCHER: u64 = 2_000;
 
-/// The results of a successful check.
+/// The results of successfully verifying a cluster's history and final state.
 #[derive(Clone, Debug)]
 pub struct Verified {
     /// The number of operations checked.
     pub operations: usize,
-    /// The number of writes among them whose outcome is unknown.
+    /// The number of checked writes whose outcome is unknown.
     pub unknown: usize,
     /// How many times the lock was acquired.
     pub holders: usize,
@@ -32,7 +32,7 @@ pub struct Verified {
     pub heard: usize,
     /// The applied index that all nodes have reached.
     pub index: u64,
-    /// The state digest that all nodes have at that index.
+    /// The state digest that all nodes have at the final applied index.
     pub digest: String,
 }
 
@@ -104,8 +104,8 @@ fn verify_history(history: &History, folder: &Path, name: &str) -> Outcome<Chang
     Err(Failure(format!("{why}; the history is in {}", path.display())))
 }
 
-/// Returns the watchers' events as reads at exactly these revisions; each change once, at the time it was first
-/// received.
+/// Converts watch events into history reads at the events' revisions. Each change appears once, at the time when it was
+/// first received.
 fn as_reads(watched: &[Vec<ObservedEvent>]) -> impl Iterator<Item = Operation> {
     let mut first: BTreeMap<(u64, &Text, &Option<Text>), u64> = BTreeMap::new();
     for heard in watched.iter().flatten() {
@@ -118,7 +118,7 @@ fn as_reads(watched: &[Vec<ObservedEvent>]) -> impl Iterator<Item = Operation> {
         client: WATCHER,
         kind: Kind::Get { key: key.clone(), value: value.clone() },
         condition: None,
-        call_ns: 0, // the change may be much older than the event
+        call_ns: 0, // Start the read at time 0, because the change may be much older than its watch event.
         return_ns: Some(at_ns),
         outcome: Known::Ok,
         revision: Some(revision),

@@ -187,7 +187,7 @@ async fn anonymous_requests_are_rejected_during_startup() -> Outcome<()> {
             match cluster.request(node, Request { headers: &headers, ..Request::get(path) }).await {
                 Ok(response) if matches!(response.status, 401 | 503) => refused += 1,
                 Ok(response) => served.push(response.status),
-                Err(_) => tokio::task::yield_now().await, // it is not listening yet
+                Err(_) => tokio::task::yield_now().await, // The node is not listening yet.
             }
         }
         served
@@ -221,7 +221,8 @@ async fn post(cluster: &Cluster, node: usize, caller: &str, path: &str, body: &V
     cluster.request(node, Request { method: "POST", path, headers: &headers, body: &body }).await.unwrap()
 }
 
-/// Queues `waiter` for a lock, runs `meanwhile`, and releases the lock. Returns the waiter's status.
+/// Queues the client `waiter` for a held lock, runs `meanwhile`, and releases the lock. Returns the HTTP status that
+/// the queued client receives.
 async fn wait_for_lock(
     cluster: &Cluster,
     node: usize,

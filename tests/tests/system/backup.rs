@@ -16,7 +16,7 @@ const KEYS_EACH: u64 = 40;
 /// The revision and value of every acknowledged write, by key.
 type Written = BTreeMap<String, Vec<(u64, u64)>>;
 
-/// Writes to its own keys, one after another, until told to stop.
+/// Writes to this writer's own keys, one after another, until `stop` is set.
 async fn write(address: String, writer: u64, stop: Arc<AtomicBool>) -> Outcome<Written> {
     let mut connection = Connection::new(address);
     let mut written = Written::new();
@@ -87,7 +87,7 @@ async fn a_follower_backup_under_load_restores_completely() -> Outcome<()> {
     assert!(seen.cluster.is_some() && seen.cluster.as_ref() != Some(&kept.backup.cluster));
 
     // Each key has the value it had at the backup's revision, and keys that were created later do not exist.
-    let mut keys = 1; // the key of `once`
+    let mut keys = 1; // Start at 1 to count the key that the `once` request wrote.
     for (key, writes) in &written {
         let before = writes.iter().rfind(|(revision, _)| *revision <= kept.backup.revision);
         let response = restored.request(0, Request::get(&format!("/{key}"))).await.context("get")?;

@@ -156,10 +156,10 @@ async fn pipes_and_exit_codes_with_a_cluster() -> Outcome<()> {
             "told\n",
         ),
         ("$balsa elect l --value me --ttl 10m -- true 2>&1", 0, "leads l, token …\n"),
-        // This must also work if the tests themselves were started by `nohup`.
+        // Reset SIGHUP to its default action, because it is ignored if the tests were started by `nohup`.
         ("env --default-signal=HUP $balsa lock l -- sh -c 'kill -HUP $PPID; while :; do :; done'", 143, ""),
         ("trap '' HUP; $balsa lock l -- sh -c 'kill -HUP $PPID; exit 3'", 3, ""),
-        // The client also leaves no entry in the lock's queue.
+        // A client that is terminated while it waits for a lock leaves no entry in the lock's queue.
         (
             "$balsa lock l -- sh -c '$balsa lock l --ttl 10m --wait 10m -- true & \
              until $balsa -o json lease list | grep -q 600000; do :; done; kill $!; wait $!'; $balsa lock l -- true",
@@ -173,7 +173,7 @@ async fn pipes_and_exit_codes_with_a_cluster() -> Outcome<()> {
             "a\n\nb",
         ),
         ("$balsa backup /dev/stdout 2>/dev/null | $balsa backup --verify - | cut -d: -f1", 0, "complete\n"),
-        // A full disk is reported, but does not make a write fail.
+        // Failing to print to a full disk fails a `get`, but not a `put` that the cluster has applied.
         ("$balsa get k/0 --raw >/dev/full", 1, ""),
         ("$balsa put k/0 0 >/dev/full", 0, ""),
         ("$balsa backup - | head -c 1 >/dev/null", 0, ""),
@@ -267,7 +267,7 @@ async fn backups_and_data_directories_are_private() -> Outcome<()> {
     let (code, readable, err) = sh(&script, &format!("http://{}", cluster.address(0))).await?;
     assert_eq!((code, readable.as_str()), (Some(0), ""), "{err}");
 
-    // Reset the permissions to those that an older release created.
+    // Reset the data directories' permissions to those that an older release created.
     cluster.kill(0)?;
     let parts = ["log", "state"].map(|part| data.join(part));
     parts.iter().for_each(|part| std::fs::set_permissions(part, PermissionsExt::from_mode(0o755)).unwrap());

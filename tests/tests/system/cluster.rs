@@ -122,7 +122,8 @@ async fn killing_all_nodes_loses_no_acknowledged_write() -> Outcome<()> {
 
 #[tokio::test]
 async fn a_leader_transfers_leadership_on_sigterm() -> Outcome<()> {
-    // A leader that waited for this timeout, instead of for its successor, would not stop within `WAIT_TIMEOUT`.
+    // Set a long handover timeout: a leader that waited it out, instead of exiting once it has a successor, would not
+    // stop within `WAIT_TIMEOUT`.
     let arguments = [&LONG_TIMEOUTS[..], &["--handover-timeout-ms", "60000"]].concat();
     let mut cluster = Cluster::start(3, &arguments).await?;
     let old = cluster.wait_for_leader(&[0, 1, 2]).await?;
@@ -305,7 +306,7 @@ async fn a_node_without_headroom_on_its_disk_acknowledges_nothing_and_loses_noth
     let seen = cluster.cluster_view(full).await?.map_or(0, |seen| seen.store.applied_index);
     assert_eq!(seen, stuck_at, "it accepted entries without space for them");
 
-    // There is enough space again.
+    // Restart the node with enough free disk space.
     cluster.kill(full)?;
     cluster.process(full).spec_mut().arguments.truncate(sound);
     cluster.restart(full)?;
@@ -315,7 +316,7 @@ async fn a_node_without_headroom_on_its_disk_acknowledges_nothing_and_loses_noth
     verify(&cluster, "without", 20).await
 }
 
-/// Runs for longer than the time after which a silent node is considered dead.
+/// Keeps the cluster idle for longer than the time after which a silent node is considered dead.
 #[tokio::test]
 async fn an_idle_node_stays_live_and_up_to_date() -> Outcome<()> {
     let cluster = Cluster::start(1, &[]).await?;
@@ -328,7 +329,8 @@ async fn an_idle_node_stays_live_and_up_to_date() -> Outcome<()> {
     Ok(())
 }
 
-/// The state on the disk may be old, and there is no leader to confirm it.
+/// A node that starts without a quorum must report its data as stale, because its disk may be outdated and no leader
+/// can confirm it.
 #[tokio::test]
 async fn a_node_that_starts_without_a_quorum_reports_staleness() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &["--overlay-bytes", "4194304"]).await?;
@@ -366,7 +368,7 @@ async fn a_node_that_starts_without_a_quorum_reports_staleness() -> Outcome<()> 
     Ok(())
 }
 
-/// The lease has more keys than one log entry can delete.
+/// Revokes a lease that has more keys than one log entry can delete.
 #[tokio::test]
 async fn revoking_a_lease_deletes_all_its_keys_before_returning() -> Outcome<()> {
     const KEYS: usize = 500;

@@ -72,7 +72,7 @@ async fn a_cluster_with_a_key_rejects_nodes_without_it() -> Outcome<()> {
     wait_for_log(&mut cluster, without, "requires authentication").await?;
     cluster.request_ok(1, Request::put("/a", "{\"value\":2}")).await?;
 
-    // With the correct key, the node continues.
+    // Once it has the correct cluster key, the rejected node can join.
     settings.key(Some("ours"));
     cluster.kill(without)?;
     cluster.restart(without)?;

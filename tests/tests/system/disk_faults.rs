@@ -86,7 +86,7 @@ async fn the_slow_request_log_attributes_a_slow_disk_to_commit() -> Outcome<()> 
 /// The leader must wait for its disk without blocking the engine's event loop.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_serves_reads_while_a_write_waits_for_its_disk() -> Outcome<()> {
-    // Engine and clients share a thread, and the stall is too short to cost the leader its leadership.
+    // The engine and the client handlers share a thread, and the disk stall is too short to make the leader step down.
     let arguments =
         ["--client-threads", "0", "--election-timeout-ms", "10000", "--request-timeout-ms", "20000"];
     let cluster = Cluster::start_on(Disks::Faulty, NODES, &arguments).await?;
@@ -94,7 +94,7 @@ async fn a_leader_serves_reads_while_a_write_waits_for_its_disk() -> Outcome<()>
     write(&cluster, &[leader], "quick", 10).await?;
     cluster.disk(leader).stall(Duration::from_secs(4))?;
     let read = async {
-        // The other nodes receive the write at once: it is in progress.
+        // Wait until a follower has the write, which proves that the write is in progress on the stalled leader.
         eventually("another node to have the write", WAIT_TIMEOUT, async || {
             let late = cluster.request((leader + 1) % NODES, Request::get("/late?consistency=stale")).await;
             Ok(late.is_ok_and(|answer| answer.is_success()).then_some(()))
@@ -146,7 +146,8 @@ async fn a_leader_whose_syncs_stall_is_replaced_and_nothing_is_lost() -> Outcome
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_voter_keeps_leading_through_a_short_stall() -> Outcome<()> {
-    // The stall is longer than the election timeout, and much shorter than the longest one.
+    // The disk stall is longer than the base election timeout, but much shorter than the maximum that
+    // `--election-stretch-max` allows.
     let cluster = Cluster::start_on(Disks::Faulty, 1, &["--election-stretch-max", "20"]).await?;
     cluster.disk(0).stall(Duration::from_secs(1))?;
     write(&cluster, &[0], "stalled", 1).await?;
@@ -195,7 +196,7 @@ async fn a_hung_leader_is_replaced_and_serves_no_stale_reads() -> Outcome<()> {
     cluster.wait_until_digests_agree().await.map(|_| ())
 }
 
-/// Large values and CPU contention must not cause an election (hazard 45).
+/// Large values and CPU contention must not cause an election.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_values_slow_disks_and_busy_cpus_cause_no_election() -> Outcome<()> {
     let cluster = Cluster::start_on(Disks::Faulty, NODES, &TIMEOUTS).await?;
@@ -241,7 +242,7 @@ async fn large_values_slow_disks_and_busy_cpus_cause_no_election() -> Outcome<()
     Ok(())
 }
 
-/// No client writes, so only the disk probe can notice.
+/// No client writes in this test, so only a node's own disk probe can detect the slow and hung disks.
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_and_hung_disks_show_in_status_readiness_and_the_log() -> Outcome<()> {
     let mut cluster = Cluster::start_on(Disks::Faulty, NODES, &TIMEOUTS).await?;

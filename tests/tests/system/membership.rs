@@ -34,7 +34,7 @@ async fn a_node_removed_while_down_rejoins_with_a_new_identity() -> Outcome<()> 
     assert_eq!(cluster.set_aside(2)?, [format!("removed-{old:0>16}")]);
     cluster.wait_until_digests_agree().await?;
 
-    // The node keeps its new identity.
+    // The rejoined node keeps its new member identity across a restart.
     cluster.kill(2)?;
     cluster.restart(2)?;
     cluster.wait_until_ready(2).await?;
@@ -47,7 +47,7 @@ async fn a_removed_node_rejects_requests_and_names_the_members() -> Outcome<()> 
     let mut cluster = Cluster::start(3, &LONG_TIMEOUTS).await?;
     cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
     let old = cluster.identity(2).await?;
-    // The node that is removed receives the request itself.
+    // Send the removal request to the node that is being removed.
     cluster.remove(2, &old).await?;
     let seen = cluster.wait_for_phase(2, Phase::Removed).await?;
     assert!(seen.waiting_for.is_some_and(|waits| waits.contains("removed from the cluster")));
@@ -67,7 +67,7 @@ async fn a_removed_node_rejects_requests_and_names_the_members() -> Outcome<()> 
     assert_eq!(cluster.request(2, Request::get("/livez")).await.map_or(0, |response| response.status), 200);
     cluster.wait_for_voters(1, 2).await?;
 
-    // After a restart, it joins. The others were not disturbed.
+    // After a restart, the removed node rejoins without causing an election among the other nodes.
     let term = cluster.cluster_view(0).await?.map(|seen| seen.term);
     cluster.process(2).signal(Signal::TERM)?;
     assert!(cluster.process(2).wait_for_exit(WAIT_TIMEOUT).await?.success());
@@ -102,7 +102,7 @@ async fn a_disk_of_another_cluster_stops_the_node() -> Outcome<()> {
     let mut other = Cluster::start(2, &[]).await?;
     other.kill(0)?;
     other.kill(1)?;
-    // Node 1 of the other cluster, with the peers of the first.
+    // Restart a node of the second cluster with the first cluster's `--initial-peers`.
     let initial = cluster_peers(&cluster).await?;
     other.process(1).set_argument("--initial-peers", &initial);
     other.restart(1)?;
@@ -114,7 +114,8 @@ async fn a_disk_of_another_cluster_stops_the_node() -> Outcome<()> {
         "{output}"
     );
 
-    // A node that is a quorum by itself only reports the problem, and keeps serving its unique data.
+    // A node that is a quorum by itself only logs that its peers belong to another cluster. It keeps serving its data,
+    // which no other node has.
     let mut alone = Cluster::start(1, &[]).await?;
     alone.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
     alone.kill(0)?;
@@ -146,8 +147,8 @@ async fn wait_until_settled(cluster: &Cluster, address: &str) -> Outcome<()> {
     cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await.map(|_| ())
 }
 
-/// Hazard 20: a sole initial member has no peer to ask whether a cluster exists, so it relies on the existing members
-/// contacting it.
+/// A sole initial member with a wiped disk has no peer to ask whether a cluster exists, so it relies on the existing
+/// members contacting it.
 #[tokio::test]
 async fn a_wiped_sole_initial_member_does_not_bootstrap_again() -> Outcome<()> {
     let mut cluster = Cluster::start(1, &["--founding-wait-ms", "2500"]).await?;
@@ -171,7 +172,7 @@ async fn a_wiped_sole_initial_member_does_not_bootstrap_again() -> Outcome<()> {
 async fn a_wiped_node_rejoins_while_an_initial_peer_is_unreachable() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
     cluster.wait_until_all_are_ready().await?;
-    // By now, slot 1 has another address.
+    // Replace the member in slot 1 with a node at another address, so that one initial peer address is unreachable.
     cluster.kill(1)?;
     let moved = balsa_tests::cluster::free_address()?;
     let replacement = cluster.join_as(0, 1, &moved)?;
@@ -225,7 +226,7 @@ async fn a_member_that_comes_back_at_another_address_is_reached_there() -> Outco
     cluster.request_ok(stays, Request::put("/a", "{\"value\":1}")).await.map(|_| ())
 }
 
-/// The node's settings list no other node to contact.
+/// A removed sole initial member must be able to rejoin, although its settings list no other node to contact.
 #[tokio::test]
 async fn a_sole_initial_member_rejoins_long_after_its_removal() -> Outcome<()> {
     let mut cluster = Cluster::start(1, &[]).await?;
@@ -244,7 +245,8 @@ async fn a_sole_initial_member_rejoins_long_after_its_removal() -> Outcome<()> {
     };
     eventually("nobody to look for it any more", WAIT_TIMEOUT, async || {
         let before = failed_dials().await?;
-        tokio::time::sleep(Duration::from_secs(2)).await; // longer than the longest pause between two dials
+        // Sleep longer than the maximum backoff between two attempts to connect to a peer.
+        tokio::time::sleep(Duration::from_secs(2)).await;
         Ok((before.is_some() && before == failed_dials().await?).then_some(()))
     })
     .await?;

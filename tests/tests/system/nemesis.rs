@@ -82,14 +82,14 @@ async fn connections_over_a_broken_link_end() -> Outcome<()> {
     Ok(())
 }
 
-/// A file of the log.
+/// The path of a file in the log directory.
 const IN_LOG: &str = "log/1.log";
 /// The environment variable that tells the child process which directory to write to before its simulated power loss.
 const WRITES_IN: &str = "BALSA_TEST_WRITES_IN";
 const TEST: &str = "nemesis::power_loss_keeps_synced_data_and_drops_unsynced_data_at_random";
 
-/// Writes a file that is synced, and one that is not; and a file of the log, of which one sector is synced and the next one
-/// is not.
+/// Writes three files: a synced file, an unsynced file, and a log file with one synced sector followed by an unsynced
+/// one.
 fn write_some(data: &Path) -> Outcome<()> {
     let log = File::options().write(true).open(data.join(IN_LOG)).context("open")?;
     log.write_all_at(b"synced", 0).context("write")?;
@@ -118,7 +118,8 @@ fn power_loss_keeps_synced_data_and_drops_unsynced_data_at_random() -> Outcome<(
     std::fs::create_dir(data.join("log")).context("create a directory")?;
     let (mut gone, mut there, mut torn) = (0, 0, 0);
     for seed in 0..32 {
-        let _ = std::fs::remove_file(disk.records()); // there are none at first
+        // Ignore errors, because the file of recorded writes does not exist at first.
+        let _ = std::fs::remove_file(disk.records());
         for name in ["synced", "unsynced"] {
             std::fs::write(data.join(name), "old").context("write")?;
         }

@@ -27,9 +27,9 @@ const WORKS_IN: &str = "BALSA_TEST_STORE_IN";
 const TEST: &str = "power::durable_data_survives_power_loss_at_any_call";
 /// The end of the message that the disk fault library prints when it terminates a process.
 const AS_TOLD: &str = "as ordered";
-/// Entries between two flushes.
+/// The number of log entries applied between two store flushes.
 const PART: u64 = 60;
-/// The number of the group of entries that is installed as a snapshot.
+/// The index of the batch of log entries that the store receives as a snapshot instead of applying it.
 const SNAPSHOT: u64 = 3;
 const PARTS: u64 = 6;
 
@@ -46,7 +46,7 @@ fn entry(index: u64) -> Bytes {
     command::stamp(command::encode(&Command::of(operation)), index * 10)
 }
 
-/// Returns the distance between two calls that are tried.
+/// Returns the step between the disk calls (writes, truncations and syncs) at which the tests inject a fault.
 fn calls_apart() -> u64 {
     std::env::var("BALSA_TORTURE_CALLS").ok().and_then(|text| text.parse().ok()).unwrap_or(9)
 }
@@ -98,7 +98,7 @@ struct Worked {
     is_done: bool,
     /// The last index that the process reported as durable.
     durable: u64,
-    /// The rest of the process's output.
+    /// The child process's standard error.
     words: String,
 }
 
@@ -114,13 +114,13 @@ fn work_apart(data: &Path) -> Outcome<Worked> {
     Ok(Worked { is_done: worked.status.success(), durable: durable.unwrap_or(0), words })
 }
 
-/// Opens and checks the store that is left, and returns the index that it has applied.
+/// Opens and checks the store that the interrupted process left behind, and returns its applied index.
 fn look(folder: &Path, durable: u64) -> Outcome<u64> {
     let engine = Arc::new(DiskRows::open(folder).context("open after the loss of power")?);
     let mut store = Store::open(engine, StoreConfig::default()).context("open after the loss of power")?;
     let applied = store.applied_index();
     ensure(applied >= durable, || format!("{durable} was durable, but the store only has {applied}"))?;
-    // Check it again after applying more entries.
+    // Compare the store with an in-memory reference, both as recovered and after applying more entries.
     for until in [applied, applied + PART] {
         apply(&mut store, until)?;
         let reference = in_memory(until)?;
@@ -136,8 +136,8 @@ fn look(folder: &Path, durable: u64) -> Outcome<u64> {
     Ok(applied)
 }
 
-/// Tries one call after another, each with an empty directory, until `attempt` reports that there are no more such calls.
-/// Returns the number of calls.
+/// Runs `attempt` for successive disk call numbers, each time with an empty directory, until it reports that the
+/// workload makes no such call. Returns the number of calls.
 fn at_each_call(mut attempt: impl FnMut(u64, &Path) -> Outcome<bool>) -> Outcome<u64> {
     let (mut cases, mut call) = (0, 3);
     loop {
@@ -179,7 +179,7 @@ fn durable_data_survives_power_loss_at_any_call() -> Outcome<()> {
     ensure(cases > 10 && unsynced > 0 && names > 0, || format!("{all} are too few"))
 }
 
-/// A failed sync may or may not have written its data. Everything before it must be there in either case.
+/// A failed sync may or may not have written its data. All data synced earlier must survive in either case.
 #[test]
 fn durable_data_survives_a_disk_error_at_any_call() -> Outcome<()> {
     let cases = at_each_call(|call, data| {
@@ -205,11 +205,12 @@ async fn a_node_that_loses_power_at_any_call_of_its_first_start_starts_again() -
     loop {
         cluster.kill(0)?;
         cluster.wipe(0)?;
-        let _ = std::fs::remove_file(disk.records()); // there are none at first
+        // Ignore errors, because the file of recorded writes does not exist at first.
+        let _ = std::fs::remove_file(disk.records());
         disk.keep_before_until(call)?;
         cluster.restart(0)?;
         let Err(Failure(words)) = cluster.wait_until_ready(0).await else {
-            break; // The node finished starting before it reached this call.
+            break; // The node finished starting before it reached the disk call at which it was to lose power.
         };
         ensure(words.contains(AS_TOLD), || format!("the node failed before call {call}: {words}"))?;
         lose(&cluster.process(0).spec().data.clone(), &disk.records(), &mut Random::new(call))?;

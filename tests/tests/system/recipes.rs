@@ -54,7 +54,7 @@ async fn a_cancelled_waiter_leaves_no_queue_entry_or_lock() -> Outcome<()> {
         held.release().await.context("release")?;
         is_free(&client, "l").await?;
     }
-    // A client that simply disappears leaves nothing behind, either.
+    // Dropping a held lock without releasing it explicitly also frees the lock.
     drop(client.lock("l").session(&session).await.context("lock")?);
     is_free(&client, "l").await
 }
@@ -127,8 +127,8 @@ async fn a_range_read_returns_all_pages() -> Outcome<()> {
     Ok(())
 }
 
-/// A waiter must get an error when its node is partitioned, because it might otherwise be granted the lock without ever
-/// learning of it.
+/// A client waiting for a lock must get an error when its node is partitioned, because it might otherwise be granted
+/// the lock without ever learning of it.
 #[tokio::test]
 async fn a_lock_waiter_gets_an_error_when_its_node_is_partitioned() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &["--request-timeout-ms", "2000"]).await?;

@@ -24,7 +24,7 @@ async fn a_recovered_survivor_keeps_its_data_and_other_nodes_rejoin() -> Outcome
     let old = cluster.cluster_view(2).await?.and_then(|seen| seen.cluster);
 
     cluster.kill_all()?;
-    cluster.wipe(0)?; // one disk is lost, and another belongs to the old cluster
+    cluster.wipe(0)?; // Node 0 loses its disk, while node 1 keeps a disk that belongs to the old cluster.
     let told = cluster.repair(2, "recover", &[]).await?;
     assert!(told.contains("Nothing was done"), "{told}");
     let done = cluster.repair(2, "recover", &["--yes"]).await?;
@@ -51,7 +51,7 @@ async fn a_recovered_survivor_keeps_its_data_and_other_nodes_rejoin() -> Outcome
     let written = cluster.request_ok(1, Request::put("/c", "{\"value\":1}")).await?;
     assert!(written.json::<PutAnswer>()?.revision > LEAP);
 
-    // Data that was set aside is deleted on request, while the nodes are running.
+    // Archived data from former member identities can be deleted on request while the nodes are running.
     for (node, kept) in [(1, "removed-"), (2, "recovered-")] {
         let listed = cluster.repair(node, "clear-aside", &[]).await?;
         assert!(listed.contains(kept) && listed.contains("nothing was done"), "{listed}");

@@ -4,7 +4,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 
-/// Libraries by the directory of the crate that must use them.
+/// The required libraries of each crate, keyed by the crate's directory.
 const LIBRARIES: &[(&str, &[&str])] = &[
     ("node", &["tokio", "axum", "prometheus"]),
     ("client", &["tokio", "reqwest"]),

@@ -42,7 +42,7 @@ async fn put_until_full(cluster: &Cluster, body: &str) -> Outcome<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn nearly_full_disks_reject_puts_but_allow_reads_and_deletes() -> Outcome<()> {
     let free = RealDisk.free_bytes(&binary::scratch()?).context("measure the free space")?;
-    // Require more free space than the disk has, but less than twice as much.
+    // Configure a disk headroom above the disk's free space, but below twice that space.
     let headroom = (free / 2 * 3).to_string();
     let mut cluster = Cluster::start(NODES, &["--disk-headroom-bytes", &headroom]).await?;
     cluster.wait_until_all_are_ready().await?;

@@ -11,7 +11,7 @@ const INVALID: &str = "config.quota_bytes=16M";
 /// A part of the node's error message for [`INVALID`].
 const INVALID_ERROR: &str = "write the number, or 16MiB";
 
-/// Runs the scenarios, and returns their measurements.
+/// Runs the scenarios that change Helm values while a member is down, and returns their measurements.
 pub(super) async fn run(release: &Release<'_>) -> Outcome<String> {
     let load = Load::start(release.namespace(), "load-degraded", &Steady::default()).await?;
     release.wait_for_writes(CALM_WRITES, ROLLOUT_LIMIT).await?;
@@ -33,7 +33,7 @@ async fn lowest_pod_is_down(release: &Release<'_>) -> Outcome<()> {
             "restart the healthy Pod balsa-2 while balsa-0 is down",
         )?;
     }
-    // The override skips only the availability check.
+    // `upgrade.allowDegraded` only skips the availability check, so an invalid setting is still rejected.
     ensure_rejected(release.upgrade(&[INVALID, "upgrade.allowDegraded=true"]).await, INVALID_ERROR)?;
     let by_plugin = deploy(namespace, &["upgrade", namespace.lab().image()]).await;
     ensure_rejected(by_plugin.map(drop), "while Pod 0 is down")?;
@@ -70,7 +70,8 @@ async fn repair(release: &Release<'_>) -> Outcome<()> {
     wait_for_rollout(release).await
 }
 
-/// Runs `scenario` while the node of this Pod is drained, and checks that no other Pod is restarted meanwhile.
+/// Runs `scenario` while the given Pod's Kubernetes node is drained, and checks that no other Pod is restarted
+/// meanwhile.
 async fn while_drained(
     release: &Release<'_>,
     ordinal: u32,

@@ -12,14 +12,14 @@ use std::time::Duration;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// An operation of the document.
+/// An operation in the OpenAPI document.
 struct Operation<'a> {
     path: &'a str,
     method: String,
     says: &'a Value,
 }
 
-/// Sends all examples, and returns the number of requests.
+/// Sends all example requests of the OpenAPI document, and returns the number of requests.
 pub(super) async fn run(address: &str, document: &Value) -> Outcome<u64> {
     let mut operations = Vec::new();
     for (path, methods) in members(&document["paths"]) {
@@ -59,7 +59,7 @@ impl Operation<'_> {
         document: &Value,
         linked: &mut BTreeMap<(String, String), String>,
     ) -> Outcome<u64> {
-        // A HEAD request uses the links to the GET request of the same path.
+        // A HEAD operation uses the OpenAPI links that lead to the GET operation of the same path.
         let of = if self.method == "HEAD" { &document["paths"][self.path]["get"] } else { self.says };
         let id = of["operationId"].as_str().unwrap_or_default();
         let (mut path, mut query) = (self.path.to_owned(), Vec::new());
@@ -113,7 +113,7 @@ impl Operation<'_> {
         let says = resolve(document, &self.says["responses"][&status]);
         let what = || format!("{path} {written} got the response {status} {}", response.text());
         ensure(says.is_object(), || format!("{}, a status that the document does not list", what()))?;
-        // This operation's example shows that a learner without data cannot be promoted.
+        // The `promoteMember` example is expected to fail: it shows that a learner without data cannot be promoted.
         let refused = self.says["operationId"] == "promoteMember" && status == "409";
         ensure(response.is_success() || refused, what)?;
         if let Some(content) = says.get("content") {
@@ -152,7 +152,7 @@ fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().into_iter().flat_map(Map::iter)
 }
 
-/// Resolves a `$ref` within the document.
+/// Resolves a `$ref` within the OpenAPI document.
 fn resolve<'a>(document: &'a Value, value: &'a Value) -> &'a Value {
     let reference =
         value.get("$ref").and_then(Value::as_str).and_then(|reference| reference.strip_prefix('#'));

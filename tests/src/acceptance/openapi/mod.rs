@@ -15,10 +15,10 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tokio::process::Command;
 
-/// Options of the test.
+/// Options of the `openapi` test.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The largest number of requests of each kind per operation.
+    /// The maximum number of requests of each kind that schemathesis generates per API operation.
     pub examples: u32,
     /// The time limit for starting new requests.
     pub time: Duration,
@@ -26,7 +26,7 @@ pub struct Options {
     pub seed: u64,
 }
 
-/// Runs the test, and returns its measurements.
+/// Runs the `openapi` test, and returns its measurements.
 pub async fn run(options: &Options) -> Outcome<String> {
     let program = program();
     // Use a short request timeout, because some generated requests wait for a condition that never occurs.
@@ -48,7 +48,8 @@ async fn on_cluster(
     let operations = document["paths"].as_object().into_iter().flatten();
     let operations: usize =
         operations.filter_map(|(_, methods)| methods.as_object()).map(|all| all.len()).sum();
-    // One of the examples adds a member that does not exist, and then no write can raise the feature level any more.
+    // Raise the feature level with a write now. One of the OpenAPI examples adds a member that does not exist, after
+    // which the level can no longer rise.
     cluster.request_ok(0, Request::put("/v1/kv/brief?ttl=1s", "{\"value\":1}")).await?;
     let sent = examples::run(cluster.address(0), &document).await?;
     println!("{operations} operations; {sent} requests from the document's examples answered as described");

@@ -6,10 +6,10 @@
 use crate::acceptance::docs::page;
 use serde_json::Value;
 
-/// Matches any text within a line, and as a JSON string any value.
+/// The wildcard in recorded output. It matches any text within a line or, as a whole JSON string, any JSON value.
 const ANY: &str = "…";
 
-/// Returns whether the lines of an output are as recorded.
+/// Returns whether a command's output matches the output recorded from a released build.
 pub(super) fn is_kept(recorded: &str, found: &str) -> bool {
     let line_is_kept = |(recorded, found): (&str, &str)| match (json(recorded), json(found)) {
         (Some(recorded), Some(found)) => difference(&recorded, &found).is_none(),

@@ -5,7 +5,7 @@ use crate::failure::{Context, Failure, Outcome, ensure};
 use crate::transcript::{self, Step};
 use std::path::Path;
 
-/// The listed corrections, and a record of which ones have matched a difference.
+/// The corrections (intentional differences from released builds), and a record of which ones the test has encountered.
 #[derive(Debug, Default)]
 pub(super) struct Corrections {
     commands: Vec<(Step, Needed)>,
@@ -44,14 +44,14 @@ impl Corrections {
         Ok(all)
     }
 
-    /// Returns whether a correction lists this result for this command.
+    /// Returns whether `corrections.txt` lists `result` as an intentional change for `command`.
     pub(super) fn expect(&mut self, command: &str, result: &str) -> bool {
         let found =
             self.commands.iter_mut().find(|(step, _)| step.command == command && step.matches(result));
         found.map(|(_, needed)| *needed = true).is_some()
     }
 
-    /// Returns the differences that no correction covers.
+    /// Returns the differences from a released build that `corrections.txt` does not list.
     pub(super) fn sift(&mut self, differences: Vec<String>) -> Vec<String> {
         let is_new = |difference: &String| {
             let found = self.differences.iter_mut().find(|(known, _)| known == difference);
@@ -60,7 +60,7 @@ impl Corrections {
         differences.into_iter().filter(is_new).collect()
     }
 
-    /// Returns the corrections that have not matched any difference.
+    /// Returns the entries of `corrections.txt` that have not matched any observed difference.
     pub(super) fn unneeded(&self) -> Vec<String> {
         let commands = self.commands.iter().filter(|(_, needed)| !needed);
         let differences = self.differences.iter().filter(|(_, needed)| !needed);

@@ -28,7 +28,7 @@ struct Answered {
     /// recorded response.
     #[serde(default)]
     session: String,
-    /// The caller's token; `None`: an administrator.
+    /// The caller's token, or `None` to send the request as an administrator.
     token: Option<String>,
     #[serde(default)]
     body: String,
@@ -45,7 +45,8 @@ impl Answered {
 pub(super) async fn open(release: &Path) -> Outcome<(String, Vec<String>)> {
     let file = release.join("answers.json");
     if !file.exists() {
-        return Ok(("no data of its own".into(), Vec::new())); // This release wrote the same format as the previous one.
+        // A release has no data fixtures if it wrote the same format as the previous release.
+        return Ok(("no data of its own".into(), Vec::new()));
     }
     let answers = std::fs::read(&file).context(format!("read {}", file.display()))?;
     let mut answers: Vec<Answered> =
@@ -82,7 +83,8 @@ pub(super) async fn open(release: &Path) -> Outcome<(String, Vec<String>)> {
     let mut compared = NODES * answers.len();
     drop(cluster);
 
-    answers.retain(|answered| !answered.reads_history()); // a restored cluster has no history
+    // Skip reads of past revisions, because a cluster restored from a backup has no history.
+    answers.retain(|answered| !answered.reads_history());
     let mut cluster = Cluster::start(1, &settings).await?;
     cluster.kill(0)?;
     cluster.wipe(0)?;

@@ -41,7 +41,7 @@ pub(super) fn lost_by_schema(place: &str, released: &Value, today: &Value) -> Ve
     both.lost
 }
 
-/// The released and the current document, with the breaking changes found so far.
+/// A comparison of a released schema document with the current one, including the breaking changes found so far.
 struct Comparison<'a> {
     released: &'a Value,
     today: &'a Value,
@@ -110,7 +110,8 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Compares two schemas. Named ones are compared once, under their own name.
+    /// Compares a released schema with the current one. A named schema is compared only once, and its differences are
+    /// reported under its name.
     fn schema(&mut self, place: &str, by: Producer, released: &'a Value, today: &'a Value) {
         let named = released["$ref"].as_str().and_then(|path| path.rsplit('/').next());
         if named.is_some_and(|name| !self.seen.insert((name.to_owned(), by))) {
@@ -157,8 +158,8 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Checks that each released alternative still exists, in any position. For a missing one, reports the differences
-    /// from the alternative now in its position.
+    /// Checks that each alternative of a released union schema still exists, in any position. If one is missing,
+    /// reports how it differs from the alternative now in its position.
     fn alternatives(&mut self, place: &str, by: Producer, released: &'a [Value], today: &'a [Value]) {
         for (at, alternative) in released.iter().enumerate() {
             let place = format!("{place}/{at}");
@@ -207,7 +208,7 @@ impl<'a> Comparison<'a> {
                         || released.get("const").is_some()
                         || (text(&released["type"]) == "boolean" && has_both)
                 }
-                _ => true, // Already compared above, or a description.
+                _ => true, // Any other schema keyword is either compared elsewhere or only a description.
             };
             let was = was.map_or("not limited".to_owned(), Value::to_string);
             self.ensure(is_kept, place, &format!("has another {keyword}: was {was}, and is {limit}"));

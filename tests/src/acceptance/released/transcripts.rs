@@ -14,7 +14,7 @@ use crate::transcript::{self, Step};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long the steps of a transcript may take.
+/// The time limit for all commands of one transcript.
 const TIME: Duration = Duration::from_secs(120);
 /// The number of times that a transcript is run while recording, to detect output that varies between runs.
 const RECORDINGS: usize = 3;
@@ -86,7 +86,7 @@ fn read(path: &Path) -> Outcome<(String, Vec<Step>)> {
     Ok((text, steps))
 }
 
-/// Runs the steps on a new cluster, and returns each step's result and standard error.
+/// Runs a transcript's commands on a new cluster, and returns each command's result and standard error.
 async fn results(steps: &[Step]) -> Outcome<Vec<(String, String)>> {
     let (deploy, facts) = (binary::deploy()?, super::folder().join("facts.py"));
     let programs =
@@ -103,7 +103,7 @@ fn with_results(text: &str, results: &[String]) -> String {
     while let Some(line) = lines.next() {
         let is_command = line.starts_with("$ ") || line.starts_with("> ");
         if !is_command && !line.is_empty() && !line.starts_with('#') {
-            continue; // an old result
+            continue; // Skip the previously recorded result.
         }
         new += &format!("{line}\n");
         if is_command && !lines.peek().is_some_and(|next| next.starts_with("> ")) {

@@ -21,22 +21,23 @@ use std::time::Instant;
 use tokio::process::Command;
 
 const NODES: usize = 3;
-/// The key that ends the released tool's load.
+/// The key that tells the released CLI's load generator to stop.
 const END: &str = "upgrade/end";
-/// The label of the digests that are published most often.
+/// The metric label of the state digest that nodes publish most often.
 const NEWEST: &str = "{every=\"256\"}";
-/// A small overlay and a short history, so that a few writes cause flushes and compactions.
+/// Node settings with a small overlay (memtable) and a short history, so that a few writes cause flushes and
+/// compactions.
 const SETTINGS: [&str; 3] = ["--overlay-bytes=131072", "--value-bytes-max=16384", "--history-revisions=200"];
-/// This many values of [`FILLER_BYTES`] fill the overlay six times.
+/// The number of writes of [`FILLER_BYTES`] that fill the overlay (memtable) six times.
 const FILLER_WRITES: usize = 50;
 const FILLER_BYTES: usize = 16_000;
 
-/// The cluster's configuration.
+/// The security configuration of the cluster that is upgraded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Security {
     /// No cluster key, and no write that needs feature level 3.
     Disabled,
-    /// Feature level 3: TLS between the peers, roles, a token for the released tool, and writes through etcd's API.
+    /// Feature level 3: TLS between the peers, roles, a token for the released CLI, and writes through etcd's API.
     Enabled,
 }
 
@@ -90,8 +91,8 @@ pub(super) async fn there_and_back(
     ))
 }
 
-/// Creates roles for both loads, and returns the environment with which the released tool authenticates over TLS. This build's
-/// load and the writes through etcd's API are anonymous.
+/// Creates roles for the load generators of both builds, and returns the environment with which the released CLI
+/// authenticates over TLS. This build's load and the writes through etcd's API are anonymous.
 async fn grant_access(cluster: &Cluster, key: &Path) -> Outcome<[(&'static str, String); 3]> {
     let allow = |prefixes: &[&str]| -> Value {
         prefixes.iter().map(|prefix| json!({"prefix": prefix, "can": ["read", "write"]})).collect()
@@ -114,7 +115,7 @@ async fn grant_access(cluster: &Cluster, key: &Path) -> Outcome<[(&'static str, 
     ])
 }
 
-/// Replaces all nodes by each of these builds in turn. Returns when each node was stopped.
+/// Performs a rolling restart onto each of the given builds in turn. Returns the times at which the nodes were stopped.
 async fn go(
     cluster: &mut Cluster,
     builds: &[&PathBuf],
@@ -150,7 +151,7 @@ async fn go(
     Ok(stops)
 }
 
-/// Overwrites a few keys until every node has flushed its overlay several times.
+/// Overwrites a few keys until every node has flushed its overlay (memtable) several times.
 async fn fill_overlay(cluster: &Cluster, node: usize) -> Outcome<()> {
     let body = json!({"value": "x".repeat(FILLER_BYTES)}).to_string();
     for write in 0..FILLER_WRITES {

@@ -12,7 +12,7 @@ use balsa_check::{Condition, Kind};
 use balsa_wire::base64;
 use serde_json::{Value, json};
 
-/// Runs an operation. This API has no safe retries, so `http` must not send anything twice.
+/// Runs an operation through the etcd API. That API has no safe retries, so `http` must not send any request twice.
 pub(super) async fn request(
     http: &mut HttpClient,
     kind: Kind,

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// The timeouts for one attempt: for clients that retry, and for clients that do not.
 const ATTEMPT: Duration = Duration::from_secs(2);
 const ONLY_ATTEMPT: Duration = Duration::from_secs(6);
-/// The shortest and longest pause between attempts, in milliseconds. It doubles each time.
+/// The shortest and longest pause between attempts, in milliseconds. The pause doubles after each attempt.
 const PAUSE_MS: (u64, u64) = (5, 200);
 
 pub(super) struct HttpClient {
@@ -22,12 +22,12 @@ pub(super) struct HttpClient {
     /// Whether requests are retried with an idempotency key until the outcome is known.
     sends_again: bool,
     random: Random,
-    /// Makes this client's idempotency keys unique.
+    /// A client number that makes this client's idempotency keys unique.
     name: u64,
     asked: u64,
 }
 
-/// The result of one attempt, or of all.
+/// The result of one attempt to send a request, or the combined result of all its attempts.
 pub(super) enum Attempt<T> {
     Completed(T),
     NotApplied,
@@ -35,7 +35,7 @@ pub(super) enum Attempt<T> {
 }
 
 impl Attempt<OperationResult> {
-    /// Returns the outcome of an operation of this kind.
+    /// Converts the result of an attempt into the outcome to record for an operation of `kind`.
     pub(super) fn told(self, kind: Kind) -> OperationResult {
         match self {
             Attempt::Completed(told) => told,
@@ -45,7 +45,7 @@ impl Attempt<OperationResult> {
     }
 }
 
-/// A request, which is the same at every attempt.
+/// An HTTP request that is resent unchanged on each retry.
 pub(super) struct OwnedRequest {
     pub(super) method: &'static str,
     pub(super) path: String,
@@ -73,7 +73,7 @@ impl HttpClient {
         Ok(self.settle(request, |response| read(response, &kind)).await?.told(kind))
     }
 
-    /// Retries until the outcome is known or the deadline has passed.
+    /// Retries a request until its outcome is known or the deadline has passed.
     pub(super) async fn settle<T>(
         &mut self,
         mut request: OwnedRequest,
@@ -104,7 +104,7 @@ impl HttpClient {
     }
 }
 
-/// With `shorthand`, the request uses the shorthand paths at the root if possible.
+/// Builds the HTTP request for an operation. With `shorthand`, it uses the short paths at the URL root where possible.
 fn request(kind: &Kind, condition: Option<&Condition>, shorthand: bool) -> Outcome<OwnedRequest> {
     let mut headers = vec![("content-type", "application/json".to_string())];
     match condition {

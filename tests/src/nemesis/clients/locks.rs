@@ -30,7 +30,7 @@ const PAUSE_MS: (u64, u64) = (20, 400);
 pub(super) struct LockHistory {
     pub(super) held: Vec<Held>,
     pub(super) fenced: Vec<Fenced>,
-    /// The writes, as operations of the history.
+    /// The writes made with a fencing token, as operations for the linearizability check.
     pub(super) operations: Vec<Operation>,
 }
 
@@ -58,7 +58,7 @@ impl LockClient {
         tokio::time::sleep(Duration::from_millis(self.random.between(least, most))).await;
     }
 
-    /// Tries to get the lock, writes a few times, and then releases it or not.
+    /// Tries to acquire the lock, writes a few times, and then either releases the lock or abandons it.
     async fn hold(&mut self, told: &mut LockHistory) -> Outcome<()> {
         let asked = AcquireLock {
             ttl: Some(format!("{TTL_MS}ms")),
@@ -86,7 +86,7 @@ impl LockClient {
         Ok(())
     }
 
-    /// Writes with a token, and returns whether it was still valid.
+    /// Writes with a fencing token, and returns whether the token was still valid.
     async fn write(&mut self, token: u64, nth: u64, told: &mut LockHistory) -> Outcome<bool> {
         let value = format!("\"{token}-{nth}\"");
         let raw = RawValue::from_string(value.clone()).context("write a value")?;

@@ -15,11 +15,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// The prefix that they watch.
+/// The key prefix that the watchers watch.
 pub const PREFIX: &str = "key-";
 /// The longest time that a watch stream may go without data.
 const SILENCE_MAX: Duration = Duration::from_secs(8);
-/// Watchers close connections after a random time, so that watches continue elsewhere.
+/// The range, in milliseconds, of the random time after which a watcher disconnects, so that its watch resumes on
+/// another connection.
 const HOLD_MS: (u64, u64) = (2_000, 30_000);
 const PAUSE: Duration = Duration::from_millis(50);
 /// Once all faults have ended, a watcher must receive the last change within this time.
@@ -28,22 +29,22 @@ const LATE_MAX: Duration = Duration::from_secs(30);
 /// An event that a watcher received.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ObservedEvent {
-    /// The watch starts again after this revision, because earlier ones are compacted.
+    /// The watch resumes after this revision, because earlier revisions have been compacted.
     Compacted(u64),
     /// A key was set or deleted.
     Change {
-        /// The revision.
+        /// The revision of the change.
         revision: u64,
-        /// The key.
+        /// The key that changed.
         key: Text,
-        /// The new value; `None`: deleted.
+        /// The key's new value, or `None` if the key was deleted.
         value: Option<Text>,
         /// When the event arrived.
         at_ns: u64,
     },
-    /// The previous change was the last one of its revision.
+    /// Marks the end of a revision: the watcher has received all changes of that revision.
     End(u64),
-    /// Everything up to this revision has been sent.
+    /// A progress notification: the node has sent all changes up to this revision.
     Progress(u64),
     /// The connection was lost.
     Broke,
@@ -52,7 +53,7 @@ pub enum ObservedEvent {
 /// The running watchers.
 #[derive(Debug)]
 pub struct Watchers {
-    /// Watchers stop once they have received everything up to this revision.
+    /// The revision up to which the watchers must receive all changes before they stop.
     until: Arc<AtomicU64>,
     working: JoinSet<Outcome<Vec<ObservedEvent>>>,
 }
@@ -90,7 +91,7 @@ struct Watcher {
     shared: Arc<Shared>,
     until: Arc<AtomicU64>,
     random: Random,
-    /// Everything up to this revision has arrived.
+    /// The revision up to which this watcher has received all changes.
     after: u64,
     heard: Vec<ObservedEvent>,
 }
@@ -114,7 +115,7 @@ impl Watcher {
         self.after >= self.until.load(Ordering::Relaxed)
     }
 
-    /// Watches on one connection.
+    /// Watches through the native API for the lifetime of one connection.
     async fn watch(&mut self) -> Outcome<()> {
         let address = self.random.pick(&self.shared.addresses).clone();
         let path = format!("/v1/watch?prefix={PREFIX}&from=1");
@@ -134,7 +135,7 @@ impl Watcher {
         .await
     }
 
-    /// Watches on one connection through the etcd API.
+    /// Watches through the etcd API for the lifetime of one connection.
     async fn watch_by_etcd(&mut self) -> Outcome<()> {
         let address = self.random.pick(&self.shared.etcd_addresses).clone();
         let request = Request {

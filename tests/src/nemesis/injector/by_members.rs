@@ -7,10 +7,10 @@ use crate::failure::Outcome;
 use crate::http::Request;
 use std::time::{Duration, Instant};
 
-/// The smaller and the larger size of a cluster that changes.
+/// The two sizes between which the cluster grows and shrinks.
 const SMALL: usize = 3;
 const LARGE: usize = 5;
-/// A new leader stays leader for at least this long.
+/// The minimum time between two leadership transfers.
 const BETWEEN_TRANSFERS: Duration = Duration::from_millis(100);
 
 impl Injector<'_> {
@@ -19,7 +19,7 @@ impl Injector<'_> {
         while began.elapsed() < hold {
             let node = self.leader().await?;
             let request = Request { method: "POST", ..Request::put("/v1/cluster/transfer-leadership", "{}") };
-            // An aborted transfer is repeated.
+            // Retry the leadership transfer if it is aborted.
             let handed =
                 self.cluster.request(node, request).await.is_ok_and(|response| response.is_success());
             times += u32::from(handed);

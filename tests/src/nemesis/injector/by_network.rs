@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 const DELAY_MS: (u64, u64) = (5, 150);
 /// The bandwidth of a connection on a throttled link, in bytes per second.
 const THROTTLED: u32 = 48 << 10;
-/// The longest time between two breaks of all connections.
+/// The longest interval at which the `break-connections` fault breaks all connections between nodes.
 const BREAK_EVERY_MS: u64 = 800;
 
 /// Directed links, as (sender, receiver).
 type Links = Vec<(usize, usize)>;
 
 impl Injector<'_> {
-    /// Applies the round's network fault, and then heals the network.
+    /// Applies a planned network fault, and then heals the network.
     pub(super) async fn disturb(&self, round: &Round, one: usize, random: &mut Random) -> Outcome<String> {
         let what = match round.kind {
             Kind::BreakConnections => self.break_connections(round.hold, random).await?,

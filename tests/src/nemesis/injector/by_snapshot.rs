@@ -10,12 +10,13 @@ use std::time::Duration;
 
 /// The size of a write that only serves to fill the log.
 const FILLER_BYTES: usize = 250_000;
-/// How many such writes are sent between two checks of the members' logs.
+/// The number of log-filling writes sent between two checks of the members' logs.
 const FILLERS_PER_CHECK: usize = 8;
-/// The links to the receiver, on which even a small snapshot takes long enough to interrupt.
+/// The state of the links to the node that receives a snapshot: slow enough that even a small snapshot can be
+/// interrupted.
 const SLOW: LinkState =
     LinkState { cut: Cut::Whole, delay: Duration::from_millis(200), bytes_per_second: Some(1 << 20) };
-/// The snapshot of a store of this size has several chunks.
+/// A store size at which a snapshot consists of several chunks.
 const SEVERAL_CHUNKS_BYTES: u64 = 1 << 20;
 
 const RECEIVING: &str = "balsa_snapshots_in_progress{direction=\"in\"}";
@@ -65,7 +66,8 @@ impl Injector<'_> {
 
     /// Starts `victim`, which needs a snapshot, and restarts it during the transfer, once for each of `stops`.
     async fn interrupt_snapshot(&mut self, victim: usize, stops: [Stop; 2]) -> Outcome<()> {
-        // A small snapshot would be complete as soon as its first chunk has arrived.
+        // Only wait for received bytes if the store is large, because a small snapshot is complete as soon as its first
+        // chunk arrives.
         let store_bytes = self.cluster.metric(self.other(victim), STORE_BYTES).await?;
         let received_bytes = u64::from(store_bytes >= SEVERAL_CHUNKS_BYTES);
 
@@ -75,7 +77,7 @@ impl Injector<'_> {
             if !self.wait_until_receiving(victim, received_bytes).await? {
                 break;
             }
-            // Otherwise the transfer could finish while the node shuts down.
+            // Break the links first, so that the snapshot transfer cannot finish while the node shuts down.
             self.set_links_to(victim, LinkState { cut: Cut::Broken, ..LinkState::default() })?;
             self.stop(victim, stop).await?;
             self.set_links_to(victim, SLOW)?;
@@ -86,7 +88,7 @@ impl Injector<'_> {
         self.set_links_to(victim, LinkState::default())
     }
 
-    /// Fills the log until all other members have released the entries that the stopped member `absent` lacks.
+    /// Fills the log until all running members have discarded the log entries that the stopped member `absent` lacks.
     async fn release_log_without(&self, absent: usize) -> Outcome<()> {
         // The precondition fails, so the write takes space in the log but creates no revision that the history would lack.
         let headers = [("content-type", "application/octet-stream"), ("if-match", "\"1\"")];

@@ -19,7 +19,7 @@ type Names = BTreeMap<String, Id>;
 /// Rolls back the unsynced directory entries below `data`, except for a random subset. `kept` is the directory that
 /// holds the records. Returns the number of entries rolled back.
 pub(super) fn lose(data: &Path, kept: &Path, random: &mut Random) -> Outcome<u64> {
-    // Choose how many changes reached the disk: none, about half, or nearly all.
+    // Choose how many unsynced directory changes reached the disk: none, about half, or nearly all.
     let per_mille = *random.pick(&[0, 500, 970]);
     let mut loss = Loss { kept, per_mille, random, undone: 0 };
     loss.undo(data, &id(data)?)?;
@@ -35,7 +35,8 @@ struct Loss<'a> {
 }
 
 impl Loss<'_> {
-    /// Undoes changes in a directory and below. `id` is the directory's; it is a new one if its removal was undone.
+    /// Undoes unsynced changes in a directory and below. `id` identifies the directory in the records; the directory on
+    /// disk is a new one if its removal was undone.
     fn undo(&mut self, folder: &Path, id: &str) -> Outcome<()> {
         let (synced, mut names) = (self.synced(id)?, names(folder)?);
         let changed: BTreeSet<&String> =

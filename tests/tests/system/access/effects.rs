@@ -50,7 +50,7 @@ async fn callers_change_and_learn_only_what_their_roles_allow() -> Outcome<()> {
     Ok(())
 }
 
-/// A name, and the token that it presents.
+/// A caller's name and the token that it authenticates with.
 #[derive(Clone, Debug)]
 struct Caller {
     name: &'static str,
@@ -83,9 +83,9 @@ struct Holder {
 struct Run {
     cluster: Cluster,
     random: Random,
-    /// Name, prefix and permission.
+    /// The granted permissions, as (caller name, key prefix, permission).
     granted: BTreeSet<(&'static str, &'static str, &'static str)>,
-    /// The callers whose tokens are valid. Each name has at least one.
+    /// The callers whose tokens are valid. Each caller name has at least one valid token.
     callers: Vec<Caller>,
     leases: Vec<(&'static str, u64)>,
     contenders: Vec<Contender>,
@@ -256,7 +256,8 @@ impl Run {
         Ok(())
     }
 
-    /// Revokes a token while its name has another one, which is either older or newer than the requests that wait.
+    /// Revokes one token of a caller that has a second token. The second token is either older or newer than the
+    /// caller's queued lock requests.
     async fn rotate_token(&mut self, caller: Caller) -> Outcome<()> {
         let others = self.callers.iter().filter(|it| it.name == caller.name).count() - 1;
         for _ in others..self.random.between(1, 3) as usize {
@@ -340,11 +341,12 @@ impl Run {
                 ));
             }
             written_by_holders.extend(key);
-            // The node may still check the holder's permissions, so they must not change until it has responded.
+            // The node may still be checking the lock holder's permissions, so wait for its response before changing
+            // them.
             let answer = waiting.await.context("wait for the lock")?.unwrap();
             self.leases.extend(answer.json::<Value>()?["lease"].as_u64().map(|lease| (holder.name, lease)));
         }
-        // Look at every revision, because a later one may have undone a change.
+        // Check every revision, because a later revision may have undone an unauthorized change.
         let mut before = self.state.revisions.clone();
         for revision in self.state.revision + 1..=after.revision {
             let (_, now) = self.list(&format!("&revision={revision}")).await?;

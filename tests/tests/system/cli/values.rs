@@ -51,13 +51,13 @@ const FRAGMENTS: [&str; 26] = [
 const JSON_SCALARS: [&str; 7] =
     ["null", "250.00", "-0", "1e400", "18446744073709551617", r#""\u0041\/""#, r#""\ud800""#];
 const JSON_SPACES: [&str; 6] = ["", "", " ", "\n", "\r\n", "\t"];
-/// Wraps the file in brackets, which keeps JSON valid.
+/// A fake editor that wraps the file's contents in brackets, which keeps JSON valid.
 const EDITOR: &str = r#"f() { { printf '['; cat "$1"; printf ']'; } >"$1.new" && mv "$1.new" "$1"; }; f"#;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Stored {
     bytes: Vec<u8>,
-    /// `None` for JSON.
+    /// The value's content type, or `None` for JSON.
     content_type: Option<String>,
 }
 
@@ -210,7 +210,7 @@ impl Store {
         response.ensure_success(&format!("{way:?}")).map(drop)
     }
 
-    /// Reads the keys below a prefix through both APIs, which must agree.
+    /// Reads the keys below a prefix through both the HTTP API and the etcd API, which must agree.
     async fn state(&self, prefix: &str) -> Outcome<State> {
         let items: Vec<Item> = self.client.range().prefix(prefix).await.context("read a range")?;
         let response: Value = self.etcd("range", &etcd_range(prefix)).await?.json()?;
@@ -445,7 +445,7 @@ async fn exporting_a_mebibyte_of_any_depth_needs_less_than_100_mb() -> Outcome<(
         let elements = vec!["1"; (1 << 19) - depth].join(",");
         let body = format!(r#"{{"value":{}{elements}{}}}"#, "[".repeat(depth), "]".repeat(depth));
         store.http("PUT", "/v1/kv/v/deep", &body).await?.ensure_success("a put")?;
-        // The limit is in KiB, and includes the stacks of threads.
+        // The memory limit of `ulimit -d` is in KiB, and includes thread stacks.
         store
             .sh(
                 "ulimit -d 97000; TOKIO_WORKER_THREADS=2 $balsa export v/ >/dev/null",

@@ -18,7 +18,7 @@ pub(crate) struct ServerState {
     pub(crate) missing: bool,
     /// Whether to fail every request with a 503.
     pub(crate) silent: bool,
-    /// The data of the ConfigMap.
+    /// The data of the ConfigMap that holds the bootstrap mark (the record that a cluster was already bootstrapped).
     pub(crate) mark: Option<Value>,
     /// Whether to apply the next write of the bootstrap mark but report it as failed, as if its response were lost.
     pub(crate) loses_an_answer: bool,
@@ -27,17 +27,17 @@ pub(crate) struct ServerState {
     /// The data of the Secret kv-key and the ConfigMap kv-ca, by name. Each change makes a new version.
     pub(crate) objects: BTreeMap<String, Value>,
     version: u64,
-    /// Service account issuer discovery is disabled.
+    /// Whether service account issuer discovery is disabled.
     pub(crate) lacks_jwks: bool,
     /// How many times the StatefulSet was read.
     pub(crate) looks: u64,
 }
 
-/// The fake server.
+/// A fake Kubernetes API server.
 pub(crate) struct ApiServer {
     state: Arc<Mutex<ServerState>>,
     pub(crate) url: String,
-    /// The directory of the service account.
+    /// The directory with the service account's files.
     pub(crate) account: TempDir,
 }
 

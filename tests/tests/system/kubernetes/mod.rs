@@ -34,7 +34,8 @@ async fn looks(api: &ApiServer, count: u64) -> Outcome<()> {
 async fn members_follow_the_replicas_down_and_up_again() -> Outcome<()> {
     let (api, cluster) = start(3).await?;
     cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
-    cluster.transfer_leadership_to(2, 0).await?; // the leader is among those removed
+    // Make sure that the leader is among the nodes that the scale-down removes.
+    cluster.transfer_leadership_to(2, 0).await?;
     let old = [cluster.identity(1).await?, cluster.identity(2).await?];
 
     api.state().replicas = 1;
@@ -51,7 +52,7 @@ async fn members_follow_the_replicas_down_and_up_again() -> Outcome<()> {
     for (node, old) in [1, 2].into_iter().zip(&old) {
         assert_eq!(&cluster.wait_for_phase(node, Phase::Removed).await?.node.unwrap_or_default(), old);
     }
-    // Once the StatefulSet includes them again, they rejoin with new identities on the same disks.
+    // Once the StatefulSet is scaled up again, the removed nodes rejoin with new identities on the same disks.
     api.state().replicas = 3;
     cluster.wait_for_voters(0, 3).await?;
     for (node, old) in [1, 2].into_iter().zip(old) {
@@ -67,7 +68,7 @@ async fn members_follow_the_replicas_down_and_up_again() -> Outcome<()> {
 async fn no_member_is_removed_without_a_clear_replica_count() -> Outcome<()> {
     let (api, cluster) = start(3).await?;
     let before = ids(&cluster.wait_for_voters(0, 3).await?);
-    api.state().replicas = 1; // Simulate an operator's mistake.
+    api.state().replicas = 1; // Simulate an operator who scales down by mistake.
     looks(&api, 2).await?;
     api.state().replicas = 0;
     looks(&api, 2).await?;
@@ -120,7 +121,7 @@ async fn bootstrap_writes_the_mark_and_a_lost_disk_rejoins() -> Outcome<()> {
     // If the bootstrap mark is deleted, the next leader writes it again, even if that node has been leader before.
     let first = cluster.wait_for_leader(&[0, 1, 2]).await?;
     for next in [(first + 1) % 3, first] {
-        looks(&api, 2).await?; // the leader has found the mark
+        looks(&api, 2).await?; // Give the leader time to read the bootstrap mark.
         api.state().mark = None;
         cluster.transfer_leadership_to(next, 0).await?;
         eventually("the mark to be there again", WAIT_TIMEOUT, async || {
@@ -136,7 +137,7 @@ async fn an_abandoned_cluster_stops_and_cannot_restart() -> Outcome<()> {
     let (api, mut cluster) = start(3).await?;
     let own = cluster.wait_for_voters(0, 3).await?.cluster.unwrap_or_default();
     let mark = json!({"cluster": "00000000000000bb", "given_up": format!("0000000000000007,{own}")});
-    // Two nodes are running, and one is restarted.
+    // Cover both cases: two nodes learn that their cluster was abandoned while they run, and the third at startup.
     cluster.kill(2)?;
     api.state().mark = Some(mark.clone());
     for node in [0, 1, 2] {
@@ -147,7 +148,8 @@ async fn an_abandoned_cluster_stops_and_cannot_restart() -> Outcome<()> {
         let output = cluster.process(node).log_tail(3);
         assert!(!status.success() && output.contains("was abandoned in a recovery"), "node {node}: {output}");
     }
-    // Restart a majority. Its leader must not mistake the bootstrap mark for that of its own cluster.
+    // Restart a majority of the abandoned cluster. Its leader must not mistake the new cluster's bootstrap mark for its
+    // own.
     for node in 0..3 {
         cluster.restart(node)?;
     }
@@ -168,7 +170,7 @@ async fn an_abandoned_cluster_stops_and_cannot_restart() -> Outcome<()> {
     for node in 0..3 {
         cluster.restart(node)?;
     }
-    cluster.wait_for_voters(0, 3).await.map(|_| ()) // nothing was lost
+    cluster.wait_for_voters(0, 3).await.map(|_| ()) // The cluster must come back with all three voters.
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -252,7 +254,8 @@ async fn a_slot_beyond_the_initial_members_joins() -> Outcome<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn pre_stop_transfers_leadership_and_awaits_removal_only_on_scale_down() -> Outcome<()> {
     let (api, cluster) = start(3).await?;
-    // The hook waits 5 s for Services to drop a Pod that will return, and up to 10 s for an unresponsive API server.
+    // The pre-stop hook waits 5 s for Services to drop a Pod that will return, and up to 10 s for an unresponsive API
+    // server.
     type Change = fn(&ApiServer);
     let changes: [(Change, u64); 3] =
         [(|_| {}, 5), (|api| api.state().replicas = 0, 0), (|api| api.state().silent = true, 10)];

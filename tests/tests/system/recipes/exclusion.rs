@@ -16,27 +16,28 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 const TTL: Duration = Duration::from_secs(6);
-/// Prints its process ID, and runs until it is stopped. It outlives a failed test only briefly.
+/// A shell command that prints its process ID and runs until it is stopped. It exits after a minute, so it does not
+/// outlive a failed test for long.
 const WORKS: &str = "echo $$; exec sleep 60";
 
 /// A way to lose a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Loss {
     Unlock,
-    /// The holder's keep-alives succeed, but it cannot read the lock.
+    /// Another client releases the lock. The holder's keep-alives still succeed, but it cannot read the lock.
     UnlockUnseen,
-    /// The command ignores SIGTERM.
+    /// Another client releases the lock, and the command that runs under the lock ignores SIGTERM.
     UnlockOfStubbornCommand,
     Revocation,
-    /// The holder's keep-alives get no response.
+    /// The lock expires, because the holder's keep-alives get no response.
     Expiry,
     Partition,
 }
 
-/// A proxy between a holder and its node.
+/// A proxy between a lock holder and its node.
 struct Link {
     address: String,
-    /// Requests that contain this text are swallowed.
+    /// The proxy silently drops requests that contain this text.
     blocked: watch::Sender<Option<&'static str>>,
 }
 
@@ -73,7 +74,8 @@ async fn forward(
                 }
             }
             read = node.read(&mut response) => {
-                // With the leader's address, the client would bypass the proxy.
+                // Hide the `balsa-leader` header, because the client would bypass the proxy if it learned the leader's
+                // address.
                 let text = String::from_utf8_lossy(&response[..read?]).replace("balsa-leader:", "hidden:");
                 if text.is_empty() {
                     return Ok(());
