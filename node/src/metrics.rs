@@ -28,7 +28,8 @@ pub(crate) const LATENCY_SECONDS: &[f64] = &[
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
 
-/// Number of slots that get their own value of the `slot` label. Members in higher slots share the value `other`.
+/// Number of member slots that get their own value of the `slot` label. Members in higher slots share the value
+/// `other`.
 pub const SLOTS_MAX: u32 = 16;
 
 /// The request counters and latency histogram for one route and method, or for one kind of etcd call.
@@ -138,7 +139,8 @@ pub struct Counts {
 pub struct Metrics {
     single: SingleSeries,
     registry: Registry,
-    /// For each route: one entry for unsupported methods, then one for each supported method.
+    /// Request series of the HTTP API. Each route has one entry for unsupported methods, then one for each supported
+    /// method.
     http: Vec<HttpSeries>,
     /// Maps a [`Route`] and [`Method`] to an index in `http`.
     http_at: Vec<usize>,
@@ -150,9 +152,9 @@ pub struct Metrics {
     role: Vec<IntGauge>,
     /// Counters of rejected peer connections, indexed by reason.
     peer_refused: Vec<IntCounter>,
-    /// Replication lag, indexed by slot. The last gauge covers all slots from [`SLOTS_MAX`] up.
+    /// Replication lag, indexed by member slot. The last gauge covers all slots from [`SLOTS_MAX`] up.
     peer_lag: Vec<IntGauge>,
-    /// Highest accepted feature level, indexed by slot. The last gauge covers all slots from [`SLOTS_MAX`] up.
+    /// Highest accepted feature level, indexed by member slot. The last gauge covers all slots from [`SLOTS_MAX`] up.
     member_level: Vec<IntGauge>,
     /// Snapshot counters, indexed by [`SnapshotEvent`].
     snapshots: Vec<IntCounter>,
@@ -441,15 +443,15 @@ impl Metrics {
         self.snapshots[event as usize].inc();
     }
 
-    /// Sets the current role.
+    /// Sets the gauges for the node's current Raft role.
     pub fn set_role(&self, role: RoleLabel) {
         for (gauge, label) in self.role.iter().zip(RoleLabel::ALL) {
             gauge.set(i64::from(label == role));
         }
     }
 
-    /// Sets the replication lag gauges from `(slot, entries)` pairs, and resets all other slots to 0. Only the leader
-    /// passes any pairs. If several members share a series, it shows the largest lag.
+    /// Sets the replication lag gauges from `(slot, entries)` pairs, and resets all other member slots to 0. Only the
+    /// leader passes any pairs. A series that several members share shows the largest lag.
     pub fn set_peer_lags(&self, lags: impl Iterator<Item = (u32, u64)>) {
         let mut by_series = [0; SLOTS_MAX as usize + 1];
         for (slot, entries) in lags {
@@ -461,8 +463,8 @@ impl Metrics {
         }
     }
 
-    /// Sets the members' highest accepted feature levels from `(slot, level)` pairs. If several members share a series,
-    /// it shows the lowest level.
+    /// Sets the members' highest accepted feature levels from `(slot, level)` pairs. A series that several members
+    /// share shows the lowest level.
     pub fn set_member_levels(&self, levels: impl Iterator<Item = (u32, u32)>) {
         let mut by_series: [Option<u32>; SLOTS_MAX as usize + 1] = Default::default();
         for (slot, level) in levels {
@@ -481,7 +483,7 @@ impl Metrics {
         Ok(text)
     }
 
-    /// Returns all metric families, for generating the reference page.
+    /// Returns all metric families, for generating the metrics reference in the documentation.
     #[cfg(test)]
     pub(crate) fn gather(&self) -> Vec<prometheus::proto::MetricFamily> {
         self.registry.gather()
@@ -499,7 +501,7 @@ fn by_interval(gauges: &IntGaugeVec) -> Vec<IntGauge> {
     DIGEST_INTERVALS.iter().map(|every| gauges.with_label_values(&[&every.to_string()])).collect()
 }
 
-/// Creates one series for each slot below [`SLOTS_MAX`], and a last one that all higher slots share.
+/// Creates one series for each member slot below [`SLOTS_MAX`], and a last one that all higher slots share.
 fn by_slot(gauges: &IntGaugeVec) -> Vec<IntGauge> {
     let slots = (0..SLOTS_MAX).map(|slot| slot.to_string()).chain(["other".to_string()]);
     slots.map(|slot| gauges.with_label_values(&[&slot])).collect()

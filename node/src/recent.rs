@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-/// Interval between samples.
+/// Interval between samples of the metrics.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Number of samples kept, which covers 15 minutes.
+/// Number of metric samples kept, which covers 15 minutes.
 const SAMPLES: usize = 900;
-/// Number of events kept.
+/// Number of notable cluster events kept.
 const EVENTS: usize = 50;
 
 /// Request counts and latencies for one second. The `slow_` fields are 99th percentiles, and `put_ms` is the median.
@@ -35,7 +35,7 @@ struct Sample {
     slow_sync_ms: Option<f64>,
 }
 
-/// The samples and events of the last minutes, and the last contact with each member.
+/// The metric samples and notable events of the last minutes, and the last contact with each member.
 #[derive(Clone, Default, Debug)]
 pub struct RecentActivity {
     samples: VecDeque<Sample>,
@@ -54,7 +54,7 @@ struct MemberContact {
 /// A shared handle to the latest [`RecentActivity`].
 pub type Recent = Arc<ArcSwap<RecentActivity>>;
 
-/// Takes a sample every second and logs persistent faults. Runs until dropped.
+/// Samples the metrics every second and logs persistent faults. Runs until dropped.
 pub async fn follow(recent: Recent, status: Arc<ArcSwap<Status>>, metrics: Arc<Metrics>) {
     let (mut activity, mut before) = (RecentActivity::default(), None);
     let (mut faults, started) = (FaultLog::default(), Instant::now());
@@ -143,7 +143,8 @@ impl RecentActivity {
         let answers = match member.active {
             _ if Some(member.id) == status.node => Some(true),
             Some(is_active) => Some(is_active || member.impairment.is_some()),
-            // Without the leader's view, rely on this node's own last contact with the member.
+            // If the leader's report on the member is unavailable, rely on this node's own last contact with the
+            // member.
             None => member.heard_ms_ago.map(|ms| ms < 2 * INTERVAL.as_millis() as u64),
         };
         // A newly listed member starts out as responsive.
@@ -194,7 +195,7 @@ impl RecentActivity {
         now_ms.saturating_sub(since_ms)
     }
 
-    /// Returns the samples taken after `after_ms`, and all stored events.
+    /// Returns the metric samples taken after `after_ms`, and all stored events.
     pub fn answer(&self, after_ms: u64, now_ms: u64) -> SamplesAnswer {
         let from = self.samples.partition_point(|sample| sample.at_ms <= after_ms);
         let samples = || self.samples.range(from..);

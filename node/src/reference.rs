@@ -53,7 +53,7 @@ With the Helm chart, set `config.election_timeout_ms`.
     let command = ServeArgs::augment_args(clap::Command::new("serve"));
     let mut current_heading = None;
     for argument in command.get_arguments() {
-        // Only `--config` has no heading of its own.
+        // `--config` is the only option without a help heading.
         let heading = argument.get_help_heading().unwrap_or("Essential options");
         if current_heading.replace(heading) != Some(heading) {
             writeln!(page, "\n## {heading}\n\n| setting | description |\n| --- | --- |").unwrap();

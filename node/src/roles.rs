@@ -9,14 +9,14 @@ use std::collections::BTreeSet;
 
 /// Maximum length of a user or role name, in bytes.
 const NAME_BYTES_MAX: usize = 128;
-/// The characters allowed in a name, in addition to ASCII letters and digits.
+/// The characters allowed in a user or role name, in addition to ASCII letters and digits.
 const NAME_MARKS: &str = "._@-";
 
 /// Validates a role definition and converts it to its stored form. The error describes what is allowed.
 pub(crate) fn read(name: &str, asked: wire::PutRole) -> Result<Role, String> {
     check_name("the role's name", name)?;
-    // The rules of `admin` are fixed. Accept them unchanged, so that a client can read the role, edit its members and
-    // write it back.
+    // The rules of the `admin` role are fixed. Accept them unchanged, so that a client can read the role, edit its
+    // members and write it back.
     let is_everything = |rule: &wire::Rule| rule.prefix.is_empty() && rule.can == [wire::Right::Admin];
     if name == ADMIN && !asked.allow.iter().all(is_everything) {
         return Err(
@@ -51,7 +51,7 @@ pub(crate) fn describe_change(name: &str, before: Option<&Role>, after: Option<&
         let text = |rule: &Rule| {
             format!("{}={}", rule.prefix, rule.can().map(verb_of).collect::<Vec<_>>().join(","))
         };
-        // The rules of `admin` never change.
+        // The rules of the `admin` role never change, so the description omits them.
         role.filter(|_| name != ADMIN).iter().flat_map(|role| &role.allow).map(text).collect()
     };
     let members = |role: Option<&Role>| role.iter().flat_map(|role| role.members.clone()).collect();

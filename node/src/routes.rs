@@ -64,9 +64,9 @@ routes! {
 /// The access that a route requires, in addition to the permissions that its handler checks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
-    /// No authentication, because probes and scrapers have no credentials.
+    /// The route needs no authentication, because health probes and metrics scrapers have no credentials.
     Public,
-    /// Credentials must be valid, if there are any.
+    /// The caller's credentials must be valid, if it presents any.
     Authenticated,
     /// The caller must have at least one permission.
     AnyPermission,
@@ -90,7 +90,7 @@ impl Route {
         }
     }
 
-    /// Returns the parts of the path before and after its variable.
+    /// Returns the parts of the route's path template before and after its variable.
     pub fn around_variable(self) -> (&'static str, &'static str) {
         let label = self.label();
         let (before, after) = label.split_once('{').unwrap_or((label, ""));

@@ -207,7 +207,7 @@ async fn reject_all(requests: &mut mpsc::Receiver<Arrival>) {
             Arrival::Event(Event::Admin { ticket, .. }) => {
                 drop(ticket.send(Err(Unavailable::NoLeader.into())))
             }
-            _ => {} // other requests are sent only after a successful ReadIndex
+            _ => {} // other kinds of request reach the engine only after a successful ReadIndex
         }
     }
 }
@@ -344,7 +344,7 @@ async fn open(
 }
 
 /// Shuts the member down. A `graceful` shutdown first transfers leadership and finishes the requests in flight. After a
-/// fatal error, both are skipped.
+/// fatal error, both steps are skipped.
 async fn stop(config: &Config, listeners: Listeners, node: Node, graceful: bool) {
     let Node { mut engine, peers, mut background, .. } = node;
     if graceful {
@@ -370,7 +370,7 @@ async fn stop(config: &Config, listeners: Listeners, node: Node, graceful: bool)
         let _ = tokio::task::spawn_blocking(move || engine.join()).await;
     }
     listeners.stop_peers.send_replace(true);
-    // Wait for the peer port to be released, because this process may bind it again to rejoin.
+    // Wait for the peer port to be released, because this process may bind it again to rejoin the cluster.
     let _ = listeners.peers.await;
     if graceful {
         // Wait for the background tasks, so that none can overwrite `identity.json` after this process rejoins.

@@ -40,7 +40,8 @@ pub async fn become_member(
         Some(known) if has_log => {
             let member = member_of(&known, settings)?;
             if !known.begun {
-                // The node crashed after creating its log, but before recording that in its identity.
+                // The node crashed after creating its log, but before recording the log's creation in its identity
+                // file.
                 identity::save(folder, &Identity { begun: true, ..known })?;
             }
             return Ok(member);
@@ -136,7 +137,7 @@ mod tests {
         DiskDir { disk: SimDisk::new().shared(), path: "data".into() }
     }
 
-    /// Starts the node in slot 1 of a cluster with two initial members.
+    /// Starts the node in member slot 1 of a cluster with two initial members.
     async fn become_slot_1(
         folder: &DiskDir,
         mut calls: mpsc::Receiver<ControlCall>,
@@ -147,7 +148,8 @@ mod tests {
         become_member(folder, &settings, &mut calls, &watch::channel(None).1, &WaitReason::default()).await
     }
 
-    /// If a node could forget its agreement in a crash, it could help to bootstrap a second cluster.
+    /// If a node could forget in a crash that it agreed to a bootstrap proposal, it could help to bootstrap a second
+    /// cluster.
     #[tokio::test]
     async fn an_initial_member_stores_the_proposal_before_it_agrees() {
         let folder = blank();
@@ -172,8 +174,8 @@ mod tests {
         assert_eq!((own.cluster, own.node), (Some(ClusterId(7)), NodeId(11)));
     }
 
-    /// The proposer's disk may be lost before it has replicated its log. The other initial members must still be able
-    /// to elect a leader.
+    /// The node that proposed the bootstrap may lose its disk before it has replicated its log. The other initial
+    /// members must still be able to elect a leader.
     #[tokio::test]
     async fn an_initial_member_starts_its_log_with_the_initial_membership() {
         let folder = blank();
@@ -197,8 +199,8 @@ mod tests {
         assert_eq!(recovered.entries, bootstrap::first_entries(&first, false));
     }
 
-    /// If the node kept the proposed cluster ID, joining would fail with an error about its removal from a cluster that
-    /// never existed.
+    /// If a joining node kept the cluster ID from its own bootstrap proposal, joining would fail with an error about
+    /// its removal from a cluster that never existed.
     #[tokio::test]
     async fn a_joining_node_discards_its_own_proposal() {
         let folder = blank();

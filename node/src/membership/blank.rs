@@ -15,7 +15,7 @@ pub(super) struct BlankNode<'a> {
     pub(super) callers: Callers,
     pub(super) waiting: &'a WaitReason,
     pub(super) identity: Option<Identity>,
-    /// Slots and peer addresses of possible members, in addition to `initial_peers`.
+    /// Member slots and peer addresses of possible cluster members, in addition to `initial_peers`.
     pub(super) more_peers: Vec<(u32, String)>,
 }
 
@@ -30,7 +30,7 @@ impl BlankNode<'_> {
         find_member(self.callers.clone(), true, self.peers_except(self.settings.slot), removed_from, tls)
     }
 
-    /// Returns the slots and peer addresses of the initial members and of `more_peers`, excluding `slot`.
+    /// Returns the member slots and peer addresses of the initial members and of `more_peers`, excluding `slot`.
     pub(super) fn peers_except(&self, slot: Option<u32>) -> Vec<(u32, String)> {
         let founders = &self.settings.initial_peers;
         let others = self.more_peers.iter().filter(|(peer, _)| !founders.contains_key(peer));

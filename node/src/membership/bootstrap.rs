@@ -44,16 +44,17 @@ pub enum ControlRequest {
         cluster: u64,
         /// All initial members, including the proposer.
         founders: Vec<InitialMember>,
-        /// The slot that the proposer expects the recipient to have.
+        /// The member slot that the proposer expects the recipient to have.
         slot: u32,
     },
-    /// Tells the peer that all initial members have agreed, so it must create its log.
+    /// Tells the peer that all initial members have agreed to the bootstrap proposal, so the peer must create its Raft
+    /// log.
     Begin {
         /// The ID of the new cluster.
         #[serde(with = "crate::data_dir::identity::hex_id")]
         cluster: u64,
-        /// The initial members' client addresses by slot, needed to build the initial membership entry. Empty if the
-        /// proposer has restarted in the meantime; the peer then gets that entry from the leader.
+        /// The initial members' client addresses by member slot, needed to build the initial membership entry. Empty if
+        /// the proposer has restarted since they agreed; the peer then gets that entry from the leader.
         #[serde(default)]
         clients: BTreeMap<u32, String>,
         /// Whether the new cluster starts with authentication enabled, so that anonymous clients have no permissions.
@@ -77,7 +78,7 @@ pub struct InitialState {
 pub enum ControlResponse {
     /// The peer is not a member of any cluster.
     NoMember,
-    /// The peer has recorded the proposal and is waiting for `Begin`.
+    /// The peer has recorded the bootstrap proposal and is waiting for the `Begin` request.
     Agreed {
         /// The peer's client address.
         client_address: String,
@@ -92,9 +93,9 @@ pub enum ControlResponse {
         /// The peer's client address, to which the sender can send its join request.
         client_address: String,
     },
-    /// The peer rejects the request.
+    /// The peer rejects the control request.
     Refused {
-        /// A human-readable reason.
+        /// A human-readable reason for the rejection.
         why: String,
     },
 }
@@ -106,7 +107,7 @@ pub struct ControlAction {
     pub reply: ControlResponse,
     /// An identity to save before sending the response.
     pub record: Option<Identity>,
-    /// Whether to create the log before sending the response, and then start as a member.
+    /// Whether to create the Raft log before sending the response, and then start as a cluster member.
     pub begin: bool,
 }
 
@@ -127,7 +128,7 @@ pub struct LocalState<'a> {
     pub identity: Option<&'a Identity>,
     /// Whether the node has a log, and so may have voted.
     pub has_log: bool,
-    /// The node's slot, according to its own settings.
+    /// The node's member slot, according to its own settings.
     pub slot: u32,
     /// The node's client address.
     pub client_address: &'a str,
@@ -157,8 +158,9 @@ pub fn propose(slot: u32, peers: &BTreeMap<u32, String>, mut mint: impl FnMut() 
     }
 }
 
-/// Updates a stored proposal to match the current settings, which is safe because the proposer has no log yet. If the
-/// set of slots is unchanged, the IDs are kept and only the addresses change. Otherwise this creates a new proposal.
+/// Updates a stored bootstrap proposal to match the current settings, which is safe because the proposer has no log
+/// yet. If the set of member slots is unchanged, the IDs are kept and only the addresses change. Otherwise, creates a
+/// new proposal.
 pub fn propose_again(
     recorded: Identity,
     slot: u32,
@@ -251,10 +253,10 @@ pub fn answer(asked: &LocalState<'_>, question: &ControlRequest) -> ControlActio
 /// The action that a node without a log takes when it discovers a running cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ExistingClusterAction {
-    /// Create the log as an initial member. This node agreed to bootstrap that cluster and only missed the `Begin`
-    /// request.
+    /// Create the log as an initial member. This node agreed to bootstrap the discovered cluster and only missed the
+    /// `Begin` request.
     Begin,
-    /// Join the cluster under a new identity, because this node is not one of its initial members.
+    /// Join the discovered cluster under a new identity, because this node is not one of its initial members.
     Join,
 }
 

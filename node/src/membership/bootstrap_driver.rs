@@ -17,7 +17,8 @@ use tokio::sync::mpsc;
 
 /// Delay before retrying a control request to an unreachable initial member.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Delay before retrying a rejected control request. It is longer because an operator may have to fix a setting.
+/// Delay before retrying a rejected control request. It is longer than for an unreachable peer, because an operator may
+/// have to fix a setting.
 const REFUSED_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The result of an initial member's attempt to bootstrap a cluster.
@@ -42,7 +43,8 @@ pub(super) async fn run_bootstrap(
         let proposed = blank.identity.as_ref().and_then(|identity| identity.cluster);
         let named = tokio::select! {
             named = mark.names_another(proposed) => named,
-            // Joining a running cluster does not need the marker. The code below discovers that cluster again.
+            // Joining a running cluster does not need the bootstrap marker, so stop waiting for it. The bootstrap
+            // attempt will discover the running cluster again.
             _ = blank.find_running_cluster() => None,
         };
         if let Some(what) = named {
@@ -56,8 +58,8 @@ pub(super) async fn run_bootstrap(
     }
 }
 
-/// Runs the proposer's side of bootstrap, on the lowest slot. Starts the cluster once all initial members have agreed,
-/// unless a running cluster is discovered first.
+/// Runs the proposer's side of bootstrap, on the node with the lowest member slot. Starts the cluster once all initial
+/// members have agreed, unless a running cluster is discovered first.
 async fn propose(
     blank: &mut BlankNode<'_>,
     slot: u32,
@@ -69,7 +71,8 @@ async fn propose(
             "feature_level is {feature_level}, but a new cluster with authentication enabled needs {ACCESS_LEVEL}: raise it"
         )));
     }
-    // On Kubernetes there is no need to wait for members of an earlier cluster, because the bootstrap marker records it.
+    // On Kubernetes there is no need to wait for members of an earlier cluster, because the bootstrap marker records
+    // any earlier cluster.
     let wait = if mark.is_some() { Duration::ZERO } else { blank.settings.bootstrap_wait };
     let listened = tokio::time::sleep(wait);
     let peers = &blank.settings.initial_peers;
@@ -109,8 +112,8 @@ async fn propose(
     Ok(BootstrapOutcome::Started(Member { clients, ..member }))
 }
 
-/// Sends the proposal to the other initial members until all have agreed, and returns their client addresses by slot.
-/// Returns an error if one of them already belongs to a running cluster.
+/// Sends the bootstrap proposal to the other initial members until all have agreed, and returns their client addresses
+/// by member slot. Returns an error if one of them already belongs to a running cluster.
 async fn ask_to_agree(
     blank: &BlankNode<'_>,
     slot: u32,
@@ -220,7 +223,7 @@ pub(crate) fn respond_as_member(
     encode(&reply.unwrap_or_else(|refusal| refusal))
 }
 
-/// Sends `Begin` to each of the other initial members, and retries until all have started.
+/// Sends the `Begin` request to each of the other initial members, and retries until all have started.
 pub(crate) async fn tell_to_begin(
     cluster: ClusterId,
     founders: Vec<(u32, String)>,
@@ -232,8 +235,8 @@ pub(crate) async fn tell_to_begin(
         let mut told = false;
         loop {
             match ask(&address, settings.tls.as_ref(), &begin).await {
-                // `Member` means that the node is in a cluster already, for example because it lost its disk and joined
-                // one.
+                // A `Member` response means that the peer is in a cluster already, for example because it lost its disk
+                // and joined one.
                 Ok(ControlResponse::Begun | ControlResponse::Member { .. }) => break,
                 Ok(other) if !std::mem::replace(&mut told, true) => {
                     tracing::warn!(slot, address, answer = ?other, "an initial member rejected the request to start");

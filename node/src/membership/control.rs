@@ -53,7 +53,7 @@ pub(super) async fn ask(
 }
 
 /// Polls `peers`, and the node in `callers` if there is one, until one of them is a cluster member. If `wanted` is set,
-/// members of other clusters are ignored.
+/// members of any cluster but `wanted` are ignored.
 ///
 /// The first poll is delayed by one interval, because no node is a member yet during a normal bootstrap. With
 /// `callers_first`, a node that tries to connect is queried immediately.

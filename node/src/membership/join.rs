@@ -21,7 +21,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of join attempts sent to one member before looking for another.
 const ATTEMPTS_PER_MEMBER: usize = 10;
-/// Number of consecutive conflict responses after which the node retries with a new node ID.
+/// Number of consecutive conflict responses after which a joining node retries with a new node ID.
 const REJECTIONS_PER_ID: u32 = 10;
 
 /// Sends join requests, first to the member at `url`, until the cluster has added this node. Then creates the log.
@@ -34,7 +34,8 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
             own
         }
     };
-    own.slot = own.slot.or(blank.settings.slot); // the slot may have been configured since the identity was saved
+    // The member slot may have been configured since the identity was saved.
+    own.slot = own.slot.or(blank.settings.slot);
     let MembershipSettings { peer_address, client_address, .. } = blank.settings;
     if is_unreachable_from(&url, peer_address) || is_unreachable_from(&url, client_address) {
         tracing::warn!(
@@ -55,8 +56,8 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
         match asked {
             Ok(member) => {
                 if let Some(wanted) = own.cluster.filter(|wanted| *wanted != member.cluster) {
-                    // A removed node may only rejoin its old cluster, so do not start here even though this cluster has
-                    // added it.
+                    // A removed node may only rejoin its old cluster, so it must not start in a different cluster, even
+                    // one that has added it.
                     return Err(MemberError::Settings(format!(
                         "this node was removed from cluster {wanted} and must join that one again, but {url} \
                          belongs to cluster {}: give the right address, or use an empty data directory",
@@ -73,8 +74,8 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
             Err(error) => tracing::warn!(url, error = error.to_string(), "not added to the cluster yet"),
         }
         if refusals == REJECTIONS_PER_ID && !own.begun {
-            // The cluster may have added and removed this ID before the node could start, and then rejects it forever.
-            // The ID has never voted, so it is safe to replace.
+            // The cluster may have added and removed this node ID before the node could start, and then rejects the ID
+            // forever. The node has never voted under the ID, so it is safe to replace.
             own.node = NodeId(random_id());
             identity::save(blank.folder, &own)?;
             tracing::info!(node = %own.node, "retrying the join under a new identity");
@@ -106,7 +107,7 @@ async fn next_member_url(blank: &BlankNode<'_>, own: &Identity, attempt: usize) 
     peers.rotate_left(first);
     let tls = blank.settings.tls.clone();
     match &blank.settings.join {
-        // Prefer the known peers to nodes that tried to connect, which may belong to a dead cluster.
+        // Prefer the known peers to nodes that tried to connect to this one, which may belong to a dead cluster.
         None => find_member(blank.callers.clone(), false, peers, own.cluster, tls).await.client_address,
         // Ignore nodes that tried to connect: they may belong to a different cluster than the `join` URL.
         Some(given) => {
@@ -117,7 +118,7 @@ async fn next_member_url(blank: &BlankNode<'_>, own: &Identity, attempt: usize) 
     }
 }
 
-/// The reason why one attempt to join failed.
+/// The reason why one attempt to join a cluster failed.
 #[derive(Debug, thiserror::Error)]
 enum JoinError {
     #[error("'{0}' is not a URL like http://host:3000")]

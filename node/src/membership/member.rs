@@ -13,9 +13,9 @@ use std::time::Duration;
 /// The settings that control how a node bootstraps or joins a cluster.
 #[derive(Clone, Debug)]
 pub struct MembershipSettings {
-    /// The node's slot, or `None` if it joins by URL and takes the lowest free slot.
+    /// The node's member slot, or `None` if it joins by URL and takes the lowest free slot.
     pub slot: Option<u32>,
-    /// The initial members' peer addresses by slot. Empty if the node joins by URL.
+    /// The initial members' peer addresses by member slot. Empty if the node joins by URL.
     pub initial_peers: BTreeMap<u32, String>,
     /// The client URL of a member of the cluster to join.
     pub join: Option<String>,
@@ -44,14 +44,15 @@ pub struct Member {
     pub cluster: ClusterId,
     /// This node's ID.
     pub node: NodeId,
-    /// This node's slot.
+    /// This node's member slot.
     pub slot: u32,
     /// The IDs and addresses of the peers to connect to until the log provides the membership.
     pub peers: Vec<(NodeId, String)>,
-    /// The slots and peer addresses of initial members that may still need the `Begin` request. Only the proposer has
-    /// any.
+    /// The member slots and peer addresses of initial members that may still need the `Begin` request. Empty except on
+    /// the node that proposed the bootstrap.
     pub to_begin: Vec<(u32, String)>,
-    /// The initial members' client addresses by slot. Empty unless this process has just bootstrapped the cluster.
+    /// The initial members' client addresses by member slot. Empty unless this process has just bootstrapped the
+    /// cluster.
     pub clients: BTreeMap<u32, String>,
 }
 
@@ -97,7 +98,7 @@ pub enum MemberError {
     Stopped,
 }
 
-/// Builds the [`Member`] for a node whose log exists. Fails if the configured slot differs from the stored one.
+/// Builds the [`Member`] for a node whose log exists. Fails if the configured member slot differs from the stored one.
 pub(super) fn member_of(identity: &Identity, settings: &MembershipSettings) -> Result<Member, MemberError> {
     let Some(cluster) = identity.cluster else { return Err(MemberError::IdentityMissing) };
     let slot = identity.slot.or(settings.slot).unwrap_or_default();

@@ -7,12 +7,12 @@ use tokio::sync::watch;
 pub struct WaitReason(watch::Sender<Option<String>>);
 
 impl WaitReason {
-    /// Subscribes to changes of the description. The value is `None` until the first wait begins.
+    /// Subscribes to changes of what the node is waiting for. The value is `None` until the first wait begins.
     pub fn subscribe(&self) -> watch::Receiver<Option<String>> {
         self.0.subscribe()
     }
 
-    /// Sets the description, and logs it if it has changed.
+    /// Sets the description of what the node is waiting for, and logs it if it has changed.
     pub(super) fn wait_for(&self, what: String) {
         self.0.send_if_modified(|current| {
             let changed = current.as_ref() != Some(&what);

@@ -17,7 +17,7 @@ use std::time::Duration;
 /// Interval between checks of the peers' cluster IDs.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Number of checks that the only member of a cluster runs.
+/// Number of times that the only member of a cluster checks its configured peers' cluster IDs.
 const SINGLE_MEMBER_CHECKS: u32 = 5;
 
 /// Resolves with an error message if this node's peers are members of a cluster other than `own`. Never resolves once
@@ -41,7 +41,7 @@ pub async fn wrong_cluster(
             match hello(address, settings.tls.as_ref()).await {
                 Ok(ControlResponse::Member { cluster, .. }) => answers.push(Some(ClusterId(cluster))),
                 Ok(_) => answers.push(None),
-                Err(_) => {} // unreachable peers do not count
+                Err(_) => {} // an unreachable peer says nothing about its cluster
             }
         }
         let seen = other_cluster(own, &answers);

@@ -33,7 +33,7 @@ labels! {
         Post "POST",
         /// DELETE.
         Delete "DELETE",
-        /// Any other method, or a method that the route does not support.
+        /// An HTTP method that has no label of its own, or that the route does not support.
         Other "other",
     }
 
@@ -59,7 +59,7 @@ labels! {
         BytesInFlight "bytes_in_flight",
         /// The engine's queue is full.
         EngineQueue "engine_queue",
-        /// The body exceeds its limit.
+        /// The request body exceeds its size limit.
         TooLarge "too_large",
         /// The request did not arrive in time.
         Timeout "timeout",
@@ -99,9 +99,9 @@ labels! {
         Sent "sent",
         /// This node received and installed a snapshot.
         Received "received",
-        /// An outgoing transfer resumed after a broken connection.
+        /// An outgoing snapshot transfer resumed after a broken connection.
         Resumed "resumed",
-        /// An outgoing transfer failed.
+        /// An outgoing snapshot transfer failed.
         Failed "failed",
     }
 
@@ -117,9 +117,9 @@ labels! {
         Txn "txn",
         /// Opens a watch stream.
         Watch "watch",
-        /// Any call of the Lease service.
+        /// Any call of etcd's Lease service.
         Lease "lease",
-        /// Any other call.
+        /// An etcd API call that has no label of its own.
         Other "other",
     }
 }

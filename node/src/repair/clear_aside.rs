@@ -11,8 +11,8 @@ use std::sync::Arc;
 /// Deletes the set-aside directories in the data directory `path`, and returns their paths. Without `confirmed`, only
 /// lists them.
 ///
-/// The node may be running, because it never uses that data. Fails if a repair is unfinished, because the repair may
-/// still need it.
+/// The node may be running, because it never uses set-aside data. Fails if a repair is unfinished, because the repair
+/// may still need that data.
 pub fn clear_aside(path: &Path, confirmed: bool) -> Result<Vec<PathBuf>, RepairError> {
     let disk = RealDisk;
     if !disk.exists(path)? {

@@ -94,7 +94,7 @@ mod tests {
         names.map(|name| name.into_string().unwrap()).filter(|name| name != "lock").collect()
     }
 
-    /// Yields its bytes and then fails, so that reading beyond the end of the backup is noticed.
+    /// A reader that yields its bytes and then fails, so that reading beyond the end of the backup is noticed.
     struct Open<'a>(&'a [u8]);
 
     impl Read for Open<'_> {

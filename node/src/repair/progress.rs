@@ -28,7 +28,7 @@ impl Progress {
 }
 
 impl Drop for Progress {
-    /// Clears the line.
+    /// Clears the progress line.
     fn drop(&mut self) {
         if self.is_seen {
             let _ = write!(std::io::stderr(), "\r\x1b[K");

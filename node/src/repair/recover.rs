@@ -69,7 +69,7 @@ pub struct Recovery {
     pub old_cluster: ClusterId,
     /// The surviving member that provides the new cluster's data.
     pub old_node: NodeId,
-    /// The surviving member's slot.
+    /// The surviving member's slot in the old cluster.
     pub slot: u32,
     /// Term and index of the member's last log entry. Among several survivors, the one with the highest term, then the
     /// highest index, has the most data.
@@ -80,14 +80,14 @@ pub struct Recovery {
     pub voters: Vec<NodeId>,
     /// The outgoing voters, if the log ends in a joint consensus configuration.
     pub outgoing: Vec<NodeId>,
-    /// The slots and peer addresses of the old cluster's other members, which the recovery abandons.
+    /// The member slots and peer addresses of the old cluster's other members, which the recovery abandons.
     pub others: Vec<(u32, String)>,
     /// The new cluster ID and node ID, or `None` for a dry run.
     pub new: Option<(ClusterId, NodeId)>,
 }
 
 impl Recovery {
-    /// Converts the report to its JSON form, for `--json`.
+    /// Converts the recovery report to its JSON form, for `--json`.
     pub fn to_answer(&self) -> RecoveryAnswer {
         RecoveryAnswer {
             cluster: self.old_cluster.to_string(),
@@ -131,15 +131,15 @@ impl fmt::Display for Recovery {
 /// The recovery steps that are complete, according to the files on disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct CompletedSteps {
-    /// The log has been applied, and the new index and revision are recorded.
+    /// The old log has been applied, and the new cluster's starting index and revision are recorded.
     leap_known: bool,
-    /// The store has advanced to the new index and revision.
+    /// The store has advanced to the new cluster's starting index and revision.
     leapt: bool,
     /// The old log has been moved to the `recovered-ID` directory.
     log_moved: bool,
     /// The data directory contains a log.
     has_log: bool,
-    /// The identity file holds the new IDs.
+    /// The identity file holds the new cluster ID and node ID.
     renamed: bool,
 }
 
@@ -235,7 +235,8 @@ impl RecoveryJob<'_> {
             .entries
             .last()
             .map_or((recovered.start.term, recovered.start.index), |entry| (entry.term, entry.index));
-        // The store on disk lags behind the log. Applying the remaining entries without a flush changes only memory.
+        // The store on disk lags behind the log. Applying the remaining entries without a flush changes only memory, so
+        // the dry run writes nothing.
         for entry in &recovered.entries {
             apply(&mut store, entry)?;
         }
@@ -371,7 +372,7 @@ impl RecoveryJob<'_> {
     }
 }
 
-/// Applies an entry, unless the store already has it.
+/// Applies a log entry, unless the store has already applied it.
 fn apply(store: &mut Store, entry: &Entry) -> Result<(), RepairError> {
     match entry.kind {
         _ if entry.index.0 <= store.applied_index() => {}

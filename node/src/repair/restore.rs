@@ -50,10 +50,10 @@ struct RestoreRecord {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Tokens {
-    /// The tokens are restored, including any that were revoked after the backup was taken.
+    /// The access tokens in the backup are restored, including any that were revoked after the backup was taken.
     #[default]
     Kept,
-    /// The tokens are discarded.
+    /// The access tokens in the backup are discarded.
     Dropped,
 }
 
@@ -74,7 +74,7 @@ pub struct Restoration {
 }
 
 impl Restoration {
-    /// Converts the report to its JSON form, for `--json`.
+    /// Converts the restore report to its JSON form, for `--json`.
     pub fn to_answer(&self) -> RestorationAnswer {
         RestorationAnswer {
             backup: self.backup.clone(),
@@ -120,11 +120,11 @@ impl fmt::Display for Restoration {
 struct CompletedSteps {
     /// The store holds the backup's state.
     installed: bool,
-    /// The store has advanced to the new index and revision.
+    /// The store has advanced to the new cluster's starting index and revision.
     leapt: bool,
     /// The data directory contains a log.
     has_log: bool,
-    /// The identity file holds the new IDs.
+    /// The identity file holds the new cluster ID and node ID.
     named: bool,
 }
 
@@ -164,7 +164,7 @@ pub fn restore(
     }
 }
 
-/// Restores from a regular file, which is read twice: once to verify it and once to install it.
+/// Restores a backup from a regular file, which is read twice: once to verify it and once to install it.
 fn restore_file(
     config: &Config,
     file: &Path,
@@ -303,8 +303,8 @@ impl RestoreJob<'_> {
     }
 }
 
-/// Returns the first 16 names, followed by a count of the rest. On Kubernetes, the whole report must fit into a Pod's 4
-/// KiB termination message.
+/// Returns the first 16 names, followed by a count of the rest. On Kubernetes, the whole restore report must fit into a
+/// Pod's 4 KiB termination message.
 fn truncate_names(names: &[String]) -> Vec<String> {
     const NAMED_MAX: usize = 16;
     let others = (names.len() > NAMED_MAX).then(|| format!("{} others", names.len() - NAMED_MAX));

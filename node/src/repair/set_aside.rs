@@ -45,8 +45,8 @@ pub fn set_aside(path: &Path, confirmed: bool) -> Result<Option<PathBuf>, Repair
     let own = Identity { removed: true, ..own };
     identity::save(&folder, &own)?;
     if unfinished_command(&folder)?.is_some() {
-        // Abandon an unfinished recovery too. Move its record before the data, so that the recovery cannot be resumed
-        // in a directory whose data is gone.
+        // Setting data aside also abandons an unfinished recovery. Move the recovery's record before the data, so that
+        // the recovery cannot be resumed in a directory whose data is gone.
         folder.disk.create_dir_all(&kept.path)?;
         folder.disk.rename(&path.join(RECOVERY), &kept.path.join(RECOVERY))?;
         folder.disk.sync_dir(&kept.path)?;

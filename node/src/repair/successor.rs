@@ -20,8 +20,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The IDs and addresses of the new cluster's only node. They are recorded before the first step, so that a resumed run
-/// uses the same IDs.
+/// The IDs and addresses of the new cluster's only node. They are recorded before the first step of a repair, so that a
+/// resumed repair uses the same IDs.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Successor {
     #[serde(with = "hex_id")]
@@ -96,7 +96,7 @@ impl Successor {
         Ok(identity::load(&dir.folder)?.is_some_and(|own| own.node.0 == self.new_node))
     }
 
-    /// Writes the new IDs to the identity file.
+    /// Writes the new cluster ID and node ID to the identity file.
     pub(super) fn name(&self, dir: &RepairDir<'_>) -> Result<(), RepairError> {
         let (cluster, node) = self.names();
         let own = Identity::without_bootstrap(Some(cluster), node, Some(self.slot));
@@ -112,14 +112,14 @@ pub(super) struct RepairDir<'a> {
 }
 
 impl RepairDir<'_> {
-    /// Reads the progress file. Returns `None` if no repair is in progress.
+    /// Reads the repair's progress file. Returns `None` if no repair is in progress.
     pub(super) fn begun<T: DeserializeOwned>(&self) -> Result<Option<T>, RepairError> {
         let Some(bytes) = durable_file::read(&self.folder, self.file)? else { return Ok(None) };
         let damaged = |error| RepairError::Refused(format!("{} is damaged: {error}", self.file));
         serde_json::from_slice(&bytes).map(Some).map_err(damaged)
     }
 
-    /// Writes the progress file atomically and durably.
+    /// Writes the repair's progress file atomically and durably.
     pub(super) fn record<T: Serialize>(&self, begun: &T) -> Result<(), RepairError> {
         let bytes = serde_json::to_vec(begun).map_err(std::io::Error::other)?;
         Ok(durable_file::write(&self.folder, self.file, &bytes)?)

@@ -17,7 +17,8 @@ use tokio::sync::mpsc;
 
 /// Interval between updates of the transport and disk metrics.
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which a node checks whether the membership lists its current addresses, until it does.
+/// Interval at which a node checks whether the membership lists its current addresses. The checks end once they are
+/// listed.
 const ANNOUNCE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout of a request to update this node's addresses, and the delay after a failed one.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -71,7 +72,7 @@ pub(super) async fn measure_space(
     loop {
         let (folder, row_store) = (folder.clone(), row_store.clone());
         let log_bytes = u64::try_from(metrics.log_bytes.get()).unwrap_or_default();
-        // Measure on a blocking thread, so that a hung disk cannot stall the runtime.
+        // Measure disk space on a blocking thread, so that a hung disk cannot stall the runtime.
         let measured = tokio::task::spawn_blocking(move || {
             let free_bytes = folder.disk.free_bytes(&folder.path).ok()?;
             let (store_bytes, is_store_full) = (row_store.size_bytes(), row_store.is_full());
@@ -80,7 +81,7 @@ pub(super) async fn measure_space(
         if let Ok(Some(space)) = measured.await {
             metrics.disk_available_bytes.set(gauge(space.free_bytes));
             metrics.store_bytes.set(gauge(space.store_bytes));
-            let _ = inputs.send(Arrival::Event(Event::Space(space))).await; // fails only during shutdown
+            let _ = inputs.send(Arrival::Event(Event::Space(space))).await; // sending fails only during shutdown
         }
         tokio::time::sleep(COUNT_INTERVAL).await;
     }

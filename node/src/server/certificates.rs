@@ -72,7 +72,7 @@ struct Files<T> {
     setting: &'static str,
     paths: Vec<PathBuf>,
     parse: fn(&[Vec<u8>]) -> io::Result<T>,
-    /// The last valid contents of the files. `good` is their parsed form.
+    /// The last valid contents of the certificate files. `good` is their parsed form.
     contents: Vec<Vec<u8>>,
     good: Option<T>,
 }
@@ -86,7 +86,7 @@ impl<T> Files<T> {
         Files { setting, paths: paths.into_iter().collect(), parse, contents: Vec::new(), good: None }
     }
 
-    /// Rereads the files, and returns whether their contents have changed.
+    /// Rereads the certificate files, and returns whether their contents have changed.
     fn read(&mut self) -> Result<bool, String> {
         let unusable =
             |path: &PathBuf, error| format!("cannot use {} ({}): {error}", self.setting, path.display());

@@ -21,9 +21,10 @@ use std::time::{Duration, Instant};
 
 /// Interval between reloads of the cluster key.
 const READ_INTERVAL: Duration = Duration::from_secs(10);
-/// Time that a new node waits for the members of an existing cluster to write their key into an empty Secret.
+/// Time that a new node waits for the members of an existing cluster to write their cluster key into an empty
+/// Kubernetes Secret.
 const EMPTY_SECRET_TIMEOUT: Duration = Duration::from_secs(30);
-/// Delay before retrying a failed request to the API server.
+/// Delay before retrying a failed request to the Kubernetes API server.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between checks of whether all members have the cluster key.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,7 +45,7 @@ enum Source {
     File(PathBuf),
     /// The Kubernetes Secret with this name.
     Secret(Api, String),
-    /// The copy in the data directory, used if no key is configured.
+    /// The copy of the cluster key in the data directory, used if no key is configured.
     Copy,
 }
 
@@ -90,7 +91,7 @@ impl ClusterKey {
         Ok(Some(ClusterKey { tls, clients, source, file }))
     }
 
-    /// Saves a copy of the key in the data directory. The caller must hold the directory's lock.
+    /// Saves a copy of the cluster key in the data directory. The caller must hold the directory's lock.
     pub(super) fn keep(&self, folder: &DiskDir) -> Result<(), ServeError> {
         let kept =
             save(folder, &self.file).and_then(|()| if self.tls.is_closed() { close(folder) } else { Ok(()) });
@@ -99,7 +100,7 @@ impl ClusterKey {
         })
     }
 
-    /// Switches to the keys in `file`, and updates the copy in the data directory.
+    /// Switches to the cluster keys in `file`, and updates their copy in the data directory.
     fn take(&self, folder: &DiskDir, file: &[u8]) -> Result<(), Box<dyn Error>> {
         let keys = ClusterKeys::parse(file)?;
         self.tls.replace(&keys)?;
@@ -107,15 +108,16 @@ impl ClusterKey {
         Ok(save(folder, file)?)
     }
 
-    /// Reloads the key periodically, and applies each valid change (key rotation). An invalid key is logged and
+    /// Reloads the cluster key periodically, and applies each valid change (key rotation). An invalid key is logged and
     /// ignored.
     pub(super) async fn follow(mut self, folder: DiskDir, metrics: Arc<Metrics>) {
-        let mut refused = Vec::new(); // the last invalid contents, so that they are logged only once
+        let mut refused = Vec::new(); // the last invalid key file, so that it is reported only once
         loop {
             self.publish_ca().await;
             tokio::time::sleep(READ_INTERVAL).await;
             let read = match &self.source {
-                // If the file is unreadable, for example while it is being replaced, the current key stays in use.
+                // If the key file is unreadable, for example while it is being replaced, the current cluster key stays
+                // in use.
                 Source::File(path) => fs::read(path).ok(),
                 Source::Secret(api, secret) => {
                     let claim = KeyBootstrap {
@@ -203,7 +205,7 @@ async fn from_secret(config: &Config, api: &Api, secret: &str, copy: Option<Vec<
             return copy;
         }
         if !is_member && claim.needs_key && since.elapsed() > EMPTY_SECRET_TIMEOUT && api.has_mark().await {
-            // The existing cluster has no key yet. Join it without one, and load the key at a later restart.
+            // The existing cluster has no cluster key yet. Join it without one, and load the key at a later restart.
             return None;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;

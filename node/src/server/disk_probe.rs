@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_millis(PROBE_INTERVAL_MS);
 pub(super) async fn run(data: PathBuf, inputs: mpsc::Sender<Arrival>, metrics: Arc<Metrics>) {
     let report = async |took: Duration| {
         let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-        let _ = inputs.send(Arrival::Event(Event::DiskProbed { took_ms })).await; // fails only during shutdown
+        let _ = inputs.send(Arrival::Event(Event::DiskProbed { took_ms })).await; // sending fails only during shutdown
     };
     loop {
         let syncs = metrics.fsync_seconds.get_sample_count();
@@ -30,7 +30,8 @@ pub(super) async fn run(data: PathBuf, inputs: mpsc::Sender<Arrival>, metrics: A
         }
         let (path, started) = (data.join(FILE), Instant::now());
         let (done, mut result) = oneshot::channel();
-        // Use a detached thread: at shutdown, the runtime would wait for a blocking task that is stuck on a hung disk.
+        // Probe the disk on a detached thread: at shutdown, the runtime would wait for a blocking task that is stuck on
+        // a hung disk.
         if std::thread::Builder::new().spawn(move || done.send(write_and_sync(&path))).is_err() {
             continue;
         }

@@ -28,10 +28,10 @@ pub(super) struct EngineHealth {
 /// the engine's clock stops but the cluster keeps accepting writes.
 #[derive(Default)]
 struct Freshness {
-    /// The time in milliseconds since `epoch`, including time suspended. 0 if the store has not been up to date since
-    /// startup.
+    /// When the store was last up to date, in milliseconds since `epoch`, including time suspended. 0 if it has not
+    /// been up to date since startup.
     at_ms: AtomicU64,
-    /// The machine's total time suspended at the last update, in milliseconds.
+    /// The machine's total time suspended when the store was last reported up to date, in milliseconds.
     slept_ms: AtomicU64,
 }
 
@@ -69,7 +69,7 @@ impl EngineHealth {
 
     /// Records when the store on disk was last up to date, as the staleness bound until the node hears from a leader.
     pub(super) fn set_flushed(&self, at: SystemTime) {
-        let _ = self.flushed.set(at); // only called once, at startup
+        let _ = self.flushed.set(at); // cannot be set already, because this runs once, at startup
     }
 
     /// Marks the engine as started. From now on, the liveness probe fails if the event loop stalls.
@@ -128,7 +128,7 @@ mod tests {
         assert_eq!(freshness.age_ms(150, 0), Some(50));
         let hour = 3_600_000;
         assert_eq!(freshness.age_ms(150, hour), Some(hour + 50));
-        // This update may come from a request that was sent before the suspension.
+        // This freshness update may come from a request that was sent before the machine was suspended.
         freshness.note(140, hour);
         assert_eq!(freshness.age_ms(150, hour), Some(hour + 10));
         freshness.note(200, hour);

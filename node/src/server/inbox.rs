@@ -20,7 +20,7 @@ const SNAPSHOT_BUFFER_BYTES: usize = 8 << 20;
 pub(super) struct EngineInbox {
     inputs: mpsc::Sender<Arrival>,
     control: mpsc::Sender<ControlCall>,
-    /// Has one permit per byte of buffered snapshot data, which applies backpressure to the sender.
+    /// A semaphore with one permit per byte of buffered snapshot data, which applies backpressure to the sending peer.
     snapshot_buffer: Arc<Semaphore>,
 }
 
@@ -34,7 +34,7 @@ impl EngineInbox {
 impl Inbox for EngineInbox {
     async fn message(&self, from: NodeId, frames: Vec<Bytes>) -> Result<(), InvalidFrame> {
         let messages = decode_all(frames, message::decode)?;
-        let _ = self.inputs.send(Arrival::Messages(from, messages)).await; // fails only during shutdown
+        let _ = self.inputs.send(Arrival::Messages(from, messages)).await; // sending fails only during shutdown
         Ok(())
     }
 

@@ -48,7 +48,8 @@ pub(super) struct Listeners {
     pub(super) stop_peers: watch::Sender<bool>,
     /// This node's identity, set once it is a member. Until then, the peer listener rejects Raft connections.
     pub(super) identity: watch::Sender<Option<LocalIdentity>>,
-    /// Statistics of incoming peer connections, and the address of the last peer that connected too early.
+    /// Statistics of incoming peer connections, and the address of the last peer that connected before this node was a
+    /// member.
     pub(super) inbound: Inbound,
     /// Decodes peer messages and queues them for the engine.
     pub(super) inbox: EngineInbox,
@@ -64,7 +65,7 @@ pub(super) struct Listeners {
     pub(super) published: Arc<Signal>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) engine_health: EngineHealth,
-    /// Reports fatal errors.
+    /// The channel for errors that must stop the node.
     pub(super) fatal: Fatal,
     /// The cluster key, if this node has one.
     pub(super) key: Option<ClusterKey>,
@@ -72,7 +73,7 @@ pub(super) struct Listeners {
     pub(super) service_accounts: Option<Arc<ServiceAccounts>>,
     /// The task that reloads the configured certificates. It is aborted on drop.
     _certificates: JoinSet<()>,
-    /// The samples and events of the last minutes.
+    /// The metric samples and notable events of the last minutes.
     pub(super) recent: Recent,
     /// The thread that runs the engine and the peer listener. It must be the last field, because dropping it cancels
     /// all its tasks.

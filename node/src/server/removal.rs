@@ -27,7 +27,7 @@ pub(super) async fn returned(
             return Ok(());
         }
     }
-    std::future::pending().await // The engine has stopped, and reports its error through `Fatal`.
+    std::future::pending().await // the engine has stopped, and reports its error through `Fatal`
 }
 
 fn record_removal(folder: &DiskDir, status: &Status) -> Result<(), IdentityError> {

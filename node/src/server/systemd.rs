@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Interval between checks for a changed status line.
+/// Interval between checks of whether the status line for systemd has changed.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts the task that notifies systemd, if the node runs under it. Dropping the returned set stops the task.

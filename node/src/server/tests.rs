@@ -39,7 +39,8 @@ impl Inbox for RejectingMember {
     }
 }
 
-/// A leftover task that kept sending `Begin` could overwrite `identity.json` after the process rejoins as a new member.
+/// A task that survived shutdown and kept sending the bootstrap's `Begin` request could overwrite `identity.json` after
+/// the process rejoins as a new member.
 #[tokio::test]
 async fn no_task_survives_shutdown() {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));

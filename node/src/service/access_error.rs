@@ -14,9 +14,9 @@ pub(crate) enum AccessError {
          new NAME`{hint}"
     )]
     Unauthenticated {
-        /// The attempted action, if it matters.
+        /// The attempted action, if the error message needs to name it.
         what: String,
-        /// Further advice: why local access is suspended, or how a Pod gets a token.
+        /// Advice for the error message: why local access is suspended, or how a Pod gets a token.
         hint: String,
         /// The missing permission.
         missing: Box<Forbidden>,
@@ -51,7 +51,7 @@ pub(crate) enum AccessError {
         /// The missing permission.
         missing: Box<Forbidden>,
     },
-    /// The permission was revoked while the write was pending.
+    /// The caller's permission was revoked while its write was pending.
     #[error("`{name}` lost the permission to {what} while this write was pending")]
     Revoked {
         /// The caller's name.
@@ -64,12 +64,12 @@ pub(crate) enum AccessError {
 }
 
 impl AccessError {
-    /// Creates the error for a write that the store rejected when it applied it.
+    /// Creates the error for a write whose permission was revoked before the store applied it.
     pub(super) fn revoked(name: &str, missing: Forbidden) -> AccessError {
         AccessError::Revoked { name: name.to_owned(), what: describe(&missing), missing: Box::new(missing) }
     }
 
-    /// Adds instructions for Pods, in a cluster that accepts service account tokens.
+    /// Adds instructions on how a Pod gets a token to this error, in a cluster that accepts service account tokens.
     pub(super) fn with_pod_hint(mut self, accounts: &ServiceAccounts) -> AccessError {
         if let AccessError::Unauthenticated { hint, .. } = &mut self {
             let audience = accounts.audience();

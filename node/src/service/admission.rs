@@ -1,24 +1,25 @@
 //! Admission control: limits the number and the total size of writes in flight, that is, accepted but not finished yet.
 //!
-//! A write that would exceed a limit is rejected before its body is read; a large one, as soon as its body begins to arrive.
-//! It never waits, so an overloaded node responds at once, and uses no memory for writes that it will reject. This takes two
-//! counters and no lock.
+//! A write that would exceed a limit is rejected before its body is read. A large write is rejected as soon as its body
+//! begins to arrive. Admission never waits, so an overloaded node responds at once, and uses no memory for writes that
+//! it will reject. The limiter needs two counters and no lock.
 //!
-//! The limit on their number depends on how long writes take (additive increase, multiplicative decrease, like TCP). If more
-//! writes arrived than the cluster can handle, the queue would otherwise grow until all responses came too late, and goodput
-//! would collapse. So while writes take longer than half of the request timeout, fewer are accepted, but never fewer than
-//! [`WRITES_MIN`]: a slow disk alone causes no rejections for a few hundred clients. Shorter waits cause no rejections either,
-//! because a rejection costs a quarter of a write, and a client that waits sends nothing else.
+//! The limit on the number of writes adapts to write latency (additive increase, multiplicative decrease, like TCP). If
+//! more writes arrived than the cluster can handle, the queue would otherwise grow until all responses came too late,
+//! and goodput would collapse. So while writes take longer than half of the request timeout, fewer are accepted, but
+//! never fewer than [`WRITES_MIN`]: a slow disk alone causes no rejections for a few hundred clients. Lower latencies
+//! cause no rejections either, because a rejection costs a quarter of a write, and a client that waits sends nothing
+//! else.
 //!
-//! Invariant: the counters equal the sum of the live [`WritePermit`]s. For a moment they may be higher, so that two writes racing
-//! for the last permit may both be rejected, but they are never lower.
+//! Invariant: the counters equal the sum of the live [`WritePermit`]s. For a moment they may be higher, so that two
+//! writes racing for the last permit may both be rejected, but they are never lower.
 
 use crate::metrics::{Metrics, Rejected};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// This many writes may always be in flight, however long they take.
+/// The floor of the adaptive limit on writes in flight: this many are allowed however long they take.
 const WRITES_MIN: usize = 1_024;
 
 /// The limits on writes in flight, and their current use.
@@ -28,9 +29,9 @@ pub(super) struct WriteAdmission {
     bytes: AtomicUsize,
     writes_max: usize,
     bytes_max: usize,
-    /// A write that takes longer than this has waited too long for others.
+    /// The latency above which a write counts as slow, and lowers the limit on writes in flight.
     slow: Duration,
-    /// The current limit; at most `writes_max`.
+    /// The current, adaptive limit on writes in flight; at most `writes_max`.
     writes_now_max: AtomicUsize,
     opened: Instant,
     /// When `writes_now_max` was last lowered, in milliseconds after `opened`.
@@ -38,7 +39,7 @@ pub(super) struct WriteAdmission {
     metrics: Arc<Metrics>,
 }
 
-/// A write's share of the limits; released when dropped.
+/// One write's share of the limits on writes in flight. It is released on drop.
 #[derive(Debug)]
 pub(crate) struct WritePermit<'a> {
     admission: &'a WriteAdmission,
@@ -46,7 +47,7 @@ pub(crate) struct WritePermit<'a> {
 }
 
 impl WriteAdmission {
-    /// Creates the limiter. Writes count as slow after half of `request_timeout`.
+    /// Creates the limiter for writes in flight. Writes count as slow after half of `request_timeout`.
     pub(super) fn new(
         writes_max: usize,
         bytes_max: usize,
@@ -66,7 +67,7 @@ impl WriteAdmission {
         }
     }
 
-    /// Adjusts the limit to how long a write took.
+    /// Adjusts the limit on writes in flight according to the latency of a finished write.
     pub(super) fn record_latency(&self, latency: Duration) {
         let max = self.writes_now_max.load(Ordering::Relaxed);
         if latency < self.slow {
@@ -77,7 +78,7 @@ impl WriteAdmission {
         }
         let now_ms = u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
         let lowered_ms = self.lowered_ms.load(Ordering::Relaxed);
-        // Lower the limit only once for all writes that were in flight together.
+        // Lower the limit on writes in flight only once for all slow writes that were in flight together.
         if now_ms.saturating_sub(lowered_ms) >= self.slow.as_millis() as u64 {
             self.lowered_ms.store(now_ms, Ordering::Relaxed);
             let in_flight = self.writes.load(Ordering::Relaxed).min(max);
@@ -100,7 +101,7 @@ impl WriteAdmission {
 }
 
 impl WritePermit<'_> {
-    /// Increases its size to `bytes`, if that is more than it was admitted with.
+    /// Increases the write's reserved size to `bytes`, if that is more than it was admitted with.
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), Rejected> {
         let more = bytes.saturating_sub(self.bytes);
         if self.admission.bytes.fetch_add(more, Ordering::Relaxed).saturating_add(more)
@@ -137,7 +138,7 @@ mod tests {
     #[test]
     fn slow_writes_lower_the_limit_and_fast_ones_raise_it_again() {
         let mut in_flight = WriteAdmission::new(2_000, 100, 2 * SLOW, Arc::new(Metrics::new().unwrap()));
-        // As if it had been created a while ago.
+        // Pretend that the limiter was created a while ago.
         in_flight.opened = Instant::now().checked_sub(10 * SLOW).unwrap();
         let count_admitted = |in_flight: &WriteAdmission| {
             let mut permits = Vec::new();
@@ -149,14 +150,14 @@ mod tests {
         assert_eq!(count_admitted(&in_flight), 2_000);
         let permits: Vec<_> = (0..1_600).map(|_| in_flight.admit(0).unwrap()).collect();
         in_flight.record_latency(SLOW);
-        in_flight.record_latency(SLOW); // in flight beside it
+        in_flight.record_latency(SLOW); // a concurrent slow write does not lower the limit again
         drop(permits);
         assert_eq!(count_admitted(&in_flight), 1_200);
         (0..50).for_each(|_| in_flight.record_latency(Duration::ZERO));
         assert_eq!(count_admitted(&in_flight), 1_250);
         (0..5_000).for_each(|_| in_flight.record_latency(Duration::ZERO));
         assert_eq!(count_admitted(&in_flight), 2_000);
-        // Few in flight, and a slow disk.
+        // With few writes in flight and a slow disk, the limit falls no lower than `WRITES_MIN`.
         let permits: Vec<_> = (0..20).map(|_| in_flight.admit(0).unwrap()).collect();
         in_flight.lowered_ms.store(0, Ordering::Relaxed);
         in_flight.record_latency(SLOW);

@@ -10,11 +10,11 @@ use balsa_wire::secrets::masked;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-/// The most lines per second, for rejections and for other requests each.
+/// Maximum number of audit log lines per second. Rejections and other audited requests each have this budget.
 const LINES_PER_SECOND: u64 = 100;
-/// The maximum length of each field whose content an unauthenticated client can choose.
+/// The maximum length of each audit log field whose content an unauthenticated client can choose.
 const FIELD_BYTES_MAX: usize = 400;
-/// The maximum length of the description of a change.
+/// The maximum length of the audit log's description of a role or token change.
 const CHANGE_BYTES_MAX: usize = 2_000;
 
 /// One line of the audit log.
@@ -24,7 +24,7 @@ pub(super) struct Entry<'a> {
     pub(super) method: &'a str,
     pub(super) path: &'a str,
     pub(super) status: u16,
-    /// The reason for a rejection.
+    /// The reason why the request was rejected, if it was.
     pub(super) why: Option<&'a str>,
     /// How a role or token was changed.
     pub(super) change: Option<&'a str>,
@@ -34,7 +34,8 @@ pub(super) struct Entry<'a> {
 #[derive(Debug)]
 pub(super) struct AuditLog {
     since: Instant,
-    /// The current second in the upper 32 bits and its number of lines in the lower ones. Index 1 is for rejections.
+    /// Rate limit counters: the current second in the upper 32 bits, and the number of lines logged in that second in
+    /// the lower 32. Index 1 counts rejections.
     second_and_lines: [AtomicU64; 2],
 }
 
@@ -43,7 +44,7 @@ impl AuditLog {
         AuditLog { since: Instant::now(), second_and_lines: Default::default() }
     }
 
-    /// Writes a line, unless there are too many.
+    /// Writes a line to the audit log, unless its rate limit is reached.
     pub(super) fn record(&self, metrics: &Metrics, entry: &Entry<'_>) {
         if !self.within_budget(entry, self.since.elapsed().as_secs()) {
             return metrics.audit_dropped.inc();
@@ -65,7 +66,8 @@ impl AuditLog {
     }
 }
 
-/// Masks secrets, then truncates. In the other order, the start of a token would no longer be recognised.
+/// Masks secrets in `text`, then truncates it. Truncating first could leave a partial token that the masking does not
+/// recognise.
 fn field(text: &str, bytes_max: usize) -> String {
     let text = masked(text);
     match text.split_at(text.floor_char_boundary(bytes_max)) {

@@ -22,11 +22,12 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-/// How long the store may take to flush its state.
+/// How long the store may take to flush its state before a backup.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
-/// The size of a chunk in bytes.
+/// The size of a backup chunk in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
-/// The length of the queue between the thread and the connection. The thread waits while it is full.
+/// The capacity of the queue between the backup thread and the client's connection. The thread waits while the queue is
+/// full.
 const QUEUE_PARTS: usize = 8;
 
 impl RequestContext {
@@ -67,22 +68,22 @@ fn describe(context: &RequestContext, source: &SnapshotSource) -> Header {
     }
 }
 
-/// A part of the stream.
+/// A part of the backup stream.
 enum Part {
     More(Bytes),
     Last(Bytes),
 }
 
-/// While a client reads, the store must keep all data that was replaced since. So a client that reads less than this per
-/// second, over [`RATE_WINDOW`], is disconnected.
+/// The minimum rate at which a client must read a backup, averaged over [`RATE_WINDOW`]. Slower clients are
+/// disconnected, because the store must keep all data that was replaced since the backup began.
 const SLOWEST_BYTES_PER_SECOND: u64 = 256 << 10;
 const RATE_WINDOW: Duration = Duration::from_secs(60);
 
-/// Measures how fast a client reads.
+/// Measures how fast a client reads a backup.
 struct ReadRate {
     since: Instant,
     bytes: u64,
-    /// How much of the time since then was spent waiting for the client.
+    /// Time spent waiting for the client in the current measurement window.
     waited: Duration,
 }
 
@@ -91,7 +92,7 @@ impl ReadRate {
         ReadRate { since: now, bytes: 0, waited: Duration::ZERO }
     }
 
-    /// Records that the client has read `bytes`, after a wait of `waited`. Returns whether it is too slow.
+    /// Records that the client has read `bytes`, after a wait of `waited`. Returns whether the client reads too slowly.
     fn is_too_slow(&mut self, now: Instant, bytes: usize, waited: Duration) -> bool {
         self.bytes += bytes as u64;
         self.waited += waited;
@@ -105,7 +106,7 @@ impl ReadRate {
     }
 }
 
-/// The thread that reads the state and passes it to the connection.
+/// The thread that reads the store's snapshot for a backup and passes it to the client's connection.
 struct BackupReader {
     source: SnapshotSource,
     pace: Arc<Pace>,
@@ -114,7 +115,7 @@ struct BackupReader {
 }
 
 impl BackupReader {
-    /// Starts the thread. Returns a stream of the data that it reads.
+    /// Starts the backup thread, and returns a stream of the data that it reads.
     fn start(self, header: &Header) -> Result<BackupStream, Error> {
         let (parts, received) = mpsc::channel(QUEUE_PARTS);
         let (writer, first) = Writer::begin(header);
@@ -167,7 +168,7 @@ impl BackupReader {
     }
 }
 
-/// A backup ended before its last part.
+/// The error for a backup stream that ended before its last part.
 #[derive(Debug, thiserror::Error)]
 #[error("the backup is incomplete")]
 pub(crate) struct IncompleteBackup;

@@ -1,7 +1,8 @@
 //! Authentication and permission checks.
 //!
-//! A caller is authenticated against this node's state when its request arrives. If roles or tokens change before a read takes
-//! its view of the store, the caller is authorized again. For writes, the store does that when it applies the command.
+//! A caller is authenticated against this node's state when its request arrives. If roles or tokens change before a
+//! read takes its view of the store, the caller is authorized again. For writes, the store repeats the authorization
+//! when it applies the command.
 
 use super::access_error::{AccessError, describe, verb};
 use super::connection::ConnectionInfo;
@@ -20,11 +21,11 @@ use balsa_wire::secrets;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-/// The number of initial log entries that set up access control in a cluster bootstrapped with a key. Until they are
-/// applied, permissions are unknown. A cluster that got its key later has more entries by then, because each member was
-/// restarted.
+/// The number of initial log entries that set up access control in a cluster bootstrapped with a cluster key. Until
+/// they are applied, permissions are unknown. A cluster that got its key later already has more entries than this,
+/// because each member was restarted to load the key.
 pub(crate) const FIRST_ENTRIES: u64 = 3;
-/// The most prefixes that an error lists.
+/// Maximum number of key prefixes that a permission error lists.
 const LISTED_MAX: usize = 5;
 
 /// The sender of a request, with its permissions.
@@ -32,9 +33,11 @@ pub(crate) struct Caller {
     /// The authenticated identity, or `None` for an anonymous caller.
     principal: Option<Box<Principal>>,
     rights: Arc<Rights>,
-    /// See [`command::Caller::judged_at`].
+    /// The index of the last log entry that had changed roles or tokens when this caller was authorized. It is logged
+    /// as [`command::Caller::judged_at`].
     authorized_at: u64,
-    /// Set if local access would have made this caller an administrator, but is suspended.
+    /// Set if local access (from the loopback interface) would have made this caller an administrator, but is
+    /// suspended.
     suspension: Option<Suspension>,
     /// Set if service account tokens are accepted, so that errors can tell a Pod how to get one.
     service_accounts: Option<Arc<ServiceAccounts>>,
@@ -46,7 +49,7 @@ struct Principal {
     name: String,
     /// The ID of the access token, or empty if no stored token was used.
     token: String,
-    /// When the credentials expire.
+    /// When the caller's credentials expire.
     expires: Option<Instant>,
     /// The cluster key that makes this principal an administrator, and its label for the audit log.
     cluster_key: Option<(HeldKey, String)>,
@@ -77,7 +80,7 @@ impl Caller {
         }
     }
 
-    /// Authenticates a request. A client certificate counts only if there is no token.
+    /// Authenticates a request. A client certificate is used only if the request has no token.
     pub(super) fn authenticate(
         service: &Service,
         credentials: &Credentials<'_>,
@@ -145,7 +148,7 @@ impl Caller {
         }
     }
 
-    /// Returns whether the token has expired, or the cluster key was deleted.
+    /// Returns whether the caller's token has expired, or the cluster key that authenticated the caller was deleted.
     pub(crate) fn has_expired(&self) -> bool {
         self.principal.as_ref().is_some_and(|principal| {
             principal.expires.is_some_and(|expires| expires <= Instant::now())
@@ -153,7 +156,7 @@ impl Caller {
         })
     }
 
-    /// Returns whether the permissions reflect the roles and tokens as of the log entry `access`.
+    /// Returns whether the caller's permissions reflect the roles and tokens as of the log entry `access`.
     pub(crate) fn is_authorized_at(&self, access: u64) -> bool {
         self.authorized_at == access
     }
@@ -168,7 +171,7 @@ impl Caller {
         self.principal.as_ref().map_or(ANONYMOUS, |principal| &principal.name)
     }
 
-    /// Returns the name for the audit log, which distinguishes administrators.
+    /// Returns the caller's name for the audit log, which distinguishes between administrators.
     pub(crate) fn audit_name(&self) -> String {
         match self.principal.as_ref().and_then(|principal| principal.cluster_key.as_ref()) {
             Some((_, label)) if label != self.name() => format!("{} as {label}", self.name()),
@@ -181,33 +184,33 @@ impl Caller {
         &self.rights
     }
 
-    /// Returns the remaining lifetime of the token.
+    /// Returns the remaining lifetime of the caller's token.
     pub(crate) fn remaining_ms(&self) -> Option<u64> {
         let left = self.principal.as_ref()?.expires?.saturating_duration_since(Instant::now());
         u64::try_from(left.as_millis()).ok()
     }
 
-    /// Checks one permission.
+    /// Checks that the caller has one permission on the given keys.
     pub(crate) fn check(&self, can: Permission, over: Scope<'_>) -> Result<(), AccessError> {
         self.rights.check(can, over).map_err(|missing| self.denied(missing))
     }
 
-    /// Checks the permissions for all steps of a transaction.
+    /// Checks the caller's permissions for all operations of an etcd transaction.
     pub(crate) fn check_steps(&self, steps: &EtcdTxn) -> Result<(), AccessError> {
         self.rights.authorize_etcd_txn(steps).map_err(|missing| self.denied(missing))
     }
 
-    /// Checks the permissions for an operation.
+    /// Checks the caller's permissions for an operation.
     pub(crate) fn check_operation(&self, operation: &Operation) -> Result<(), AccessError> {
         self.rights.authorize(operation).map_err(|missing| self.denied(missing))
     }
 
-    /// Returns whether it already lacked this permission when its request arrived.
+    /// Returns whether the caller already lacked the `missing` permission when its request arrived.
     pub(super) fn lacks(&self, missing: &Forbidden) -> bool {
         missing.is_undisclosed() || self.rights.check(missing.can(), Scope::One(&missing.start)).is_err()
     }
 
-    /// Describes a missing permission.
+    /// Creates the error for a permission that the caller lacks.
     pub(super) fn denied(&self, missing: Forbidden) -> AccessError {
         let (what, missing) = (describe(&missing), Box::new(missing));
         let error = match &self.principal {
@@ -233,7 +236,7 @@ impl Caller {
         }
     }
 
-    /// Lists the prefixes on which the caller has a permission.
+    /// Lists the key prefixes on which the caller has a permission.
     fn describe_permissions(&self, can: Permission) -> String {
         let allows = |rule: &&command::Rule| rule.can.contains(&(can as i32));
         let prefixes: Vec<String> =
@@ -249,7 +252,8 @@ impl Caller {
         }
     }
 
-    /// Returns the caller for a log entry, or `None` if it is anonymous or no role or token has ever existed.
+    /// Returns the caller to record in a log entry, or `None` if the caller is anonymous or no role or token has ever
+    /// existed.
     pub(super) fn for_log(&self) -> Option<command::Caller> {
         let principal = self.principal.as_ref().filter(|_| self.authorized_at != 0)?;
         Some(command::Caller {
@@ -259,8 +263,8 @@ impl Caller {
         })
     }
 
-    /// Prefixes an idempotency key with the caller's name, so that callers cannot collide. No client can send the byte
-    /// 0.
+    /// Prefixes an idempotency key with the caller's name, so that different callers' keys cannot collide. The
+    /// separator is the byte 0, which no client can send.
     pub(super) fn scope_request_id(&self, request: Option<RequestId>) -> Option<RequestId> {
         match (request, &self.principal) {
             (Some(RequestId::Key(mut id)), Some(principal)) => {
@@ -338,7 +342,7 @@ fn authenticate_jwt(service: &Service, secret: &str) -> Result<Principal, Access
     let account = |proven: VerifiedToken| {
         Principal::without_token(&format!("{KUBERNETES}{}", proven.name), expires(&proven))
     };
-    // Try the cache first, because it avoids parsing the token.
+    // Try the cache of verified service account tokens first, because it avoids parsing the token.
     if let Some(proven) = service.service_accounts.as_ref().and_then(|accounts| accounts.remembered(secret)) {
         return Ok(account(proven));
     }

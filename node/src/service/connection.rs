@@ -20,7 +20,7 @@ pub(crate) struct ConnectionInfo {
     pub(crate) is_encrypted: bool,
     /// The cluster key that the client authenticated with, if the client is another node.
     pub(crate) node_key: Option<KeyId>,
-    /// Whether both ends are loopback addresses.
+    /// Whether both ends of the connection are loopback addresses.
     pub(crate) is_local: bool,
     /// The client's address.
     pub(crate) peer_address: Option<SocketAddr>,
@@ -43,8 +43,8 @@ impl ClientStream {
         }
     }
 
-    /// Performs the TLS handshake if the client's `first` byte starts one and this node has a key. Returns `None` if the
-    /// handshake fails or takes longer than `limit`.
+    /// Performs the TLS handshake if the client's `first` byte starts one and this node has a cluster key. Returns
+    /// `None` if the handshake fails or takes longer than `limit`.
     pub(super) async fn open(
         stream: TcpStream,
         first: u8,
@@ -83,7 +83,7 @@ impl ClientStream {
         }
     }
 
-    /// Describes the connection.
+    /// Returns the connection's properties for authentication and audit.
     pub(crate) fn info(&self) -> ConnectionInfo {
         let tcp = self.tcp();
         let ends = [tcp.peer_addr(), tcp.local_addr()];
@@ -107,18 +107,20 @@ impl ClientStream {
     }
 }
 
-/// Returns whether a handshake failed because of the client's certificate. The client only sees its connection close.
+/// Returns whether a TLS handshake failed because of the client's certificate. The client only sees its connection
+/// close.
 fn is_about_certificate(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     matches!(cause, Some(tokio_rustls::rustls::Error::InvalidCertificate(_)))
 }
 
-/// Returns why the operator's certificate was not sent, if the client has rejected the substitute.
+/// Returns why the operator's certificate was not sent, if the client has rejected the fallback certificate that was
+/// sent instead.
 fn fallback_reason(error: &io::Error) -> Option<&str> {
     Some(&error.get_ref()?.downcast_ref::<FallbackRejected>()?.why)
 }
 
-/// Rate-limits warnings that any client can trigger to one per second.
+/// Returns whether a warning that any client can trigger may be logged now. At most one per second is allowed.
 pub(crate) fn may_warn() -> bool {
     static WARNED_AT: AtomicU64 = AtomicU64::new(u64::MAX);
     let second = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();

@@ -1,4 +1,5 @@
-//! The request context: the authenticated caller and the deadline, with the operations that both APIs are built from.
+//! The request context: the authenticated caller and the deadline, with the operations that the HTTP API and the etcd
+//! API are built from.
 
 use super::access_error::AccessError;
 use super::admission::WritePermit;
@@ -19,20 +20,22 @@ use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 use tokio::sync::futures::Notified;
 
-/// How long after the deadline to keep waiting for the engine, which replies by the deadline unless it hangs.
+/// How long after a request's deadline to keep waiting for the engine, which replies by the deadline unless it hangs.
 const GRACE: Duration = Duration::from_secs(1);
-/// For this long after its start, a node delays stale reads until it has heard from a leader, so that they are not too old.
+/// For this long after startup, a node delays stale reads until it has heard from a leader, so that they do not return
+/// very old data.
 const STARTING_TIME: Duration = Duration::from_secs(3);
-/// How long a node tries to catch up before it rejects an anonymous request by the roles that it knows.
+/// How long a node tries to catch up with the cluster before it rejects an anonymous request based on its local copy of
+/// the roles.
 const ANONYMOUS_CATCH_UP: Duration = Duration::from_secs(1);
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Consistency {
-    /// Confirmed by a quorum, using ReadIndex (Raft thesis 6.4).
+    /// A quorum confirms that the read is up to date, using ReadIndex (Raft thesis 6.4).
     #[default]
     Linearizable,
-    /// This node's state, however old.
+    /// The read uses this node's local state, however old.
     Stale,
 }
 
@@ -64,7 +67,7 @@ impl RequestContext {
     pub(crate) async fn authenticate(&mut self, credentials: &Credentials<'_>) -> Result<(), Error> {
         let authenticate = || Caller::authenticate(&self.service, credentials, self.trace.connection);
         self.caller = match authenticate() {
-            // The token may be newer than this node's state.
+            // The token may have been created by a log entry that this node has not applied yet.
             Err(Error::Access(AccessError::UnknownToken(_))) => {
                 // Boxed so that this rare path does not enlarge every request's future.
                 Box::pin(self.confirm_read()).await?;
@@ -87,7 +90,7 @@ impl RequestContext {
         }
     }
 
-    /// Marks the request for the audit log, which is kept if the node has a cluster key.
+    /// Marks the request for the audit log, which is written only if the node has a cluster key.
     pub(crate) fn audit(&self) {
         if self.service.tls.is_some() {
             self.trace.notes().audited_caller = Some(self.caller.audit_name());
@@ -99,12 +102,14 @@ impl RequestContext {
         self.trace.notes().change = Some(change);
     }
 
-    /// Checks a permission. Before it rejects the request, this node catches up: the permission may just have been granted.
+    /// Checks that the caller has a permission. Before rejecting the request, this node catches up with the cluster,
+    /// because the permission may just have been granted.
     pub(crate) async fn authorize(&self, can: Permission, over: Scope<'_>) -> Result<(), Error> {
         self.authorize_if(|caller| caller.check(can, over)).await
     }
 
-    /// Like [`RequestContext::authorize`], with any permission check.
+    /// Authorizes the caller with a custom permission check. Before rejecting the request, this node catches up with
+    /// the cluster, because the permission may just have been granted.
     pub(crate) async fn authorize_if(
         &self,
         may: impl Fn(&Caller) -> Result<(), AccessError>,
@@ -126,7 +131,7 @@ impl RequestContext {
         Ok(self.caller.reauthorized(&self.view()))
     }
 
-    /// Starts another request by the same caller, for the next message of a stream.
+    /// Creates the context of another request by this caller, for the next message of a stream.
     pub(crate) fn next_request(&self) -> RequestContext {
         RequestContext {
             service: Arc::clone(&self.service),
@@ -172,7 +177,8 @@ impl RequestContext {
         self.prepare_read_if(consistency, |caller| caller.check(can, over)).await
     }
 
-    /// Like [`RequestContext::prepare_read`], with any permission check.
+    /// Authorizes a read with a custom permission check, and waits until this node's state satisfies `consistency`. For
+    /// a stale read, returns the maximum age of that state in milliseconds.
     pub(crate) async fn prepare_read_if(
         &self,
         consistency: Consistency,
@@ -231,13 +237,14 @@ impl RequestContext {
         tokio::time::timeout_at(tokio::time::Instant::from_std(deadline), waiting).await.ok()
     }
 
-    /// Returns this node's published state if its roles give the caller this permission. They may have changed since
-    /// the request arrived.
+    /// Returns this node's published state if its roles give the caller this permission. The roles may have changed
+    /// since the request arrived.
     pub(crate) fn view_for(&self, can: Permission, over: Scope<'_>) -> Result<View, Error> {
         self.view_if(|caller| caller.check(can, over))
     }
 
-    /// Like [`RequestContext::view_for`], with any permission check.
+    /// Returns this node's published state if the caller passes the permission check `may` under the roles in that
+    /// state.
     pub(crate) fn view_if(&self, may: impl Fn(&Caller) -> Result<(), AccessError>) -> Result<View, Error> {
         let view = self.service.view();
         if self.caller.is_authorized_at(view.position().access) {
@@ -257,19 +264,21 @@ impl RequestContext {
     async fn allow_stale_read(&self) -> Result<(), Error> {
         let status = self.status();
         if status.cluster.is_none() {
-            return Err(ReadError::Unavailable(Unavailable::NoLeader).into()); // the empty store of a blank node is no cluster's state
+            // A node that is not a member yet has only an empty placeholder store.
+            return Err(ReadError::Unavailable(Unavailable::NoLeader).into());
         }
         if status.phase == Phase::Removed {
-            self.confirm_read().await?; // fails, with an error that names other members
+            self.confirm_read().await?; // on a removed node, this fails with an error that names other members
         }
         let soon = self.service.started + STARTING_TIME;
         if !status.caught_up && Instant::now() < soon {
-            let _ = self.confirm_read_by(soon.min(self.deadline())).await; // otherwise, use the state from the disk
+            // On failure, the stale read uses the state from disk.
+            let _ = self.confirm_read_by(soon.min(self.deadline())).await;
         }
         Ok(())
     }
 
-    /// Like [`RequestContext::confirm_read`], with another deadline.
+    /// Waits until the store is recent enough for a linearizable read that starts now, or fails at `deadline`.
     pub(super) async fn confirm_read_by(&self, deadline: Instant) -> Result<(), Error> {
         let _timer = self.trace.time(Stage::ReadIndex);
         match within_grace(deadline, self.service.handle.confirm_read(deadline)).await {
@@ -279,13 +288,13 @@ impl RequestContext {
         }
     }
 
-    /// Reads one key, on this thread unless the disk is slow.
+    /// Reads one key on the calling thread, or on the blocking pool while the disk is slow.
     pub(crate) async fn read_key(&self, view: &View, key: &str) -> Result<Option<Value>, Error> {
         let _timer = self.trace.time(Stage::Read);
         self.service.reads.get(view, key, self.deadline()).await
     }
 
-    /// Reads a few keys, on this thread unless the disk is slow.
+    /// Reads a few keys on the calling thread, or on the blocking pool while the disk is slow.
     pub(crate) async fn read_small<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
@@ -303,7 +312,7 @@ impl RequestContext {
         self.service.history_reads.read_by(self.deadline(), read).await
     }
 
-    /// Like [`RequestContext::read_large`], for a read at a revision that may have been compacted.
+    /// Reads on the blocking pool at a revision that may have been compacted. The number of such reads is limited.
     pub(crate) async fn read_history<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> Result<T, HistoryError> + Send + 'static,
@@ -316,7 +325,8 @@ impl RequestContext {
         self.service.admission.admit(bytes).map_err(Error::WritesOverloaded)
     }
 
-    /// Proposes a command. Returns the result of applying it, and whether that was recorded earlier.
+    /// Proposes a command. Returns the result of applying it, and whether that result was replayed from an earlier,
+    /// identical request.
     pub(crate) async fn write(
         &self,
         request: Option<RequestId>,
@@ -341,11 +351,13 @@ impl RequestContext {
                 answer => return Ok((answer, reply.replayed)),
             };
             match &command.operation {
-                // This node did not know yet that there are roles, so the command did not name its caller.
+                // The store rejected the command because it names no caller: this node did not know yet that the
+                // cluster has roles.
                 _ if self.caller.is_authorized_at(0) => {
                     return Err(ReadError::Unavailable(Unavailable::NoLeader).into());
                 }
-                // Below `EFFECTS_LEVEL`, the store requires `write` if any role or token has changed since the check.
+                // Below `EFFECTS_LEVEL`, the store requires the `write` permission for a lease grant if any role or
+                // token has changed since the grant was authorized. Authorize it again and retry.
                 Some(grant) if is_grant && Instant::now() < self.deadline() => {
                     command.caller = Box::pin(self.authorize_effects(grant)).await?;
                 }
@@ -385,8 +397,8 @@ impl RequestContext {
             && self.view().position().level() < EFFECTS_LEVEL
     }
 
-    /// Authorizes an operation and its indirect effects by the committed state, and raises the feature level if only the store
-    /// can do that reliably. Returns the caller for the log entry.
+    /// Authorizes an operation and its indirect effects against the committed state, and raises the feature level if
+    /// only the store can authorize them reliably. Returns the caller for the log entry.
     async fn authorize_effects(&self, operation: &Operation) -> Result<Option<command::Caller>, Error> {
         self.confirm_read().await?;
         let view = self.view();
@@ -403,7 +415,8 @@ impl RequestContext {
                 {
                     return Err(error.into());
                 }
-                // Older builds accept these operations, so they must keep working during an upgrade or while a member is down.
+                // Proceed without raising the feature level. Older builds accept the operation, so it must keep working
+                // during an upgrade or while a member is down.
                 Err(error) => {
                     static WARNED: Once = Once::new();
                     WARNED.call_once(|| {
@@ -417,7 +430,7 @@ impl RequestContext {
 
     /// Changes the membership or the leader.
     pub(crate) async fn admin(&self, request: AdminRequest) -> Result<AdminReply, Error> {
-        // The store does not authorize these changes again, so the roles must be up to date.
+        // The store does not authorize membership or leader changes again, so this node's roles must be up to date.
         if self.service.tls.is_some() && !self.caller.is_builtin_admin() {
             self.authorize(Permission::Admin, ALL).await?;
             self.confirm_read().await?;

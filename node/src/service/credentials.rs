@@ -14,15 +14,15 @@ pub(crate) struct Credentials<'a> {
     pub(crate) host: Option<&'a [u8]>,
 }
 
-/// A token, or something else in its place.
+/// The contents of a request's `Authorization` header.
 pub(crate) enum Authorization<'a> {
     Secret(Cow<'a, str>),
-    /// Malformed, or in a scheme that Balsa does not use.
+    /// The header is malformed, or uses an authentication scheme that Balsa does not support.
     Unsupported,
 }
 
 impl Credentials<'_> {
-    /// Reads the standard `Authorization` and `Host` headers, which both APIs accept.
+    /// Reads the standard `Authorization` and `Host` headers, which the HTTP API and the etcd API both accept.
     pub(crate) fn from_headers(headers: &HeaderMap) -> Credentials<'_> {
         let parse = |value| secret_in(value).map_or(Authorization::Unsupported, Authorization::Secret);
         Credentials {

@@ -15,9 +15,9 @@ pub(crate) enum Error {
     /// The key is empty.
     #[error("the key is empty; a key has 1 to {limit_bytes} bytes{hint}")]
     KeyEmpty {
-        /// The limit.
+        /// The maximum length of a key, in bytes.
         limit_bytes: usize,
-        /// A suggestion that is appended to the message.
+        /// A suggestion that is appended to the error message.
         hint: &'static str,
     },
     /// The key is too long.
@@ -25,10 +25,10 @@ pub(crate) enum Error {
     KeyTooLong {
         /// The key's length, in bytes.
         bytes: usize,
-        /// The limit.
+        /// The maximum length of a key, in bytes.
         limit_bytes: usize,
     },
-    /// The request comes from another web page.
+    /// The request comes from a web page of another origin.
     #[error(transparent)]
     Origin(#[from] OriginError),
     /// Authentication or authorization failed.
@@ -39,7 +39,7 @@ pub(crate) enum Error {
         "roles and tokens need a cluster key, and not all nodes have one; docs/operating/security.md explains how to add it"
     )]
     ClusterKeyRequired,
-    /// The settings declare this role.
+    /// The role cannot be changed through the API, because the node's settings declare it.
     #[error(
         "this role is declared in the nodes' settings (`roles`), and the leader would undo any change; edit that setting instead"
     )]
@@ -64,16 +64,16 @@ pub(crate) enum Error {
     /// Too many reads wait for the disk.
     #[error("this node is busy with other reads, which wait for its disk; try again")]
     ReadsOverloaded,
-    /// Too many backups.
+    /// The node has reached its limit of concurrent backups.
     #[error("this node has reached its limit of concurrent backups; try again later, or use another node")]
     TooManyBackups,
     /// The store did not flush its state in time for a backup.
     #[error("the store did not write its state to disk in time for the backup; try again")]
     BackupTimeout,
-    /// The condition did not hold.
+    /// The precondition of a conditional write did not hold.
     #[error("{}", describe_current(*current_revision))]
     PreconditionFailed {
-        /// The key's revision; 0: it does not exist.
+        /// The key's current revision, or 0 if the key does not exist.
         current_revision: u64,
         /// Set if this is the recorded result of an earlier, identical request.
         replayed: bool,
@@ -81,9 +81,9 @@ pub(crate) enum Error {
     /// A part of a transaction is invalid.
     #[error("{path}: {why}")]
     Txn {
-        /// The part, as a path into the request.
+        /// The invalid part of the transaction, as a path into the request.
         path: String,
-        /// The reason why the part is invalid.
+        /// The reason why the transaction is invalid at `path`.
         why: String,
     },
     /// There is no such lease.
@@ -93,25 +93,25 @@ pub(crate) enum Error {
     NoLease {
         /// The lease ID.
         lease: u64,
-        /// In a transaction: the part that names the lease.
+        /// In a transaction, the path of the request field that names the lease.
         path: Option<String>,
     },
     /// Another client holds the lock.
     #[error("the lock is held{advice}")]
     LockBusy {
-        /// Advice on waiting, which is appended to the message.
+        /// Advice on waiting for the lock, which is appended to the error message.
         advice: &'static str,
     },
     /// The request's entry in the lock's queue is gone.
     #[error("{}", describe_lost(*replayed))]
     LockLost {
-        /// An earlier attempt of the same request created the entry.
+        /// Whether an earlier attempt of the same request created the lock queue entry.
         replayed: bool,
     },
-    /// A table of the cluster is full.
+    /// The cluster has reached its limit on a resource, such as leases, roles or tokens.
     #[error("the cluster has reached its limit of {what}")]
     TableFull {
-        /// The kind of entries in the table.
+        /// The kind of resource whose limit was reached.
         what: &'static str,
     },
     /// The session has expired, or no longer remembers this request.
@@ -123,7 +123,7 @@ pub(crate) enum Error {
     /// The idempotency key or session number belongs to another request.
     #[error("this Idempotency-Key or session number was already used for a different request")]
     RequestMismatch,
-    /// There is no space for another recorded reply.
+    /// The table of stored replies to idempotent requests is full.
     #[error("the table of recorded replies is full; try again when replies have expired")]
     ReplyTableFull,
     /// The node has reached its limit of writes in flight.
@@ -143,7 +143,7 @@ pub(crate) enum Error {
     /// The engine did not change the membership or the leader.
     #[error(transparent)]
     Admin(#[from] AdminError),
-    /// The engine did not reply, even after the deadline.
+    /// The engine did not reply, even within a grace period after the request's deadline.
     #[error("the node did not respond in time")]
     EngineTimeout,
     /// The node has reached its limit of client connections.
@@ -175,7 +175,8 @@ pub(crate) struct ErrorReport {
 }
 
 impl Error {
-    /// Converts the result of a command that the store rejected. `replayed` is set if it is a recorded result.
+    /// Converts the result of a command that the store rejected to an error. `replayed` is set if the result was
+    /// recorded for an earlier, identical request.
     pub(crate) fn from_reply(applied: CommandResult, replayed: bool) -> Error {
         match applied {
             CommandResult::PreconditionFailed(command::PreconditionFailed { current_revision }) => {
@@ -185,7 +186,8 @@ impl Error {
             CommandResult::RequestMismatch(_) => Error::RequestMismatch,
             CommandResult::ReplyTableFull(_) => Error::ReplyTableFull,
             CommandResult::TxnRejected(command::TxnRejected { path, why }) => Error::Txn { path, why },
-            CommandResult::Forbidden(missing) => AccessError::revoked("", missing).into(), // see `RequestContext::write`
+            // Only a fallback: `RequestContext::write` handles this with the caller's name.
+            CommandResult::Forbidden(missing) => AccessError::revoked("", missing).into(),
             CommandResult::NoLease(command::NoLease { lease, path }) => {
                 Error::NoLease { lease, path: (!path.is_empty()).then_some(path) }
             }

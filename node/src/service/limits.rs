@@ -12,17 +12,17 @@ pub struct Limits {
     pub key_bytes: usize,
     /// The largest value, in bytes.
     pub value_bytes: usize,
-    /// The most writes in flight on this node; further ones get a 503.
+    /// Maximum number of writes in flight on this node; further writes get a 503.
     pub writes_in_flight: usize,
-    /// The most bytes in the bodies of writes in flight on this node; further writes get a 503.
+    /// Maximum total size of the bodies of writes in flight on this node, in bytes; further writes get a 503.
     pub write_bytes_in_flight: usize,
-    /// The time limit from the end of a request's head to its response.
+    /// The time limit from the end of a request's headers to its response.
     pub request_timeout: Duration,
     /// A request that takes at least this long is logged, and its response has a `Server-Timing` header.
     pub slow_request: Duration,
-    /// The total rate of all backups, in bytes per second.
+    /// The rate limit for all backups together, in bytes per second.
     pub backup_bytes_per_second: u64,
-    /// The most bytes of large responses in memory that clients have not read yet; further reads get a 503.
+    /// Maximum total size of the large responses that clients have not read yet, in bytes; further reads get a 503.
     pub response_bytes: usize,
     /// How many revisions of history automatic compaction keeps.
     pub history_revisions: u64,
@@ -50,9 +50,11 @@ impl Default for Limits {
 /// Limits on connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionLimits {
-    /// The most open connections on all client ports together. Further ones get an error and are closed.
+    /// Maximum number of open connections on all client ports together. Further connections get an error and are
+    /// closed.
     pub connections: usize,
-    /// The time limit from a request's first byte to the end of its head. It is enforced after up to 1.5 times as long.
+    /// The time limit from a request's first byte to the end of its headers. Enforcing it may take up to 1.5 times as
+    /// long.
     pub head_timeout: Duration,
     /// How long a connection may stay open without a request.
     pub idle_timeout: Duration,
@@ -76,8 +78,8 @@ impl Default for ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    /// Raises the limit of open files as far as allowed, and lowers the number of connections to fit it. Some files are
-    /// reserved, because log, store and peers need them, and a node that cannot open a file ends.
+    /// Raises the process's limit of open files as far as allowed, and lowers the connection limit to fit it. Some file
+    /// descriptors are reserved for the log, the store and peers, because a node that cannot open a file exits.
     pub fn within_open_files(self) -> ConnectionLimits {
         let files = balsa_background::raise_open_files_limit();
         let Some(files) = files.and_then(|files| usize::try_from(files).ok()) else { return self };

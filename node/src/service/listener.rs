@@ -18,19 +18,20 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
-/// How long the last response on a connection may take.
+/// Time limit for sending the last response before a connection closes.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for the first bytes of an excess connection, which may be a liveness probe.
+/// How long to wait for the first bytes of a connection over the connection limit, which may be a liveness probe.
 const REJECT_READ_TIMEOUT: Duration = Duration::from_millis(250);
-/// The most excess connections on a port that get an error at the same time. Others are closed without a response.
+/// Maximum number of connections over the connection limit that one port sends an error to at the same time. Further
+/// connections are closed without a response.
 const REJECTIONS_MAX: usize = 512;
-/// How long to wait before accepting again when the system is out of file descriptors or memory.
+/// How long to wait before accepting connections again when the system is out of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Spawns the task of a connection.
 pub type Spawn = Arc<dyn Fn(Pin<Box<dyn Future<Output = ()> + Send>>) + Send + Sync>;
 
-/// The protocol on a client port.
+/// The protocol handler for the connections of a client port.
 pub(crate) trait ConnectionHandler: Send + Sync + 'static {
     /// The application protocols that TLS offers (ALPN).
     const PROTOCOLS: Protocols;
@@ -38,8 +39,9 @@ pub(crate) trait ConnectionHandler: Send + Sync + 'static {
     /// Serves requests until the connection ends.
     fn serve(&self, connection: Connection) -> impl Future<Output = ()> + Send;
 
-    /// Tells the client of an excess connection to try another node. Liveness probes must still succeed: otherwise a busy node
-    /// would be restarted, and its clients would overload the next one. `read_timeout` is how long to wait for the request.
+    /// Tells a client that is over the connection limit to try another node. Liveness probes must still succeed:
+    /// otherwise a busy node would be restarted, and its clients would overload the next node. `read_timeout` is how
+    /// long to wait for the request.
     fn reject(&self, stream: ClientStream, read_timeout: Duration) -> impl Future<Output = ()> + Send;
 }
 
@@ -96,12 +98,12 @@ pub(crate) async fn listen(
 struct Listener<H> {
     service: Arc<Service>,
     handler: H,
-    /// Has one permit for each excess connection that may get a response.
+    /// A semaphore that limits how many connections over the connection limit get an error response at once.
     rejections: Arc<Semaphore>,
 }
 
 impl<H: ConnectionHandler> Listener<H> {
-    /// Spawns a task for each connection. Cancel-safe.
+    /// Accepts connections and spawns a task for each. Cancel-safe.
     async fn accept(
         self: &Arc<Self>,
         socket: &TcpListener,
@@ -164,7 +166,7 @@ impl<H: ConnectionHandler> Listener<H> {
     }
 
     async fn open(&self, stream: TcpStream, first: u8, limit: Duration) -> Option<ClientStream> {
-        // Responses are written whole, so Nagle's algorithm would only delay them. A failure is harmless.
+        // Responses are written whole, so Nagle's algorithm would only delay them. Failing to disable it is harmless.
         let _ = stream.set_nodelay(true);
         ClientStream::open(stream, first, self.service.tls.as_ref(), H::PROTOCOLS, limit).await
     }

@@ -12,19 +12,21 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long the result of a scan of the socket tables is reused.
+/// How long the result of a scan of the kernel's socket tables is reused.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
-/// The state of a listening socket.
+/// The state code of a listening socket in the kernel's socket tables.
 const LISTENS: &str = "0A";
-/// Where Linux has its tables of sockets. `/proc/net` is missing under systemd's `ProcSubset=pid`.
+/// The directory of Linux's socket tables. `/proc/net` is missing under systemd's `ProcSubset=pid`.
 const TABLES: &str = "/proc/self/net";
-/// About one row. The kernel searches its connections for as many rows as are requested.
+/// The read size for a socket table, about one row. It is small because the kernel searches its connections for as many
+/// rows as are requested.
 const READ_BYTES: usize = 256;
 
-/// Decides whether local callers are administrators.
+/// Decides whether callers on the loopback interface are administrators.
 #[derive(Debug)]
 pub struct LocalAccess {
-    /// The inodes of the sockets on which this node listens. Another program may have the same ports at another address.
+    /// The inodes of the sockets on which this node listens. Ports would not identify them, because another program may
+    /// use the same ports at another address.
     own: Vec<u64>,
     last_scan: Mutex<Scan>,
 }
@@ -52,12 +54,12 @@ pub(super) enum Suspension {
 }
 
 impl LocalAccess {
-    /// Creates the check for a node that listens on these sockets.
+    /// Creates the local access check for a node that listens on these sockets.
     pub fn new(listeners: impl IntoIterator<Item = impl AsFd>) -> LocalAccess {
         let own: Vec<u64> = listeners.into_iter().flat_map(rustix::fs::fstat).map(|it| it.st_ino).collect();
         let last_scan = Mutex::new(Scan { expires: Instant::now(), suspension: None });
         let access = LocalAccess { own, last_scan };
-        access.suspension(); // logs a suspension at startup
+        access.suspension(); // logs at startup if local access is suspended
         access
     }
 
@@ -69,7 +71,8 @@ impl LocalAccess {
         self.suspension().map_or(Ok(true), Err)
     }
 
-    /// Scans the socket tables if the last scan has expired, and logs each change.
+    /// Returns why local access is suspended, if it is. Rescans the socket tables if the last scan has expired, and
+    /// logs each change.
     fn suspension(&self) -> Option<Suspension> {
         let mut scan = self.last_scan.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
@@ -93,7 +96,8 @@ impl LocalAccess {
 fn foreign_listener(tables: &Path, own: &[u64]) -> io::Result<Option<u16>> {
     for name in ["tcp", "tcp6"] {
         let table = match File::open(tables.join(name)) {
-            Err(error) if name == "tcp6" && error.kind() == ErrorKind::NotFound => break, // a kernel without IPv6
+            // A kernel without IPv6 has no `tcp6` table.
+            Err(error) if name == "tcp6" && error.kind() == ErrorKind::NotFound => break,
             table => BufReader::with_capacity(READ_BYTES, table?),
         };
         for row in table.lines().skip(1) {
@@ -103,7 +107,7 @@ fn foreign_listener(tables: &Path, own: &[u64]) -> io::Result<Option<u16>> {
                 return Err(ErrorKind::InvalidData.into());
             };
             if state != LISTENS {
-                break; // listeners come first, and thousands of connections may follow
+                break; // the table lists listening sockets first, and thousands of connections may follow
             }
             let is_own = inode.parse().is_ok_and(|inode| own.contains(&inode));
             let (address, port) = local.split_once(':').ok_or(ErrorKind::InvalidData)?;
@@ -115,7 +119,8 @@ fn foreign_listener(tables: &Path, own: &[u64]) -> io::Result<Option<u16>> {
     Ok(None)
 }
 
-/// Whether an address in such a table is one of the machine itself. Each group of four bytes is reversed.
+/// Returns whether an address from a kernel socket table is a loopback address. The table reverses each group of four
+/// bytes.
 fn is_loopback(address: &str) -> bool {
     let is_v4 = |address: &str| address.len() == 8 && address.ends_with("7F");
     address == "00000000000000000000000001000000"
@@ -135,7 +140,7 @@ mod tests {
         )
     }
 
-    /// Scans a directory that contains only this table.
+    /// Scans a directory that contains only one socket table, with the given name and rows.
     fn found(name: &str, rows: &str) -> Result<Option<u16>, ErrorKind> {
         let tables = tempfile::tempdir().unwrap();
         std::fs::write(tables.path().join(name), format!("  sl  local_address rem_address st\n{rows}"))

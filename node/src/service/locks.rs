@@ -16,34 +16,36 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The tolerated difference between this node's clock and cluster time. An entry that disappears this close to the end
-/// of its waiting time counts as timed out.
+/// The tolerated difference between this node's clock and cluster time. A lock queue entry that disappears this close
+/// to the end of its waiting time counts as timed out.
 const CLOCK_SKEW: Duration = Duration::from_secs(1);
-/// How often a waiting request checks that its node still has contact with the cluster. If not, it fails one request timeout
-/// later.
+/// How often a request that waits for a lock checks that its node still has contact with the cluster. Without contact,
+/// the request fails one request timeout later.
 const CONTACT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The waiting time is over, but this node has not seen the entry end.
+/// The error message for when the wait for a lock is over, but this node has not seen the queue entry expire.
 const WAIT_EXPIRED: &str = "the wait for the lock timed out, but this node cannot confirm that the request \
                           left the queue: its entry will expire, but may hold the lock until then";
-/// The state of the entry could not be confirmed.
+/// The error message for when the state of a lock queue entry could not be confirmed.
 const UNCONFIRMED: &str =
     "the request joined the lock's queue, but this node could not confirm whether it acquired the lock";
-/// The client has disconnected. It can read this message if it has only half-closed the connection.
+/// The error message for a client that disconnected while waiting for a lock. The client can still read it if it has
+/// only half-closed the connection.
 const DISCONNECTED: &str = "the client closed its side of the connection while it waited for the lock, so the request leaves the queue";
-/// The node is stopping, and the request cannot be resumed.
+/// The error message for when the node is stopping, and the lock request cannot be resumed.
 const STOPPING_RELEASED: &str = "this node is stopping, and removes the request from the lock's queue; send the request again to another \
                               node";
-/// The node is stopping, and the request can be resumed on another node.
+/// The error message for when the node is stopping, and the lock request can be resumed on another node.
 const STOPPING_KEPT: &str = "this node is stopping; the request stays in the lock's queue: send the request again to another node \
                           to keep waiting";
-/// How long this node tries to release an entry, since the cluster may have no leader for a while. After that, the
-/// entry expires with its waiting time or its lease.
+/// How long this node tries to release a lock queue entry, since the cluster may have no leader for a while. If the
+/// release never succeeds, the entry expires with its waiting time or its lease.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause after an attempt that failed.
+/// Delay before retrying a failed release of a lock queue entry.
 const RELEASE_BACKOFF: Duration = Duration::from_millis(500);
-/// How long a failing request waits for the release, so that a stopping node can finish it.
+/// How long a failing lock request waits for the release of its queue entry, so that a stopping node can finish the
+/// release.
 const RELEASE_WAIT: Duration = Duration::from_secs(1);
-/// Detects that the client of a waiting request has disconnected.
+/// Detects that a client has disconnected while waiting for a lock.
 pub(crate) trait Disconnect: Sync {
     /// Resolves when the client disconnects.
     fn disconnected(&self) -> impl Future<Output = ()> + Send;
@@ -58,11 +60,11 @@ pub(crate) struct LockWaiter<'a> {
     pub(crate) name: Bytes,
     /// The store's reply to the acquire command.
     pub(crate) entry: &'a LockQueued,
-    /// How long the client is willing to wait.
+    /// How long the client is willing to wait for the lock.
     pub(crate) wait: Duration,
-    /// Whether the request has a request ID, so that a retry finds the same entry.
+    /// Whether the request has a request ID, so that a retry finds the same lock queue entry.
     pub(crate) is_resumable: bool,
-    /// Whether an earlier attempt created the entry.
+    /// Whether an earlier attempt of the request created the lock queue entry.
     pub(crate) replayed: bool,
 }
 
@@ -72,7 +74,7 @@ impl LockWaiter<'_> {
         let context = self.context;
         let is_queued = self.entry.ahead > 0;
         if self.replayed {
-            // After this, the node's state shows whether the entry still exists.
+            // After a ReadIndex, this node's state shows whether the earlier attempt's lock queue entry still exists.
             context.confirm_read().await.map_err(|_| WriteError::Unknown { why: UNCONFIRMED })?;
         }
         // A client that half-closes right after sending still wants its response, so a disconnect counts only after a delay.
@@ -90,9 +92,9 @@ impl LockWaiter<'_> {
         Ok(())
     }
 
-    /// Waits until the entry is first. Releases it if this node cannot wait any longer or the client disconnects, even if it has
-    /// just become first. Once the response is sent, only the lease ends the lock, because a broken connection does not show
-    /// whether the client has read the response.
+    /// Waits until the request's entry is first in the lock's queue. Releases the entry if this node cannot wait any
+    /// longer or the client disconnects, even if the entry has just become first. Once the response is sent, only the
+    /// lease ends the lock, because a broken connection does not show whether the client has read the response.
     async fn wait_while_connected(&self, client: &impl Disconnect) -> Result<(), Error> {
         let disconnected = || Err(WriteError::Unknown { why: DISCONNECTED }.into());
         let result = tokio::select! {
@@ -105,14 +107,15 @@ impl LockWaiter<'_> {
             result => result,
         };
         if !matches!(result, Ok(()) | Err(Error::LockLost { .. } | Error::LockBusy { .. })) {
-            // The release runs in its own task, because this request may be dropped with its connection.
+            // Release the lock queue entry in a separate task, because this request may be dropped with its connection.
             let releasing = tokio::spawn(self.release_as(self.context.caller.for_log()));
             let _ = tokio::time::timeout(RELEASE_WAIT, releasing).await;
         }
         result
     }
 
-    /// Waits until the entry is first, without changing anything. `if_stopping` is the error message if this node stops first.
+    /// Waits until the request's entry is first in the lock's queue, without changing anything. `if_stopping` is the
+    /// error message if this node stops first.
     async fn wait_until_first(&self, if_stopping: &'static str) -> Result<(), Error> {
         let (context, token) = (self.context, self.entry.token);
         let started = context.trace.started;
@@ -126,7 +129,7 @@ impl LockWaiter<'_> {
         };
         let check = |view: View| match view.lock_standing(&self.name, token) {
             LockStatus::Held => Some(Ok(())),
-            // Without this condition, the entry might not have been applied here yet.
+            // A missing lock queue entry counts as gone only once this node has applied the log entry that created it.
             LockStatus::Gone if view.applied_index() >= token => Some(Err(gone())),
             LockStatus::Waits | LockStatus::Gone => {
                 context.service.is_stopping().then_some(Err(WriteError::Unknown { why: if_stopping }.into()))
@@ -144,14 +147,15 @@ impl LockWaiter<'_> {
             if next_check >= deadline {
                 return Err(WriteError::Unknown { why: WAIT_EXPIRED }.into());
             }
-            // On a partitioned node, the request might hold the lock and still wait.
+            // Check contact with the cluster: on a partitioned node, the request would keep waiting although it may
+            // already hold the lock.
             let contact = context.confirm_read_by(Instant::now() + request_timeout);
             contact.await.map_err(|_| WriteError::Unknown { why: UNCONFIRMED })?;
         }
     }
 
-    /// Releases a lock that was granted to a waiter whose access token is no longer valid, and returns whether it did. The store
-    /// skips such a waiter, unless it was queued while the feature level could not be raised.
+    /// Releases a lock that was granted to a lock waiter whose access token is no longer valid, and returns whether it
+    /// did. The store skips such a waiter, unless it was queued while the feature level could not be raised.
     fn release_if_revoked(&self) -> bool {
         let caller = &self.context.caller;
         let has_token = caller.for_log().is_some_and(|caller| !caller.token.is_empty());
@@ -174,7 +178,8 @@ impl LockWaiter<'_> {
     }
 }
 
-/// Removes a queue entry, or releases the lock if the entry holds it by now. The command is idempotent, so it is retried.
+/// Removes a lock queue entry, or releases the lock if the entry holds it by now. The command is idempotent, so it is
+/// retried on failure.
 async fn release(service: Arc<Service>, command: Command) {
     let deadline = Instant::now() + RELEASE_TIMEOUT;
     loop {

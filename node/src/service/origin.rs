@@ -12,41 +12,42 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const SEC_FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
 
-/// Why a request was rejected.
+/// The reason why a request from a web page was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum OriginError {
-    /// `Origin` is not this server.
+    /// The `Origin` header names a different server.
     #[error(
         "the request comes from the web page origin `{origin}`; pages of other websites may not use this API"
     )]
     Foreign {
-        /// The header's value.
+        /// The value of the `Origin` header.
         origin: String,
     },
-    /// `Sec-Fetch-Site` is `cross-site`.
+    /// The `Sec-Fetch-Site` header is `cross-site`.
     #[error(
         "the request comes from a web page of another site; pages of other websites may not use this API"
     )]
     CrossSite,
-    /// A page on another port or subdomain loads the response as a script, image or frame.
+    /// A web page on another port or subdomain loads the response as a script, image or frame.
     #[error(
         "the request comes from a web page on another port or subdomain; such pages may not use this API"
     )]
     SameSite,
-    /// The host name may belong to the page.
+    /// The requesting web page may control the name in the `Host` header (DNS rebinding).
     #[error(
         "web pages may use this API only through an IP address or localhost, not as `{host}`, since any page can make its own host \
          name point here; --console-hosts allows a name"
     )]
     UntrustedHost {
-        /// The header's value.
+        /// The value of the `Host` header.
         host: String,
     },
 }
 
-/// Rejects requests from pages of other origins, and from pages that reach this server by a host name that is not in `hosts`.
+/// Rejects requests from web pages of other origins, and from web pages that reach this server by a host name that is
+/// not in `hosts`.
 pub(super) fn check(headers: &HeaderMap, hosts: &[String]) -> Result<(), OriginError> {
-    // Programs send few headers, so a scan is faster than two lookups.
+    // Clients other than browsers send few headers, so scanning them is faster than two lookups.
     if !headers.keys().any(|name| name == ORIGIN || name == SEC_FETCH_SITE) {
         return Ok(());
     }
@@ -63,7 +64,8 @@ pub(super) fn check(headers: &HeaderMap, hosts: &[String]) -> Result<(), OriginE
             return Err(OriginError::Foreign { origin });
         }
     }
-    // Scripts and images are loaded without `Origin`. Following a link reveals nothing to the page that has the link.
+    // Browsers load scripts and images without an `Origin` header. Following a link is allowed, because it reveals
+    // nothing to the web page that has the link.
     if site_is(b"same-site") && headers.get(SEC_FETCH_DEST).is_none_or(|dest| dest != "document") {
         return Err(OriginError::SameSite);
     }
@@ -75,13 +77,13 @@ pub(super) fn check(headers: &HeaderMap, hosts: &[String]) -> Result<(), OriginE
     Ok(())
 }
 
-/// The name in `host`, without its port.
+/// Returns the name in `host`, without its port.
 fn name_in(host: &[u8]) -> &str {
     let host = std::str::from_utf8(host).unwrap_or_default();
     host.rsplit_once(':').map_or(host, |(name, _)| name)
 }
 
-/// Whether `host` is an IP address or `localhost`, with or without a port.
+/// Returns whether `host` is an IP address or `localhost`, with or without a port.
 pub(super) fn is_ip_or_localhost(host: &[u8]) -> bool {
     let Ok(host) = std::str::from_utf8(host) else { return false };
     if let Some((address, _)) = host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
@@ -91,7 +93,7 @@ pub(super) fn is_ip_or_localhost(host: &[u8]) -> bool {
     name.parse::<Ipv4Addr>().is_ok() || name.eq_ignore_ascii_case("localhost")
 }
 
-/// Whether `origin` is the server in `host`. The scheme may differ, because a proxy may terminate TLS.
+/// Returns whether `origin` names the same server as `host`. The scheme may differ, because a proxy may terminate TLS.
 fn is_own(origin: &[u8], host: &[u8]) -> bool {
     let lower = origin.to_ascii_lowercase();
     let (authority, default_port) = if let Some(authority) = lower.strip_prefix(b"http://") {
@@ -99,7 +101,7 @@ fn is_own(origin: &[u8], host: &[u8]) -> bool {
     } else if let Some(authority) = lower.strip_prefix(b"https://") {
         (authority, &b":443"[..])
     } else {
-        return false; // `null`, files, extensions
+        return false; // not an HTTP origin: `null`, a local file or a browser extension
     };
     let host = host.to_ascii_lowercase();
     let bare = |authority: &[u8]| authority.strip_suffix(default_port).unwrap_or(authority).to_vec();
@@ -154,7 +156,7 @@ mod tests {
             &[("host", "localhost"), ("origin", "http://localhost"), ("sec-fetch-site", "cross-site")],
             &[("host", "localhost:3000"), ("sec-fetch-site", "same-site"), ("sec-fetch-dest", "script")],
             &[("host", "localhost:3000"), ("sec-fetch-site", "same-site"), ("sec-fetch-dest", "image")],
-            // The page's own host name points here.
+            // DNS rebinding: the web page's own host name points to this node.
             &[("host", "evil.example:3000"), ("origin", "http://evil.example:3000")],
             &[("host", "evil.example:3000"), ("sec-fetch-site", "same-origin")],
             &[("host", "localhost.evil.example"), ("origin", "http://localhost.evil.example")],

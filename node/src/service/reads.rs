@@ -1,11 +1,13 @@
-//! Chooses the thread for reading values: the one that serves the connection while the disk is fast, and another one when it
-//! is slow.
+//! Chooses the thread for reading values: the connection's own thread while the disk is fast, and the blocking pool
+//! while it is slow.
 //!
-//! Offloading a read costs more than the read itself, which usually finds its rows in memory. But a stalled disk must
-//! not block other tasks on the same thread, which may include the engine (hazard 45). So once reads have waited for
-//! more than a fifth of a window, all reads move to the blocking pool for a while. History reads always run there.
+//! Offloading a read to the blocking pool costs more than the read itself, which usually finds its rows in memory. But
+//! a stalled disk must not block other tasks on the connection's thread, which may include the engine (hazard 45). So
+//! once reads have waited for the disk for more than a fifth of a measurement window, all reads move to the blocking
+//! pool for a while. History reads always run there.
 //!
-//! A read is also slow when the CPU is contended. Offloading would make that worse, so only waits for the disk count.
+//! A read is also slow when the CPU is contended. Offloading would make the contention worse, so only waits for the
+//! disk count.
 
 use super::error::Error;
 use crate::shell::BLOCKING_THREADS_MAX;
@@ -17,40 +19,41 @@ use std::time::{Duration, Instant};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinError;
 
-/// The time over which waits are added up.
+/// The measurement window over which the disk waits of reads are added up.
 const WINDOW: Duration = Duration::from_millis(100);
-/// How long reads may wait in a window.
+/// How long reads may wait for the disk in one measurement window before they are offloaded to the blocking pool.
 const WAITED_MAX: Duration = Duration::from_millis(20);
-/// A read that takes no longer than this has not waited for the disk.
+/// A read that takes no longer than this is assumed not to have waited for the disk.
 const QUICK: Duration = Duration::from_micros(500);
-/// How long reads are offloaded.
+/// How long reads stay offloaded to the blocking pool after the disk was slow.
 const OFFLOAD_TIME: Duration = Duration::from_secs(10);
-/// How long after a slow read each read is probed for disk waits, which takes a microsecond. This is longer than
-/// [`OFFLOAD_TIME`], so that a disk that stalls repeatedly is recognised at its next stall.
+/// For this long after a slow read, every read is probed for disk waits, which takes a microsecond. The period is
+/// longer than [`OFFLOAD_TIME`], so that a disk that stalls repeatedly is recognised at its next stall.
 const PROBE_TIME: Duration = Duration::from_secs(60);
-/// The most concurrent offloaded reads.
+/// Maximum number of concurrent reads that are offloaded to the blocking pool.
 const OFFLOADED_READS_MAX: usize = 16;
-/// The most concurrent reads of history: each may block a thread that waits for the disk.
+/// Maximum number of concurrent history reads. Each may block a thread while it waits for the disk.
 pub(super) const HISTORY_READS_MAX: usize = 8;
-/// The most concurrent history reads of watchers that are catching up.
+/// Maximum number of concurrent history reads for watchers that are catching up.
 pub(super) const WATCHER_READS_MAX: usize = 4;
-/// The threads that the disk probe and two snapshot streams need.
+/// Number of blocking pool threads reserved for the disk probe and two snapshot streams.
 const OTHER_BLOCKING_THREADS: usize = 3;
 const _: () = assert!(
     OFFLOADED_READS_MAX + HISTORY_READS_MAX + WATCHER_READS_MAX + OTHER_BLOCKING_THREADS
         < BLOCKING_THREADS_MAX
 );
 
-/// How long recent reads have waited. Threads update this without synchronisation; a lost update is harmless.
+/// Tracks how long recent reads have waited for the disk. Threads update it without synchronisation; a lost update is
+/// harmless.
 pub(super) struct Reads {
     epoch: Instant,
-    /// The number of the current window.
+    /// The sequence number of the current measurement window.
     window: AtomicU64,
-    /// How long reads have waited in it, in µs.
+    /// How long reads have waited for the disk in the current measurement window, in µs.
     waited_us: AtomicU64,
     /// Until when reads are probed for disk waits, in µs since `epoch`.
     probe_until_us: AtomicU64,
-    /// Until when reads are offloaded, in µs since `epoch`.
+    /// Until when reads are offloaded to the blocking pool, in µs since `epoch`.
     offload_until_us: AtomicU64,
     offloaded: Permits,
 }
@@ -64,7 +67,8 @@ impl Default for Reads {
 }
 
 impl Reads {
-    /// Returns the value of a key in `view`. Waits for a thread until the deadline.
+    /// Returns the value of a key in `view`. A read that is offloaded to the blocking pool waits for a thread until the
+    /// deadline.
     pub(super) async fn get(
         &self,
         view: &View,
@@ -81,7 +85,7 @@ impl Reads {
         found.map_err(|error| Error::Store(error.to_string()))
     }
 
-    /// Reads a few keys. Waits for a thread until the deadline.
+    /// Reads a few keys. A read that is offloaded to the blocking pool waits for a thread until the deadline.
     pub(super) async fn small<T: Send + 'static>(
         &self,
         deadline: Instant,
@@ -99,7 +103,7 @@ impl Reads {
         micros(now) < self.offload_until_us.load(Ordering::Relaxed)
     }
 
-    /// Reads on the calling thread from now, `begun`, and notes how long that took.
+    /// Runs `read` on the calling thread, and records how long it took. `begun` is the current time.
     fn timed<T>(&self, begun: Duration, read: impl FnOnce() -> T) -> T {
         if micros(begun) >= self.probe_until_us.load(Ordering::Relaxed) {
             let found = read();
@@ -137,21 +141,21 @@ pub(super) struct Permits(Arc<Semaphore>);
 
 /// A permit for one blocking read. It is held until the read ends, even if the request is cancelled.
 pub(super) struct Permit {
-    _permit: Result<OwnedSemaphorePermit, AcquireError>, // never closed
+    _permit: Result<OwnedSemaphorePermit, AcquireError>, // the semaphore is never closed, so this is always `Ok`
 }
 
 impl Permits {
-    /// Allows `at_once` concurrent reads.
+    /// Creates a limiter that allows `at_once` concurrent reads.
     pub(super) fn new(at_once: usize) -> Permits {
         Permits(Arc::new(Semaphore::new(at_once)))
     }
 
-    /// Waits for a permit.
+    /// Waits for a permit to run one blocking read.
     pub(super) async fn permit(&self) -> Permit {
         Permit { _permit: Arc::clone(&self.0).acquire_owned().await }
     }
 
-    /// Reads for a request, whose permit must come by its deadline.
+    /// Runs a request's read on the blocking pool. Fails if no permit is available by the request's deadline.
     pub(super) async fn read_by<T: Send + 'static>(
         &self,
         deadline: Instant,
@@ -164,7 +168,7 @@ impl Permits {
 }
 
 impl Permit {
-    /// Reads on a thread that may block.
+    /// Runs a read on the blocking pool.
     pub(super) async fn read<T: Send + 'static>(
         self,
         read: impl FnOnce() -> T + Send + 'static,
@@ -186,7 +190,8 @@ mod tests {
     use super::*;
     use tokio::time::timeout;
 
-    /// Simulates consecutive reads that wait for `each`. Returns the first one after which reads are offloaded.
+    /// Simulates consecutive reads that each wait `each` for the disk. Returns the number of the first one after which
+    /// reads are offloaded to the blocking pool.
     fn first_offloaded(reads: &Reads, each: Duration, pause: Duration) -> Option<usize> {
         let mut now = Duration::from_secs(1);
         (1..1_000).find(|_| {
@@ -213,7 +218,7 @@ mod tests {
         assert_eq!(first_offloaded(&Reads::default(), ms(10), ms(200)), None);
     }
 
-    /// Reads with `read` until reads are offloaded, at most ten times. Returns whether they do.
+    /// Runs `read` up to ten times, and returns whether that caused reads to be offloaded to the blocking pool.
     #[cfg(target_os = "linux")]
     fn triggers_offloading(read: fn(Duration)) -> bool {
         let reads = Reads::default();

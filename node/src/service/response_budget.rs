@@ -5,20 +5,21 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Smaller responses are not counted, because the number of connections is limited.
+/// The size from which a response counts against the memory budget. Smaller responses need no budget, because the
+/// number of connections is limited.
 pub(crate) const LARGE_BYTES: usize = 64 << 10;
-/// The threshold for HTTP/2, where one connection may have thousands of responses. A request itself takes as much
-/// memory.
+/// The size from which an HTTP/2 response counts against the memory budget. It is low because one connection may have
+/// thousands of responses. A request itself takes about this much memory.
 pub(crate) const LARGE_MULTIPLEXED_BYTES: usize = 4 << 10;
 
-/// The bytes of large responses in memory.
+/// The memory budget for large responses that clients have not read yet.
 #[derive(Debug)]
 pub(super) struct ResponseBudget {
     bytes: Arc<AtomicUsize>,
     bytes_max: usize,
 }
 
-/// A body that is counted until it is dropped.
+/// A response body that counts against the memory budget until it is dropped.
 struct Counted {
     body: Bytes,
     bytes: Arc<AtomicUsize>,
@@ -37,18 +38,19 @@ impl AsRef<[u8]> for Counted {
 }
 
 impl ResponseBudget {
-    /// Allows this many bytes.
+    /// Creates a budget of `bytes_max` bytes for unread responses.
     pub(super) fn new(bytes_max: usize) -> ResponseBudget {
         ResponseBudget { bytes: Arc::default(), bytes_max }
     }
 
-    /// Returns whether responses to writes have exceeded the limit.
+    /// Returns whether unread responses exceed the memory budget. Only responses to writes are admitted beyond it.
     pub(super) fn is_overfull(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) > self.bytes_max
     }
 
-    /// Counts a body of at least `large` bytes for as long as it is in memory. Returns `None` if that exceeds the
-    /// limit, unless the request `has_written`: the outcome of a write is always reported.
+    /// Counts a response body of at least `large` bytes against the budget for as long as it is in memory. Returns
+    /// `None` if the body would exceed the budget, unless the request `has_written`: the outcome of a write is always
+    /// reported.
     pub(super) fn count(&self, body: Bytes, large: usize, has_written: bool) -> Option<Bytes> {
         if body.len() < large {
             return Some(body);

@@ -9,25 +9,26 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// How long a fetched key set is considered complete.
+/// How long fetched signing keys are considered complete. During this time, a token signed with an unknown key does not
+/// trigger another fetch.
 const COMPLETE_FOR: Duration = Duration::from_secs(10);
 
 /// The keys that sign service account tokens.
 pub struct ServiceAccounts {
     audience: String,
     known: ArcSwapOption<Known>,
-    /// Why the last attempt to fetch the keys failed.
+    /// Why the last attempt to fetch the signing keys failed.
     failure: ArcSwapOption<String>,
     wanted: Notify,
 }
 
 struct Known {
     keys: ServiceAccountKeys,
-    /// When they were fetched; `None`: by an earlier process.
+    /// When the signing keys were fetched, or `None` if an earlier process fetched them.
     fetched: Option<Instant>,
 }
 
-/// The reason why a token was not accepted.
+/// The reason why a service account token was not accepted.
 pub(super) enum VerifyError {
     /// The token is not valid.
     Invalid(TokenError),
@@ -36,7 +37,7 @@ pub(super) enum VerifyError {
 }
 
 impl ServiceAccounts {
-    /// Accepts tokens for this audience.
+    /// Creates a verifier that accepts service account tokens for `audience`.
     pub fn new(audience: String) -> ServiceAccounts {
         ServiceAccounts {
             audience,
@@ -46,24 +47,24 @@ impl ServiceAccounts {
         }
     }
 
-    /// Returns the audience that tokens must have.
+    /// Returns the audience that service account tokens must have.
     pub fn audience(&self) -> &str {
         &self.audience
     }
 
-    /// Uses these keys from now on. `are_fresh`: they were fetched just now.
+    /// Verifies tokens with these signing keys from now on. `are_fresh` says whether they were fetched just now.
     pub fn learn(&self, keys: ServiceAccountKeys, are_fresh: bool) {
         let fetched = are_fresh.then(Instant::now);
         self.known.store(Some(Arc::new(Known { keys, fetched })));
         self.failure.store(None);
     }
 
-    /// Records why the keys cannot be fetched, for callers whose tokens cannot be checked.
+    /// Records why the signing keys cannot be fetched, to tell callers whose tokens cannot be verified.
     pub fn fail(&self, why: String) {
         self.failure.store(Some(Arc::new(why)));
     }
 
-    /// Resolves once a token needs keys that may not have been fetched yet.
+    /// Resolves once a token needs signing keys that may not have been fetched yet.
     pub async fn wanted(&self) {
         self.wanted.notified().await;
     }
@@ -73,7 +74,7 @@ impl ServiceAccounts {
         self.known.load().as_ref()?.keys.remembered(token)
     }
 
-    /// Checks a token.
+    /// Verifies a service account token.
     pub(super) fn check(&self, token: &str) -> Result<VerifiedToken, VerifyError> {
         let known = self.known.load();
         let checked = known.as_ref().map(|known| known.keys.check(token));

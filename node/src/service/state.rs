@@ -33,7 +33,7 @@ use tokio::sync::Semaphore;
 pub struct Console {
     /// Whether the console is served.
     pub is_on: bool,
-    /// The host names, besides IP addresses and localhost, from which pages may use the API.
+    /// The host names, besides IP addresses and localhost, from which web pages may use the API.
     pub hosts: Vec<String>,
 }
 
@@ -43,7 +43,7 @@ impl Default for Console {
     }
 }
 
-/// The most concurrent backups: each needs a thread, and keeps old files of the store.
+/// Maximum number of concurrent backups. Each needs a thread, and pins old files of the store.
 const BACKUPS_MAX: usize = 2;
 
 /// The limits that all backups of a node share.
@@ -71,11 +71,11 @@ pub type AppliedAge = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 /// The dependencies and settings of a [`Service`].
 pub struct ServiceParts {
-    /// The engine.
+    /// The handle for sending requests to the engine.
     pub handle: Handle,
-    /// Reads the store's published state. Replaced once, when a blank node has become a member.
+    /// The reader of the store's published state. It is replaced once, when a starting node has become a member.
     pub reader: Arc<ArcSwap<Reader>>,
-    /// The watchers of this node.
+    /// The watch hub, which serves this node's watchers.
     pub hub: Hub,
     /// The node's metrics.
     pub metrics: Arc<Metrics>,
@@ -85,9 +85,9 @@ pub struct ServiceParts {
     pub connection_limits: ConnectionLimits,
     /// Reports whether the engine's event loop has run recently.
     pub alive: Probe<bool>,
-    /// Reports the maximum age of this node's state, for stale reads: the time since it had last applied everything
-    /// that a leader had sent (0 on the leader). If that has not happened since the start, it is the age of the state
-    /// on disk.
+    /// Reports the maximum age of this node's state, for stale reads: the time since the node last had applied
+    /// everything that a leader had sent (0 on the leader). If that has not happened since startup, reports the age of
+    /// the state on disk.
     pub applied_age: AppliedAge,
     /// The TLS configuration for clients, if this node has a cluster key.
     pub tls: Option<ClientTls>,
@@ -99,13 +99,13 @@ pub struct ServiceParts {
     pub service_accounts: Option<Arc<ServiceAccounts>>,
     /// The roles that the settings declare, which the API cannot change.
     pub declared_roles: Vec<String>,
-    /// The samples of the last few minutes, for the console.
+    /// The metric samples of the last few minutes, for the web console.
     pub recent: Recent,
-    /// Where the nodes run.
+    /// Whether the nodes run on plain machines or on Kubernetes.
     pub place: Place,
     /// The cluster's display name.
     pub cluster_name: Option<String>,
-    /// The console.
+    /// The settings of the web console.
     pub console: Console,
 }
 
@@ -129,12 +129,13 @@ pub struct Service {
     pub(crate) cluster_name: Option<String>,
     pub(crate) console: Console,
     pub(super) started: Instant,
-    /// Has one permit for each client connection, on any port.
+    /// A semaphore with one permit for each client connection, on any port.
     pub(super) connections: Arc<Semaphore>,
     pub(super) admission: WriteAdmission,
     pub(super) reads: Reads,
     pub(super) history_reads: Permits,
-    /// Separate from `history_reads`, because thousands of watchers may be catching up, and requests must not queue behind them.
+    /// Permits for watchers' history reads. They are separate from `history_reads`, because thousands of watchers may
+    /// be catching up, and requests must not queue behind them.
     watcher_reads: Permits,
     pub(super) backups: Backups,
     responses: ResponseBudget,
@@ -196,12 +197,12 @@ impl Service {
         self.reader.load().access_changed_at()
     }
 
-    /// Returns whether anonymous callers lack any permission.
+    /// Returns whether authentication is enabled, that is, whether anonymous callers lack at least one permission.
     pub(crate) fn is_authentication_enabled(&self) -> bool {
         !self.view().access().anonymous().is_admin()
     }
 
-    /// Rejects a request that a browser sends for a page of another origin.
+    /// Rejects a request that a browser sends for a web page of another origin.
     pub(crate) fn check_origin(&self, headers: &HeaderMap) -> Result<(), Error> {
         Ok(origin::check(headers, &self.console.hosts)?)
     }
@@ -243,7 +244,8 @@ impl Service {
         self.responses.count(body, large, has_written).ok_or(Error::ResponsesOverloaded)
     }
 
-    /// Fails while responses to writes exceed the budget. They cannot be rejected, but writes that would add to them can.
+    /// Fails while unread responses to writes exceed the response memory budget. The response to a completed write
+    /// cannot be rejected, but new writes can.
     pub(crate) fn check_response_budget(&self) -> Result<(), Error> {
         if self.responses.is_overfull() { Err(Error::ResponsesOverloaded) } else { Ok(()) }
     }
@@ -296,7 +298,7 @@ impl Service {
         self.is_stopping.load(Ordering::Relaxed)
     }
 
-    /// Ends all watches and wakes the requests that wait for a lock. Idempotent.
+    /// Starts shutdown: ends all watches and wakes the requests that wait for a lock. Idempotent.
     pub(super) fn begin_shutdown(&self) {
         if !self.is_stopping.swap(true, Ordering::Relaxed) {
             self.hub.close();

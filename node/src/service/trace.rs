@@ -17,7 +17,7 @@ pub(crate) const SERVER_TIMING: HeaderName = HeaderName::from_static("server-tim
 /// The shortest time between two lines of the slow-request log.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A part of a request's time.
+/// A stage in which a request spends time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
     /// A write waits for the engine to take it from its queue.
@@ -34,7 +34,7 @@ pub(super) enum Stage {
     Read,
     /// The request waits by design: for a lock, a future revision, or the keys of a lease to be deleted.
     Wait,
-    /// Everything else, such as receiving the body and waiting for CPU time.
+    /// Time outside all named stages, such as receiving the body and waiting for CPU time.
     Other,
 }
 
@@ -59,7 +59,7 @@ impl Stage {
 /// The record of one request, shared by its handler and the middleware that finishes it.
 pub(crate) struct RequestTrace {
     pub(crate) connection: ConnectionInfo,
-    /// When the request's head had arrived.
+    /// When the request's headers had arrived.
     pub(crate) started: Instant,
     notes: Mutex<Notes>,
 }
@@ -107,7 +107,7 @@ impl RequestTrace {
     }
 }
 
-/// Adds the time until it is dropped to a stage.
+/// A timer that adds the time until it is dropped to one stage of a request.
 pub(super) struct StageTimer<'a> {
     trace: &'a RequestTrace,
     stage: Stage,
@@ -129,7 +129,8 @@ pub(super) struct Timings {
 }
 
 impl Timings {
-    /// Adds a write that has ended. `was_leader` is whether this node was the leader when the write was submitted.
+    /// Adds the stage times of a write that has ended. `was_leader` is whether this node was the leader when the write
+    /// was submitted.
     pub(super) fn add_write(&mut self, progress: &WriteProgress, was_leader: bool, succeeded: bool) {
         let [dequeued, committed, applied] =
             [WriteStage::Queue, WriteStage::Commit, WriteStage::Apply].map(|stage| progress.end_of(stage));
@@ -148,7 +149,7 @@ impl Timings {
         }
     }
 
-    /// Returns the part of `total` that the request did not spend waiting by design.
+    /// Returns `total` minus the request's intentional waits, such as for a lock or a future revision.
     pub(super) fn busy(&self, total: Duration) -> Duration {
         total.saturating_sub(self.spent[Stage::Wait as usize])
     }
@@ -166,7 +167,7 @@ pub(super) struct SlowLog(Mutex<SlowLogState>);
 #[derive(Default)]
 struct SlowLogState {
     last_line: Option<Instant>,
-    /// The number of slow requests since the last line.
+    /// The number of slow requests that were not logged since the last log line.
     suppressed: u64,
 }
 
@@ -201,7 +202,8 @@ impl SlowLog {
         HeaderValue::try_from(timing).ok()
     }
 
-    /// Returns how many lines were suppressed since the last one, or `None` if this one must be suppressed too.
+    /// Returns how many slow-request log lines were suppressed since the last logged one, or `None` if the rate limit
+    /// suppresses the current line too.
     fn take_turn(&self, now: Instant) -> Option<u64> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if state.last_line.is_some_and(|last| now < last + LOG_INTERVAL) {

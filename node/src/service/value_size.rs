@@ -7,9 +7,9 @@ use super::limits::Limits;
 
 /// The largest value as stored, including its escapes. With its key and command, it fits into one log record.
 const STORED_BYTES_MAX: usize = 3 << 20;
-/// The length of `\uXXXX`.
+/// The length of a JSON `\uXXXX` escape.
 const UNICODE_ESCAPE_BYTES: usize = 6;
-/// etcd's default request limit. Kubernetes relies on it.
+/// etcd's default limit on the size of a request. Kubernetes relies on it.
 const ETCD_DEFAULT_BYTES: usize = 1536 << 10;
 
 /// A value exceeds its size limit.
@@ -31,19 +31,20 @@ impl Limits {
         }
     }
 
-    /// Returns the limit for values without a content type, which is how the etcd API stores them: etcd's default while
-    /// the setting has its default, and the setting otherwise.
+    /// Returns the size limit for values without a content type, which is how the etcd API stores them. The limit is
+    /// etcd's default while `value_bytes` has its default, and `value_bytes` otherwise.
     pub(crate) fn untyped_value_bytes(&self) -> usize {
         if self.value_bytes == Limits::default().value_bytes { ETCD_DEFAULT_BYTES } else { self.value_bytes }
     }
 
-    /// Returns the limit for a JSON value as written. Escapes are stored verbatim, but do not count toward `value_bytes`.
+    /// Returns the size limit for a JSON value as written. Escapes are stored verbatim, but do not count toward
+    /// `value_bytes`.
     pub(crate) fn escaped_value_bytes(&self) -> usize {
         let stored = STORED_BYTES_MAX.min(self.write_bytes_in_flight / 2);
         stored.min(self.value_bytes * UNICODE_ESCAPE_BYTES).max(self.value_bytes)
     }
 
-    /// Returns the limit for a value of this content type (`None` for JSON).
+    /// Returns the size limit for a value of this content type (`None` for JSON).
     pub(crate) fn value_bytes_for(&self, content_type: Option<&str>) -> usize {
         if content_type == Some("") { self.untyped_value_bytes() } else { self.value_bytes }
     }
@@ -73,7 +74,7 @@ pub(crate) fn unescaped_len(json: &[u8]) -> usize {
         let (escape_bytes, char_bytes) = match rest.get(at + 1..at + UNICODE_ESCAPE_BYTES) {
             Some([b'u', digits @ ..]) => {
                 let unit = std::str::from_utf8(digits).ok().and_then(|hex| u32::from_str_radix(hex, 16).ok());
-                // A surrogate is half of a four-byte character.
+                // A UTF-16 surrogate counts as two bytes, because it is half of a four-byte UTF-8 character.
                 (UNICODE_ESCAPE_BYTES, unit.and_then(char::from_u32).map_or(2, char::len_utf8))
             }
             _ => (2, 1),

@@ -39,11 +39,11 @@ pub(super) enum Work {
     /// Run a job.
     Job(ApplyJob<Live>),
     /// Run a job that stores a snapshot chunk, then release the chunk's buffer permit. The permit is separate from the
-    /// bytes because the store keeps some of those for longer.
+    /// chunk's bytes, because the store keeps some of the bytes for longer.
     Received(ApplyJob<Live>, BufferPermit),
     /// Start a backup of the state applied so far.
     BeginBackup(oneshot::Sender<SnapshotSource>),
-    /// Run the earlier jobs that are not blocked, then exit.
+    /// Run the jobs queued earlier that are not blocked, then exit the apply thread.
     Halt,
 }
 
@@ -56,7 +56,7 @@ pub(super) struct ApplyLane {
 }
 
 impl ApplyLane {
-    /// Creates a lane to `writer`, and the queue receiver for the apply thread.
+    /// Creates an [`ApplyLane`] for the store's `writer`, and the queue receiver for the apply thread.
     pub(super) fn new(writer: Writer) -> (ApplyLane, QueueReceiver<Work>) {
         let (sender, queued) = Queue::new();
         (ApplyLane { sender, writer: Arc::new(Mutex::new(writer)) }, queued)
@@ -127,7 +127,7 @@ impl ApplyLane {
             }
             work.done(done);
             if halts {
-                return Ok(()); // entries that were not applied are still in the log
+                return Ok(()); // exiting is safe: entries that were not applied are still in the log
             }
         }
     }
@@ -161,12 +161,13 @@ impl Writer {
                 by_peer.entry(to).or_default().push(message::encode(&reply));
             }
             for (to, frames) in by_peer {
-                // If a reply is lost, the peer fails the forwarded request when it times out or the connection breaks.
+                // If the reply to a forwarded request is lost, the forwarding peer fails the request when it times out
+                // or the connection breaks.
                 self.hub.send_requests(to, frames);
             }
             self.publish(started, &mut outcome);
             if let Some(event) = outcome.event {
-                let _ = self.events.send(event); // fails only during shutdown
+                let _ = self.events.send(event); // sending fails only during shutdown
             }
             if let Some((to, answer)) = outcome.receipt {
                 self.hub.offer_bulk(to, SnapshotFrame::Answer(answer).encode());
@@ -182,8 +183,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Notifies waiters if `outcome` published a new state, starts a flush if one is due, and updates the metrics.
-    /// `started` is when the job began.
+    /// Wakes the tasks that wait for the store if `outcome` published a new state, starts a flush if one is due, and
+    /// updates the metrics. `started` is when the job began.
     fn publish(&mut self, started: Instant, outcome: &mut Outcome<Live>) {
         match outcome.published.take() {
             Some(Published::Entries(moved_places)) => {
@@ -198,7 +199,7 @@ impl Writer {
             None => {}
         }
         if let Some(job) = outcome.flush.take() {
-            let _ = self.flushes.send((job, (self.begin_flush)())); // fails only during shutdown
+            let _ = self.flushes.send((job, (self.begin_flush)())); // sending fails only during shutdown
         }
         self.backups.begin_durable(self.store.store());
         self.publish_stats();

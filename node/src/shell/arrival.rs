@@ -33,8 +33,8 @@ pub enum Arrival {
     Messages(NodeId, Vec<PeerMessage>),
     /// Snapshot transfer frames from one peer.
     Bulk(NodeId, Vec<SnapshotFrame>, BufferPermit),
-    /// Flush everything that the store has applied, then send back a snapshot of it for a backup. The sender is dropped
-    /// if the node is stopping.
+    /// Flush everything that the store has applied, then send back a snapshot of the store for a backup. The reply
+    /// channel is dropped if the node is stopping.
     Backup(oneshot::Sender<SnapshotSource>),
     /// Stop the engine and its threads.
     Halt,

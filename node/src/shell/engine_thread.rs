@@ -34,7 +34,7 @@ use std::sync::{Arc, mpsc as thread_mpsc};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// Maximum number of items that one turn takes from each input queue.
+/// Maximum number of items that one iteration of the engine's loop takes from each input queue.
 const BATCH: usize = 1024;
 
 /// The queues and shared state that connect the engine thread to the rest of the node.
@@ -45,7 +45,7 @@ pub struct Wiring {
     pub inputs: mpsc::Receiver<Arrival>,
     /// The cell in which the engine publishes its status.
     pub status: Arc<ArcSwap<Status>>,
-    /// Time of the engine's last turn, in milliseconds since `epoch`, for the liveness probe.
+    /// Time of the last iteration of the engine's loop, in milliseconds since `epoch`, for the liveness probe.
     pub turned_ms: Arc<AtomicU64>,
     /// Called with the time at which the store was last known to be up to date, in milliseconds since `epoch`.
     pub fresh: Box<dyn Fn(u64) + Send>,
@@ -57,10 +57,10 @@ pub struct Wiring {
     pub metrics: Arc<Metrics>,
     /// Signaled each time the store publishes a new state.
     pub published: Arc<Signal>,
-    /// Gets at most one message, when this node is removed from the cluster: `true` if that happened while it was
-    /// offline.
+    /// A channel that gets at most one message, when this node is removed from the cluster: `true` if it was removed
+    /// while offline.
     pub removed: mpsc::UnboundedSender<bool>,
-    /// Reports errors that must stop the node.
+    /// The channel for errors that must stop the node.
     pub fatal: Fatal,
     /// The length of a Raft tick.
     pub tick: Duration,
@@ -129,8 +129,8 @@ pub fn start(
         published: wiring.published.clone(),
         backups: WaitingBackups::default(),
     });
-    // Give the flush thread only the apply queue, not the whole lane. The lane's writer owns the sender of the flush
-    // queue, so holding it would keep the flush thread from ever exiting.
+    // Give the flush thread only the apply queue, not the whole `ApplyLane`. The lane's writer owns the sender of the
+    // flush queue, so holding the lane would keep the flush thread from ever exiting.
     let (done, metrics) = (apply_lane.sender().clone(), wiring.metrics.clone());
     threads.push(spawn("balsa-flush", fatal.clone(), move || {
         balsa_background::lower_thread_priority();
@@ -167,7 +167,8 @@ struct Driver {
     engine: Engine<Live>,
     wiring: Wiring,
     log_lane: LogLane,
-    /// Whether the current turn has exactly one input, in which case a follower may write the log on this thread.
+    /// Whether the current iteration of the engine's loop has exactly one input, in which case a follower may write the
+    /// log on the engine thread.
     lone: bool,
     apply_lane: ApplyLane,
     streams: Streams,
@@ -193,8 +194,8 @@ impl Driver {
                 _ = self.wiring.requests.recv_many(&mut requests, BATCH) => {}
                 _ = ticks.tick() => {}
             }
-            // Batch all ready inputs into one turn, so that they share one log write (group commit) and one send to
-            // each peer.
+            // Batch all ready inputs into one iteration of the engine's loop, so that they share one log write (group
+            // commit) and one send to each peer.
             take_more(&mut told, &mut events);
             take_more_bounded(&mut self.wiring.inputs, &mut arrivals);
             take_more_bounded(&mut self.wiring.requests, &mut requests);
@@ -279,7 +280,9 @@ impl Driver {
         match frame {
             SnapshotFrame::Ask { term, offer } => {
                 self.engine.handle(now, Event::SnapshotOffered { from, term, offer });
-                self.turn()?; // Queue the snapshot's offer for the store now, ahead of the chunks that follow it.
+                // Run the engine now, so that the snapshot offer is queued for the store ahead of the snapshot's
+                // chunks.
+                self.turn()?;
             }
             SnapshotFrame::Chunk { id, sequence, data } => {
                 let chunk = ApplyJob::SnapshotChunk { from, id, sequence, data };
@@ -330,7 +333,7 @@ impl Driver {
             Effect::Apply(committed) => self.apply(committed)?,
             Effect::ReplyWrite(ticket, answer) => ticket.send(answer),
             Effect::ReplyRead(ticket, answer) => {
-                let _ = ticket.send(answer); // the client may have disconnected
+                let _ = ticket.send(answer); // sending fails if the client has disconnected
             }
             Effect::ReplyAdmin(ticket, answer) => {
                 let _ = ticket.send(answer);
@@ -338,7 +341,7 @@ impl Driver {
             Effect::SetPeers(peers) => self.wiring.hub.set_peers(peers),
             Effect::SetRemoved(nodes) => self.wiring.hub.set_removed(nodes),
             Effect::Removed { returned } => {
-                let _ = self.wiring.removed.send(returned); // fails only during shutdown
+                let _ = self.wiring.removed.send(returned); // sending fails only during shutdown
             }
             Effect::BeginSnapshot { to } => self.apply_lane.send(ApplyJob::BeginSnapshot { to }),
             Effect::StreamSnapshot { to, term, meta } => self.streams.start(to, term, meta),
@@ -400,8 +403,8 @@ impl Driver {
         }
     }
 
-    /// Sends the turn's outgoing messages, and reports those that could not be queued to the engine, which decides
-    /// whether to retry.
+    /// Sends the outgoing peer messages of this loop iteration. Reports those that could not be queued to the engine,
+    /// which decides whether to retry.
     fn send_outgoing(&mut self) {
         let now = self.now_ms();
         let outgoing = std::mem::take(&mut self.outgoing);

@@ -36,7 +36,7 @@ pub struct ClientTasks(mpsc::UnboundedSender<ClientTask>);
 impl ClientTasks {
     /// Spawns a client task on the event loop.
     pub fn spawn(&self, client_task: ClientTask) {
-        let _ = self.0.send(client_task); // fails only during shutdown
+        let _ = self.0.send(client_task); // sending fails only during shutdown
     }
 }
 
@@ -47,12 +47,12 @@ pub struct EventLoop {
     client_tasks: ClientTasks,
     driver: Option<oneshot::Sender<Driver>>,
     driver_ended: Option<oneshot::Receiver<()>>,
-    /// The thread exits when this sender is dropped.
+    /// The event loop's thread exits when this sender is dropped.
     _alive: oneshot::Sender<()>,
 }
 
 impl EventLoop {
-    /// Starts the thread, without an engine yet.
+    /// Starts the event loop's thread, without an engine yet.
     pub fn start(fatal: Fatal) -> std::io::Result<EventLoop> {
         let runtime =
             Builder::new_current_thread().enable_all().max_blocking_threads(BLOCKING_THREADS_MAX).build()?;
@@ -92,8 +92,8 @@ impl EventLoop {
                 tokio::select! {
                     biased;
                     () = driving => {}
-                    () = unconstrained(waking) => {} // bounded by the number of client tasks
-                    () = unconstrained(admitting) => {} // bounded by the connection limit
+                    () = unconstrained(waking) => {} // its work is bounded by the number of client tasks
+                    () = unconstrained(admitting) => {} // its work is bounded by the connection limit
                 }
             });
             drop(clients);
@@ -119,8 +119,8 @@ impl EventLoop {
         self.client_tasks.clone()
     }
 
-    /// Starts the engine's future on the loop, and returns a receiver that resolves when that future exits. Returns
-    /// `None` if an engine was already started or the thread has exited.
+    /// Starts the engine's future on the event loop, and returns a receiver that resolves when that future exits.
+    /// Returns `None` if an engine was already started or the thread has exited.
     pub(super) fn drive(&mut self, driver: Driver) -> Option<oneshot::Receiver<()>> {
         self.driver.take()?.send(driver).ok()?;
         self.driver_ended.take()
@@ -183,7 +183,7 @@ impl Wake for SameThreadWaker {
         if thread::current().id() == self.home {
             self.client_task.wake_by_ref();
         } else {
-            // Fails only if the loop and its tasks are gone.
+            // Sending fails only if the event loop and its tasks are gone.
             let _ = self.woken_elsewhere.send(self.client_task.clone());
         }
     }

@@ -1,4 +1,5 @@
-//! The flush thread, which runs the [`FlushStage`] to write the store's frozen overlays to disk, one at a time.
+//! The flush thread, which runs the [`FlushStage`] to write the store's frozen overlays (memtables) to disk, one at a
+//! time.
 
 use super::apply_thread::{Flushed, Work};
 use super::queue::Queue;
@@ -30,7 +31,7 @@ pub(super) fn run(
                     flushed = next;
                 }
                 Err(RecvTimeoutError::Timeout) => {}
-                // Entries that were not flushed are still in the log.
+                // Exiting is safe, because entries that were not flushed are still in the log.
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
         };

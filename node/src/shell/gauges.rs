@@ -52,7 +52,8 @@ pub(super) fn set_digests(metrics: &Metrics, checkpoints: &[Option<Checkpoint>])
     {
         let Some(checkpoint) = checkpoint else { continue };
         index.set(gauge(checkpoint.index.0));
-        // Prometheus samples are floats, so export only 52 bits. That is enough to detect diverged states.
+        // Prometheus samples are floats, so export only 52 bits of the state digest. That is enough to detect diverged
+        // states.
         digest.set(gauge(checkpoint.digest as u64 & ((1 << 52) - 1)));
     }
 }

@@ -21,12 +21,12 @@ pub struct Handle {
     status: Arc<ArcSwap<Status>>,
     epoch: Instant,
     metrics: Arc<Metrics>,
-    /// Has one permit, because the stage histograms sample one write at a time.
+    /// A semaphore with one permit, because the histograms of write stages sample one write at a time.
     sampling: Arc<Semaphore>,
 }
 
 impl Handle {
-    /// Creates a handle. `epoch` is the start of the engine's clock.
+    /// Creates a handle to the engine. `epoch` is the start of the engine's clock.
     pub fn new(
         requests: mpsc::Sender<Arrival>,
         status: Arc<ArcSwap<Status>>,

@@ -34,22 +34,23 @@ const FULL_RETRY: Duration = Duration::from_millis(100);
 /// Idle time after which the end of the log is marked, so that later corruption of the last write is not mistaken for a
 /// torn write.
 const IDLE: Duration = Duration::from_millis(50);
-/// Maximum size of a job's entries for the fast path, in bytes.
+/// Maximum size of the entries that may be persisted directly on the engine thread (the fast path), in bytes.
 const SMALL_BYTES: usize = 16 << 10;
-/// Minimum preallocated segment space for the fast path, in bytes. With less, jobs go to the log thread, which prepares
-/// the next segment.
+/// Minimum preallocated space in the log segment for writing on the engine thread (the fast path), in bytes. With less
+/// space, jobs go to the log thread, which prepares the next segment.
 const SEGMENT_SPACE_MIN_BYTES: u64 = 512 << 10;
 /// An fsync that takes longer than this marks the disk as slow.
 const SLOW: Duration = Duration::from_millis(10);
-/// After a slow fsync, the fast path is disabled for this multiple of its duration. Slow fsyncs therefore block a
-/// follower's engine for at most 1% of the time.
+/// After a slow fsync, log writes on the engine thread (the fast path) are disabled for this multiple of the fsync's
+/// duration. Slow fsyncs therefore block a follower's engine for at most 1% of the time.
 const BACKOFF_FACTOR: u32 = 100;
 
 /// A message to the log thread.
 pub(super) enum Work {
     /// Run a job on the log.
     Job(LogJob),
-    /// Mark the end of the log, because the fast path has been idle since its last write.
+    /// Mark the end of the log, because the engine thread wrote to the log directly (the fast path) and has been idle
+    /// since.
     Settle,
 }
 
@@ -61,12 +62,13 @@ pub(super) struct LogLane {
     /// Whether work was queued since the log thread was last woken.
     needs_wake: bool,
     writer: Arc<Mutex<Writer>>,
-    /// Time of the last fast-path write, if the log thread has not yet been told to mark the end of the log.
+    /// Time of the last log write on the engine thread (the fast path), if the log thread has not yet been told to mark
+    /// the end of the log.
     unsettled: Option<Instant>,
 }
 
 impl LogLane {
-    /// Creates a lane to `writer`, and the [`LogThread`] that serves it.
+    /// Creates a [`LogLane`] for the log's `writer`, and the [`LogThread`] that serves it.
     pub(super) fn new(writer: Writer) -> (LogLane, LogThread) {
         let (work, queued) = Queue::new();
         let (wake_up, woken) = std::sync::mpsc::sync_channel(1);
@@ -85,7 +87,7 @@ impl LogLane {
     /// Wakes the log thread if there is new work for it.
     pub(super) fn wake(&mut self) {
         if std::mem::take(&mut self.needs_wake) {
-            let _ = self.wake_up.try_send(()); // a pending wake-up also covers this work
+            let _ = self.wake_up.try_send(()); // a pending wake-up of the log thread also covers the new work
         }
     }
 
@@ -98,8 +100,8 @@ impl LogLane {
         }
     }
 
-    /// Persists a job on the calling thread and returns its token, if the fast path is available. This blocks for one
-    /// fsync. Otherwise queues the job for the log thread, which reports its completion, and returns `None`.
+    /// Persists a log job on the calling thread and returns its token, if the fast path is available. Persisting blocks
+    /// for one fsync. Otherwise queues the job for the log thread, which reports its completion, and returns `None`.
     pub(super) fn try_persist(&mut self, job: LogJob) -> Result<Option<PersistToken>, String> {
         let mut jobs = VecDeque::from([job]);
         let token = match self.quick_writer(&jobs[0]) {
@@ -107,14 +109,14 @@ impl LogLane {
             None => None,
         };
         match jobs.pop_front() {
-            Some(job) => self.send(job), // this includes a full disk, which the log thread retries
+            Some(job) => self.send(job), // the log thread takes over the job, and retries it if the disk is full
             None => self.unsettled = Some(Instant::now()),
         }
         Ok(token)
     }
 
-    /// Locks the writer for the fast path if the job is small, the log thread is idle, the disk has been fast, and
-    /// enough segment space is preallocated.
+    /// Locks the log's writer for a direct write (the fast path) if the job is small, the log thread is idle, the disk
+    /// has been fast, and enough segment space is preallocated.
     fn quick_writer(&self, job: &LogJob) -> Option<MutexGuard<'_, Writer>> {
         let small = matches!(job, LogJob::Persist { reset: None, .. }) && job.bytes() <= SMALL_BYTES;
         if !small {
@@ -125,8 +127,8 @@ impl LogLane {
         quick.then_some(writer)
     }
 
-    /// Tells the log thread to mark the end of the log once the fast path has been idle for a while. Call this on every
-    /// tick.
+    /// Tells the log thread to mark the end of the log once direct writes (the fast path) have paused for a while. Call
+    /// this on every tick.
     pub(super) fn tick(&mut self) {
         if self.unsettled.take_if(|last| last.elapsed() >= IDLE).is_some() {
             self.work.send_unordered(Work::Settle);
@@ -143,7 +145,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Creates a writer, which assumes that the disk is fast until it observes a slow fsync.
+    /// Creates the log's writer, which assumes that the disk is fast until it observes a slow fsync.
     pub(super) fn new(stage: LogStage, metrics: Arc<Metrics>) -> Writer {
         Writer { stage, metrics, slow_until: None }
     }
@@ -162,7 +164,8 @@ impl Writer {
         Ok(progress)
     }
 
-    /// Records the duration of a write and fsync that ended at `now`. A slow one disables the fast path for a while.
+    /// Records the duration of a write and fsync that ended at `now`. A slow fsync disables log writes on the engine
+    /// thread (the fast path) for a while.
     fn note(&mut self, now: Instant, took: Duration) {
         if took > SLOW {
             self.slow_until = self.slow_until.max(Some(now + took * BACKOFF_FACTOR));
@@ -193,17 +196,19 @@ pub(super) struct LogThread {
 }
 
 impl LogThread {
-    /// Persists jobs until the lane is dropped. New segment files are created on helper threads.
+    /// Persists log jobs until the [`LogLane`] is dropped. New segment files are created on helper threads.
     pub(super) fn run(self, events: &UnboundedSender<Event<Live>>, fatal: &Fatal) -> Result<(), String> {
         let mut maker = None;
         let mut make = |next: Option<NextSegment>| {
             if let Some(next) = next {
-                // If the thread cannot be spawned, the write that needs the segment creates it.
+                // If the helper thread cannot be spawned, the write that needs the next log segment creates the segment
+                // itself.
                 maker = spawn("balsa-segment", fatal.clone(), move || next.make()).ok();
             }
         };
         if let Err(reason) = self.persist(events, &mut make) {
-            // Report the error before joining the segment thread, which may hang on the same disk.
+            // Report the error before joining the thread that creates the next segment, which may hang on the failed
+            // disk too.
             fatal.report(reason);
         }
         maker.map_or(Ok(()), |maker| {
@@ -211,7 +216,7 @@ impl LogThread {
         })
     }
 
-    /// Waits for the next message. Fails if `wait` elapses or the lane was dropped.
+    /// Waits for the log thread's next message. Fails if `wait` elapses or the [`LogLane`] was dropped.
     fn next(&self, wait: Option<Duration>) -> Result<Work, RecvTimeoutError> {
         loop {
             if let Ok(work) = self.work.try_recv() {
@@ -224,7 +229,7 @@ impl LogThread {
             match woken {
                 Ok(()) => {}
                 Err(RecvTimeoutError::Timeout) => return Err(RecvTimeoutError::Timeout),
-                // The lane was dropped, but it may have queued work just before.
+                // The sending `LogLane` was dropped, but it may have queued work just before.
                 Err(end) => return self.work.try_recv().map_err(|_| end),
             }
         }
@@ -261,7 +266,7 @@ impl LogThread {
             idle = false;
             queue.extend(self.work.try_iter().filter_map(|work| match work {
                 Work::Job(job) => Some(job),
-                Work::Settle => None, // the thread marks the end anyway once it is idle
+                Work::Settle => None, // the log thread marks the end of the log anyway once it is idle
             }));
             let before = queue.len();
             let progress = writer.run(&mut queue)?;
@@ -271,7 +276,7 @@ impl LogThread {
             drop(writer);
             self.work.done(before - queue.len());
             if let Some(token) = progress.durable {
-                let _ = events.send(Event::Persisted(token)); // fails only during shutdown
+                let _ = events.send(Event::Persisted(token)); // sending fails only during shutdown
             }
             if progress.full != full {
                 full = progress.full;

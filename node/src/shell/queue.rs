@@ -28,19 +28,21 @@ impl<W> Queue<W> {
         (Queue { work: sender, pending: Arc::clone(&pending) }, QueueReceiver { work: receiver, pending })
     }
 
-    /// Queues a job. The fast path stays closed until the worker reports the job as [done](QueueReceiver::done).
+    /// Queues a job. The fast path that bypasses the queue stays closed until the worker reports the job as
+    /// [done](QueueReceiver::done).
     pub(super) fn send(&self, job: W) {
         self.pending.fetch_add(1, Ordering::Relaxed);
         self.send_unordered(job);
     }
 
-    /// Queues a message that the fast path may overtake. It does not count as a pending job.
+    /// Queues a message that does not count as a pending job, so jobs that bypass the queue (the fast path) may
+    /// overtake it.
     pub(super) fn send_unordered(&self, work: W) {
-        let _ = self.work.send(work); // fails only during shutdown
+        let _ = self.work.send(work); // sending fails only during shutdown
     }
 
-    /// Locks the worker's `writer` for the fast path. Returns `None` if a job is pending or the lock is held. Never
-    /// blocks.
+    /// Locks the worker's `writer`, so that the caller can run a job itself (the fast path). Returns `None` if a job is
+    /// pending or the lock is held. Never blocks.
     pub(super) fn pass<'a, T>(&self, writer: &'a Mutex<T>) -> Option<MutexGuard<'a, T>> {
         if self.pending.load(Ordering::Acquire) > 0 { None } else { writer.try_lock().ok() }
     }
@@ -53,7 +55,7 @@ impl<W> Clone for Queue<W> {
 }
 
 impl<W> QueueReceiver<W> {
-    /// Reports that `jobs` jobs have finished. The fast path reopens when none is pending.
+    /// Reports that `jobs` jobs have finished. The fast path that bypasses the queue reopens when no job is pending.
     pub(super) fn done(&self, jobs: usize) {
         self.pending.fetch_sub(jobs, Ordering::Release);
     }

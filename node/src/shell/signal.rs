@@ -9,13 +9,13 @@ use tokio::sync::futures::Notified;
 /// change to one entry wakes only a few unrelated requests.
 const LOCK_ENTRY_SIGNALS: usize = 1_024;
 
-/// Notifies waiters each time the store publishes a new state. Without listeners, that costs only a fence and an atomic
-/// load.
+/// Notifies waiting tasks each time the store publishes a new state. Without listeners, a notification costs only a
+/// fence and an atomic load.
 #[derive(Debug)]
 pub struct Signal {
     waiting: AtomicUsize,
     notify: Notify,
-    /// Notifiers for lock queue entries, indexed by the entry's token modulo their number.
+    /// Notifiers for lock queue entries, indexed by the entry's fencing token modulo the number of notifiers.
     places: Box<[Notify]>,
 }
 
@@ -51,7 +51,7 @@ impl Signal {
     /// Returns a listener that is notified of every state published from now on.
     pub fn listen(&self) -> Listener<'_> {
         self.waiting.fetch_add(1, Ordering::SeqCst);
-        fence(Ordering::SeqCst); // register before reading the state
+        fence(Ordering::SeqCst); // register the listener before reading the store's state
         Listener(self)
     }
 
@@ -99,7 +99,7 @@ mod tests {
         assert!(few.contains(&7) && few.len() <= 10, "{few:?}");
         assert_eq!(woken(&|| signal.replaced()).len(), 10_000);
         assert!(woken(&|| signal.published(&[])).is_empty());
-        // A change before `next_move` is called does not wake the future.
+        // A lock queue change before `next_move` is called does not wake the returned future.
         assert!(!pin!(signal.next_move(7)).enable());
     }
 }

@@ -27,18 +27,18 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 const CHUNK_BYTES: usize = 256 << 10;
 /// Delay after a failed transfer before the next snapshot for the same peer can start.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
-/// Capacity of a transfer's queue of peer responses. Dropping further responses is safe, because the transfer repeats
-/// its request.
+/// Capacity of a snapshot transfer's queue of peer responses. Dropping further responses is safe, because the transfer
+/// repeats its request.
 const ANSWERS: usize = 64;
 
 /// The settings for sending snapshots.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamSettings {
-    /// The rate limit for all transfers together.
+    /// The rate limit for all snapshot transfers together.
     pub bytes_per_second: u64,
-    /// Time without a response from the peer after which a transfer fails.
+    /// Time without a response from the peer after which a snapshot transfer fails.
     pub timeout: Duration,
-    /// The base of this process's transfer IDs, above all IDs that earlier processes of this node used.
+    /// The base of this process's snapshot transfer IDs, above all IDs that earlier processes of this node used.
     pub first_id: u64,
 }
 
@@ -128,7 +128,8 @@ impl Streams {
             lock(&outgoing).start(term, meta);
             let outcome = shared.stream(to, &outgoing, heard).await;
             if outcome.is_err() {
-                // Back off, because the cause would probably make the next transfer fail too.
+                // Back off after a failed snapshot transfer, because its cause would probably make the next transfer
+                // fail too.
                 sleep(FAILURE_PAUSE).await;
             }
             streams.ended(to, index, &outgoing, outcome);
@@ -140,7 +141,7 @@ impl Streams {
     pub(super) fn answer(&self, from: NodeId, answer: Answer) {
         let state = lock(&self.0.state);
         if let Some((_, answers)) = state.by_peer.get(&from).and_then(|stream| stream.task.as_ref()) {
-            let _ = answers.try_send(answer); // if the queue is full, the transfer repeats its request
+            let _ = answers.try_send(answer); // if the queue is full, the snapshot transfer repeats its request
         }
     }
 
@@ -161,7 +162,7 @@ impl Streams {
         outcome: Result<(), String>,
     ) {
         let mut state = lock(&self.0.state);
-        // Ignore the result if the transfer was cancelled or replaced by a newer one.
+        // Ignore the result if the snapshot transfer was cancelled or replaced by a newer one.
         if state.by_peer.get(&to).is_none_or(|stream| !Arc::ptr_eq(&stream.outgoing, outgoing)) {
             return;
         }

@@ -75,7 +75,7 @@ impl WriteTicket {
         self.progress.finish(stage);
     }
 
-    /// Sends the reply. The client may have disconnected, which is not an error.
+    /// Sends the reply to the write. The client may have disconnected, which is not an error.
     pub fn send(self, result: WriteResult) {
         self.finish_stage(WriteStage::Apply);
         let _ = self.reply.send(result);

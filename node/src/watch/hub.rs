@@ -25,13 +25,14 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
 
-/// Pause between batches of changes, per watcher. It is about the time needed to wake one watcher and write to its
-/// connection.
+/// The watch hub's pause between batches of changes, per watcher. It is about the time needed to wake one watcher and
+/// write to its connection.
 const PACE_PER_WATCHER: Duration = Duration::from_micros(1);
-/// Minimum pause between batches. Shorter pauses are skipped, because tokio's timers have millisecond resolution.
+/// The watch hub's minimum pause between batches of changes. Shorter pauses are skipped, because tokio's timers have
+/// millisecond resolution.
 const PACE_LEAST: Duration = Duration::from_millis(1);
 
-/// The reason given to watchers when the hub is closed.
+/// The reason given to watchers when the watch hub is closed.
 pub const STOPPING: &str = "the node is stopping";
 
 /// The configuration of the watch hub.
@@ -39,23 +40,24 @@ pub const STOPPING: &str = "the node is stopping";
 pub struct HubConfig {
     /// Maximum number of watchers on this node.
     pub watchers_max: usize,
-    /// Interval between progress confirmations.
+    /// Interval between progress confirmations: ReadIndex requests that prove that the watchers have missed no change.
     pub progress_interval: Duration,
-    /// Timeout of the ReadIndex request that confirms progress.
+    /// Timeout of the ReadIndex request that confirms the watchers' progress.
     pub progress_timeout: Duration,
 }
 
-/// The state that the hub broadcasts to all watchers.
+/// The state that the watch hub broadcasts to all watchers.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Head {
-    /// The sequence number of the newest batch in the ring, and the last revision that it covers.
+    /// The sequence number of the newest batch in the ring buffer of changes, and the last revision that the batch
+    /// covers.
     pub newest: (u64, u64),
-    /// Number of successful progress confirmations so far.
+    /// Number of times that a ReadIndex has confirmed the watchers' progress.
     pub proofs: u64,
-    /// The revision of the last progress confirmation. A watcher that has reached it had seen every change committed at
-    /// that time.
+    /// The store's revision when a ReadIndex last confirmed progress. A watcher that has reached this revision has seen
+    /// every change committed at that time.
     pub proven: u64,
-    /// Number of times that the hub has cancelled all watches.
+    /// Number of times that the watch hub has cancelled all watches.
     pub endings: u64,
     /// The reason for the most recent cancellation of all watches.
     pub why: &'static str,
@@ -76,7 +78,7 @@ struct Shared {
     watchers: AtomicUsize,
     /// Notified when a watcher registers.
     attend: Notify,
-    /// Notified whenever the ring has caught up with the store.
+    /// Notified whenever the ring buffer of changes has caught up with the store.
     followed: Arc<Notify>,
     is_closed: watch::Sender<bool>,
 }
@@ -92,13 +94,13 @@ pub enum RegisterError {
         /// The configured maximum number of watchers.
         watchers_max: usize,
     },
-    /// The hub is closed.
+    /// The watch hub is closed, because the node is shutting down.
     #[error("the node is stopping")]
     Closed,
 }
 
 impl Hub {
-    /// Creates a hub without watchers, which reads the store's changes through `reader`.
+    /// Creates a watch hub without watchers, which reads the store's changes through `reader`.
     pub fn new(config: HubConfig, reader: Arc<ArcSwap<Reader>>, metrics: Arc<Metrics>) -> Hub {
         Hub(Arc::new(Shared {
             config,
@@ -115,7 +117,7 @@ impl Hub {
         }))
     }
 
-    /// Starts the hub's thread, which runs until [`Hub::close`] is called.
+    /// Starts the watch hub's thread, which runs until [`Hub::close`] is called.
     pub fn start(&self, handle: Handle) -> std::io::Result<JoinHandle<()>> {
         let shared = Arc::clone(&self.0);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
@@ -134,14 +136,14 @@ impl Hub {
         &self.0.ring
     }
 
-    /// Subscribes to the hub's state, for a stream that multiplexes several watches. The receiver reports a change only
-    /// when all watchers must wake up.
+    /// Subscribes to the watch hub's state, for a stream that multiplexes several watches. The receiver reports a
+    /// change only when all watchers must wake up.
     pub fn subscribe(&self) -> watch::Receiver<Head> {
         self.0.head.subscribe()
     }
 
-    /// Returns a future that resolves when the ring next catches up with the store, even if no watcher matches the
-    /// changes. To avoid a lost wake-up, call this before reading the [`Head`].
+    /// Returns a future that resolves when the ring buffer of changes next catches up with the store, even if no
+    /// watcher matches the changes. To avoid a lost wake-up, call this before reading the [`Head`].
     pub fn followed(&self) -> OwnedNotified {
         Arc::clone(&self.0.followed).notified_owned()
     }
@@ -159,8 +161,8 @@ impl Hub {
         let mut head = shared.head.subscribe();
         let endings = head.borrow_and_update().endings;
         let registration = Registration { shared, filter, interest, head, endings };
-        // Check for closure after reading `endings`. If the hub closes after this check, its final cancellation still
-        // reaches this watcher.
+        // Check whether the watch hub is closed only after reading `endings`. If the hub closes after this check, its
+        // final cancellation still reaches this watcher.
         if *registration.shared.is_closed.borrow() {
             return Err(RegisterError::Closed);
         }
@@ -168,25 +170,25 @@ impl Hub {
         Ok(registration)
     }
 
-    /// Cancels all watches, stops the hub's thread, and rejects new watchers.
+    /// Cancels all watches, stops the watch hub's thread, and rejects new watchers.
     pub fn close(&self) {
         self.0.is_closed.send_replace(true);
     }
 
-    /// Returns a future that resolves once the hub is closed, which happens when the node shuts down.
+    /// Returns a future that resolves once the watch hub is closed, which happens when the node shuts down.
     pub fn closed(&self) -> impl Future<Output = ()> + use<> {
         let mut is_closed = self.0.is_closed.subscribe();
         async move { drop(is_closed.wait_for(|is_closed| *is_closed).await) }
     }
 }
 
-/// A watcher's registration with the hub. Dropping it unregisters the watcher.
+/// A watcher's registration with the watch hub. Dropping it unregisters the watcher.
 pub struct Registration {
     shared: Arc<Shared>,
     filter: Filter,
     interest: Interest,
     head: watch::Receiver<Head>,
-    /// The value of [`Head::endings`] at registration.
+    /// The number of times that all watches had been cancelled ([`Head::endings`]) when this watcher registered.
     endings: u64,
 }
 
@@ -196,12 +198,12 @@ impl Registration {
         Cursor::new(self.filter.clone(), after, self.interest.generation)
     }
 
-    /// Returns the hub's current state, and marks it as seen.
+    /// Returns the watch hub's current state, and marks it as seen.
     pub fn head(&mut self) -> Head {
         *self.head.borrow_and_update()
     }
 
-    /// Returns the reason why the hub has cancelled this watch, or `None` if it is still active.
+    /// Returns the reason why the watch hub has cancelled this watch, or `None` if the watch is still active.
     pub fn ended(&self, head: &Head) -> Option<&'static str> {
         (head.endings > self.endings).then_some(head.why)
     }
@@ -217,8 +219,8 @@ impl Registration {
         Arc::clone(&self.interest.news)
     }
 
-    /// Waits until there are changes for this watcher, or until the hub's state has changed since [`Registration::head`].
-    /// Returns `false` if neither can happen any more.
+    /// Waits until there are changes for this watcher, or until the watch hub's state has changed since
+    /// [`Registration::head`]. Returns `false` if neither can happen any more.
     pub async fn changed(&mut self, news: OwnedNotified) -> bool {
         tokio::select! {
             () = news => true,
@@ -226,7 +228,7 @@ impl Registration {
         }
     }
 
-    /// Advances `cursor`, and returns its next events from the ring.
+    /// Advances `cursor`, and returns its next events from the ring buffer of changes.
     pub fn next(&self, cursor: &mut Cursor, head: &Head) -> Next {
         cursor.next(&self.shared.ring, head.newest)
     }
@@ -263,7 +265,8 @@ impl Shared {
         self.end_all(STOPPING);
     }
 
-    /// Feeds the watchers until none is left or the hub is closed. On an error, the caller cancels all watches.
+    /// Delivers changes to the watchers until none is left or the watch hub is closed. On an error, the caller cancels
+    /// all watches.
     async fn attend_to_watchers(
         &self,
         feed: &mut Feed,
@@ -291,7 +294,8 @@ impl Shared {
                     if is_due {
                         published.await;
                     }
-                    // Skip the sleep if it is already due, because even an expired timer can take up to a timer tick.
+                    // Skip the sleep if its deadline has already passed, because even an expired timer can take up to a
+                    // timer tick.
                     if due > tokio::time::Instant::now() {
                         tokio::time::sleep_until(due).await;
                     }
@@ -323,10 +327,10 @@ impl Shared {
         if pace < PACE_LEAST { Duration::ZERO } else { pace }
     }
 
-    /// Copies the store's newly published changes into the ring, and wakes the watchers that match them.
+    /// Copies the store's newly published changes into the ring buffer, and wakes the watchers that match them.
     fn follow(&self, feed: &mut Feed) -> Result<(), &'static str> {
-        // Take the view before reading the registered interests. A watcher that registers later starts after this view,
-        // unless it asks for history, so it cannot miss a change that is skipped here.
+        // Take the store's view before reading which keys are watched. A watcher that registers later starts after this
+        // view, unless it asks for history, so it cannot miss a change that is skipped as unwatched.
         let view = self.view();
         loop {
             let fed = match feed.follow(&self.ring, &view, &self.interests) {
@@ -359,7 +363,8 @@ impl Shared {
         }
     }
 
-    /// Handles the result of a progress confirmation. Returns an error if all watches must be cancelled.
+    /// Handles the result of the ReadIndex that confirms the watchers' progress. Returns an error if all watches must
+    /// be cancelled.
     fn proven(&self, feed: &mut Feed, proven: Result<(), ReadError>) -> Result<(), &'static str> {
         match proven {
             Ok(()) => {
@@ -401,7 +406,7 @@ mod tests {
     use bytes::Bytes;
     use std::task::{Context, Poll, Waker};
 
-    /// A test fixture: a store, and a hub that the test drives by hand instead of through its thread.
+    /// A test fixture: a store, and a watch hub that the test drives directly instead of through its thread.
     struct Rig {
         store: Store,
         hub: Hub,
@@ -450,7 +455,7 @@ mod tests {
 
     #[test]
     fn changes_of_other_keys_wake_a_watcher_only_before_the_ring_leaves_it_behind() {
-        // In the second case, the values are so large that the ring's memory limit caps it at about fifty batches.
+        // With the 100 KiB values, the memory limit caps the ring buffer of changes at about fifty batches.
         for (value, changes, seldom) in
             [(Bytes::from("1"), 10 * BATCHES_MAX, 10..=30), (vec![b'1'; 100 << 10].into(), 500, 10..=30)]
         {
@@ -497,7 +502,8 @@ mod tests {
     fn a_watcher_that_registers_while_the_hub_prepares_a_batch_is_notified_again() {
         let mut rig = Rig::new();
         let mut newcomer = rig.watch("a");
-        // A new watcher is woken once, because the hub may have skipped a change to its keys just before it registered.
+        // A new watcher is woken once, because the watch hub may have skipped a change to its keys just before it
+        // registered.
         assert!(rig.wakes(&mut newcomer, |rig| rig.hub.0.follow(&mut rig.feed).unwrap()));
         assert!(!rig.wakes(&mut newcomer, |rig| rig.hub.0.follow(&mut rig.feed).unwrap()));
     }

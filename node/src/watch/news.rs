@@ -10,8 +10,8 @@ use tokio::sync::Notify;
 /// Tracks the watches of one stream, and reports which of them may have new events.
 #[derive(Default)]
 pub struct ChangedWatches {
-    /// The groups, keyed by the address of their notifier. The registrations keep the notifier alive, so its address is
-    /// not reused.
+    /// The groups of watches, keyed by the address of their shared notifier. The registrations keep the notifier alive,
+    /// so its address is not reused.
     groups: HashMap<usize, Group>,
     group_of: HashMap<i64, usize>,
     listeners: SelectAll<BoxStream<'static, usize>>,
@@ -43,7 +43,7 @@ impl ChangedWatches {
         self.group_of.insert(id, address);
     }
 
-    /// Removes the watch `id`, and unregisters it from the hub.
+    /// Removes the watch `id`, and unregisters it from the watch hub.
     pub fn remove(&mut self, id: i64) {
         let Some(address) = self.group_of.remove(&id) else { return };
         let Some(group) = self.groups.get_mut(&address) else { return };

@@ -125,7 +125,7 @@ pub enum Line {
     Cleared(String),
 }
 
-/// The key under which a fault is tracked. The number is the affected member's slot.
+/// The key under which a fault is tracked. A variant's number is the member slot of the affected node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Topic {
     NoLeader,
@@ -139,12 +139,13 @@ enum Topic {
 struct Episode {
     first_seen_ms: u64,
     last_seen_ms: u64,
-    /// The warning, once it has been logged.
+    /// The fault's warning, once it has been logged.
     logged: Option<String>,
 }
 
 impl FaultLog {
-    /// Returns the lines to log. Call it about once a second, with the time of a monotonic clock.
+    /// Returns the log lines for faults that have persisted or cleared. Call this about once a second, with the time of
+    /// a monotonic clock.
     pub fn update(&mut self, now_ms: u64, status: &Status) -> Vec<Line> {
         let mut lines = Vec::new();
         for (topic, text) in faults(status) {

@@ -128,7 +128,8 @@ impl Bench {
         Ok(())
     }
 
-    /// Starts a flush if one is due. Waits for it if the overlays are full, or if everything must be flushed.
+    /// Starts a flush if one is due. Waits for the flush if the overlays (memtables) are full, or if everything must be
+    /// flushed.
     fn flush(&mut self, all: bool) -> Result<(), StoreError> {
         loop {
             let job = if all { self.store.force_rotate() } else { self.store.maybe_rotate() };
@@ -167,7 +168,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Clears after as many uncounted writes as an overlay can hold.
+    /// Measures a `Clear` command after filling an overlay (memtable) with writes that the store has not counted yet.
     fn clear(&mut self) -> Result<(), StoreError> {
         let mut number = 0;
         while (self.store.stats().overlay_bytes as usize) < StoreConfig::default().overlay_bytes {
@@ -187,7 +188,8 @@ impl Bench {
     }
 }
 
-/// Keys in a seemingly random order: a multiplication that visits each number once.
+/// Returns the key for `number`, in a seemingly random order. The permutation is a multiplication that visits each
+/// number once.
 fn key(number: u64, keys: u64) -> Bytes {
     let mixed = (u128::from(number) * 2_654_435_761 % u128::from(keys.max(1))) as u64;
     Bytes::from(format!("bench/key/{mixed:012}"))

@@ -30,7 +30,7 @@ fn put(key: &'static str) -> Bytes {
     stamp(encode(&Command::of(Operation::Put(put))), STAMP_MS)
 }
 
-/// Builds a membership with these voters, assigned to slots 0, 1, ... in order.
+/// Builds a membership with these voters, assigned to member slots 0, 1, ... in order.
 fn membership(voters: &[u64]) -> Membership {
     let mut directory = Directory::default();
     for (slot, id) in (0..).zip(voters.iter().copied()) {

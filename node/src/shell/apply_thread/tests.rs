@@ -1,4 +1,4 @@
-//! Tests for the apply lane: when the fast path is used, backups and snapshots, and that the thread always exits.
+//! Tests for the apply thread: when the fast path bypasses it, backups and snapshots, and that it always exits.
 
 use super::super::snapshot_streams::{StreamContext, StreamSettings};
 use super::*;
@@ -42,12 +42,12 @@ struct Lane {
     _runtime: tokio::runtime::Runtime,
 }
 
-/// Creates a lane to an empty store that flushes its overlay at `overlay_bytes`.
+/// Creates an `ApplyLane` for an empty store that flushes its overlay (memtable) at `overlay_bytes`.
 fn lane(overlay_bytes: usize) -> Lane {
     lane_with_headroom(overlay_bytes, 0)
 }
 
-/// Creates a lane to an empty store on a disk that must keep `headroom_bytes` free.
+/// Creates an `ApplyLane` for an empty store on a disk that must keep `headroom_bytes` free.
 fn lane_with_headroom(overlay_bytes: usize, headroom_bytes: u64) -> Lane {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let metrics = Arc::new(Metrics::new().unwrap());
@@ -181,7 +181,7 @@ fn a_disk_without_headroom_receives_no_snapshot() {
     }
 }
 
-/// The waiters are watches, lock requests, and reads of future revisions.
+/// Watches, lock requests and reads of future revisions must be woken by both the fast path and the apply thread.
 #[test]
 fn both_apply_paths_wake_waiters() {
     let mut lane = lane(1 << 20);

@@ -1,4 +1,4 @@
-//! Tests for the log lane: when the fast path is used, and that acknowledged writes are durable.
+//! Tests for the log thread: when the fast path bypasses it, and that acknowledged writes are durable.
 
 use super::*;
 use balsa_log::files::sim::{Fault, OpKind};
@@ -15,12 +15,12 @@ fn folder(disk: &SimDisk) -> DiskDir {
 
 const IDENTITY: LogIdentity = LogIdentity { cluster: 1, node: 1 };
 
-/// Creates a lane to an empty log.
+/// Creates a `LogLane` for an empty log.
 fn lane(disk: &SimDisk) -> (LogLane, LogThread) {
     lane_with_headroom(disk, 0)
 }
 
-/// Creates a lane to an empty log on a disk that must keep `headroom_bytes` free.
+/// Creates a `LogLane` for an empty log on a disk that must keep `headroom_bytes` free.
 fn lane_with_headroom(disk: &SimDisk, headroom_bytes: u64) -> (LogLane, LogThread) {
     let start = LogStart { index: Index(0), term: Term(0), membership: Bytes::new() };
     let log =
@@ -41,7 +41,7 @@ fn vote(token: u64) -> LogJob {
     LogJob::Persist { token: PersistToken(token), hard_state, reset: None, entries: Vec::new() }
 }
 
-/// Drops the lane and runs the log thread until it exits. Returns the tokens that it reported as durable.
+/// Drops the `LogLane` and runs the log thread until it exits. Returns the tokens that the thread reported as durable.
 fn run_out(lane: LogLane, thread: LogThread) -> Vec<PersistToken> {
     drop(lane);
     let (events, mut told) = unbounded_channel();
@@ -107,7 +107,8 @@ fn a_write_to_a_full_disk_is_queued_for_the_thread() {
     assert_eq!(run_out(lane, thread), [], "and nothing is acknowledged");
 }
 
-/// A leader that kept appending would commit entries that it cannot apply, and would not hand over leadership.
+/// A leader that kept appending while its store is out of space would commit entries that it cannot apply, and would
+/// not hand over leadership.
 #[test]
 fn entries_wait_while_the_store_is_out_of_space() {
     let (mut lane, thread) = lane(&SimDisk::new());
@@ -194,7 +195,8 @@ fn the_next_segment_is_made_while_writes_come_without_a_pause() {
     running.join().unwrap().unwrap();
 }
 
-/// The log would otherwise notice the failed fsync only when it first needs the segment.
+/// Unless a failed fsync of the next segment stops the node at once, the log notices the failure only when it first
+/// needs that segment.
 #[test]
 fn a_segment_whose_sync_fails_stops_the_node_at_once() {
     let disk = SimDisk::new();

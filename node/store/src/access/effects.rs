@@ -25,7 +25,7 @@ pub(crate) struct Effects<'a> {
     table: &'a LeaseTable,
     access: &'a Access,
     last_clear: u64,
-    /// Empty for an anonymous caller.
+    /// The caller's name, or empty for an anonymous caller.
     pub(crate) name: &'a str,
     pub(crate) rights: Arc<Rights>,
 }
@@ -51,7 +51,8 @@ impl<'a> Effects<'a> {
         }
     }
 
-    /// Passes a lease that the caller may not use: the store reports it as missing, and a 403 would reveal that it exists.
+    /// Authorizes the effects of revoking a lease. Allows a lease that the caller may not use, because the store
+    /// reports such a lease as missing, and a 403 would reveal that it exists.
     fn check_revoke(&self, number: u64) -> Result<(), Forbidden> {
         let Some(lease) = self.table.lease(number).filter(|lease| !lease.ended) else { return Ok(()) };
         let is_own = !lease.owner.is_empty() && lease.owner == self.name;
@@ -78,7 +79,8 @@ impl<'a> Effects<'a> {
         self.check_released(request.lease)
     }
 
-    /// Returns the request's holder key, unless it has been overwritten or deleted.
+    /// Returns the key that a lock request sets while it holds the lock, unless that key has been overwritten or
+    /// deleted.
     fn holder_key(&self, request: LockRequest) -> Option<Bytes> {
         let attached = self.table.attached(request.lease, &request.key)?;
         (attached > self.last_clear).then_some(request.key)

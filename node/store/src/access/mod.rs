@@ -46,7 +46,7 @@ const EXPIRED_TOKEN_RETENTION_MS: u64 = 7 * 86_400_000;
 /// An access token. Its secret is not stored.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Token {
-    /// The name that the token authenticates.
+    /// The user name that the token authenticates.
     #[prost(string, tag = "1")]
     pub name: String,
     /// The SHA-256 of the token.
@@ -55,7 +55,7 @@ pub struct Token {
     /// The expiry time in milliseconds of cluster time, or 0 if the token does not expire.
     #[prost(uint64, tag = "3")]
     pub ends_ms: u64,
-    /// The index of the entry that added it; 0 if that was below [`EFFECTS_LEVEL`].
+    /// The index of the log entry that added the token, or 0 if the feature level was then below [`EFFECTS_LEVEL`].
     #[prost(uint64, tag = "4")]
     pub added_at: u64,
 }
@@ -72,16 +72,18 @@ impl Token {
 pub struct Access {
     roles: BTreeMap<String, Role>,
     tokens: BTreeMap<String, Token>,
-    /// All names and patterns that a role lists. Shared, so that a token change does not copy them.
+    /// All user names and service account patterns that any role lists. The map is shared, so that a token change does
+    /// not copy it.
     members: Arc<HashMap<String, Member>>,
     anonymous: Arc<Rights>,
 }
 
-/// A name, or a pattern of service accounts, that roles list.
+/// A user name, or a pattern of service accounts, that is listed in one or more roles.
 #[derive(Debug, Default)]
 struct Member {
     roles: Vec<Arc<str>>,
-    /// Computed on first use, so that the cost of a role change does not depend on the number of rules.
+    /// The member's permissions. They are computed on first use, so that the cost of a role change does not depend on
+    /// the number of rules.
     rights: OnceLock<Arc<Rights>>,
 }
 
@@ -157,7 +159,7 @@ impl Access {
         })
     }
 
-    /// Rebuilds the index of members, in time linear in their number.
+    /// Rebuilds the index of role members, in time linear in their number.
     fn index_members(&mut self) {
         let count = self.roles.values().map(|role| role.members.len()).sum();
         let mut members: HashMap<String, Member> = HashMap::with_capacity(count);
@@ -182,7 +184,7 @@ impl Access {
         Rights { roles: roles.into_iter().map(str::to_owned).collect(), ..rights }
     }
 
-    /// Returns the tokens of a name that have not expired, with their IDs.
+    /// Returns the unexpired tokens of a user, with their IDs.
     pub(crate) fn valid_tokens<'a>(
         &'a self,
         name: &'a str,
@@ -222,10 +224,11 @@ impl Access {
         }
     }
 
-    /// Returns whether the waiter that was queued by the entry at `index` may still get the lock and write its key.
+    /// Returns whether the lock waiter that was queued by the log entry at `index` may still get the lock and write its
+    /// holder key.
     pub(crate) fn may_hold(&self, index: u64, request: &LockRequest, now_ms: u64) -> bool {
         let has_token = || match &request.token_id[..] {
-            // The waiter cannot have presented a token that was added after it was queued.
+            // A lock waiter cannot have presented a token that was added after the waiter was queued.
             "" => self.valid_tokens(&request.owner, now_ms).any(|(_, token)| token.added_at < index),
             id => self.is_valid(id, &request.owner, now_ms),
         };
@@ -394,7 +397,7 @@ impl Spans {
 /// The keys on which a permission is required.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope<'a> {
-    /// At least one key, no matter which.
+    /// The permission is needed on at least one key, no matter which.
     Any,
     /// A key, or the name of a lock.
     One(&'a [u8]),
@@ -500,7 +503,8 @@ impl Rights {
         }
     }
 
-    /// Authorizes an etcd transaction. A read-only one needs the same permissions, although it bypasses the log.
+    /// Authorizes an etcd transaction. A read-only transaction is subject to the same permission rules, although it
+    /// bypasses the log.
     pub fn authorize_etcd_txn(&self, steps: &EtcdTxn) -> Result<(), Forbidden> {
         let mut result = Ok(());
         steps.each(&mut |step| {
@@ -530,7 +534,7 @@ impl Rights {
         }
     }
 
-    /// Authorizes both branches, because the caller controls which one runs.
+    /// Authorizes both branches of a transaction, because the caller controls which one runs.
     fn authorize_txn(&self, txn: &Txn) -> Result<(), Forbidden> {
         for condition in &txn.conditions {
             let can = if matches!(condition.test, Some(TxnTest::Lock(_))) {
@@ -672,7 +676,8 @@ mod tests {
         };
 
         let started = cpu_time();
-        let mut after = before.clone(); // Readers keep the previous state.
+        // Change a clone of the roles and tokens, because readers keep the previous state.
+        let mut after = before.clone();
         after.put_role(&put).unwrap();
         drop(before);
         let took = cpu_time() - started;

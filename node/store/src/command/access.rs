@@ -11,7 +11,8 @@ pub struct Caller {
     /// The ID of the token that authenticated the caller, or empty for any other method.
     #[prost(string, tag = "2")]
     pub token: String,
-    /// The value of [`crate::Position::access`] when the command was authorized.
+    /// The index of the last log entry that had changed roles or tokens ([`crate::Position::access`]) when the command
+    /// was authorized.
     #[prost(uint64, tag = "3")]
     pub judged_at: u64,
 }
@@ -26,9 +27,9 @@ pub enum Permission {
     Write = 1,
     /// Use locks.
     Lock = 2,
-    /// Everything, including changes of members, roles and tokens.
+    /// All permissions, including changing members, roles and tokens.
     Admin = 3,
-    /// Any permission. Roles do not grant this directly: it is implied by each of the others.
+    /// Any permission. Roles do not grant this directly: every other permission implies it.
     Anything = 4,
 }
 
@@ -46,7 +47,7 @@ pub struct Role {
 /// A grant of permissions on the keys and locks with a prefix.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Rule {
-    /// The prefix. An empty prefix matches everything.
+    /// The prefix of the keys and lock names that the rule covers. An empty prefix matches everything.
     #[prost(string, tag = "1")]
     pub prefix: String,
     /// The granted permissions.
@@ -71,7 +72,7 @@ pub struct AddToken {
     /// The token's ID, which is not secret.
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The name that the token authenticates.
+    /// The user name that the token authenticates.
     #[prost(string, tag = "2")]
     pub name: String,
     /// The SHA-256 of the token.
@@ -88,13 +89,13 @@ pub struct RevokeTokens {
     /// The ID of the token to revoke. If empty, all tokens of `name` are revoked.
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The name, if there is no ID.
+    /// The user whose tokens are all revoked if `id` is empty.
     #[prost(string, tag = "2")]
     pub name: String,
 }
 
 impl RevokeTokens {
-    /// Returns whether this revokes the token with this ID and name.
+    /// Returns whether this command revokes the token with the given ID and user name.
     pub fn matches(&self, id: &str, name: &str) -> bool {
         if self.id.is_empty() { self.name == name } else { self.id == id }
     }
@@ -103,7 +104,7 @@ impl RevokeTokens {
 /// Roles or tokens were set or removed.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AccessChanged {
-    /// The number of affected roles or tokens that existed before.
+    /// The number of affected roles or tokens that existed before the command.
     #[prost(uint64, tag = "1")]
     pub existed: u64,
 }
@@ -117,7 +118,7 @@ pub struct Forbidden {
     /// The first key or lock name on which the permission is needed.
     #[prost(bytes = "bytes", tag = "2")]
     pub start: Bytes,
-    /// The exclusive end of that range, or `None` if it is unbounded.
+    /// The exclusive end of the key range on which the permission is needed, or `None` if the range is unbounded.
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub end: Option<Bytes>,
 }
@@ -128,7 +129,7 @@ impl Forbidden {
         Forbidden { can: can as i32, start: Bytes::new(), end: Some(Bytes::new()) }
     }
 
-    /// Returns whether this was created by [`Forbidden::undisclosed`].
+    /// Returns whether this error hides the key or lock name, as created by [`Forbidden::undisclosed`].
     pub fn is_undisclosed(&self) -> bool {
         *self == Forbidden::undisclosed(self.can())
     }

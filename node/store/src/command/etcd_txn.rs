@@ -13,8 +13,8 @@ pub struct EtcdTxn {
     /// The operations, in order.
     #[prost(message, repeated, tag = "1")]
     pub steps: Vec<EtcdOp>,
-    /// The store's revision is raised to at least this value first. This serves clients that treat revision 0 as
-    /// "unknown".
+    /// Before the transaction runs, the store's revision is raised to at least this value, for clients that treat
+    /// revision 0 as "unknown".
     #[prost(uint64, tag = "2")]
     pub revision_min: u64,
 }
@@ -39,7 +39,7 @@ pub enum EtcdOpKind {
     /// Deletes keys.
     #[prost(message, tag = "3")]
     Delete(EtcdDelete),
-    /// Runs one of two branches.
+    /// Runs one of two branches of operations, depending on comparisons.
     #[prost(message, tag = "4")]
     Choose(Conditional),
 }
@@ -82,10 +82,10 @@ pub struct Select {
     /// The maximum number of items, or 0 for no limit.
     #[prost(uint64, tag = "3")]
     pub limit: u64,
-    /// Return no values.
+    /// Whether to return only the keys, without their values.
     #[prost(bool, tag = "4")]
     pub keys_only: bool,
-    /// Return no items, only their number.
+    /// Whether to return only the number of keys, without any items.
     #[prost(bool, tag = "5")]
     pub count_only: bool,
     /// The field to sort by.
@@ -94,16 +94,16 @@ pub struct Select {
     /// The sort order.
     #[prost(enumeration = "SortOrder", tag = "7")]
     pub order: i32,
-    /// Only keys whose last change was at this revision or later; 0: all.
+    /// Selects only keys that were last changed at this revision or later. 0 disables the filter.
     #[prost(int64, tag = "8")]
     pub revision_from: i64,
-    /// Only keys whose last change was at this revision or earlier; 0: all.
+    /// Selects only keys that were last changed at this revision or earlier. 0 disables the filter.
     #[prost(int64, tag = "9")]
     pub revision_to: i64,
-    /// Only keys that were created at this revision or later; 0: all.
+    /// Selects only keys that were created at this revision or later. 0 disables the filter.
     #[prost(int64, tag = "10")]
     pub created_from: i64,
-    /// Only keys that were created at this revision or earlier; 0: all.
+    /// Selects only keys that were created at this revision or earlier. 0 disables the filter.
     #[prost(int64, tag = "11")]
     pub created_to: i64,
 }
@@ -124,15 +124,15 @@ pub enum SortBy {
     Value = 4,
 }
 
-/// The order of items.
+/// The sort order of a range read's results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum SortOrder {
-    /// No order was requested. Without a filter, only the first `limit + 1` keys are sorted, in ascending order.
+    /// No sort order was requested. Without a filter, only the first `limit + 1` keys are sorted, in ascending order.
     Unsaid = 0,
-    /// Lowest first.
+    /// Ascending order, with the lowest value first.
     Ascending = 1,
-    /// Highest first.
+    /// Descending order, with the highest value first.
     Descending = 2,
 }
 
@@ -148,13 +148,13 @@ pub struct EtcdPut {
     /// The lease to attach the key to, or 0 for none.
     #[prost(uint64, tag = "3")]
     pub lease: u64,
-    /// The key, which must exist, keeps its value.
+    /// Whether the key keeps its current value. If set, the key must exist.
     #[prost(bool, tag = "4")]
     pub keep_value: bool,
-    /// The key, which must exist, keeps its lease.
+    /// Whether the key keeps its current lease. If set, the key must exist.
     #[prost(bool, tag = "5")]
     pub keep_lease: bool,
-    /// The result includes the previous value.
+    /// Whether the result includes the key's previous value.
     #[prost(bool, tag = "6")]
     pub want_previous: bool,
 }
@@ -165,7 +165,7 @@ pub struct EtcdDelete {
     /// The keys to delete.
     #[prost(message, required, tag = "1")]
     pub span: Span,
-    /// The result includes the previous values.
+    /// Whether the result includes the deleted keys' previous values.
     #[prost(bool, tag = "2")]
     pub want_previous: bool,
 }
@@ -191,10 +191,10 @@ pub struct Comparison {
     /// The keys to compare.
     #[prost(message, required, tag = "1")]
     pub span: Span,
-    /// The operator, with the key's field on the left.
+    /// The comparison operator, with the key's field on the left.
     #[prost(enumeration = "Relation", tag = "2")]
     pub relation: i32,
-    /// The field and its operand. After decoding, `None` means that this build does not know the field.
+    /// The field to compare and its operand. After decoding, `None` means that this build does not know the field.
     #[prost(oneof = "CompareTarget", tags = "3, 4, 5, 6, 7")]
     pub given: Option<CompareTarget>,
 }
@@ -257,7 +257,7 @@ pub fn is_client_lease_id(lease: u64) -> bool {
     lease >= INDEX_LIMIT
 }
 
-/// All operations were run.
+/// The result of an etcd transaction whose operations were all run.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct EtcdTxnDone {
     /// The store's revision.
@@ -299,13 +299,13 @@ pub enum EtcdOpResultKind {
 /// The keys that were read.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Selected {
-    /// The items.
+    /// The keys that the range read returned.
     #[prost(message, repeated, tag = "1")]
     pub items: Vec<TxnItem>,
     /// The number of keys in the range, before any filter or limit.
     #[prost(uint64, tag = "2")]
     pub count: u64,
-    /// Whether the limit excluded any items.
+    /// Whether the range read's limit excluded any keys.
     #[prost(bool, tag = "3")]
     pub more: bool,
 }
@@ -340,10 +340,10 @@ pub struct ConditionalDone {
     pub results: Vec<EtcdOpResult>,
 }
 
-/// A transaction or a lease grant were rejected. The command had no effect.
+/// The result of a rejected transaction or lease grant. The command had no effect.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Rejection {
-    /// The reason.
+    /// The reason for the rejection.
     #[prost(enumeration = "RejectReason", tag = "1")]
     pub why: i32,
 }
@@ -354,15 +354,15 @@ pub struct Rejection {
 pub enum RejectReason {
     /// A put keeps the value or lease of a key that does not exist.
     NoKey = 0,
-    /// A revision has been compacted.
+    /// A requested revision has been compacted.
     Compacted = 1,
-    /// A revision does not exist yet.
+    /// A requested revision does not exist yet.
     Future = 2,
     /// The result would be larger than [`super::TXN_RESULT_BYTES_MAX`].
     TooLarge = 3,
-    /// A lease with this number already exists.
+    /// A lease with the requested number already exists.
     LeaseExists = 4,
-    /// An operation writes a key that an earlier one has written.
+    /// An operation writes a key that an earlier operation in the transaction has written.
     Twice = 5,
 }
 

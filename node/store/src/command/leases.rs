@@ -8,7 +8,7 @@ pub struct GrantLease {
     /// The time to live, in milliseconds of cluster time.
     #[prost(uint64, tag = "1")]
     pub ttl_ms: u64,
-    /// The lease's number, which must satisfy [`super::is_client_lease_id`], or 0 to use the entry's index.
+    /// The lease's number, which must satisfy [`super::is_client_lease_id`], or 0 to use the log entry's index.
     #[prost(uint64, tag = "2")]
     pub number: u64,
 }
@@ -27,35 +27,35 @@ pub struct RevokeLease {
     /// The lease's number.
     #[prost(uint64, tag = "1")]
     pub lease: u64,
-    /// Delete at most this many keys now. The next [`Expire`] deletes the rest.
+    /// The maximum number of the lease's keys to delete now. The next [`Expire`] deletes the rest.
     #[prost(uint32, tag = "2")]
     pub keys_max: u32,
 }
 
-/// Expires everything that is due at the entry's timestamp. A lease that was renewed earlier in the log survives, even
-/// if the renewal came after its deadline.
+/// Expires all leases and waiting lock requests that are due at the log entry's timestamp. A lease that was renewed
+/// earlier in the log survives, even if the renewal came after its deadline.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Expire {
-    /// The maximum number of leases and waiting requests to expire, and of keys to delete.
+    /// The maximum number of leases and waiting lock requests to expire, and of keys to delete.
     #[prost(uint32, tag = "1")]
     pub limit: u32,
 }
 
-/// Requests a lock. Requests are granted in FIFO order, and the fencing token is the entry's index.
+/// Requests a lock. Requests are granted in FIFO order, and the fencing token is the log entry's index.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AcquireLock {
     /// The lock's name.
     #[prost(bytes = "bytes", tag = "1")]
     pub name: Bytes,
-    /// The lease to attach the request to. If 0, the request gets its own lease, which has the token as its number and
-    /// starts when the lock is granted.
+    /// The lease to attach the lock request to. If 0, the request gets its own lease, which has the fencing token as
+    /// its number and starts when the lock is granted.
     #[prost(uint64, tag = "2")]
     pub lease: u64,
-    /// The time to live of the request's own lease, in milliseconds of cluster time.
+    /// The time to live of the lock request's own lease, in milliseconds of cluster time.
     #[prost(uint64, tag = "3")]
     pub ttl_ms: u64,
-    /// The maximum time in the queue, in milliseconds of cluster time. If 0, the request is rejected unless the lock is
-    /// free.
+    /// The maximum time in the lock's queue, in milliseconds of cluster time. If 0, the request is rejected unless the
+    /// lock is free.
     #[prost(uint64, tag = "4")]
     pub wait_ms: u64,
     /// The holder key, which is set while the request holds the lock. Empty if there is none.
@@ -64,7 +64,8 @@ pub struct AcquireLock {
     /// The JSON value of the holder key.
     #[prost(bytes = "bytes", tag = "6")]
     pub value: Bytes,
-    /// An optional, human-readable description of the holder. Older builds do not store it, so the digest excludes it.
+    /// An optional, human-readable description of the lock holder. Older builds do not store it, so the state digest
+    /// excludes it.
     #[prost(string, tag = "7")]
     pub holder: String,
 }
@@ -75,7 +76,7 @@ pub struct ReleaseLock {
     /// The lock's name.
     #[prost(bytes = "bytes", tag = "1")]
     pub name: Bytes,
-    /// The token, from [`LockQueued::token`].
+    /// The lock request's fencing token, from [`LockQueued::token`].
     #[prost(uint64, tag = "2")]
     pub token: u64,
 }
@@ -97,7 +98,7 @@ pub struct LeaseRevoked {
     /// The lease's number.
     #[prost(uint64, tag = "1")]
     pub lease: u64,
-    /// The number of keys deleted with it so far.
+    /// The number of keys deleted with the lease so far.
     #[prost(uint64, tag = "2")]
     pub deleted: u64,
     /// The store's revision.
@@ -119,10 +120,10 @@ pub struct NoLease {
 /// The leases and waiting lock requests that were due have expired.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Expired {
-    /// The number of leases and requests that expired.
+    /// The number of leases and waiting lock requests that expired.
     #[prost(uint64, tag = "1")]
     pub ended: u64,
-    /// The number of keys deleted with them.
+    /// The number of keys deleted by the expiry.
     #[prost(uint64, tag = "2")]
     pub deleted: u64,
     /// The store's revision.
@@ -136,13 +137,13 @@ pub struct LockQueued {
     /// The fencing token.
     #[prost(uint64, tag = "1")]
     pub token: u64,
-    /// The lease that the request is attached to.
+    /// The lease that the lock request is attached to.
     #[prost(uint64, tag = "2")]
     pub lease: u64,
-    /// The time to live of that lease, in milliseconds of cluster time.
+    /// The time to live of the lock request's lease, in milliseconds of cluster time.
     #[prost(uint64, tag = "3")]
     pub ttl_ms: u64,
-    /// The number of requests ahead of this one. If 0, this request holds the lock.
+    /// The number of requests ahead of this one in the lock's queue. If 0, this request holds the lock.
     #[prost(uint64, tag = "4")]
     pub ahead: u64,
     /// The store's revision.
@@ -153,7 +154,7 @@ pub struct LockQueued {
 /// The lock is held, and the request did not allow waiting.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LockBusy {
-    /// The holder's token.
+    /// The lock holder's fencing token.
     #[prost(uint64, tag = "1")]
     pub token: u64,
 }
@@ -161,10 +162,10 @@ pub struct LockBusy {
 /// A lock was released, or a waiting request was withdrawn.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LockReleased {
-    /// Whether the request existed.
+    /// Whether the lock request existed.
     #[prost(bool, tag = "1")]
     pub released: bool,
-    /// Whether the request held the lock.
+    /// Whether the released request held the lock, as opposed to waiting for it.
     #[prost(bool, tag = "2")]
     pub held: bool,
     /// The store's revision.
@@ -172,7 +173,7 @@ pub struct LockReleased {
     pub revision: u64,
 }
 
-/// A limit was reached. The command had no effect.
+/// A resource limit was reached. The command had no effect.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LimitReached {
     /// The limit that was reached.
@@ -184,14 +185,14 @@ pub struct LimitReached {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum Limit {
-    /// Leases.
+    /// The number of leases.
     Leases = 0,
-    /// Keys with a lease.
+    /// The number of keys that are attached to a lease.
     LeasedKeys = 1,
-    /// Requests in all lock queues together.
+    /// The number of requests in all lock queues together.
     Locks = 2,
-    /// Roles.
+    /// The number of roles.
     Roles = 3,
-    /// Tokens.
+    /// The number of access tokens.
     Tokens = 4,
 }
