@@ -103,7 +103,7 @@ async fn invalid_idempotency_keys_and_sessions_are_rejected() {
             assert_eq!((answered.status, answered.problem().code), (400, Code::InvalidHeader), "{headers:?}");
         }
     }
-    // Writes whose responses are not recorded reject the header, and reads ignore it.
+    // Writes whose responses are not recorded reject the `Idempotency-Key` header, and reads ignore it.
     let transfer = server.send("POST", "/v1/cluster/transfer-leadership", &["idempotency-key: a"], "").await;
     assert_eq!(transfer.problem().code, Code::InvalidHeader);
     assert_eq!(server.send("GET", "/livez", &["idempotency-key: a"], "").await.status, 200);
@@ -140,7 +140,8 @@ async fn a_session_deduplicates_retries_until_it_expires() {
     assert_eq!(again.body, first.body);
     assert_eq!(put("1:1", "2").await.status, 422);
     assert_eq!(put("2:2", "2").await.status, 200);
-    // The client has declared the first request finished. The store discards its response, but must not apply it again.
+    // The client has declared its session's first request finished. The store discards the recorded response, but must
+    // not apply the request again.
     let forgotten = put("1:1", "1").await.problem();
     server.engine.time_ms.store(10_000_000, Ordering::Relaxed);
     let expired = put("3:3", "3").await.problem();

@@ -182,7 +182,7 @@ async fn too_many_bytes_are_rejected_before_they_are_read() {
     assert_eq!(server.put("/a", "1").await.status, 200);
     let refused = server.put("/a", &format!("\"{}\"", "v".repeat(100))).await;
     assert_eq!((refused.status, refused.problem().code), (503, Code::Overloaded));
-    // A body without a length counts as one of the maximum size.
+    // A request body without a `Content-Length` counts as a body of the maximum size.
     let chunked = b"PUT /a HTTP/1.1\r\nhost: h\r\ntransfer-encoding: chunked\r\nconnection: close\r\n\r\n\
         b\r\n{\"value\":1}\r\n0\r\n\r\n";
     let answered = super::client::send_bytes(server.address, chunked).await;
@@ -197,7 +197,7 @@ async fn a_full_queue_means_overloaded() {
     server.set_mode(EngineMode::Busy);
     let first = tokio::spawn(super::client::send(server.address, "GET", "/a", &[], ""));
     eventually("the engine has taken one", || server.taken() == 1).await;
-    // Of two further requests, one waits in the queue, and the other finds it full.
+    // Of two further requests, one waits in the engine's queue, and the other finds the queue full.
     let mut second = tokio::spawn(super::client::send(server.address, "GET", "/a", &[], ""));
     let mut third = tokio::spawn(super::client::send(server.address, "GET", "/a", &[], ""));
     let (refused, waits) = tokio::select! {
@@ -209,7 +209,7 @@ async fn a_full_queue_means_overloaded() {
     assert_eq!((first.await.unwrap().status, waits.await.unwrap().status), (404, 404));
 }
 
-/// The deletion first looks for the first key, and an old state might not have it.
+/// A range deletion starts by reading the range's first key, which a stale state might not have.
 #[tokio::test]
 async fn a_range_is_not_deleted_based_on_an_unconfirmed_read() {
     let server = start().await;

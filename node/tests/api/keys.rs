@@ -69,7 +69,7 @@ async fn nothing_in_a_path_is_normalised() {
         assert_eq!(item.key, key);
         assert_eq!(item.value.unwrap().get(), format!("\"{key}\""));
     }
-    // An encoded and a literal slash address the same key. At the root, only the encoded form works.
+    // An encoded and a literal slash address the same key. At `/{key}`, only the encoded form works.
     assert_eq!(server.get("/v1/kv/a/b").await.json::<Item>().value.unwrap().get(), "\"a%2Fb\"");
     assert_eq!(server.get("/a%2Fb").await.json::<Item>().key, "a/b");
     assert_eq!(server.get("/a%2F%2Fb").await.json::<Item>().key, "a//b");
@@ -126,7 +126,7 @@ async fn keys_have_a_limit() {
         assert_eq!((put.status, problem.code, problem.limit_bytes), (400, Code::KeyTooLong, Some(4096)));
         assert!(problem.detail.contains("4097 bytes"), "{problem:?}");
     }
-    // The limit counts the decoded UTF-8 bytes, not characters or percent-encoded bytes.
+    // The key length limit counts the decoded UTF-8 bytes, not characters or percent-encoded bytes.
     assert_eq!(server.put(&format!("/v1/kv/{}", "%D0%BA".repeat(2048)), "1").await.status, 200);
     assert_eq!(server.put(&format!("/v1/kv/{}", "%D0%BA".repeat(2049)), "1").await.status, 400);
     for target in ["/v1/kv/", "/v1/kv/%", "/v1/kv/%FF", "/%zz"] {

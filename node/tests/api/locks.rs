@@ -53,7 +53,7 @@ async fn a_lock_granted_to_a_disconnected_waiter_is_released() {
     let waiting = ask(&server, "", r#"{"wait":"10m","ttl":"1h"}"#).await;
     until(&server, true, 1).await;
     drop(waiting);
-    // Release the lock before the server can notice the disconnect.
+    // Release the lock before the server can notice that the waiting client has disconnected.
     server.apply_meanwhile(Operation::ReleaseLock(ReleaseLock { name: "a".into(), token }));
     until(&server, false, 0).await;
 }
@@ -75,7 +75,7 @@ async fn a_client_that_disconnects_before_the_response_does_not_keep_the_lock() 
     until(&server, false, 0).await;
 }
 
-/// A client that sent an idempotency key can retry the same request and resume its position in the queue.
+/// A client that sent an idempotency key can retry its lock request and keep its position in the lock's queue.
 #[tokio::test]
 async fn a_waiter_with_an_idempotency_key_stays_in_the_queue() {
     let server = start().await;
@@ -106,8 +106,8 @@ async fn a_stopping_node_removes_its_waiters_from_the_queue() {
     drop(waiting);
 }
 
-/// The node's clock and the cluster's clock may differ by up to a second, so a wait that ends slightly early still
-/// counts as a timeout.
+/// The node's clock and the cluster's clock may differ by up to a second, so a wait for a lock that ends slightly early
+/// still counts as a timeout.
 #[tokio::test]
 async fn a_wait_that_ends_slightly_early_reports_lock_busy() {
     let server = start().await;

@@ -1,5 +1,5 @@
-//! A table-driven test of both APIs in each node state. The APIs must agree on which requests fail, and count the
-//! failures in the same way.
+//! A table-driven test of the HTTP and etcd APIs in each node state. The APIs must agree on which requests fail, and
+//! count the failures in the same way.
 
 use crate::access::SecureServer;
 use crate::client::{self, TestResponse};
@@ -42,8 +42,8 @@ const LIMIT: Expected = Expected(
     "this node has reached its limit of client connections; try another node",
 );
 
-/// Each state with the results of a put, a linearizable read and a stale read, the statuses of `/readyz` and `/livez`, and the
-/// reason under which `balsa_rejected_total` counts each failure.
+/// Each node state with the results of a put, a linearizable read and a stale read, the statuses of `/readyz` and
+/// `/livez`, and the reason under which `balsa_rejected_total` counts each failure.
 #[rustfmt::skip]
 const TABLE: [(State, [Expected; 3], [u16; 2], Option<&str>); 10] = [
     (State::Healthy,         [OK, OK, OK],                      [200, 200], None),
@@ -58,12 +58,12 @@ const TABLE: [(State, [Expected; 3], [u16; 2], Option<&str>); 10] = [
     (State::Hung,            [OK, OK, OK],                      [200, 503], None),
 ];
 
-/// A node with the key `a`, in some state.
+/// A test node that stores the key `a` and has been put into one of the states under test.
 struct Node {
     server: Server,
     /// The headers that every request is sent with.
     headers: Vec<String>,
-    /// A connection that keeps the node in its state.
+    /// An open connection that keeps the node in the state under test.
     _held: Option<TcpStream>,
 }
 
@@ -109,7 +109,7 @@ async fn node_in(state: State) -> Node {
             server.set_mode(EngineMode::FailsWrites(WriteError::StorageFull { why: "a disk".into() }));
         }
         State::ConnectionLimit => {
-            // One connection on one port exhausts the limit of both.
+            // The HTTP and etcd ports share one connection limit, so a single HTTP connection exhausts it for both.
             held = Some(TcpStream::connect(server.address).await.unwrap());
             eventually("the connection is open", || server.metrics.connections.get() == 1).await;
         }
@@ -123,7 +123,8 @@ async fn node_in(state: State) -> Node {
 }
 
 impl Node {
-    /// Sends a request. Also returns how many rejections it added under `reason`, or under any reason if that is `None`.
+    /// Sends a request. Also returns how much the rejection metric grew under `reason`, or under any reason if `reason`
+    /// is `None`.
     async fn send(
         &self,
         port: std::net::SocketAddr,

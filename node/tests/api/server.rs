@@ -45,9 +45,9 @@ pub(crate) enum EngineMode {
     /// Returns this reply for the next write, but applies the write only when the mode changes, like a lagging
     /// follower.
     Lags(Reply),
-    /// Accepts requests but does not respond to them.
+    /// The fake engine accepts requests but does not respond to them.
     Holds,
-    /// Blocks on the current request, and accepts no other until the mode changes.
+    /// The fake engine blocks on the current request, and accepts no other until its mode changes.
     Busy,
     /// Drops requests without a response.
     Drops,
@@ -62,7 +62,7 @@ pub(crate) struct Engine {
     pub(crate) age_ms: AtomicU64,
     /// Cluster time, in milliseconds.
     pub(crate) time_ms: AtomicU64,
-    /// The number of requests accepted.
+    /// The number of requests that the fake engine has accepted.
     pub(crate) taken: AtomicU64,
 }
 
@@ -288,7 +288,7 @@ impl Server {
         self.send("GET", target, &[], "").await
     }
 
-    /// PUTs JSON at the root or below `/v1/kv`.
+    /// Sends a PUT with a JSON value to `/{key}` or `/v1/kv/{key}`.
     pub(crate) async fn put(&self, target: &str, value: &str) -> TestResponse {
         let body = format!("{{\"value\":{value}}}");
         self.send("PUT", target, &["content-type: application/json"], body).await
@@ -316,7 +316,7 @@ impl Server {
         }
     }
 
-    /// Applies an operation.
+    /// Applies an operation to the test server's store.
     pub(crate) async fn apply(&self, operation: Operation) {
         let command = Command::of(operation);
         self.handle.write(&command, Instant::now() + Duration::from_secs(5)).await.unwrap();

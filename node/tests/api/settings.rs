@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
-/// Runs `balsa-node` with only these environment variables, and returns its output and exit code.
+/// Runs `balsa-node` with no environment other than `variables`, and returns its output and exit code.
 fn run(variables: &[(&str, &str)], arguments: &[&str]) -> (String, Option<i32>) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_balsa-node"));
     let ran = command.env_clear().envs(variables.iter().copied()).args(arguments).output().unwrap();
@@ -79,7 +79,7 @@ fn a_dev_cluster_ignores_per_node_variables() {
     let mut lines = BufReader::new(dev.stdout.take().unwrap()).lines().map_while(Result::ok);
     let about_node = lines.find(|line| line.contains("slot 0 "));
     let about_etcd = lines.find(|line| line.starts_with("etcd's"));
-    let _ = kill_process(Pid::from_child(&dev), Signal::TERM); // fails if the process has already exited with its node
+    let _ = kill_process(Pid::from_child(&dev), Signal::TERM); // fails if the dev cluster has already exited
     lines.for_each(drop);
     dev.wait().unwrap();
     assert!(about_node.as_ref().is_some_and(|line| line.ends_with("(leader)")), "{about_node:?}");

@@ -32,7 +32,7 @@ async fn fill(server: &Server) {
     }
 }
 
-/// Writes this many keys below `many/`, 100 at each revision.
+/// Writes `keys` keys under the prefix `many/`, 100 at each revision.
 async fn fill_many(server: &Server, keys: usize) {
     let put = |n| format!(r#"{{"put":{{"key":"many/{n:04}","value":1}}}}"#);
     for first in (0..keys).step_by(100) {
@@ -340,7 +340,8 @@ async fn leases_are_granted_renewed_listed_and_revoked() {
     let state: LeaseState = server.get(&format!("/v1/leases/{lease}")).await.json();
     assert_eq!((state.keys, state.ttl_ms, state.more), (vec!["a".to_owned()], 10_000, false));
     let item = server.get("/v1/kv/a").await;
-    // In these tests, the log's time is 1 ms, but the status says that it is 5 s.
+    // The test server stamps log entries with a cluster time of 1 ms but reports 5 s as the current time, so 5,001 ms
+    // of the 10 s lease remain.
     assert!(item.text().ends_with(&format!(r#","lease":{lease},"ttl_ms":5001}}"#)), "{}", item.text());
     let all: LeasesAnswer = server.get("/v1/leases").await.json();
     assert_eq!((all.leases.len(), all.more), (2, false));

@@ -45,7 +45,7 @@ async fn start(slow_request: Duration) -> Server {
     server
 }
 
-/// Takes the lines of the slow-request log.
+/// Removes and returns the captured lines of the slow-request log.
 fn take_lines() -> Vec<String> {
     let log = String::from_utf8(LOG.take()).unwrap();
     log.lines().filter(|line| line.contains("slow request")).map(str::to_owned).collect()
@@ -73,7 +73,7 @@ async fn a_write_behind_a_backed_up_queue_names_the_queue() {
         server.set_mode(EngineMode::Busy);
         let unblock = async {
             eventually("the write is submitted", || server.taken() == 2).await;
-            tokio::time::sleep(2 * SLOW).await; // the length of the stall
+            tokio::time::sleep(2 * SLOW).await; // this sleep determines how long the request stalls
             server.set_mode(EngineMode::Works);
         };
         let (response, ()) = tokio::join!(put(&server, through_etcd), unblock);

@@ -112,7 +112,7 @@ async fn a_watch_continues_from_history() {
         assert!(event.contains(&format!("\"key\":\"k{n}\",\"revision\":6")), "{event}");
         assert_eq!(event.starts_with("id: 6\n"), n == 5, "{event}");
     }
-    // `Last-Event-ID` is exclusive. If `from` is also given, the later of the two applies.
+    // A watch resumes after the revision in `Last-Event-ID`. If `from` is also given, the later start applies.
     let mut resumed = watch(&server, "prefix=&from=2", Some(4)).await;
     assert_eq!((resumed.short().await, resumed.short().await), ("progress 4".into(), "put 5 k5".into()));
     let mut later = watch(&server, "key=k5&from=5&events=delete", Some(1)).await;
@@ -204,7 +204,7 @@ async fn an_event_source_is_told_to_reconnect() {
     let told = server.send("GET", "/v1/watch?prefix=", &[accept], "").await;
     assert_eq!((told.status, told.header("content-type")), (200, Some("text/event-stream")));
     assert_eq!((told.text(), told.header("connection")), ("retry: 1000\n: no leader\n\n", Some("close")));
-    let accept_all = "accept: */*"; // Balsa's client and curl
+    let accept_all = "accept: */*"; // the header that Balsa's client and curl send
     assert_eq!(server.send("GET", "/v1/watch?prefix=", &[accept_all], "").await.status, 503);
     assert_eq!(server.send("GET", "/v1/kv/a", &[accept], "").await.status, 503);
     assert_eq!(server.send("GET", "/v1/watch", &[accept], "").await.status, 400);
@@ -253,7 +253,7 @@ async fn a_client_that_stops_reading_is_disconnected() {
     eventually("it has a place", || server.metrics.watchers.get() == 1).await;
     let value = format!("\"{}\"", "x".repeat(1_000_000));
     for _ in 0..32 {
-        server.put("/v1/kv/a", &value).await; // enough to fill all socket buffers
+        server.put("/v1/kv/a", &value).await; // write enough data to fill all socket buffers
     }
     eventually("its place is given back", || server.metrics.watchers.get() == 0).await;
 }

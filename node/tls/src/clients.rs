@@ -45,15 +45,16 @@ const NAMES_MAX: usize = 256;
 /// Loopback names included in every generated certificate. TLS clients do not send the IP address that they dialled,
 /// and a port mapping hides it from the node.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-/// The maximum number of concurrent handshakes; further ones wait for a permit. A handshake takes its permit only after
-/// the whole ClientHello has arrived, so clients that send partial hellos cannot block others.
+/// The maximum number of concurrent TLS handshakes; further ones wait for a permit. A handshake takes its permit only
+/// after the whole ClientHello has arrived, so clients that send partial hellos cannot block others.
 const HANDSHAKES_MAX: usize = 256;
 /// The timeout for the ClientHello, and again for the rest of the handshake once it has a permit.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The shorter handshake timeout that applies while all permits are in use.
+/// The shorter TLS handshake timeout that applies while the limit of concurrent handshakes is reached.
 const HANDSHAKE_TIMEOUT_UNDER_LOAD: Duration = Duration::from_secs(1);
 
-/// The TLS acceptor of the client listeners. It also accepts other nodes that connect there. Clones share all state.
+/// The TLS acceptor of the client listeners. It also accepts other nodes that connect to a client port. Clones share
+/// all state.
 #[derive(Clone)]
 pub struct ClientTls {
     signer: Arc<ArcSwap<Signer>>,
@@ -99,8 +100,8 @@ pub struct AcceptedClient {
     pub node_key: Option<KeyId>,
 }
 
-/// A handshake failed after the client was sent a certificate of the cluster key instead of the operator's. It is the inner
-/// error of the [`io::Error`] that [`ClientTls::accept`] returns.
+/// A TLS handshake failed after the client was sent the fallback certificate, signed with the cluster key, instead of
+/// the operator's certificate. This is the inner error of the [`io::Error`] that [`ClientTls::accept`] returns.
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
 pub struct FallbackRejected {
@@ -149,7 +150,7 @@ impl SigningKey for Key {
 
 /// Returns the parameters of the CA certificate for a cluster key.
 fn authority(key: &Key) -> CertificateParams {
-    let mut params = CertificateParams::default(); // valid until 4096
+    let mut params = CertificateParams::default(); // by default, valid until the year 4096
     params.distinguished_name = rcgen::DistinguishedName::new();
     params
         .distinguished_name
@@ -194,8 +195,8 @@ impl ClientTls {
         })
     }
 
-    /// Adds these hosts to every generated certificate. Clients send no SNI for an IP address, which may be translated on the
-    /// way to the node, and Java sends none for a name without a dot.
+    /// Adds `hosts` to every generated certificate, for clients that send no SNI. No client sends SNI for an IP
+    /// address, which may be translated on the way to the node, and Java sends none for a name without a dot.
     pub fn advertising(self, hosts: impl IntoIterator<Item = String>) -> ClientTls {
         ClientTls { advertised: hosts.into_iter().collect(), ..self }
     }
@@ -268,7 +269,7 @@ impl ClientTls {
         let provided = self.provided.load_full();
         move |failure| {
             let error = failure.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
-            // OpenSSL may send its alert unencrypted, which then fails to decrypt.
+            // OpenSSL may send its TLS alert unencrypted, which rustls then reports as a decryption error.
             let error = error.filter(|error| {
                 matches!(error, rustls::Error::AlertReceived(_) | rustls::Error::DecryptError)
             });
@@ -281,7 +282,8 @@ impl ClientTls {
         }
     }
 
-    /// Runs a handshake once a permit is available. The handshake times out sooner while all permits are in use.
+    /// Runs a TLS handshake once the concurrency limit permits. The handshake times out sooner while all permits are in
+    /// use.
     async fn with_permit<T>(&self, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         let _permit = self.permits.acquire().await;
         self.pace.next().await;
@@ -532,7 +534,7 @@ mod tests {
                 let stream = TcpStream::connect(address).await.unwrap();
                 let name = ServerName::from(IpAddr::from(Ipv4Addr::LOCALHOST));
                 let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.unwrap();
-                let _ = stream.read(&mut [0]).await; // until the server is done
+                let _ = stream.read(&mut [0]).await; // keep the connection open until the server is done
             };
             let serving = async {
                 let accepted =

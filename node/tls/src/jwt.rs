@@ -28,7 +28,8 @@ use tokio_rustls::rustls::SignatureScheme;
 const ISSUER: &str = "balsa";
 /// The lifetime of an administrator token, in seconds.
 const ADMIN_TOKEN_LIFETIME_S: u64 = 3_600;
-/// The longest remaining lifetime that is accepted, in seconds. It is limited because a JWT cannot be revoked.
+/// The longest remaining lifetime that an accepted token may have, in seconds. It is limited because a JWT cannot be
+/// revoked.
 const LIFETIME_MAX_S: u64 = 86_400;
 /// The clock skew that is tolerated when checking a token's lifetime, in seconds.
 const CLOCK_SKEW_S: u64 = 60;
@@ -209,7 +210,7 @@ impl ServiceAccountKeys {
 }
 
 fn check(token: &str, key: &DecodingKey, validation: &Validation) -> Result<Claims, TokenError> {
-    let _ = PROVIDER.install_default(); // fails harmlessly if already installed
+    let _ = PROVIDER.install_default(); // fails harmlessly if the crypto provider is already installed
     let claims = decode::<Claims>(token, key, validation).map_err(|error| match error.kind() {
         ErrorKind::InvalidAudience => {
             let wanted: Vec<_> = validation.aud.iter().flatten().map(String::as_str).collect();
@@ -333,7 +334,7 @@ mod tests {
     fn admin_token_verifies_only_with_its_cluster_key() {
         let (own, other) = (keys(), keys());
         for _ in 0..64 {
-            // Repeated because the DER integers in a signature vary in length.
+            // Sign many tokens, because the DER integers in a signature vary in length.
             let token = admin_token(&own, "alice").unwrap();
             assert!(is_signed_token(&token));
             assert_eq!(administrator(own.all(), &token).unwrap().unwrap().name, "alice");
@@ -361,7 +362,7 @@ mod tests {
             (signed(&own, &head("ES256"), &claims(now + 2 * LIFETIME_MAX_S)), "more than 24 hours"),
             (signed(&own, &head("HS256"), &claims(now + 60)), "algorithm does not match the key"),
             (signed(&own, &head("none"), &claims(now + 60)), "cannot be read"),
-            (good[..good.len() - 8].to_owned(), ""), // a bad signature, or invalid Base64
+            (good[..good.len() - 8].to_owned(), ""), // a truncated token has a bad signature or invalid Base64
         ] {
             let why = administrator(own.all(), &token).unwrap_err().to_string();
             assert!(why.contains(says), "{token}: {why}");

@@ -32,8 +32,8 @@ use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 pub(crate) const PROTOCOL: &[u8] = b"balsa-peer/1";
 /// The first byte of every TLS connection. A plaintext HTTP request starts with a letter instead.
 pub(crate) const FIRST_BYTE_OF_TLS: u8 = 0x16;
-/// How long a key stays trusted after its removal from the key file, because other nodes reload their files slightly
-/// later.
+/// How long a cluster key stays trusted after its removal from the key file, because other nodes reload their files
+/// slightly later.
 const RETIRED_KEY_GRACE: Duration = Duration::from_secs(600);
 /// The read buffer size for peer connections. Without a buffer, rustls makes a system call for every 4 KiB.
 const READ_BYTES: usize = 32 << 10;
@@ -220,8 +220,8 @@ pub async fn accept(stream: TcpStream, tls: Option<&PeerTls>) -> io::Result<Acce
             tls.0.pace.next().await;
             Ok(Accepted { stream: Box::new(hello.into_stream(tls.server()).await?), lacks_key: false })
         }
-        // A node without a key lets its HTTP server reject the TLS handshake, which tells the dialler that it has no
-        // key.
+        // A node without a cluster key lets its HTTP server reject the TLS handshake, which tells the connecting peer
+        // that this node has no key.
         (tls, _) => Ok(Accepted { stream: Box::new(stream), lacks_key: tls.is_some_and(PeerTls::is_closed) }),
     }
 }

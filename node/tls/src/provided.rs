@@ -30,7 +30,7 @@ pub struct ServerCertificate {
     /// The certificate's expiry time.
     pub ends: SystemTime,
     begins: SystemTime,
-    /// The validity period, formatted for messages.
+    /// The certificate's validity period, formatted for messages.
     period: String,
     has_alternative_names: bool,
 }

@@ -1,7 +1,7 @@
 //! Cursors: a watcher's position in the stream of changes.
 //!
-//! A cursor reads from the ring if it can. Otherwise it returns [`Next::Behind`], and its owner calls
-//! [`Cursor::read_history`] on a thread that may block on the disk.
+//! A cursor reads from the ring buffer of recent changes if it can. Otherwise it returns [`Next::Behind`], and its
+//! owner calls [`Cursor::read_history`] on a thread that may block on the disk.
 
 use crate::event::{Event, EventKind};
 use crate::filter::Filter;
@@ -19,20 +19,21 @@ const CHUNK_EVENTS_MAX: usize = 256;
 /// The approximate number of bytes of keys and values in a single read of history.
 const BYTES_MAX: usize = 32 << 10;
 
-/// A watcher's position.
+/// A watcher's position in the stream of changes.
 #[derive(Debug)]
 pub struct Cursor {
     filter: Filter,
-    /// The watcher has received everything up to this revision.
+    /// The watcher has received all events up to this revision.
     after: u64,
-    /// Batches of this generation and later ones include the changes that match the filter.
+    /// The first generation of the filter registry whose batches include the changes that match this cursor's filter.
     generation: u64,
-    /// The number of the next batch.
+    /// The sequence number of the next batch to read from the ring buffer.
     seq: u64,
-    /// Events read from history. Together with `unfinished`, they cover all revisions up to `page_through`.
+    /// Undelivered events read from the store's history. Together with `unfinished`, they cover all revisions up to
+    /// `page_through`.
     page: VecDeque<Revision>,
     page_through: u64,
-    /// The changes after that page, still without their previous values.
+    /// The changes read from history that follow `page`, and whose previous values have not been looked up yet.
     unfinished: VecDeque<(Event, Option<Before>)>,
     /// If the cursor is in the middle of a revision that deleted all keys: that revision, and the last key returned.
     clearing: Option<(u64, Option<Bytes>)>,
@@ -41,22 +42,22 @@ pub struct Cursor {
 /// The events of a revision, or one chunk of them if there are very many.
 #[derive(Debug)]
 pub struct Revision {
-    /// The revision.
+    /// The revision at which the events occurred.
     pub revision: u64,
     /// The events; never empty.
     pub events: Vec<Arc<Event>>,
-    /// Whether this includes the revision's last event.
+    /// Whether this chunk includes the revision's last event.
     pub is_last: bool,
 }
 
 /// The result of [`Cursor::next`].
 #[derive(Debug)]
 pub enum Next {
-    /// The next events.
+    /// The watcher's next events, all from one revision.
     Revision(Revision),
     /// There are no new events yet.
     Wait,
-    /// The ring does not have the next events: call [`Cursor::read_history`].
+    /// The ring buffer does not have the next events: call [`Cursor::read_history`].
     Behind,
 }
 
@@ -67,7 +68,7 @@ impl Cursor {
         Cursor { filter, after, generation, seq: 0, page, page_through, unfinished, clearing: None }
     }
 
-    /// Returns the revision up to which the watcher has received everything.
+    /// Returns the revision up to which the watcher has received all events.
     pub fn after(&self) -> u64 {
         self.after
     }
@@ -82,7 +83,8 @@ impl Cursor {
         self.page.iter()
     }
 
-    /// Returns the next events. `newest` is the number of the ring's newest batch, which ends at revision `through`.
+    /// Returns the watcher's next events. `newest` is the sequence number of the ring buffer's newest batch, which ends
+    /// at revision `through`.
     pub fn next(&mut self, ring: &Ring, (newest, through): (u64, u64)) -> Next {
         if let Some(revision) = self.page.pop_front() {
             if revision.is_last {
@@ -196,7 +198,8 @@ impl Cursor {
         Ok(())
     }
 
-    /// Adds previous values to the changes that have been read, and moves them to the page until it is full.
+    /// Adds previous values to the changes read from history, and moves them to the page of undelivered events until it
+    /// is full.
     fn finish_events(&mut self, view: &View) -> Result<(), HistoryError> {
         let mut bytes = 0;
         while bytes < BYTES_MAX {
@@ -219,7 +222,7 @@ impl Cursor {
         Ok(())
     }
 
-    /// Reads the keys that existed before all were deleted.
+    /// Reads the keys that existed just before a revision that deleted all keys.
     fn read_clear(
         &mut self,
         view: &View,
@@ -248,7 +251,7 @@ impl Cursor {
         Ok(())
     }
 
-    /// Moves the position to the end of the page, once the whole page has been delivered.
+    /// Advances the cursor to the end of the page of events read from history, once all of them have been delivered.
     fn finish_page(&mut self) {
         if self.page.is_empty() && self.unfinished.is_empty() {
             self.after = self.after.max(self.page_through);

@@ -9,15 +9,16 @@ use std::sync::OnceLock;
 pub struct Event {
     /// The revision of the change.
     pub revision: u64,
-    /// The key.
+    /// The key that changed.
     pub key: Bytes,
     /// The kind of change.
     pub what: EventKind,
-    /// The previous value. `Some(None)` means that the key did not exist, and `None` that no watcher requested it.
+    /// The key's previous value. `Some(None)` means that the key did not exist, and `None` that no watcher requested
+    /// the value.
     pub prev: Option<Option<Value>>,
     /// The order of this change within its revision, as in [`balsa_store::Change`].
     pub nth: u32,
-    /// The cached serialised forms, without and with the previous value.
+    /// The event's cached serialised forms, without and with the previous value.
     written: [OnceLock<Bytes>; 2],
 }
 
@@ -36,7 +37,8 @@ impl Event {
         Event { revision, key, what, prev, nth: 0, written: Default::default() }
     }
 
-    /// Returns the serialised event, with or without the previous value. Only the first watcher runs `write`.
+    /// Returns the serialised event, with or without the previous value. The result is cached, so only the first caller
+    /// runs `write`.
     pub fn written(&self, with_prev: bool, write: impl FnOnce(&Event) -> Bytes) -> Bytes {
         self.written[usize::from(with_prev)].get_or_init(|| write(self)).clone()
     }

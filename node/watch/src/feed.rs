@@ -1,4 +1,5 @@
-//! The ring's single writer: reads new changes from the store, and groups them into batches.
+//! The feed, the only writer of the watchers' ring buffer: reads new changes from the store, and groups them into
+//! batches.
 
 use crate::event::{Event, EventKind};
 use crate::filter::{Interests, Wanted};
@@ -7,13 +8,13 @@ use balsa_store::{Change, Changed, HistoryError, View};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The maximum number of changes in a batch. The last revision is always completed.
+/// The maximum number of changes in a batch. A batch may exceed it to complete its last revision.
 const ROWS_MAX: usize = 1_000;
-/// The maximum size of the changes in a batch. The last revision is always completed.
+/// The maximum size of the changes in a batch, in bytes. A batch may exceed it to complete its last revision.
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// The maximum memory of a batch, including previous values. The last event is always completed.
+/// The maximum memory of a batch in bytes, including previous values. A batch may exceed it by its last event.
 const BATCH_MEMORY_MAX: usize = 4 << 20;
-/// The approximate maximum memory for the ring. Older batches are dropped.
+/// The approximate memory limit of the ring buffer, in bytes. Above it, the oldest batches are dropped.
 const RING_BYTES_MAX: usize = 16 << 20;
 
 /// The result of [`Feed::follow`].
@@ -29,14 +30,14 @@ pub enum FeedResult {
     Leap,
 }
 
-/// The state of the ring's writer.
+/// The ring buffer's writer, which copies new changes from the store in batches.
 #[derive(Debug, Default)]
 pub struct Feed {
-    /// The number of the newest batch.
+    /// The sequence number of the ring buffer's newest batch.
     seq: u64,
-    /// The ring reaches up to this revision.
+    /// The last revision that the ring buffer covers.
     through: u64,
-    /// Number and memory of each batch in the ring, oldest first.
+    /// The sequence number and memory size of each batch in the ring buffer, oldest first.
     held: VecDeque<(u64, usize)>,
     held_bytes: usize,
     /// The count and memory of the batches added since [`Feed::is_half_replaced`] last returned `true`.
@@ -49,8 +50,8 @@ impl Feed {
         (self.seq, self.through)
     }
 
-    /// Returns whether half of the ring has been replaced since this last returned `true`. Idle watchers must then be woken,
-    /// or they fall behind the ring.
+    /// Returns whether half of the ring buffer has been replaced since this method last returned `true`. Idle watchers
+    /// must then be woken, or their next batch is overwritten.
     pub fn is_half_replaced(&mut self) -> bool {
         let (batches, bytes) = self.since_half;
         let is_half_replaced = batches >= BATCHES_MAX / 2 || bytes >= RING_BYTES_MAX / 2;
@@ -60,7 +61,7 @@ impl Feed {
         is_half_replaced
     }
 
-    /// Skips to the revision of `view`. Cursors read older changes from history.
+    /// Skips the feed ahead to the revision of `view`. Cursors read older changes from the store's history.
     pub fn restart(&mut self, view: &View) {
         self.through = view.revision();
     }
@@ -72,8 +73,8 @@ impl Feed {
         FeedResult::Leap
     }
 
-    /// Puts the next batch of changes into the ring. Consecutive empty batches are merged, so that they do not push an idle
-    /// watcher's next batch out of the ring.
+    /// Puts the next batch of changes into the ring buffer. Consecutive empty batches are merged, so that they do not
+    /// evict an idle watcher's next batch.
     pub fn follow(
         &mut self,
         ring: &Ring,
@@ -83,7 +84,8 @@ impl Feed {
         if view.revision() <= self.through {
             return Ok(FeedResult::Nothing);
         }
-        // Read this first, so that watchers that register from now on use history instead of this batch.
+        // Read the filter generation before building the batch, so that watchers that register from now on use history
+        // instead of this batch.
         let generation = interests.generation();
         let wanted = |key: &[u8]| interests.wanted(key) > Wanted::No;
         let changes = match view.recent_changes(self.through, wanted, ROWS_MAX, BATCH_BYTES_MAX) {
@@ -158,7 +160,7 @@ impl Feed {
                 }
             }
         }
-        // Forget batches that newer ones have replaced.
+        // Stop accounting for batches that newer ones have overwritten in the ring buffer.
         while self.held.front().is_some_and(|(seq, _)| ring.get(*seq).is_none()) {
             if let Some((_, bytes)) = self.held.pop_front() {
                 self.held_bytes -= bytes;

@@ -29,7 +29,7 @@ impl Keys {
         }
     }
 
-    /// Returns the single key or the longest prefix that covers these keys.
+    /// Returns the single key or the longest prefix that covers the selected keys.
     fn group(&self) -> Keys {
         match self {
             Keys::Range(start, end) => {
@@ -41,7 +41,7 @@ impl Keys {
         }
     }
 
-    /// Returns the bounds of these keys.
+    /// Returns the lower and upper bound of the selected keys.
     pub fn bounds(&self) -> (Bound<Bytes>, Bound<Bytes>) {
         match self {
             Keys::One(one) => (Bound::Included(one.clone()), Bound::Included(one.clone())),
@@ -56,20 +56,20 @@ impl Keys {
     }
 }
 
-/// The changes that a watcher receives.
+/// A filter that selects the changes that a watcher receives.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Filter {
-    /// The keys.
+    /// The keys to watch.
     pub keys: Keys,
-    /// Whether to deliver puts.
+    /// Whether the watcher receives put events.
     pub puts: bool,
-    /// Whether to deliver deletions.
+    /// Whether the watcher receives delete events.
     pub deletes: bool,
-    /// Whether to include previous values.
+    /// Whether events include the key's previous value.
     pub prev: bool,
 }
 
-/// The union of all watchers' filters. Changes of other keys are not put into the ring, and wake no watcher.
+/// The union of all watchers' filters. Changes of unwatched keys are not put into the ring buffer, and wake no watcher.
 #[derive(Default, Debug)]
 pub struct Interests(Mutex<Table>);
 
@@ -79,11 +79,11 @@ struct Table {
     keys: HashMap<Bytes, Group>,
     /// The watchers of each prefix.
     prefixes: HashMap<Bytes, Group>,
-    /// The number of prefixes of each length.
+    /// The number of watched prefixes of each length.
     lengths: BTreeMap<usize, usize>,
-    /// Increases whenever the set of wanted changes changes.
+    /// A counter that increases whenever the union of all watchers' filters changes.
     generation: u64,
-    /// The notifiers of new watchers that widened the union.
+    /// The notifiers of new watchers whose filters widened the union of all filters.
     newcomers: Vec<Arc<Notify>>,
 }
 
@@ -94,27 +94,27 @@ struct Group {
     /// The number of watchers that want previous values.
     with_prev: usize,
     news: Arc<Notify>,
-    /// The last batch about which these watchers were notified.
+    /// The sequence number of the last batch about which this group of watchers was notified.
     notified_batch: u64,
 }
 
 /// A watcher's registration in [`Interests`].
 #[derive(Clone, Debug)]
 pub struct Interest {
-    /// Batches of this generation and later ones include the changes that match the watcher's filter.
+    /// The first generation of the filter registry whose batches include the changes that match the watcher's filter.
     pub generation: u64,
-    /// Notified of each batch that changes the watched keys.
+    /// Wakes the watcher for each batch that changes the watched keys.
     pub news: Arc<Notify>,
 }
 
-/// Whether a change is wanted.
+/// Whether any watcher wants a change, and in what form.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Wanted {
-    /// No watcher wants it.
+    /// No watcher wants the change.
     No,
-    /// Some watcher wants it.
+    /// Some watcher wants the change, without the previous value.
     Plain,
-    /// Some watcher wants it with the previous value.
+    /// Some watcher wants the change with the previous value.
     WithPrev,
 }
 
@@ -171,8 +171,8 @@ impl Interests {
         table.generation += u64::from(is_last || is_last_prev);
     }
 
-    /// Returns the current generation. Batches that are prepared after this call cover all watchers registered so far. See
-    /// [`Interest::generation`].
+    /// Returns the filter registry's current generation. Batches that are prepared after this call cover all watchers
+    /// registered so far. See [`Interest::generation`].
     pub fn generation(&self) -> u64 {
         self.lock().generation
     }
@@ -195,7 +195,8 @@ impl Interests {
                 Item::Event(event) => {
                     table.for_each_group(&event.key, |group| group.notify(batch.seq, &mut to_notify))
                 }
-                // Only history knows which keys these are.
+                // The batch does not list the keys of a clear or an oversized revision; only the store's history has
+                // them.
                 Item::Clear(_) | Item::Large(_) => {
                     table.for_all_groups(|group| group.notify(batch.seq, &mut to_notify));
                     break;
@@ -208,21 +209,22 @@ impl Interests {
         }
     }
 
-    /// Notifies the watchers that have registered since the last call. A batch that was being prepared at that time may lack
-    /// their changes, and they may have begun to wait before it was finished.
+    /// Notifies the watchers that have registered since the last call. A batch that was being prepared while they
+    /// registered may lack their changes, and they may have begun to wait before the batch was finished.
     pub fn notify_new_watchers(&self) {
         let newcomers = std::mem::take(&mut self.lock().newcomers);
         newcomers.iter().for_each(|news| news.notify_waiters());
     }
 
-    /// Locks the table. The lock is held only briefly, and never across an `await`.
+    /// Locks the table of watchers. The lock is held only briefly, and never across an `await`.
     fn lock(&self) -> MutexGuard<'_, Table> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Table {
-    /// Calls `visit` for each group that watches `key`. This takes one lookup for the key, and one for each prefix length.
+    /// Calls `visit` for each group of watchers that watches `key`. This takes one lookup for the key, and one for each
+    /// prefix length.
     fn for_each_group(&mut self, key: &[u8], mut visit: impl FnMut(&mut Group)) {
         self.keys.get_mut(key).into_iter().for_each(&mut visit);
         for length in self.lengths.range(..=key.len()).map(|(length, _)| *length) {

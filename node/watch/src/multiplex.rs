@@ -15,7 +15,8 @@ use crate::ring::Ring;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A turn ends with the revision that brings its events to this size, as measured by [`Event::bytes`].
+/// The size limit of one watch's turn on the stream, as measured by [`Event::bytes`]. The turn ends with the revision
+/// that reaches the limit.
 const TURN_BYTES: usize = 768 << 10;
 /// The largest revision that is sent, as measured by [`Event::bytes`]: about 16 MiB of keys and values.
 const REVISION_BYTES_MAX: usize = 48 << 20;
@@ -24,31 +25,32 @@ const REVISION_BYTES_MAX: usize = 48 << 20;
 #[derive(Debug, Default)]
 pub struct Multiplex {
     watches: BTreeMap<i64, Watch>,
-    /// The head of the ring in this round.
+    /// The ring buffer's head (newest batch and its last revision), up to which all watches read in this scheduling
+    /// round.
     head: (u64, u64),
-    /// The watches that still have a turn in this round, with the next one last.
+    /// The watches that still have a turn in this scheduling round, with the next one last.
     round: Vec<i64>,
     turn: Turn,
-    /// The watches that have a turn in the next round.
+    /// The watches that have a turn in the next scheduling round.
     due: BTreeSet<i64>,
-    /// A turn of this round has ended before the head.
+    /// Whether a watch's turn in this round ended before the watch reached the ring buffer's head.
     is_behind: bool,
     /// The client has requested a progress notification for all watches, at this revision or a later one.
     awaited: Option<u64>,
-    /// This round visits all watches, to determine whether that notification can be sent.
+    /// Whether this round visits all watches, to determine if a progress notification for the whole stream can be sent.
     is_progress_round: bool,
 }
 
 #[derive(Debug)]
 struct Watch {
     cursor: Cursor,
-    /// The revision after which the client would resume.
+    /// The revision after which the client would resume this watch if it reconnected.
     resume_after: u64,
     /// A progress notification is due once the watch has caught up.
     owes_progress: bool,
 }
 
-/// The current turn.
+/// The turn of the watch that is currently being served.
 #[derive(Debug, Default)]
 struct Turn {
     events: Vec<Arc<Event>>,
@@ -62,9 +64,9 @@ struct Turn {
 pub enum Step {
     /// Send these events of a watch: whole revisions, each in the order of its operations.
     Events(i64, Vec<Arc<Event>>),
-    /// Notify the client that this watch, or all watches, have sent everything up to this revision.
+    /// Notify the client that one watch, or all watches if `None`, have sent all events up to this revision.
     Progress(Option<i64>, u64),
-    /// Call [`Cursor::read_history`] for this watch, or remove it.
+    /// The watch is behind the ring buffer: call [`Cursor::read_history`] for it, or remove it.
     ReadHistory(i64),
     /// Remove this watch: its next revision is too large to be sent whole.
     TooLarge(i64, u64),
@@ -79,7 +81,7 @@ impl Multiplex {
         self.wake(id);
     }
 
-    /// Removes a watch, even during its turn.
+    /// Removes a watch, even while it is being served.
     pub fn remove(&mut self, id: i64) {
         if self.round.last() == Some(&id) {
             self.round.pop();
@@ -99,7 +101,7 @@ impl Multiplex {
         self.due.insert(id);
     }
 
-    /// Schedules all watches.
+    /// Schedules all watches to be checked for new events.
     pub fn wake_all(&mut self) {
         self.due.extend(self.watches.keys());
     }
@@ -126,13 +128,14 @@ impl Multiplex {
             (Some(revision), self.is_progress_round && revision <= self.head.1);
     }
 
-    /// Returns whether a notification for the whole stream is pending. If so, the owner must begin a round whenever the head
-    /// moves, even without events.
+    /// Returns whether a progress notification for the whole stream is pending. If so, the stream's owner must begin a
+    /// round whenever the ring buffer's head moves, even without events.
     pub fn owes_progress(&self) -> bool {
         self.awaited.is_some()
     }
 
-    /// Begins the next round, after [`Multiplex::next`] has ended the last. Returns whether it has anything to do.
+    /// Begins the next scheduling round, after [`Multiplex::next`] has ended the previous one. Returns whether the
+    /// round has any work.
     pub fn begin_round(&mut self, head: (u64, u64)) -> bool {
         assert!(self.round.is_empty(), "a round begins before the turns of {:?}", self.round);
         self.head = head;
@@ -145,7 +148,7 @@ impl Multiplex {
         self.is_progress_round || !self.round.is_empty()
     }
 
-    /// Returns the next step of this round, or `None` at its end.
+    /// Returns the next action for the stream's owner, or `None` at the end of the scheduling round.
     pub fn next(&mut self, ring: &Ring) -> Option<Step> {
         while let Some(&id) = self.round.last() {
             if let Some(step) = self.take_turn(id, ring) {
@@ -213,7 +216,7 @@ impl Multiplex {
 }
 
 impl Watch {
-    /// Returns whether the client may resume after this revision.
+    /// Returns whether the client could resume this watch after `revision` without missing or repeating events.
     fn is_at(&self, revision: u64) -> bool {
         self.resume_after <= revision && revision <= self.cursor.after()
     }

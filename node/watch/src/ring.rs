@@ -7,10 +7,10 @@ use crate::event::Event;
 use arc_swap::ArcSwapOption;
 use std::sync::Arc;
 
-/// The default capacity of the ring, in batches.
+/// The default capacity of the ring buffer, in batches.
 pub const BATCHES_MAX: usize = 256;
 
-/// Changes that were prepared together.
+/// A batch of consecutive changes, which is one element of the ring buffer.
 #[derive(Debug)]
 pub struct Batch {
     /// The sequence number, one higher than that of the previous batch.
@@ -19,7 +19,8 @@ pub struct Batch {
     pub after: u64,
     /// The last revision that the batch covers.
     pub through: u64,
-    /// Identifies which changes were wanted; see [`Interest::generation`](crate::filter::Interest::generation).
+    /// The generation of the watchers' filters that selected this batch's changes; see
+    /// [`Interest::generation`](crate::filter::Interest::generation).
     pub generation: u64,
     /// The changes, in order.
     pub items: Vec<Item>,
@@ -30,7 +31,7 @@ pub struct Batch {
 pub enum Item {
     /// The change of a key.
     Event(Arc<Event>),
-    /// All keys were deleted at this revision. Only history knows which keys existed.
+    /// All keys were deleted at this revision. The deleted keys must be read from the store's history.
     Clear(u64),
     /// The previous values at this revision are too large for the ring, and must be read from history in chunks.
     Large(u64),
@@ -54,7 +55,7 @@ impl Item {
     }
 }
 
-/// A fixed number of slots for the newest batches.
+/// A fixed-size ring buffer of the newest batches of changes.
 #[derive(Debug)]
 pub struct Ring {
     slots: Box<[ArcSwapOption<Batch>]>,
@@ -67,12 +68,12 @@ impl Default for Ring {
 }
 
 impl Ring {
-    /// Creates a ring with capacity for this many batches.
+    /// Creates a ring buffer that holds `batches` batches.
     pub fn new(batches: usize) -> Ring {
         Ring { slots: (0..batches).map(|_| ArcSwapOption::empty()).collect() }
     }
 
-    /// Returns the batch with this number, if the ring still has it.
+    /// Returns the batch with sequence number `seq`, if the ring buffer still has it.
     pub fn get(&self, seq: u64) -> Option<Arc<Batch>> {
         self.slot(seq).load_full().filter(|batch| batch.seq == seq)
     }

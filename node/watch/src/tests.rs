@@ -1,4 +1,5 @@
-//! Model-based tests: from the ring or from history, each watcher gets its changes exactly once, complete and in order.
+//! Model-based tests: whether it reads the ring buffer or the store's history, each watcher gets its changes exactly
+//! once, complete and in order.
 
 use crate::{Cursor, EventKind, Feed, FeedResult, Filter, Interests, Keys, Next, Ring};
 use balsa_store::command::{self, Clear, Command, Compact, Delete, DeleteRange, Operation, Put, Value};
@@ -16,15 +17,15 @@ enum Step {
     Apply(Operation),
     Publish,
     Flush,
-    /// The feed prepares a batch.
+    /// The feed puts the next batch of changes into the ring buffer.
     Feed,
-    /// A watcher begins, at this percentage of all revisions (above 100: in the future).
+    /// A watcher starts at this percentage of the current revision (above 100: at a future revision).
     Watch(Filter, u64),
-    /// A watcher takes this many steps.
+    /// A watcher advances its cursor this many times.
     Walk(usize, usize),
     /// A watcher leaves.
     Leave(usize),
-    /// The feed sleeps, and then restarts.
+    /// The feed, which fills the ring buffer, sleeps and then restarts.
     Restart,
 }
 
@@ -81,7 +82,7 @@ struct World {
     feed: Feed,
     interests: Interests,
     watchers: Vec<Watcher>,
-    /// All changes since the beginning.
+    /// All changes of the store since the test began.
     changes: BTreeMap<(u64, Bytes), (Option<Value>, Option<Value>)>,
 }
 
@@ -163,7 +164,7 @@ impl World {
         fed != FeedResult::Nothing
     }
 
-    /// Takes a step. Returns whether there was anything to do.
+    /// Advances the cursor of watcher `who` once. Returns whether there was anything to do.
     fn walk(&mut self, who: usize) -> bool {
         let view = self.store.reader().view();
         let Some(watcher) = self.watchers.get_mut(who).filter(|watcher| !watcher.is_over) else {
@@ -266,7 +267,8 @@ fn a_clear_of_very_many_keys_comes_in_pieces_without_duplicates() {
     assert_eq!(keys, (0..1_000).map(|n| Bytes::from(format!("k/{n:04}"))).collect::<Vec<_>>());
 }
 
-/// Both for many deletions at one revision, and for one at each of many revisions.
+/// Large previous values must be read in chunks, whether many keys are deleted at one revision or one key at each of
+/// many revisions.
 #[test]
 fn large_previous_values_are_read_piece_by_piece() {
     const KEYS: usize = 40;
@@ -347,12 +349,12 @@ fn a_watcher_that_sleeps_while_other_keys_change_is_not_left_behind() {
     for _ in 0..1_000 {
         assert_eq!(put(&mut world, b"hot"), FeedResult::Quiet);
     }
-    // This comes from the ring, which has only three batches, not from history.
+    // The event must still come from the ring buffer, which holds only three batches, and not from history.
     let Next::Revision(revision) = cursor.next(&world.ring, world.feed.head()) else { panic!("left behind") };
     assert_eq!((revision.revision, revision.events.len()), (1_001, 1));
     assert!(matches!(cursor.next(&world.ring, world.feed.head()), Next::Wait));
     assert_eq!(cursor.after(), 2_001);
-    // A cursor at the end of such a batch moves on when the batch is extended.
+    // A cursor at the end of an empty batch advances when that batch is extended to later revisions.
     assert_eq!(put(&mut world, b"hot"), FeedResult::Quiet);
     assert!(matches!(cursor.next(&world.ring, world.feed.head()), Next::Wait));
     assert_eq!(cursor.after(), 2_002);

@@ -21,7 +21,7 @@ use std::time::Duration;
 /// The faults that the control file specifies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Faults {
-    /// A sync takes this much longer.
+    /// The delay added to a sync.
     pub(crate) sync_stall: Duration,
     /// Only one in this many syncs stalls; at least 1.
     pub(crate) sync_stall_every: u64,
@@ -29,15 +29,15 @@ pub(crate) struct Faults {
     pub(crate) sync_fails: Option<c_int>,
     /// Writes fail with this error.
     pub(crate) write_fails: Option<c_int>,
-    /// The old content of files is recorded.
+    /// Whether the undo log records the old content of files before each write.
     pub(crate) keeps_before: bool,
-    /// The names in directories are recorded when these are synced.
+    /// Whether a directory's entries are recorded when it is synced.
     pub(crate) keeps_names: bool,
-    /// The process ends at this call; 0: never.
+    /// The number of the disk call (write, truncate or sync) at which the process ends; 0: never.
     pub(crate) ends_at_call: u64,
-    /// This call fails; 0: none.
+    /// The number of the one disk call (write, truncate or sync) that fails; 0: none.
     pub(crate) fails_at_call: u64,
-    /// The wall clock is off by this much, in milliseconds.
+    /// The offset added to the wall clock, in milliseconds.
     pub(crate) wall_clock_ms: i64,
 }
 

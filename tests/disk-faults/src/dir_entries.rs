@@ -21,7 +21,7 @@ use std::sync::{Mutex, PoisonError};
 const FILE: &str = "file";
 const FOLDER: &str = "folder";
 
-/// Held during the sync of a directory, so that an older list never replaces a newer one.
+/// A lock held during the sync of a directory, so that an older listing of its entries never replaces a newer one.
 static LISTING: Mutex<()> = Mutex::new(());
 
 /// Runs a sync. If it succeeds for a directory below the data directory, records the entries of that directory.
@@ -34,7 +34,7 @@ pub(crate) fn sync(fd: c_int, control: &Path, real: impl FnOnce() -> c_int) -> c
     }
     let _listing = LISTING.lock().unwrap_or_else(PoisonError::into_inner);
     let kept = control.with_extension("names");
-    // Names that change from here on may not be covered by this sync.
+    // List the directory before the sync, because entries that change later may not be covered by it.
     let names = or_abort(|| list(&directory, &kept));
     let result = real();
     if result == 0 {
@@ -63,7 +63,7 @@ fn list(directory: &Path, kept: &Path) -> io::Result<String> {
         names.sort();
         Ok(names)
     };
-    // If a name changes meanwhile, it may be listed twice, or not at all.
+    // An entry that is renamed while the directory is read may be listed twice, or not at all.
     loop {
         match (once(), once()) {
             (Ok(names), Ok(again)) if names == again => return Ok(names.concat()),

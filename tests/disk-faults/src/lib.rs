@@ -53,7 +53,7 @@ type Time = unsafe extern "C" fn(c_int, *mut Instant) -> c_int;
 #[derive(Debug)]
 #[repr(C)]
 pub struct Instant {
-    /// Seconds.
+    /// The whole seconds of the time.
     seconds: i64,
     /// Nanoseconds within the second.
     nanoseconds: c_long,
@@ -92,10 +92,11 @@ fn current_faults() -> Faults {
     std::fs::read_to_string(file).map_or_else(|_| Faults::default(), |text| Faults::read(&text))
 }
 
-/// An I/O error.
+/// The `errno` value for an I/O error.
 const EIO: c_int = 5;
 
-/// Counts a call to the disk. The process may end here, or the call may have to fail with the returned error.
+/// Counts an intercepted disk call. Ends the process, or returns an error for the call, if the control file selects
+/// this call's number.
 fn count_call(faults: &Faults) -> Option<c_int> {
     static CALLS: AtomicU64 = AtomicU64::new(0);
     let call = CALLS.fetch_add(1, Ordering::Relaxed) + 1;
@@ -122,7 +123,7 @@ fn is_file(fd: c_int) -> bool {
     fd > 2 && file.metadata().is_ok_and(|metadata| metadata.file_type().is_file())
 }
 
-/// Stalls, and then returns the error if the sync must fail.
+/// Injects the configured sync stall, and then returns the error if the sync must fail.
 fn before_sync(faults: &Faults) -> Option<c_int> {
     static SYNCS: AtomicU64 = AtomicU64::new(0);
     let number = SYNCS.fetch_add(1, Ordering::Relaxed);
@@ -138,7 +139,7 @@ fn sync(fd: c_int, real: impl FnOnce() -> c_int) -> c_int {
     if fails(count_call(&faults)) {
         return -1;
     }
-    // Anything written from here on may not be covered by this sync.
+    // Note the end of the undo log before the sync, because later writes may not be covered by it.
     let upto = records(&faults).as_ref().and_then(|records| records.as_ref()).map(undo_log::Records::end);
     if fails(before_sync(&faults)) {
         return -1;
@@ -183,7 +184,7 @@ unsafe fn write_with_faults(
         let new = unsafe { std::slice::from_raw_parts(bytes.cast::<u8>(), count) };
         records.write(fd, offset.map(c_long::cast_unsigned), new);
     }
-    // The records stay locked until the write is done.
+    // The undo log stays locked until the write is done.
     real()
 }
 
@@ -225,7 +226,7 @@ fn real_write() -> Write {
     unsafe { std::mem::transmute(*NEXT.get_or_init(|| next(c"write"))) }
 }
 
-/// Writes all bytes, bypassing this library.
+/// Writes all bytes, bypassing fault injection.
 #[allow(unsafe_code, reason = "calls the C library's function")]
 fn write_directly(fd: c_int, bytes: &[u8]) -> io::Result<()> {
     let mut left = bytes;
@@ -307,7 +308,7 @@ pub unsafe extern "C" fn clock_gettime(clock: c_int, into: *mut Instant) -> c_in
         return result;
     }
     let shift_ms = current_faults().wall_clock_ms;
-    // SAFETY: the C library has written it.
+    // SAFETY: the C library has just written a valid time to `into`.
     let instant = unsafe { &mut *into };
     instant.seconds += shift_ms / 1_000;
     instant.nanoseconds += shift_ms % 1_000 * 1_000_000;

@@ -29,7 +29,7 @@ const SYNC: u8 = 3;
 /// The undo log, while it is enabled. Locked during each recorded call, so that records are in the order of the calls.
 static RECORDS: Mutex<Option<Records>> = Mutex::new(None);
 
-/// The records, locked for a call.
+/// A lock on the undo log, held for one intercepted call.
 pub(crate) type Guard = MutexGuard<'static, Option<Records>>;
 
 #[derive(Debug)]
@@ -65,7 +65,7 @@ impl Records {
         self.add(WRITE, &file, offset, &old, new);
     }
 
-    /// Records a change of length before it happens.
+    /// Records a change of a file's length before it happens.
     pub(crate) fn length(&mut self, fd: i32, to: u64) {
         let file = reopen(fd);
         let length = or_abort(|| file.metadata()).len();
@@ -73,12 +73,12 @@ impl Records {
         self.add(LENGTH, &file, to, &old, &[]);
     }
 
-    /// Returns the offset of the next record.
+    /// Returns the offset in the undo log at which the next record will be written.
     pub(crate) fn end(&self) -> u64 {
         self.bytes
     }
 
-    /// Records that a sync which began at `upto` has succeeded.
+    /// Records the success of a sync that began when the undo log ended at offset `upto`.
     pub(crate) fn synced(&mut self, fd: i32, upto: u64) {
         self.add(SYNC, &reopen(fd), upto, &[], &[]);
     }
@@ -106,7 +106,7 @@ pub(crate) fn created_ns(metadata: &Metadata) -> u64 {
     born.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos() as u64
 }
 
-/// Opens the same file for reading, no matter how the caller opened it.
+/// Opens the file behind `fd` again for reading, no matter how the caller opened it.
 fn reopen(fd: i32) -> File {
     or_abort(|| File::open(format!("/proc/self/fd/{fd}")))
 }
@@ -128,7 +128,7 @@ fn read(file: &File, offset: u64, bytes: u64) -> Vec<u8> {
     old
 }
 
-/// Runs this library's own I/O. Aborts the process on an error, because the test would be meaningless.
+/// Runs the fault injector's own I/O. Aborts the process on an error, because the test would be meaningless.
 pub(crate) fn or_abort<T>(mut call: impl FnMut() -> io::Result<T>) -> T {
     call().unwrap_or_else(|error| abort_with(&error))
 }

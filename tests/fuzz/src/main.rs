@@ -118,7 +118,7 @@ fn run_all(args: &Args) -> Result<String, String> {
     if wrong == 0 { Ok(format!("fuzz: PASS: {figures}")) } else { Err(format!("fuzz: FAIL: {figures}")) }
 }
 
-/// Fuzzes a target in a child process.
+/// Fuzzes a target in a child process, so that an abort does not end the fuzzer.
 fn run_apart(name: &str, seed: u64, seconds: u64) -> Result<u64, String> {
     let failed = |error: std::io::Error| format!("{name}: {error}");
     let mut notes = tempfile::NamedTempFile::new().map_err(failed)?;

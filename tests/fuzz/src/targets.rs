@@ -162,7 +162,8 @@ fn messages() -> Box<dyn FnMut(&mut Random)> {
     let seeds: Vec<Vec<u8>> = all.iter().map(|message| message::encode(message).to_vec()).collect();
     Box::new(move |random| {
         let Ok(message) = message::decode(Bytes::from(mutate::bytes(random, &seeds))) else { return };
-        // A decoded message must encode again. The bytes may differ, because decoding drops some numbers.
+        // A decoded peer message must survive another encode and decode. Its bytes may differ from the input, because
+        // decoding drops some numbers.
         let again = message::decode(message::encode(&message)).expect("it was encoded here");
         assert_eq!(message, again);
         if let PeerMessage::Raft(Message { body: Body::Append { entries, .. }, .. }) = message {
@@ -377,7 +378,7 @@ fn log_files() -> Box<dyn FnMut(&mut Random)> {
         log.sync().expect("a sound disk");
     };
     write(&mut log, Term(4), 11, 8);
-    write(&mut log, Term(4), 15, 60); // Overwrites some entries and spills into new segments.
+    write(&mut log, Term(4), 15, 60); // This write overwrites some log entries and spills into new segments.
     log.release(&LogStart { index: Index(9), term: Term(4), ..start }).expect("a sound disk");
     log.mark().expect("a sound disk");
     drop(log);
@@ -399,7 +400,7 @@ fn log_files() -> Box<dyn FnMut(&mut Random)> {
         bend_batch(random, &mut image, at);
         disk.edit(path, &image);
         if let Ok((mut log, recovered)) = Log::open(folder(&disk), config.clone(), IDENTITY) {
-            // A log that opened must accept new entries.
+            // A mutated log that opened successfully must also accept new entries.
             let start = (recovered.start.index, recovered.start.term);
             let (last, term) = recovered.entries.last().map_or(start, |entry| (entry.index, entry.term));
             if last.0 < u64::MAX - 1000 {

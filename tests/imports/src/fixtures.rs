@@ -1,4 +1,4 @@
-//! Tests of the checker itself, on small crates.
+//! Tests of the import checker itself, on small example crates.
 
 use std::fs;
 

@@ -12,7 +12,7 @@ use crate::modules::{Definition, ModuleTree, Segments};
 /// between a module and its own descendants are not edges.
 pub(crate) struct Graph {
     tree: ModuleTree,
-    /// For each edge, the references that cause it.
+    /// For each dependency between two modules, the references in the source that cause it.
     edges: BTreeMap<(Segments, Segments), BTreeSet<Reference>>,
 }
 

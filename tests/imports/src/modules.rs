@@ -16,11 +16,11 @@ pub(crate) type Segments = Vec<String>;
 pub(crate) struct Module {
     /// Child modules in the order of their declaration.
     pub(crate) children: Vec<String>,
-    /// Items defined here, other than modules.
+    /// The items that this module defines, other than child modules.
     pub(crate) items: BTreeSet<String>,
     /// Every imported path and every path that occurs in the code.
     pub(crate) references: BTreeSet<Segments>,
-    /// Types that have an inherent `impl` block here.
+    /// Types that have an inherent `impl` block in this module.
     pub(crate) extended_types: Vec<Segments>,
     imports: BTreeMap<String, Segments>,
     globs: Vec<Segments>,
@@ -30,7 +30,7 @@ pub(crate) struct Module {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Definition {
     pub(crate) module: Segments,
-    /// `None` if the name is the module itself.
+    /// The item's name within the module, or `None` if the name refers to the module itself.
     pub(crate) item: Option<String>,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct ModuleTree {
     pub(crate) modules: BTreeMap<Segments, Module>,
 }
 
-/// Lookups that are in progress. Glob imports can form loops.
+/// Name lookups that are in progress, tracked because glob imports can form loops.
 type Pending = Vec<(Segments, String)>;
 
 impl ModuleTree {
@@ -96,7 +96,8 @@ impl ModuleTree {
         }
     }
 
-    /// `is_prefix` says that more segments follow `path`, so that a module wins over a function of the same name.
+    /// Resolves a path. `is_prefix` means that more segments follow `path`, in which case a module takes precedence
+    /// over a function of the same name.
     fn resolve_path(
         &self,
         from: &[String],
@@ -114,7 +115,7 @@ impl ModuleTree {
                     let found = self.look_up(&module, name, is_prefix || index + 1 < path.len(), pending);
                     match found {
                         Some(Definition { module: inner, item: None }) => module = inner,
-                        // A macro may have defined the item.
+                        // The item was not found in the module's source, so assume that a macro defines it.
                         None if index > 0 => return Some(Definition { module, item: Some(name.to_owned()) }),
                         item_or_external => return item_or_external,
                     }
@@ -228,7 +229,8 @@ impl Visit<'_> for Module {
     }
 
     fn visit_expr_path(&mut self, expression: &syn::ExprPath) {
-        // A single identifier is usually a local variable. Otherwise, the `use` that imports it is recorded.
+        // Skip a single identifier: it is usually a local variable, and an imported name is already recorded through
+        // its `use`.
         if expression.path.get_ident().is_none() {
             visit::visit_expr_path(self, expression);
         }

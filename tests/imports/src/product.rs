@@ -1,4 +1,4 @@
-//! The rules, applied to the product crates.
+//! Applies the rules for imports between modules to the product crates.
 
 use std::env;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 use crate::world::{Bounds, SetupStep};
 use balsa_raft::{Change, NodeId};
 
-/// Returns the bounds that all others start from: three voters on slow disks, one election timeout and one heartbeat.
+/// Returns the base for all other search bounds: three voters on slow disks, one election timeout and one heartbeat.
 pub fn base() -> Bounds {
     Bounds {
         name: "",

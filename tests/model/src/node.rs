@@ -19,9 +19,9 @@ const ELECTION_TICKS: u32 = 64;
 /// An event that the model checker can apply to a node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
-    /// Delivers the interned message with this ID.
+    /// Delivers the message with this ID in the model's message table.
     Deliver(u32),
-    /// The oldest pending write becomes durable.
+    /// The node's oldest pending disk write becomes durable.
     Persist,
     /// The election timer expires. On a leader, this triggers a quorum check instead.
     Timeout,
@@ -168,14 +168,16 @@ impl ModelNode {
             }
             Input::ConnectionLost(peer) => self.raft.handle_connection_lost(NodeId(peer)),
             Input::Heartbeat => self.raft.tick(),
-            // A rejected request leaves the node unchanged, so the results of these requests can be ignored.
+            // A rejected request leaves the Raft node unchanged, so the model can ignore whether a request was
+            // accepted.
             Input::Propose => {
                 let _ = self.raft.propose(Bytes::from_static(b"value"));
             }
             Input::Read(committed) => {
                 let _ = self.raft.read(ReadId(committed));
             }
-            Input::StartFollowerRead => {} // the request is recorded in the world, and the node does not change
+            // The read request is recorded in the model's global state, and the node does not change.
+            Input::StartFollowerRead => {}
             Input::DeliverFollowerRead(FollowerRead { from, term, committed, .. }) => {
                 let (from, term) = (NodeId(from.into()), Term(term.into()));
                 let _ = self.raft.read_for_follower(ReadId(committed.into()), from, term);
@@ -192,7 +194,7 @@ impl ModelNode {
         sent
     }
 
-    /// Processes `Ready`s until the core has no more work, and returns the messages to send.
+    /// Processes the Raft core's `Ready` outputs until it has no more work, and returns the messages to send.
     fn drain(&mut self) -> Vec<Message> {
         let mut sent = Vec::new();
         loop {
@@ -201,8 +203,8 @@ impl ModelNode {
                 return sent;
             }
             sent.extend(ready.send);
-            // A linearizable read must see every entry that was committed when it started (thesis 6.4, hazard 30). The
-            // read's ID is the number of those entries.
+            // A linearizable read must see every entry that was committed when it started (Raft thesis 6.4, hazard 30).
+            // The read's ID is the number of those entries.
             for read in &ready.reads_confirmed {
                 assert!(
                     read.index.0 >= read.id.0,
@@ -232,7 +234,8 @@ impl ModelNode {
         let newest = changes.last().map(|entry| Membership::decode(&entry.data));
         let in_log = newest.unwrap_or_else(|| Ok(Membership::clone(&Restored::blank().snapshot.membership)));
         assert_eq!(in_log.as_ref(), Ok(&*status.membership), "the membership of {} and its log", status.id);
-        // A leader must not append a membership change before the previous one has committed (thesis 4.3, hazard 14).
+        // A leader must not append a membership change before the previous one has committed (Raft thesis 4.3, hazard
+        // 14).
         for pair in
             changes.windows(2).filter(|pair| status.role == Role::Leader && pair[1].term == status.term)
         {
@@ -243,7 +246,7 @@ impl ModelNode {
                 status.id
             );
         }
-        // Every entry that the core considers durable must be on the disk (hazards 3 and 4).
+        // Every entry that the Raft core considers durable must be on the disk (hazards 3 and 4).
         let stable = status.stable.0 as usize;
         assert_eq!(
             self.disk.entries.get(..stable),

@@ -41,7 +41,7 @@ pub struct Step<'a> {
     pub before: &'a NodeView,
     /// The node's state after the step.
     pub after: &'a NodeView,
-    /// Whether the step was a crash.
+    /// Whether the node crashed in this step.
     pub crashed: bool,
 }
 
@@ -81,8 +81,8 @@ impl GhostState {
                     ));
                 }
                 let holds = |view: &NodeView| view.durable.get(index - 1) == after.log.get(index - 1);
-                // Committing a joint membership makes the leader append the next one in the same step, so check the
-                // quorum against the membership from before the step.
+                // Committing a joint membership makes the leader append the final membership in the same step, so check
+                // the quorum against the membership from before the step.
                 let led = before.role == Role::Leader && before.term == after.term;
                 let membership = if led { &before.membership } else { &after.membership };
                 check_quorums(membership, all, holds).map_err(|set| {

@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 /// Limits that end a search before it has visited every state.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The maximum number of states. Each uses about 30 bytes, and 80 more while it is queued.
+    /// The maximum number of states to visit. Each uses about 30 bytes, and 80 more while it is queued.
     pub states: usize,
     /// The maximum duration of the search.
     pub time: Duration,

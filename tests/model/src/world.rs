@@ -68,8 +68,8 @@ pub struct Bounds {
     pub reads: u8,
     /// Whether disk writes complete immediately, which shrinks the state space.
     pub fast_disks: bool,
-    /// Steps that run before the search and do not count toward its limits. They set up states that would otherwise be
-    /// too deep to reach.
+    /// Scripted steps that run before the search and do not count toward its limits. They set up states that would
+    /// otherwise be too deep to reach.
     pub setup: Vec<SetupStep>,
 }
 
@@ -525,7 +525,7 @@ impl Tables {
             match message.body {
                 // A pre-vote request for a term that the receiver has already reached is obsolete.
                 Body::PreVote { .. } => message.term > left,
-                // Keep stale requests, because the receiver still responds to them.
+                // Keep requests from earlier terms, because the receiver still responds to them.
                 Body::Vote { .. } | Body::Append { .. } | Body::Heartbeat { .. } => true,
                 // A granted pre-vote carries the candidate's next term, so it is obsolete once the candidate reaches
                 // that term.

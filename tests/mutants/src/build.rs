@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 #[derive(Clone, Debug)]
 pub(crate) struct TestGroup {
     pub(crate) package: &'static str,
-    /// The name of the binary's target.
+    /// The name of the Cargo target that the test binary was built from.
     target: String,
     /// The name of the module, or of the target for tests in its root.
     pub(crate) name: String,
@@ -36,7 +36,7 @@ pub(crate) struct CompileError {
     pub(crate) rendered: String,
 }
 
-/// The parts of cargo's messages that are needed here.
+/// The parts of cargo's JSON messages that identify test binaries and compiler errors.
 #[derive(Deserialize)]
 #[serde(tag = "reason", rename_all = "kebab-case")]
 enum Line {
@@ -141,7 +141,7 @@ fn groups(package: &'static str, target: &str, executable: &Path, folder: &Path)
 }
 
 impl Span {
-    /// Returns the locations of the span itself, and of the macro calls that it comes from.
+    /// Returns the source locations of this compiler span, and of the macro calls that it was expanded from.
     fn places(&self) -> Vec<(String, usize)> {
         let mut places = vec![(self.file_name.clone(), self.byte_start)];
         let mut span = self;

@@ -118,8 +118,8 @@ fn run(arguments: &Arguments) -> Result<(bool, String), String> {
 
     let workshop = BuildTrees { root: &root, work: &arguments.work };
     let begun = Instant::now();
-    // Weave in every mutant that is not known to break the build, even if it is not selected. The source then stays
-    // identical between runs, so Cargo can reuse earlier builds.
+    // Compile in every mutant that is not known to break the build, even if this run does not test it. The source then
+    // stays identical between runs, so Cargo can reuse earlier builds.
     let chosen: BTreeSet<u32> = switchable.iter().map(|(number, _)| *number).collect();
     let woven = numbered().filter(|(number, mutant)| {
         let compiles = report.get(&mutant.key) != Some(Outcome::Unviable);
@@ -149,7 +149,8 @@ fn run(arguments: &Arguments) -> Result<(bool, String), String> {
     Ok((passed, figures))
 }
 
-/// Checks that every listed file exists. cargo-mutants silently ignores missing files, which would leave them untested.
+/// Checks that every file listed for mutation exists. cargo-mutants silently ignores missing files, which would leave
+/// them untested.
 fn require_files(root: &Path) -> Result<(), String> {
     let names = PACKAGES.iter().flat_map(|package| package.files).filter(|name| !name.contains('*'));
     let missing: Vec<&str> = names.filter(|name| !root.join(name).is_file()).copied().collect();
@@ -199,7 +200,7 @@ impl BuildTrees<'_> {
         }
     }
 
-    /// Returns the contents of each affected file with the mutants woven in.
+    /// Returns the contents of each affected file, rewritten to contain all its mutants behind a runtime switch.
     fn weave(&self, mutants: &[(u32, &Mutant)]) -> Result<BTreeMap<String, Woven>, String> {
         let mut files: BTreeMap<&str, Vec<(u32, &Mutant)>> = BTreeMap::new();
         for &(number, mutant) in mutants {

@@ -6,19 +6,19 @@ use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 
-/// A change, as in the output of `cargo mutants --list --json`.
+/// A mutant: one small source change, as in the output of `cargo mutants --list --json`.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Mutant {
     pub(crate) package: String,
     pub(crate) file: String,
-    /// `FILE:LINE:COLUMN: what is changed`.
+    /// The mutant's name, in the form `FILE:LINE:COLUMN: what is changed`.
     name: String,
     span: Span,
     pub(crate) replacement: String,
     /// The function that contains the mutant, or `None` if the mutant is in a constant.
     function: Option<Function>,
-    /// The name without line and column, so that changes elsewhere in the file do not affect it. Equal names within a file
-    /// are numbered.
+    /// The mutant's name without line and column, so that changes elsewhere in the file do not affect it. Equal names
+    /// within a file are numbered.
     #[serde(skip)]
     pub(crate) key: String,
 }

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 pub(crate) enum Outcome {
     /// A test failed.
     Caught,
-    /// The tests took much longer than they should.
+    /// The tests took much longer with the mutant than without it.
     Timeout,
-    /// All tests passed.
+    /// All tests passed, so the mutant survived.
     Missed,
     /// The mutant does not compile.
     Unviable,
@@ -32,7 +32,7 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// The outcomes by key, and the file in which they are kept.
+/// The outcome of each mutant by its key, and the file in which the outcomes are stored.
 #[derive(Debug)]
 pub(crate) struct Report {
     path: PathBuf,
@@ -40,7 +40,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Reads the file, if there is one, and keeps the mutants that still exist.
+    /// Reads the results file, if there is one, and keeps the outcomes of the mutants that still exist.
     pub(crate) fn read(path: &Path, is_there: impl Fn(&str) -> bool) -> Result<Report, String> {
         let text = match std::fs::read_to_string(path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),

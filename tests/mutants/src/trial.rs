@@ -30,7 +30,7 @@ impl Trial {
         Trial { test, cpu_seconds_max: 120, healthy: Duration::ZERO }
     }
 
-    /// Returns a trial of `test` with the same limits as this one.
+    /// Returns a trial that runs the group `test` with this trial's time limits.
     pub(crate) fn of(self, test: TestGroup) -> Trial {
         Trial { test, ..self }
     }
@@ -49,7 +49,7 @@ impl Trial {
         command.args(["-c", limited, &self.cpu_seconds_max.to_string(), &MEMORY_KIB_MAX.to_string()]);
         command.arg(&self.test.executable).arg("--test-threads=1").current_dir(&self.test.folder);
         command.arg("--exact").args(&self.test.tests);
-        // Stop at the first failure. This option needs a nightly toolchain, or the variable below.
+        // Stop at the first failing test. `--fail-fast` needs a nightly toolchain or `RUSTC_BOOTSTRAP`.
         command
             .args(["-Zunstable-options", "--fail-fast"])
             .env("RUSTC_BOOTSTRAP", "1")

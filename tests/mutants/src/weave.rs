@@ -19,22 +19,23 @@ use std::ops::Range;
 /// The environment variable with the number of the selected mutant.
 pub(crate) const CHOICE: &str = "BALSA_MUTANT";
 
-/// Source code with mutants woven in.
+/// Source code that contains many mutants, one of which is selected at run time.
 #[derive(Debug, Default)]
 pub(crate) struct Woven {
     pub(crate) text: String,
-    /// The position of each copy, by its first byte.
+    /// For each mutated copy of a function body, keyed by its start offset: its end offset and the mutant's number.
     copies: BTreeMap<usize, (usize, u32)>,
 }
 
 impl Woven {
-    /// Returns the mutant whose copy contains this byte.
+    /// Returns the mutant whose copy of a function body contains this byte offset.
     pub(crate) fn mutant_at(&self, byte: usize) -> Option<u32> {
         let (_, &(end, number)) = self.copies.range(..=byte).next_back()?;
         (byte < end).then_some(number)
     }
 
-    /// Appends the mutant selector function, which all copies call. Use this for a crate's root file.
+    /// Appends the function that selects the active mutant, which every mutated function calls. Use this for a crate's
+    /// root file.
     pub(crate) fn into_root(mut self) -> Woven {
         self.text += &format!(
             "
@@ -58,7 +59,8 @@ pub(crate) fn chosen_mutant() -> u32 {{
     }
 }
 
-/// Combines `text` with all these mutants, which are selected by their numbers. Each must be switchable.
+/// Combines `text` with all `mutants`, which are selected at run time by their numbers. Each mutant must be able to
+/// share a build with others.
 pub(crate) fn weave(text: &str, mutants: &[(u32, &Mutant)]) -> Woven {
     let mut functions: Vec<(Range<usize>, Vec<_>)> = Vec::new();
     let mut sorted: Vec<_> = mutants

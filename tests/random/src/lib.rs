@@ -12,7 +12,8 @@ pub struct Random(SplitMix64);
 impl Random {
     /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Random {
-        // The constant separates this sequence from that of a Raft node with the same seed.
+        // XOR the seed with a constant, so that this random sequence differs from that of a Raft node with the same
+        // seed.
         Random(SplitMix64::seed_from_u64(seed ^ 0x6a09_e667_f3bc_c909))
     }
 
@@ -26,7 +27,7 @@ impl Random {
         self.draw() % bound
     }
 
-    /// Returns a number in `low..high`, or `low` if both are equal.
+    /// Returns a number in `low..high`, or `low` if `low == high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below((high - low).max(1))
     }

@@ -37,10 +37,10 @@ pub enum Style {
     Session(usize),
 }
 
-/// A request.
+/// A request that a simulated client sends.
 #[derive(Clone, Debug)]
 pub enum Request {
-    /// A write.
+    /// A write of this operation to the store.
     Write(Operation),
     /// A linearizable read of a key.
     Read(Bytes),
@@ -51,19 +51,19 @@ pub enum Request {
 /// An operation in progress.
 #[derive(Debug)]
 pub struct InFlight {
-    /// The operation's number.
+    /// The number that identifies the operation within the run.
     pub operation: u64,
-    /// The request.
+    /// The request that each attempt of the operation sends.
     pub request: Request,
     /// The state of the retry logic.
     pub retry_state: RetryState,
     /// The operation's sequence number in a session.
     pub session_ticket: Option<Ticket>,
-    /// The group for which this operation opens a session.
+    /// The group of clients for which this operation opens a shared session.
     pub opens: Option<usize>,
-    /// The slot that the last attempt was sent to.
+    /// The member slot that the last attempt was sent to.
     pub slot: Slot,
-    /// The number of attempts.
+    /// The number of times that the request has been attempted.
     pub attempts: u32,
     /// Identifies the current attempt, so that late responses to earlier attempts are recognised.
     pub ticket: u64,
@@ -71,10 +71,10 @@ pub struct InFlight {
     pub deadline: Micros,
 }
 
-/// A client.
+/// A simulated client, which runs one operation at a time.
 #[derive(Debug)]
 pub struct Client {
-    /// The deduplication of the client's writes.
+    /// How the client's writes are deduplicated when they are retried.
     pub style: Style,
     /// The name under which the client authenticates.
     pub name: &'static str,
@@ -84,7 +84,8 @@ pub struct Client {
     pub in_flight: Option<InFlight>,
     /// The nodes that the client may use.
     pub endpoints: Endpoints,
-    /// The number of the client's next turn. Turns with a lower number are cancelled.
+    /// The number of the client's next scheduled turn to send a request. Scheduled turns with a lower number are
+    /// cancelled.
     pub turn: u64,
     /// Whether the client uses random nodes instead of the leader.
     uses_random_nodes: bool,
@@ -92,11 +93,11 @@ pub struct Client {
     pub think: Micros,
     random: Random,
     keys: u64,
-    /// The most recently granted leases and tokens. Some of them have expired since.
+    /// The leases and lock fencing tokens most recently granted to this client. Some of them have expired since.
     grants: Grants,
 }
 
-/// Leases, and locks with their tokens.
+/// The leases, and the locks with their fencing tokens, that a client has been granted.
 #[derive(Debug, Default)]
 struct Grants {
     leases: Vec<u64>,
@@ -109,11 +110,11 @@ pub const NAMES: [&str; 4] = ["root", "web", "shop", "ci"];
 /// The number of leases and of locks that a client remembers.
 const GRANTS_MAX: usize = 8;
 
-/// The longest think time during a burst.
+/// The longest time that a client waits between requests during a burst of load.
 const BURST_THINK_TIME: Micros = 40 * MILLI;
 
 impl Client {
-    /// Creates client number `nth`, for `keys` keys and `slots` slots.
+    /// Creates client number `nth`, which uses `keys` keys in a cluster with `slots` member slots.
     pub fn new(nth: usize, keys: u64, think: Micros, slots: usize, mut random: Random) -> Client {
         let style = match nth % 4 {
             0 => Style::Keys,
@@ -124,7 +125,7 @@ impl Client {
         let endpoints = Endpoints::new(addresses, random.below(slots as u64) as usize);
         Client {
             style,
-            name: NAMES[nth / 4 % NAMES.len()], // a session belongs to one caller
+            name: NAMES[nth / 4 % NAMES.len()], // a session's clients share a name
             changes_roles: false,
             in_flight: None,
             endpoints,
@@ -137,7 +138,7 @@ impl Client {
         }
     }
 
-    /// Makes the client also change roles from now on, if it has the permission.
+    /// Makes the client's workload include changes of RBAC roles from now on, if the client has the permission.
     pub fn change_roles(&mut self) {
         self.changes_roles = self.name == NAMES[0] && self.style != Style::Plain;
     }
@@ -254,7 +255,7 @@ impl Client {
     fn several(&mut self, operation: u64, key: Bytes) -> Operation {
         let other = Bytes::from(format!("key/{}", self.random.below(self.keys)));
         let lease = |client: &mut Client| match client.grants.leases.len() {
-            0 => 1, // the first entry cannot have granted one
+            0 => 1, // no lease yet, so use an ID that cannot exist
             count => client.grants.leases[client.random.below(count as u64) as usize],
         };
         let ttl_ms = self.random.between(200, 8_000);
@@ -348,7 +349,7 @@ impl Client {
         EtcdTxn::of([EtcdOpKind::Choose(Conditional { comparisons: vec![comparison], then, otherwise })])
     }
 
-    /// Remembers the leases and tokens that a response granted, for later operations.
+    /// Remembers the leases and lock fencing tokens that a response granted, for later operations.
     pub fn note(&mut self, operation: &Operation, answer: &CommandResult) {
         match (operation, answer) {
             (_, CommandResult::LeaseActive(lasts)) => self.grants.leases.push(lasts.lease),
@@ -398,7 +399,7 @@ fn session_request(ticket: &Ticket, fingerprint: Bytes) -> Option<RequestId> {
     Some(RequestId::Session(SessionRequest { session, sequence, lowest_unfinished, fingerprint }))
 }
 
-/// Returns the client address of a slot.
+/// Returns the client address of the node in a member slot.
 pub fn address_of(slot: Slot) -> String {
     format!("{slot}:3000")
 }

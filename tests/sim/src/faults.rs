@@ -4,7 +4,7 @@ use super::network::{Conditions, Slot};
 use super::{MILLI, Micros, SECOND};
 use crate::random::Random;
 
-/// A fault. Most faults heal after the given time.
+/// A fault that the simulator injects. Most faults heal after the given time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// A process is killed, and started again later.
@@ -17,9 +17,9 @@ pub enum Fault {
     Pause(Slot, Micros),
     /// The nodes are split into two groups (bit mask of the first), in both directions.
     Split(u64, Micros),
-    /// Nothing arrives from a node, but it receives everything.
+    /// A node's outgoing messages are lost, but it still receives messages.
     Mute(Slot, Micros),
-    /// A node receives nothing, but its messages arrive.
+    /// A node receives no messages, but those that it sends still arrive.
     Deaf(Slot, Micros),
     /// Random directed links are cut.
     CutLinks(u64, Micros),
@@ -53,7 +53,7 @@ pub enum Fault {
     ScaleIn(Slot),
     /// The leader is removed.
     RemoveLeader,
-    /// A node loses its disk, and a new node takes its slot.
+    /// A node loses its disk, and a new node takes its member slot.
     Wipe(Slot),
 }
 
@@ -121,14 +121,14 @@ impl Fault {
 #[derive(Debug)]
 pub struct FaultGenerator {
     random: Random,
-    /// The frequency of each kind.
+    /// The relative frequency of each kind of fault.
     weights: [u64; KINDS.len()],
     /// The average time between two faults.
     interval: Micros,
 }
 
 impl FaultGenerator {
-    /// Creates a generator with random weights: some kinds are frequent, and some never occur.
+    /// Creates a generator with random weights: some kinds of faults are frequent, and some never occur.
     pub fn new(mut random: Random) -> FaultGenerator {
         let mut weights = [0; KINDS.len()];
         for weight in &mut weights {
@@ -187,7 +187,7 @@ impl FaultGenerator {
         }
     }
 
-    /// Returns the network conditions of a storm.
+    /// Returns the network conditions of a storm, in which messages are lost, duplicated and delayed.
     pub fn storm(&mut self) -> Conditions {
         let high = *self.random.pick(&[500, 5 * MILLI, 50 * MILLI]);
         Conditions {

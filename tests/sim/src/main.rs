@@ -11,13 +11,13 @@ use std::time::Instant;
 /// Simulates clusters of the production node under faults, one hour per seed.
 #[derive(Parser)]
 struct Args {
-    /// The number of hours, each with its own seed.
+    /// The number of simulated hours to run, each with its own seed.
     #[arg(long, default_value_t = 20)]
     hours: u64,
-    /// The first seed.
+    /// The random seed of the first simulated hour.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// The length of an hour, in simulated seconds.
+    /// The length of each run ("hour"), in simulated seconds.
     #[arg(long, default_value_t = 3_600)]
     seconds: u64,
     /// The number of nodes in each cluster; default: chosen by the seed.
@@ -35,10 +35,10 @@ struct Args {
     /// The number of threads; 0: one per core.
     #[arg(long, default_value_t = 0)]
     jobs: usize,
-    /// The fewest operations that an hour must have.
+    /// The minimum number of client operations in each simulated hour.
     #[arg(long, default_value_t = 10_000)]
     min_operations: u64,
-    /// The fewest faults that an hour must have.
+    /// The minimum number of injected faults in each simulated hour.
     #[arg(long, default_value_t = 50)]
     min_faults: u64,
     /// How many times each situation and fault in the coverage table must occur over all hours.
@@ -56,7 +56,7 @@ thread_local! {
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    // A panic in a node may end the process: at least print the seed.
+    // A panic in a node may abort the whole simulator, so print the failing seed from the panic hook.
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         eprintln!("seed {} panicked", SEED.get());

@@ -9,7 +9,7 @@ use crate::random::Random;
 use balsa_engine::message::PeerMessage;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A slot of the cluster, which indexes the simulated nodes.
+/// A member slot: a position in the cluster, which indexes the simulated nodes.
 pub type Slot = usize;
 
 /// The network conditions.
@@ -21,7 +21,7 @@ pub struct Conditions {
     pub duplication: u64,
     /// The share of messages with a much longer delay, in thousandths.
     pub straggling: u64,
-    /// The range of the normal delay.
+    /// The minimum and maximum delay of a normal message.
     pub delay: (Micros, Micros),
 }
 
@@ -32,11 +32,11 @@ impl Conditions {
     }
 }
 
-/// All links.
+/// The simulated network: all links and connections between nodes.
 #[derive(Debug)]
 pub struct Network {
     random: Random,
-    /// The current conditions.
+    /// The current rates of message loss, duplication and delay.
     pub conditions: Conditions,
     /// Directed links that are cut.
     cut: BTreeSet<(Slot, Slot)>,
@@ -89,12 +89,12 @@ impl Network {
         self.clogged.clear();
     }
 
-    /// Returns whether messages pass in both directions between two slots.
+    /// Returns whether messages pass in both directions between two nodes.
     pub fn is_open(&self, from: Slot, to: Slot) -> bool {
         !self.cut.contains(&(from, to)) && !self.cut.contains(&(to, from))
     }
 
-    /// Returns whether connections may still have to change.
+    /// Returns whether any connection may still have to open or break to match the state of its link.
     pub fn is_changing(&self) -> bool {
         !self.cut.is_empty() || !self.dying.is_empty() || !self.rising.is_empty()
     }
@@ -120,7 +120,7 @@ impl Network {
         Some((0..copies).map(|_| leaves + self.delay()).collect())
     }
 
-    /// Returns the time at which a message that is sent now leaves a clogged link.
+    /// Returns the time at which a message that is sent now leaves a link that may be holding back messages.
     pub fn leaves(&mut self, from: Slot, to: Slot, now: Micros) -> Micros {
         match self.clogged.get(&(from, to)) {
             Some(until) if *until > now => *until,

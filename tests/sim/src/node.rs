@@ -20,7 +20,7 @@ use balsa_store::{MemoryRows, Reader, StoreConfig};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Milliseconds between two ticks.
+/// Milliseconds between two ticks of a node's engine.
 pub const TICK_MS: u64 = 20;
 
 /// The simulator's types for the engine. Responses are addressed by number.
@@ -35,87 +35,87 @@ impl Tickets for Sim {
 
 /// A snapshot that is being sent to a peer.
 pub struct Sending {
-    /// The transfer.
+    /// The sender's state of the snapshot transfer.
     pub outgoing: OutgoingSnapshot,
-    /// Incremented to cancel the scheduled steps.
+    /// A counter that is incremented to cancel the transfer's scheduled steps.
     pub turn: u64,
     /// The time of the peer's last response.
     pub heard: Micros,
-    /// The value of the world's counter of interruptions when the connection was opened.
+    /// The simulator's count of injected snapshot interruptions when this transfer's connection was opened.
     pub cuts: u64,
 }
 
-/// A running process.
+/// The running process of a simulated node.
 pub struct Process {
-    /// The engine.
+    /// The production engine, which drives the Raft core.
     pub engine: Engine<Sim>,
-    /// The log stage (*persist*).
+    /// The log stage, which writes the Raft log to disk.
     pub log: LogStage,
     /// Jobs waiting for the log, oldest first.
     pub log_queue: VecDeque<LogJob>,
     /// Jobs that the log is processing.
     pub log_running: VecDeque<LogJob>,
-    /// The store's writer (*apply*).
+    /// The store's writer, which applies committed entries.
     pub writer: StoreWriter,
-    /// Jobs waiting for the writer.
+    /// Apply jobs waiting for the store's writer.
     pub apply_queue: ApplyQueue<Sim>,
-    /// Whether a job is in progress.
+    /// Whether the store's writer is running an apply job.
     pub apply_running: bool,
-    /// The flush stage.
+    /// The flush stage, which makes the store's applied state durable.
     pub flush: FlushStage,
-    /// Snapshots that were begun for peers.
+    /// The snapshot transfers that this node has started, by receiving peer.
     pub outgoing: BTreeMap<NodeId, Sending>,
     /// The store's published state.
     pub reader: Reader,
-    /// The node's watchers.
+    /// The watch hub, which serves the node's watchers.
     pub hub: Hub,
     /// The peers that the engine wants connections to. Until the engine names them, the node uses its initial addresses.
     pub peers: Option<BTreeSet<NodeId>>,
     /// Removed nodes, which are told of their removal when they connect.
     pub refuses: BTreeSet<NodeId>,
-    /// The commit index that the oracle has seen.
+    /// The node's commit index when the oracle last checked it.
     pub commit_seen: Index,
-    /// The membership at that time.
+    /// The node's membership when the oracle last checked it.
     pub membership_seen: Arc<Membership>,
 }
 
-/// A slot of the cluster, with a disk and the identity on it.
+/// A member slot of the simulated cluster, with a disk and the node identity stored on it.
 pub struct SimNode {
-    /// The identity on its disk.
+    /// The node ID stored on the node's disk.
     pub id: NodeId,
-    /// The state of this identity.
+    /// Whether the node is blank, joining or running.
     pub lifecycle: Lifecycle,
-    /// Its disk.
+    /// The node's simulated disk.
     pub disk: SimDisk,
     /// The store's durable state.
     pub state: MemoryRows,
-    /// Its process, if it is running.
+    /// The node's process, if it is running.
     pub process: Option<Process>,
     /// The incarnation number, incremented at every start and stop. Events for an earlier incarnation are dropped.
     pub incarnation: u64,
-    /// Paused (as by SIGSTOP) until this time.
+    /// The node's process is paused (as by SIGSTOP) until this time.
     pub paused_until: Micros,
-    /// Its process's clock.
+    /// The monotonic clock of the node's process.
     pub clock: Clock,
-    /// The range of the normal time of a write to the log.
+    /// The minimum and maximum duration of a normal write to the log.
     pub disk_delay: (Micros, Micros),
     /// Whether the disk has little or no space left.
     pub disk_is_full: bool,
-    /// The highest feature level that its process supports. Some seeds mix builds; an older one is later restarted as the
-    /// newer one.
+    /// The highest feature level that the node's build supports. Some seeds mix builds; a node with the older build is
+    /// later restarted with the newer one.
     pub feature_level: u32,
-    /// A crash that waits for a critical moment.
+    /// A crash of this node that is deferred until a critical moment, such as a log write or a vote.
     pub pending_crash: Option<PendingCrash>,
     /// Whether the node has recorded that its identity was removed.
     pub knows_removal: bool,
-    /// The membership that its last process used, and its index in the log.
+    /// The membership that the node's last process used, and that membership's log index.
     pub last_membership: (Index, Arc<Membership>),
 }
 
-/// The lifecycle of the identity in a slot.
+/// The lifecycle state of the node in a member slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lifecycle {
-    /// There is no identity.
+    /// The member slot is empty and has no node identity.
     Blank,
     /// The node is requesting to join, and its process is not running yet.
     Joining,
@@ -154,7 +154,7 @@ impl Clock {
 pub struct PendingCrash {
     /// Whether the node loses power. Otherwise, its process is killed.
     pub power: bool,
-    /// The downtime.
+    /// How long the node stays down after the crash.
     pub time: Micros,
     /// The event that triggers the crash.
     pub at: Moment,
@@ -163,13 +163,13 @@ pub struct PendingCrash {
 /// A critical moment for a crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moment {
-    /// During its next write to the log.
+    /// The node crashes during its next write to the log.
     Write,
-    /// Just after it has sent its next vote.
+    /// The node crashes just after it has sent its next vote.
     Vote,
-    /// During its next installation of a snapshot, or just after it.
+    /// The node crashes during or just after its next installation of a snapshot.
     Install,
-    /// Just after it has sent its next acknowledgement of entries.
+    /// The node crashes just after it has sent its next acknowledgement of entries.
     Acknowledgement,
 }
 
@@ -177,7 +177,7 @@ pub enum Moment {
 pub const CLUSTER: ClusterId = ClusterId(0xba15a);
 
 impl SimNode {
-    /// Creates an empty slot.
+    /// Creates an empty member slot.
     pub fn blank() -> SimNode {
         SimNode {
             id: NodeId(0),
@@ -239,7 +239,7 @@ impl SimNode {
                 id: self.id,
                 cluster: CLUSTER,
                 slot: slot as u32,
-                incarnation: self.incarnation * 1_000_000, // as in production, where it is a time in microseconds
+                incarnation: self.incarnation * 1_000_000, // scaled like production's microsecond timestamp
                 peer_address: addresses(slot).0,
                 fixed_addresses: BTreeMap::new(),
                 feature_level: self.feature_level,
@@ -302,7 +302,7 @@ impl SimNode {
         self.clock.micros(now) / 1000
     }
 
-    /// Returns the free space, unless the disk fails.
+    /// Returns the node's free and used disk space, or `None` if the disk fails.
     pub fn space(&self) -> Option<Space> {
         let DiskDir { disk, path } = folder(&self.disk);
         Some(Space {
@@ -313,7 +313,7 @@ impl SimNode {
         })
     }
 
-    /// Returns the simulated time between two ticks.
+    /// Returns the simulated time between two ticks of the node's engine.
     pub fn tick_interval(&self) -> Micros {
         TICK_MS * SECOND / 1000 * 1000 / self.clock.rate
     }
@@ -331,23 +331,23 @@ pub struct Settings {
     pub log: LogConfig,
     /// Settings of the store.
     pub store: StoreConfig,
-    /// See [`BootConfig::disk_headroom_bytes`].
+    /// The disk headroom in bytes; see [`BootConfig::disk_headroom_bytes`].
     pub disk_headroom_bytes: u64,
-    /// See [`EngineConfig::log_margin_bytes`].
+    /// The log size below which no old entries are dropped; see [`EngineConfig::log_margin_bytes`].
     pub log_margin_bytes: usize,
-    /// See [`EngineConfig::log_hold_bytes`].
+    /// The log size up to which a leader retains entries for live followers; see [`EngineConfig::log_hold_bytes`].
     pub log_hold_bytes: usize,
     /// The Raft core's limit of unacknowledged appends to a follower.
     pub max_inflight_appends: usize,
-    /// Whether new entries wait for the response to the previous append.
+    /// Whether the leader holds back new entries until a follower has responded to the previous append.
     pub gather_appends: bool,
     /// The Raft core's limit on the size of an append.
     pub max_append_bytes: usize,
     /// The size of a snapshot chunk in bytes.
     pub chunk_bytes: usize,
-    /// The longest time between two chunks.
+    /// The longest time between two chunks of a snapshot transfer.
     pub chunk_interval: Micros,
-    /// The range of the time of a write to the log, on a working disk.
+    /// The minimum and maximum duration of a write to the log on a healthy disk.
     pub disk_delay: (Micros, Micros),
 }
 
@@ -356,7 +356,7 @@ pub fn folder(disk: &SimDisk) -> DiskDir {
     DiskDir { disk: disk.shared(), path: "/data".into() }
 }
 
-/// Returns the peer address and the client address of a slot.
+/// Returns the peer address and the client address of a member slot.
 pub fn addresses(slot: Slot) -> (String, String) {
     (format!("node-{slot}:3300"), format!("node-{slot}:3000"))
 }

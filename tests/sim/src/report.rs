@@ -4,7 +4,8 @@ use super::faults::KINDS;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Situations that must occur in a long run, in addition to all kinds of faults. Each is counted where it occurs.
+/// Coverage points ("situations") that a long run must reach, in addition to all kinds of faults. Each is counted where
+/// it occurs.
 pub const SITUATIONS: [&str; 63] = [
     "election won",
     "election won while joint",
@@ -74,7 +75,7 @@ pub const SITUATIONS: [&str; 63] = [
 /// The results of a run.
 #[derive(Debug, Default, Clone)]
 pub struct Report {
-    /// The seed that replays it.
+    /// The seed that replays the run.
     pub seed: u64,
     /// The number of nodes.
     pub nodes: usize,
@@ -82,13 +83,13 @@ pub struct Report {
     pub operations: u64,
     /// The number of faults of each kind.
     pub faults: [u64; KINDS.len()],
-    /// Situations that occurred.
+    /// How many times the run reached each coverage point.
     pub situations: BTreeMap<&'static str, u64>,
     /// The trace's hash.
     pub trace: u128,
     /// The trace's lines, if they were kept.
     pub timeline: Vec<String>,
-    /// The violation, if there was one.
+    /// The guarantee that the run violated, if any.
     pub violation: Option<String>,
 }
 
@@ -98,17 +99,17 @@ impl Report {
         self.faults.iter().sum()
     }
 
-    /// Counts a situation.
+    /// Records that the run reached a coverage point once.
     pub fn saw(&mut self, situation: &'static str) {
         self.saw_times(situation, 1);
     }
 
-    /// Counts a situation several times.
+    /// Records that the run reached a coverage point `times` times.
     pub fn saw_times(&mut self, situation: &'static str, times: u64) {
         *self.situations.entry(situation).or_default() += times;
     }
 
-    /// Adds the counts of another run.
+    /// Adds the counts of another run to this report.
     pub fn add(&mut self, other: &Report) {
         self.operations += other.operations;
         for (sum, count) in self.faults.iter_mut().zip(other.faults) {

@@ -4,7 +4,7 @@ use super::Micros;
 use std::fmt;
 use xxhash_rust::xxh3::Xxh3;
 
-/// A run's trace.
+/// The trace of a simulation run: a hash of its events, and optionally their text.
 pub struct Trace {
     hash: Xxh3,
     lines: u64,
@@ -18,7 +18,7 @@ impl Trace {
         Trace { hash: Xxh3::new(), lines: 0, kept: keep.then(Vec::new), line: String::new() }
     }
 
-    /// Adds a line.
+    /// Adds a line to the trace.
     pub fn line(&mut self, at: Micros, what: fmt::Arguments<'_>) {
         use fmt::Write;
         self.line.clear();
@@ -30,7 +30,7 @@ impl Trace {
         }
     }
 
-    /// Adds a frequent, minor event only to the hash.
+    /// Adds a frequent, minor event to the trace's hash without recording a line.
     pub fn mark(&mut self, at: Micros, what: u64) {
         self.hash.update(&at.to_le_bytes());
         self.hash.update(&what.to_le_bytes());
@@ -41,17 +41,17 @@ impl Trace {
         self.hash.digest128()
     }
 
-    /// Returns the number of lines.
+    /// Returns the number of lines in the trace.
     pub fn len(&self) -> u64 {
         self.lines
     }
 
-    /// Returns whether there are no lines yet.
+    /// Returns whether the trace has no lines yet.
     pub fn is_empty(&self) -> bool {
         self.lines == 0
     }
 
-    /// Returns the lines, if they were kept.
+    /// Returns the trace's lines, if it was created to keep them.
     pub fn kept(&self) -> &[String] {
         self.kept.as_deref().unwrap_or_default()
     }

@@ -1,7 +1,8 @@
 //! A simulated etcd client with several watches on one stream, served by the production [`Multiplex`].
 //!
-//! Like real etcd clients, it applies a stream's progress notification to all its watches, and resumes each watch after the
-//! last revision that it received. Requests, the hub, new states and steps of the stream interleave at random.
+//! Like real etcd clients, it applies a stream's progress notification to all its watches, and resumes each watch after
+//! the last revision that it received. Client requests, work of the watch hub, new store states and steps of the stream
+//! interleave at random.
 
 use super::network::Slot;
 use super::report::Report;
@@ -17,21 +18,21 @@ use std::collections::BTreeMap;
 /// The number of distinct watch IDs. It is small, so that IDs are reused.
 const IDS: u64 = 4;
 
-/// The client, together with the server side of its stream.
+/// A simulated etcd watch client, together with the server side of its stream.
 pub struct WatchStream {
     random: Random,
     watches: BTreeMap<i64, (Filter, Watcher<Bytes>)>,
-    /// The node's slot and incarnation.
+    /// The member slot and process incarnation of the node that the stream is connected to.
     at: Option<(Slot, u64)>,
     hub: Hub,
     multiplex: Multiplex,
 }
 
-/// The inputs of one turn.
+/// The inputs for one turn of a simulated watch stream.
 pub struct TurnInput<'a> {
-    /// The node's slot and incarnation.
+    /// The member slot and process incarnation of the node that serves the stream.
     pub at: (Slot, u64),
-    /// The node's state.
+    /// The current state of the node's store.
     pub view: &'a View,
     /// All committed changes.
     pub changes: &'a Changes<Bytes, Value>,
@@ -49,7 +50,7 @@ impl WatchStream {
         }
     }
 
-    /// Takes some random steps, and checks everything that arrives.
+    /// Performs some random actions on the watch stream, and checks everything that the client receives.
     pub fn turn(&mut self, input: &TurnInput<'_>, report: &mut Report) -> Result<(), GuaranteeViolation> {
         self.connect(input);
         let newest = input.view.revision();
@@ -72,7 +73,8 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Requests progress on an idle cluster. Returns whether all watches then report the node's revision.
+    /// Requests a progress notification on an idle cluster. Returns whether all watches then report the node's
+    /// revision.
     pub fn catches_up(
         &mut self,
         input: &TurnInput<'_>,
@@ -114,7 +116,7 @@ impl WatchStream {
         }
     }
 
-    /// Returns whether there was anything to do.
+    /// Advances the server side of the watch stream by one step. Returns whether there was anything to do.
     fn step(&mut self, input: &TurnInput<'_>, report: &mut Report) -> Result<bool, GuaranteeViolation> {
         match self.multiplex.next(&self.hub.ring) {
             None => return Ok(self.multiplex.begin_round(self.hub.feed.head())),

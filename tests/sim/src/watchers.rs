@@ -20,21 +20,21 @@ pub struct Hub {
 /// An open watch.
 #[derive(Debug)]
 pub struct OpenWatch {
-    /// The node's slot.
+    /// The member slot of the node that serves the watch.
     pub slot: Slot,
     /// The incarnation of the node's process.
     pub incarnation: u64,
     cursor: Cursor,
 }
 
-/// A watcher.
+/// A simulated client that watches keys and checks the events that it receives.
 #[derive(Debug)]
 pub struct Watcher {
     /// The watcher's filter.
     pub filter: Filter,
-    /// Its open watch, if any.
+    /// The watcher's open watch, if any.
     pub at: Option<OpenWatch>,
-    /// Whether it has watched before.
+    /// Whether the watcher has opened a watch before.
     pub has_begun: bool,
     checker: watch::Watcher<Bytes>,
     random: Random,
@@ -63,8 +63,8 @@ impl Watcher {
         &mut self.random
     }
 
-    /// Starts or resumes the watch on a node with this state. If the node has compacted changes that the watcher has not
-    /// received, the watcher restarts from the current revision, and this returns `false`.
+    /// Starts or resumes the watch on a node whose store state is `view`. If the node has compacted changes that the
+    /// watcher has not received, the watcher restarts from the current revision, and this method returns `false`.
     pub fn begin(&mut self, hub: &mut Hub, view: &View, slot: Slot, incarnation: u64) -> bool {
         let goes_on = self.has_begun && self.checker.complete() >= view.compacted_revision();
         if !goes_on {
@@ -80,7 +80,7 @@ impl Watcher {
         goes_on || !std::mem::replace(&mut self.has_begun, true)
     }
 
-    /// Ends the watch after a lost connection. `hub` is the node's hub, if the node is still running.
+    /// Ends the watch after a lost connection. `hub` is the node's watch hub, if the node is still running.
     pub fn end(&mut self, hub: Option<&mut Hub>) {
         self.checker.broke();
         if self.at.take().is_some()
@@ -91,7 +91,7 @@ impl Watcher {
         }
     }
 
-    /// Takes this many steps, and checks everything that arrives.
+    /// Advances the watcher's cursor by the given number of steps, and checks every event that it receives.
     pub fn walk(
         &mut self,
         hub: &Hub,
@@ -121,7 +121,7 @@ impl Watcher {
         Ok(walked)
     }
 
-    /// Delivers all events up to this state, followed by a progress notification.
+    /// Delivers all events up to the store's current revision, followed by a progress notification.
     pub fn progress(
         &mut self,
         hub: &mut Hub,
@@ -145,7 +145,7 @@ impl Watcher {
 }
 
 impl Hub {
-    /// Prepares one batch of changes, if there is one.
+    /// Puts the next batch of changes into the watchers' ring buffer, if there are new changes.
     pub fn follow(&mut self, view: &View) -> bool {
         match self.feed.follow(&self.ring, view, &self.interests) {
             Ok(fed) => fed != FeedResult::Nothing,

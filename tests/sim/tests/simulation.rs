@@ -1,5 +1,5 @@
-//! Short simulated runs under faults: no violation, the same trace for the same seed, and the situations that such runs
-//! exist for. `tests/acceptance/simulate` runs whole hours.
+//! Short simulated runs under faults. They check that no guarantee is violated, that the same seed gives the same
+//! trace, and that the expected coverage points are reached. `tests/acceptance/simulate` runs whole hours.
 
 use balsa_sim::world::status_check::{LastingFault, Scenario, check_status};
 use balsa_sim::{Options, Report, SECOND, faults, run_hour};
@@ -41,7 +41,7 @@ fn nothing_is_violated_under_faults() {
         assert!(report.operations > 100, "too few operations: {report}");
         total.add(&report);
     }
-    // A run that never reached a situation proves nothing about it.
+    // Require these coverage points, because a run that never reached a situation proves nothing about it.
     for situation in [
         "election won",
         "client retry",
@@ -112,7 +112,7 @@ fn status_is_true_under_two_lasting_faults() {
         (HungDisk, Down),
         (FullDisk, FullDisk),
         (Down, Down),
-        // On either side of the limit at which an election can no longer finish.
+        // These sync latencies lie on either side of the limit at which an election can no longer finish.
         (SlowDisk(140), SlowDisk(140)),
         (SlowDisk(300), SlowDisk(300)),
         (SlowDisk(140), Down),

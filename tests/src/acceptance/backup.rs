@@ -28,10 +28,10 @@ const WRITERS: usize = 16;
 /// The pause after the initial load, which lets compaction finish and the disk become idle.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
-/// Options of the test.
+/// Options of the `backup` test.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The number of keys.
+    /// The number of keys to load before taking backups.
     pub keys: u64,
     /// How many times to measure puts with and without a backup.
     pub rounds: usize,

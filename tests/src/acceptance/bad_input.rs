@@ -13,7 +13,7 @@ use balsa_wire::kv::Item;
 use balsa_wire::problem::{self, Code};
 use std::time::Duration;
 
-/// Options of the test.
+/// Options of the `bad-input` test.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// How many times to send each bad request.
@@ -22,7 +22,7 @@ pub struct Options {
     pub connections: usize,
 }
 
-/// The default limits, as documented in the API.
+/// The node's default size limits, as stated in the API documentation.
 const KEY_BYTES_MAX: usize = 4_096;
 const VALUE_BYTES_MAX: usize = 1 << 20;
 /// How much a node's memory may grow while bad requests are repeated, in bytes: buffers for a few requests of the largest
@@ -87,7 +87,8 @@ async fn all(cluster: &mut Cluster, options: &Options) -> Outcome<String> {
         ensure(!cluster.process(node).log().contains("panicked"), || format!("node {node} panicked"))?;
     }
     cluster.wait_until_digests_agree().await?;
-    // Every change increments the revision.
+    // Every change of the store increments the revision, so an unchanged revision shows that no bad request was
+    // applied.
     let after = cluster.cluster_view(0).await?.map(|seen| seen.store.revision);
     ensure(before == after, || {
         format!("a bad request changed the store: the revision was {before:?}, and is {after:?}")

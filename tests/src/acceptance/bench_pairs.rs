@@ -15,12 +15,12 @@ use balsa_client::bench::{self, Load, Plan, Target, median};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The minimum throughput relative to the other build, for puts and for gets. `COST_MAX` is the maximum relative CPU
+/// The minimum throughput relative to the baseline build, for puts and for gets. `COST_MAX` is the maximum relative CPU
 /// time.
 const RATIO_MIN: [f64; 2] = [0.97, 0.95];
 const COST_MAX: [f64; 2] = [1.03, 1.08];
 const LOADS: [(&str, Load); 2] = [("puts", PUT_64), ("gets", GET_64)];
-/// The number of measured turns for each cluster in a pair, after one warm-up turn.
+/// The number of measured time slices for each cluster in a paired measurement, after one warm-up slice.
 const TURNS: usize = 10;
 
 /// One cluster's results in a paired measurement.
@@ -30,7 +30,7 @@ struct Measured {
     processor_seconds: f64,
 }
 
-/// Runs the pairs; `before` is the other build's `balsa-node`.
+/// Runs `pairs` paired measurements of this build and the baseline build, whose `balsa-node` is `before`.
 pub fn run(before: PathBuf, pairs: u32) -> Outcome<Verdict> {
     disk::require_real()?;
     let runtime = runtime()?;

@@ -17,7 +17,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
-/// Options of the test.
+/// Options of the `bench-ratio` test.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Whether to use shorter loads, make etcd optional, and fail only on errors and elections.

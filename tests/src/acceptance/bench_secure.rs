@@ -32,7 +32,7 @@ const GAP_MORE_MAX: Duration = Duration::from_millis(50);
 /// The time slice of each load generator. A cycle of four slices divides a second evenly.
 const TURN: Duration = Duration::from_millis(125);
 
-/// Options of the test.
+/// Options of the `bench-secure` test.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The number of measurement rounds.
@@ -60,7 +60,8 @@ pub async fn run(options: &Options) -> Outcome<Verdict> {
             start(&named, "http", Some(&plain_token), &files.ca(), options.span)?,
             start(&secure, "https", Some(&token), &files.ca(), options.span)?,
         ];
-        // Vary the order, because a cluster's background work spills into the next cluster's time slice.
+        // Vary the order of the load generators, because a cluster's background work spills into the next cluster's
+        // time slice.
         take_turns(&mut loads, if round % 2 == 0 { [0, 1, 2, 3] } else { [3, 2, 1, 0] }).await?;
         let mut figures = [[0.0; 2]; 4];
         for (figures, load) in figures.iter_mut().zip(loads) {
@@ -99,8 +100,8 @@ pub async fn run(options: &Options) -> Outcome<Verdict> {
     ))
 }
 
-/// Starts a cluster with this key, and returns it with a token. Anonymous clients get the same permissions, so that
-/// authentication is the only difference.
+/// Starts a cluster with this cluster key, and returns it with a bearer token. Anonymous clients get the token's
+/// permissions, so that authentication is the only difference.
 async fn with_key(key: &Path) -> Outcome<(Cluster, String)> {
     let cluster = Cluster::start(3, &["--cluster-key", crate::binary::text(key)?]).await?;
     let role = json!({ "allow": [{ "prefix": "", "can": ["read", "write"] }] }).to_string();

@@ -19,11 +19,12 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 const SILENT_BYTES_MAX: u64 = 4 << 10;
 const SPOKEN_BYTES_MAX: u64 = 32 << 10;
 const BESIDE_BYTES_MAX: u64 = 16 << 20;
-/// How many times all connections are opened and closed. The allocator keeps freed memory, fragmented over its arenas, so
-/// the first rounds grow to about 25 KiB per connection. A leak would exceed the limit.
+/// How many times all idle connections are opened and closed. The allocator keeps freed memory, fragmented over its
+/// arenas, so the node's memory grows to about 25 KiB per connection in the first rounds. A leak would exceed the
+/// limit.
 const IDLE_ROUNDS: usize = 6;
-/// How much more memory the later rounds may need than the earlier ones, in percent. This detects a leak of a third of a
-/// connection's cost.
+/// How much more memory a node may need in later rounds of idle connections than in earlier ones, in percent. This
+/// detects a leak of a third of a connection's cost.
 const GROWTH_MAX_PERCENT: u64 = 15;
 /// The time within which a node must serve a request while it holds all the idle connections.
 const SERVES_WITHIN: Duration = Duration::from_secs(1);
@@ -286,7 +287,8 @@ pub async fn too_many() -> Outcome<String> {
     let cluster = Cluster::start(1, &["--connections-max", &PLACES.to_string()]).await?;
     let address = cluster.address(0).to_string();
     let mut held = open(&address, PLACES).await?;
-    // Connections from the start of the cluster may still count for a moment, but the limit must be reached.
+    // Connections opened while the cluster started may still count towards the connection limit for a moment, but the
+    // limit must be reached.
     let mut refused = 0;
     let mut beyond = Vec::new();
     eventually("connections beyond the limit to be refused", WAIT_TIMEOUT, async || {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// Options of the test.
+/// Options of the `crash-loop` test.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// How many times to kill a node.
@@ -106,7 +106,7 @@ impl CrashInjector {
     async fn strike(&mut self, cluster: &mut Cluster, writers: &Writers) -> Outcome<()> {
         self.strikes += 1;
         let victims = match self.random.below(10) {
-            // A short run might otherwise never kill all nodes at once.
+            // Force one kill of all nodes at once, which a short run might otherwise never choose.
             _ if self.strikes == 5 => (0..NODES).collect(),
             0 => (0..NODES).collect(),
             1..=3 => self.leader(cluster).await?,
@@ -125,7 +125,7 @@ impl CrashInjector {
         while writers.acknowledged() < before + BETWEEN_KILLS {
             self.all_still_run(cluster)?;
             if writers.ended() {
-                return Ok(()); // The writers' error is reported when their tasks are joined.
+                return Ok(()); // A writer task's error is reported later, when the tasks are joined.
             }
             ensure(whole.elapsed() < RECOVERY_TIMEOUT, || {
                 format!(
@@ -165,7 +165,8 @@ impl CrashInjector {
         Ok(())
     }
 
-    /// Compares the digests of nodes that happen to be at the same index. This is valid at any time.
+    /// Compares the store digests of nodes that happen to be at the same applied index. The digests must match at any
+    /// time, even under load.
     async fn compare(&mut self, cluster: &Cluster) -> Outcome<()> {
         let mut states = Vec::new();
         for node in 0..NODES {
@@ -239,8 +240,8 @@ async fn verify(cluster: &Cluster, records: Vec<Record>) -> Outcome<String> {
         })?;
         ensure(found.there == there, || format!("{} writes exist {how}, but {there} overall", found.there))?;
     }
-    // There are no other writers, and each applied write increments the revision, so a write applied twice would show here,
-    // too.
+    // There are no other writers, and each applied write increments the revision, so a write applied twice would make
+    // the revision too high.
     let revision = cluster.cluster_view(0).await?.map_or(0, |seen| seen.store.revision);
     ensure(revision == there, || format!("the revision is {revision}, but {there} writes exist"))?;
     Ok(format!("{} acknowledged, 0 lost, 0 twice", thousands(acknowledged)))

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 /// How many times each key is overwritten.
 const ROUNDS: u64 = 5;
-/// History is compacted this many times in each round.
+/// History is compacted this many times in each round of overwriting all keys.
 const COMPACTIONS_PER_ROUND: usize = 2;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -39,7 +39,7 @@ pub enum Shape {
 /// The size of a run, and the limits that go with it.
 #[derive(Debug)]
 pub struct Scale {
-    /// The number of keys of each shape is divided by this.
+    /// The divisor that scales down the number of keys in each workload.
     divisor: u64,
     /// The node's additional arguments.
     settings: &'static [&'static str],
@@ -53,7 +53,7 @@ pub struct Scale {
 }
 
 impl Scale {
-    /// The full size, with default settings.
+    /// The full scale, with all keys and the node's default settings.
     pub const FULL: Scale = Scale {
         divisor: 1,
         settings: &[],
@@ -63,7 +63,8 @@ impl Scale {
         settle_time: Duration::from_secs(10),
     };
 
-    /// A twentieth of the keys. The overlay and the log are small too, so that they do not hide the growth of the store.
+    /// The quick scale, with a twentieth of the keys. The overlay (memtable) and the log are small too, so that they do
+    /// not hide the growth of the store.
     pub const QUICK: Scale = Scale {
         divisor: 20,
         settings: &["--overlay-bytes=4194304", "--log-segment-bytes=9437184", "--log-margin-bytes=9437184"],
@@ -74,7 +75,7 @@ impl Scale {
     };
 }
 
-/// Runs the test for one shape or for all, and returns its measurements.
+/// Runs the test for one data shape (number and size of values) or for all, and returns its measurements.
 pub async fn run(scale: &Scale, only: Option<Shape>) -> Outcome<String> {
     disk::require_real()?;
     let mut figures = Vec::new();
@@ -114,7 +115,7 @@ async fn measure(cluster: &mut Cluster, shape: Shape, scale: &Scale) -> Outcome<
     Ok(format!("{name}: {figures}, {peak_figures}"))
 }
 
-/// The workload of one shape on a running node.
+/// The workload for one data shape (number and size of values) on a running node.
 struct Scenario<'a> {
     address: String,
     /// The node's data directory.
@@ -190,7 +191,7 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    /// Deletes all keys by prefix. Unlike a clear, this leaves a tombstone for each key.
+    /// Deletes all keys by prefix. Unlike `POST /clear`, this leaves a tombstone for each key.
     async fn delete_all(&self) -> Outcome<()> {
         let started = Instant::now();
         loop {
@@ -257,7 +258,7 @@ fn describe(writes: &Stats) -> String {
     format!("{:.0} put/s, longest {} ms", writes.per_second(), writes.succeeded.max().as_millis())
 }
 
-/// The highest values sampled so far.
+/// The node's peak resource usage sampled so far.
 #[derive(Default)]
 struct Peaks {
     directory_bytes: u64,
@@ -265,7 +266,7 @@ struct Peaks {
 }
 
 impl Peaks {
-    /// Samples the node until the future is dropped, or a measurement fails.
+    /// Samples the node's resource usage until the future is dropped, or a measurement fails.
     async fn track(&mut self, process: &Process) -> Outcome<Infallible> {
         loop {
             self.directory_bytes = self.directory_bytes.max(disk::taken_bytes(&process.spec().data)?);

@@ -18,7 +18,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct Etcd {
     nodes: Vec<Node>,
-    // Declared after the nodes, so that the directory is removed only after their processes are killed.
+    // The data directory. It is declared after the nodes, so that it is removed only after their processes are killed.
     folder: TempDir,
 }
 
@@ -113,7 +113,7 @@ impl Etcd {
 impl Drop for Etcd {
     fn drop(&mut self) {
         for node in &mut self.nodes {
-            let _ = node.child.kill(); // it may have ended already
+            let _ = node.child.kill(); // the etcd process may have exited already
             let _ = node.child.wait();
         }
     }

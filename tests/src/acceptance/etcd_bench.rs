@@ -16,7 +16,7 @@ use tokio::process::Command;
 struct Row {
     name: &'static str,
     arguments: &'static [&'static str],
-    /// Requests in a run.
+    /// The number of requests in one benchmark run.
     total: u64,
     ratio_min: f64,
 }
@@ -34,7 +34,8 @@ const ROWS: [Row; 6] = [
     Row { name: "lease-keepalive", arguments: &["lease-keepalive"], total: 20_000, ratio_min: 1.5 },
     Row {
         name: "watch-latency",
-        // One writer and 100 watchers. At a rate that both stores keep up with, their throughput would be the same.
+        // One writer and 100 watchers. The put rate is set very high, because Balsa and etcd would show the same
+        // throughput at a rate that both keep up with.
         arguments: &["watch-latency", "--put-rate", "100000"],
         total: 1_500,
         ratio_min: 1.5,

@@ -118,7 +118,7 @@ async fn progress_on_request_comes_after_all_events_up_to_its_revision() {
             ask();
         }
         loop {
-            // Like Kubernetes, repeat the request until progress reaches the wanted revision.
+            // Like Kubernetes, repeat the progress request until the watch stream reports the wanted revision.
             tokio::time::sleep(Duration::from_millis(5)).await;
             ask();
         }
@@ -277,7 +277,7 @@ async fn a_watch_is_canceled_when_its_permission_is_revoked() {
     assert!(said.text().contains("permission denied"));
 }
 
-/// A client resumes from the last revision that it was sent, which must not be compacted by then.
+/// A watch client resumes from the last revision that it was sent, so that revision must not be compacted by then.
 #[tokio::test]
 async fn a_quiet_watch_is_sent_progress_before_compaction_passes_it() {
     let by_count = Limits { history_revisions: 20, ..Limits::default() };

@@ -1,4 +1,4 @@
-//! Operations for roles and tokens.
+//! OpenAPI operations for roles and tokens.
 
 use super::operation::Operation;
 use balsa_node::http::query::{self, Param};

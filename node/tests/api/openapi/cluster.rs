@@ -1,4 +1,4 @@
-//! Operations for the cluster and the node.
+//! OpenAPI operations for the cluster and the node.
 
 use super::operation::Operation;
 use balsa_node::http::query::{self, Param};

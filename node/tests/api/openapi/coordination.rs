@@ -1,4 +1,4 @@
-//! Operations for leases, locks and sessions.
+//! OpenAPI operations for leases, locks and sessions.
 
 use super::operation::Operation;
 use super::parameters::number;

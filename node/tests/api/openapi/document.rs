@@ -61,7 +61,7 @@ mod tests {
             std::fs::write(path, written).unwrap();
             return;
         }
-        // `assert_eq!` would print two documents of thousands of lines.
+        // Avoid `assert_eq!`, which would print two OpenAPI documents of thousands of lines on a mismatch.
         assert!(
             written == include_str!("../../../../docs/openapi.json"),
             "docs/openapi.json differs from the code; regenerate it:\n  {RENEW}"

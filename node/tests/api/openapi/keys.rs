@@ -1,4 +1,4 @@
-//! Operations for keys, ranges, transactions, watches and history.
+//! OpenAPI operations for keys, ranges, transactions, watches and history.
 
 use super::operation::Operation;
 use super::schemas::reference;
@@ -18,7 +18,7 @@ pub(super) fn operations() -> Vec<Operation> {
 const KEY: &[Code] = &[Code::InvalidKey, Code::KeyTooLong];
 const PAST: &[Code] = &[Code::FutureRevision, Code::Compacted];
 
-/// Selects the operation ID for the root or for `/v1/kv`.
+/// Selects the OpenAPI operation ID: `root` for `/{key}`, or `full` for `/v1/kv/{key}`.
 fn id(route: Route, root: &'static str, full: &'static str) -> &'static str {
     if route == Route::RootKey { root } else { full }
 }

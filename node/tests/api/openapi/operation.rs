@@ -89,7 +89,7 @@ impl Operation {
         }
     }
 
-    /// Sets another path of the same route.
+    /// Sets the operation's path, for a route that has several paths.
     pub(super) fn at(mut self, path: &'static str) -> Operation {
         self.path = path;
         self
@@ -101,7 +101,7 @@ impl Operation {
         self
     }
 
-    /// Adds the errors of a linearizable read.
+    /// Adds the errors that a linearizable read can return to the operation.
     pub(super) fn reads(self) -> Operation {
         self.fails(ENGINE).fails(&[Code::NotConfirmed])
     }
@@ -139,13 +139,13 @@ impl Operation {
         self
     }
 
-    /// Adds a request header from the components.
+    /// Adds a request header that is defined in the OpenAPI document's shared components.
     pub(super) fn header(mut self, name: &str) -> Operation {
         self.parameters.push(reference("parameters", name));
         self
     }
 
-    /// Sets a JSON body, with examples by name.
+    /// Sets the operation's JSON request body, with named examples.
     pub(super) fn body(self, schema: &str, required: bool, examples: &[(&str, Value)]) -> Operation {
         let named: Map<String, Value> =
             examples.iter().map(|(name, value)| ((*name).to_owned(), json!({ "value": value }))).collect();
@@ -155,7 +155,7 @@ impl Operation {
         self.body_of(required, content)
     }
 
-    /// Sets a body of any type.
+    /// Sets the operation's request body, which may have any content type.
     pub(super) fn body_of(mut self, required: bool, content: Value) -> Operation {
         self.body = Some(json!({ "required": required, "content": content }));
         self

@@ -143,7 +143,7 @@ pub(super) fn of_query(param: Param) -> Value {
         parameter["allowEmptyValue"] = true.into();
     }
     if param == Param::After {
-        parameter["allowEmptyValue"] = true.into(); // an empty value requests the first page
+        parameter["allowEmptyValue"] = true.into(); // an empty value requests the first page of results
     }
     if param == Param::Prefix {
         parameter["example"] = "app/".into();

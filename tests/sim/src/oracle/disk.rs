@@ -12,13 +12,13 @@ use balsa_raft::message::{Body, Message};
 use balsa_raft::{HardState, Index, NodeId, Raft, Term};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// One node's disk.
+/// The oracle's record of what is durable on one node's disk.
 #[derive(Debug, Default, Clone)]
 struct Durable {
     hard_state: HardState,
     /// The last index of the log; 0 at first.
     last: u64,
-    /// The highest last index that it ever had.
+    /// The highest index that the node's durable log has ever reached.
     furthest: u64,
     /// The index and term up to which other nodes rely on this log, because the node acknowledged the entries or counted
     /// itself as their leader. Lowered when a leader truncates the log.
@@ -35,7 +35,7 @@ impl Durable {
     }
 }
 
-/// All disks, and all votes.
+/// The durability oracle's record of every node's disk and votes.
 #[derive(Debug, Default)]
 pub struct Disks {
     nodes: BTreeMap<NodeId, Durable>,
@@ -124,8 +124,9 @@ impl Disks {
                 return Ok(true);
             }
             Body::AppendAccepted { match_index } | Body::SnapshotInstalled { match_index } => {
-                // An acknowledgement that waited for the disk while the term changed was true in its own term. Its entries
-                // may have been overwritten since, but then no leader without them was elected by nodes that had them.
+                // An acknowledgement that waited for the disk while the term changed was valid in its own term, so
+                // compare it with the highest index that the log ever reached. Its entries may have been overwritten
+                // since, but then no leader without those entries was elected by nodes that had them.
                 let durable = if term < known.hard_state.term { known.furthest } else { known.last };
                 if match_index.0 > durable {
                     violated!(
@@ -169,7 +170,8 @@ impl Disks {
     }
 
     /// Checks that a leader's commit index is an entry of its own term that is durable on a quorum. `before` is the
-    /// membership at the start of the turn; a membership appended after the commit in the same turn does not count.
+    /// membership at the start of the engine's turn; a membership appended after the commit in the same turn does not
+    /// count.
     pub fn committed(&mut self, raft: &Raft, index: Index, before: &Membership) -> Result<(), Violation> {
         let (leader, term) = (raft.id(), raft.term());
         if raft.term_at(index).is_some_and(|of| of != term) {

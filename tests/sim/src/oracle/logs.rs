@@ -11,21 +11,21 @@ use balsa_store::command;
 use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap};
 
-/// All entries that were ever appended.
+/// The log oracle's record of all entries that any node has ever appended.
 #[derive(Debug, Default)]
 pub struct Logs {
     entries: HashMap<(Index, Term), Appended>,
     /// For each term: the leader's clock when it began to lead, and the newest timestamp in its log, in ms.
     begun: HashMap<Term, (u64, Option<u64>)>,
-    /// Membership entries.
+    /// The payloads of all appended membership entries, by index and term.
     memberships: BTreeMap<(Index, Term), Bytes>,
 }
 
-/// An entry.
+/// The oracle's record of one appended log entry.
 #[derive(Debug, Clone, Copy)]
 struct Appended {
     hash: u64,
-    /// The term of the entry before it.
+    /// The term of the preceding log entry, if known.
     before: Option<Term>,
     /// The newest timestamp up to this entry, in ms; `None` if earlier entries are unknown.
     stamp_ms: Option<u64>,
@@ -113,7 +113,7 @@ impl Logs {
             }
         }
         if effective < raft.first_index() {
-            return Ok(()); // it came with a snapshot, or is the first one
+            return Ok(()); // the membership came with a snapshot, or is the initial one
         }
         let known = raft.term_at(effective).and_then(|term| self.memberships.get(&(effective, term)));
         match known.map(Membership::decode) {

@@ -68,13 +68,13 @@ struct Begun {
 pub struct Oracle {
     model: Model,
     reference: Store,
-    /// Indexed by index - 1.
+    /// All committed entries; the entry with log index `i` is at position `i - 1`.
     committed: Vec<Committed>,
     /// For each key, its values and the index at which each was set.
     values: HashMap<Bytes, Vec<(u64, Option<Value>)>>,
-    /// All changes ever, by revision and key.
+    /// All committed changes of keys, by revision and key.
     changes: Changes<Bytes, Value>,
-    /// For each operation, the indexes of its commands, with the model's replies.
+    /// For each client operation, the log indexes of its commands, with the reference model's replies.
     points: HashMap<u64, Vec<(u64, Reply)>>,
     begun: HashMap<u64, Begun>,
     floor: u64,
@@ -88,11 +88,11 @@ pub struct Oracle {
     random: Random,
     /// The number of joint memberships that were committed.
     pub joint_phases: u64,
-    /// Commands that got the recorded reply of an earlier attempt.
+    /// The number of retried commands that got the recorded reply of an earlier attempt.
     pub repeats: u64,
-    /// Responses that repeated an earlier reply.
+    /// The number of responses to clients that repeated an earlier reply.
     pub replays: u64,
-    /// Leases, and requests waiting for locks, that expired.
+    /// The number of leases, and of requests waiting for locks, that expired.
     pub expired: u64,
     /// Keys that were deleted because their leases expired.
     pub expired_keys: u64,
@@ -290,7 +290,8 @@ impl Oracle {
         let keys: Vec<Bytes> = match &command.operation {
             Some(Operation::Put(put)) => vec![put.key.clone()],
             Some(Operation::Delete(delete)) => vec![delete.key.clone()],
-            // For all other operations, check all existing and former keys: most of these operations change many.
+            // For an operation other than a put or a delete, check all existing and former keys, because most such
+            // operations change many.
             _ => self.values.keys().chain(self.model.keys.keys()).cloned().collect(),
         };
         for key in keys {
@@ -338,7 +339,8 @@ impl Oracle {
             violated!("operation {operation} was answered {reply:?}, but is not committed")
         };
         self.replays += u64::from(reply.replayed);
-        // A rejection at apply time concerns only its own attempt, so the reply of any attempt is valid.
+        // A rejection at apply time concerns only one attempt of a write, so the client's reply may match that of any
+        // attempt.
         let matches = |expected: &Reply| expected.answer == reply.answer;
         if !points.iter().any(|(_, expected)| matches(expected)) {
             violated!("operation {operation} was answered {reply:?}; the model says {expected:?}");
@@ -386,7 +388,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// Checks a linearizable read that was served from this state.
+    /// Checks a linearizable read that was served from the store state `view`.
     pub fn read_served(&mut self, operation: u64, view: &View) -> Result<(), Violation> {
         let Some(begun) = self.begun.get(&operation) else {
             violated!("operation {operation} was answered before it began")
@@ -498,7 +500,7 @@ impl Oracle {
             None => drop(self.leaders.insert(term, node)),
         }
         self.disks.elected(node, term, raft.membership())?;
-        // The newest committed entry, and some before it.
+        // Check that the new leader has the newest committed entry and a random sample of earlier ones.
         let newest = self.committed.len() as u64;
         let samples = (0..8).map(|_| 1 + self.random.below(newest.max(1))).chain([newest]);
         for index in samples.filter(|index| *index > 0 && *index <= newest) {
@@ -520,7 +522,8 @@ impl Oracle {
     pub fn check_indexes(&self, raft: &Raft, store: &Store) -> Result<(), Violation> {
         let (applied, durable) = (store.applied_index(), store.durable_index());
         let (commit, first) = (raft.commit_index().0, raft.first_index().0);
-        // A snapshot is in the store before the core knows of it.
+        // The applied index may be ahead of the commit index, because a snapshot is installed in the store before the
+        // Raft core knows of it.
         let ahead = applied > commit && applied > self.committed.len() as u64;
         if ahead || durable > applied || first > applied + 1 || commit > raft.last_index().0 {
             violated!(
@@ -547,7 +550,8 @@ fn is_rejection(reply: &Reply) -> bool {
     reply.answer.as_ref().is_some_and(CommandResult::is_rejection)
 }
 
-/// Returns the operation that a command belongs to. Clients put its number into the fingerprint or the value.
+/// Returns the number of the client operation that a command belongs to. Clients put that number into the request
+/// fingerprint or the value.
 fn operation_of(command: &command::Command) -> Option<u64> {
     let fingerprint = match &command.request {
         Some(RequestId::Key(key)) => Some(&key.fingerprint),

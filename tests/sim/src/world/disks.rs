@@ -4,7 +4,8 @@ use super::*;
 use balsa_engine::boot::BootError;
 
 impl World {
-    /// Makes one of the next calls to a disk fail. This must stop a running process, and prevent a start.
+    /// Makes one of the next calls to a node's disk fail. The failure must stop a running process, or prevent the node
+    /// from starting.
     pub(super) fn fail_call(&mut self, slot: Slot, time: Micros) {
         let nth = self.random.between(1, 30);
         let node = &mut self.nodes[slot];
@@ -26,8 +27,8 @@ impl World {
         Ok(delivered.is_some())
     }
 
-    /// Stops a node cleanly, which marks the end of its log, and then corrupts a part of its disk. The node must not mistake
-    /// this for a torn write: either it fails to start, or no data is missing.
+    /// Stops a node cleanly, which marks the end of its log, and then corrupts a part of its disk. The node must not
+    /// mistake the corruption for a torn write: either it fails to start, or no data is missing.
     pub(super) fn rot(&mut self, slot: Slot, time: Micros) -> Result<bool, Violation> {
         let waits = self.nodes[slot].process.as_ref().is_none_or(|process| !process.log_running.is_empty());
         if waits || self.nodes[slot].disk_is_full || !self.may_destroy(slot) {

@@ -14,14 +14,15 @@ impl World {
             let fault = self.fault_generator.next(self.nodes.len());
             let (kind, words) = (fault.kind(), format!("{fault:?}"));
             let down = matches!(fault, Fault::Kill(..) | Fault::PowerLoss(..) | Fault::PowerLossOfAll(_));
-            // While a leader is cut off or paused, clients must still read from it while another one leads.
+            // These faults can isolate a leader. Clients must keep reading from the old leader while a new one leads,
+            // so these faults get longer bursts of load.
             let apart = matches!(
                 fault,
                 Fault::Split(..) | Fault::Mute(..) | Fault::Deaf(..) | Fault::CutLinks(..) | Fault::Pause(..)
             );
             if self.waits_for_a_bad_moment(&fault) {
                 self.trace.line(self.now, format_args!("fault to come {words}"));
-                break; // it is counted when it happens
+                break; // the deferred fault is counted when it happens
             }
             if self.inject_fault(fault)? {
                 self.trace.line(self.now, format_args!("fault {words}"));
@@ -37,7 +38,7 @@ impl World {
         Ok(())
     }
 
-    /// Starts a burst, in which all clients use short think times.
+    /// Starts a burst of load, in which all clients wait only briefly between requests.
     pub(super) fn start_burst(&mut self, length: Micros) {
         self.burst_until = self.now + length;
         for client in 0..self.clients.len() {
@@ -47,8 +48,8 @@ impl World {
         }
     }
 
-    /// Defers most power losses and kills to a critical moment, and returns whether it did. A node's earlier pending crash
-    /// is replaced.
+    /// Defers most power losses and kills to a critical moment, such as a log write or a vote, and returns whether
+    /// `fault` was deferred. A node's earlier pending crash is replaced.
     fn waits_for_a_bad_moment(&mut self, fault: &Fault) -> bool {
         match *fault {
             Fault::Kill(slot, time) | Fault::PowerLoss(slot, time) => {
@@ -63,14 +64,14 @@ impl World {
                 true
             }
             Fault::PowerLossOfAll(time) if self.random.chance(700) => {
-                self.pending_crash_of_all = Some(time); // just after the next acknowledgement
+                self.pending_crash_of_all = Some(time); // all nodes crash just after the next acknowledgement
                 true
             }
             _ => false,
         }
     }
 
-    /// Crashes a node whose critical moment has come.
+    /// Carries out a node's deferred crash, now that the event that triggers it has occurred.
     pub(super) fn trigger_crash(&mut self, slot: Slot, crash: PendingCrash) -> Result<(), Violation> {
         let PendingCrash { power, time, .. } = crash;
         let fault = if power { Fault::PowerLoss(slot, time) } else { Fault::Kill(slot, time) };
@@ -151,7 +152,7 @@ impl World {
             Fault::CutSnapshots => {
                 let sends = |node: &SimNode| node.process.as_ref().is_some_and(|it| !it.outgoing.is_empty());
                 if !self.nodes.iter().any(sends) {
-                    self.cuts_next = true; // transfers are rare, so wait for the next one
+                    self.cuts_next = true; // snapshot transfers are rare, so interrupt the next one
                     return Ok(false);
                 }
                 self.cuts += 1;
@@ -227,7 +228,7 @@ impl World {
             }
             Fault::ScaleOut | Fault::ScaleIn(_) | Fault::RemoveLeader | Fault::Wipe(_) | Fault::Rot(..) => {
                 Ok(())
-            } // handled above
+            } // these faults were injected earlier in this function
         }?;
         Ok(true)
     }
@@ -251,17 +252,18 @@ impl World {
         let node = &mut self.nodes[slot];
         if let Some(process) = &mut node.process {
             let mut jobs = std::mem::take(&mut process.log_running);
-            // Sometimes, waiting jobs are part of the write, which makes a larger batch.
+            // Sometimes include the queued log jobs in the interrupted write, which makes a larger batch.
             if jobs.is_empty() || self.random.chance(500) {
                 jobs.append(&mut process.log_queue);
             }
             if !jobs.is_empty() {
-                // One call writes, and one syncs; sometimes a call first reserves space, and a new segment needs a few more.
-                // Usually everything is written but nothing synced when the process ends: then each block of a batch may be
-                // kept, lost or torn.
+                // Choose the disk call at which the process ends. A log write takes one call to write and one to sync;
+                // sometimes a call first reserves space, and a new segment needs a few more. Usually everything is
+                // written but nothing synced when the process ends: then each block of a batch may be kept, lost or
+                // torn.
                 let call = if self.random.chance(600) { 2 } else { self.random.between(1, 6) };
                 node.disk.halt_at(call);
-                let _ = process.log.run(&mut jobs); // it does not matter how far it gets
+                let _ = process.log.run(&mut jobs); // the log write may stop at any point
                 self.report.saw(if power { "power lost in a write" } else { "killed in a write" });
             }
         } else if !power {

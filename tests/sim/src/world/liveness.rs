@@ -4,19 +4,20 @@
 use super::*;
 use balsa_store::command::{Operation, Put};
 
-/// The clients that have completed something since the faults ended.
+/// Tracks which clients have completed a write and a read since the faults ended.
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
-    /// Only operations from this number on count; `None`: the faults have not ended.
+    /// The number of the first operation that counts as progress, or `None` if the faults have not ended.
     since: Option<u64>,
-    /// Clients that have written.
+    /// Clients that have completed a write since the faults ended.
     wrote: BTreeSet<usize>,
     /// Clients that have completed a linearizable read.
     read: BTreeSet<usize>,
 }
 
 impl Liveness {
-    /// Records that a client's write was committed, even if it was then rejected because the reply table is full.
+    /// Records that a client's write was committed, even if it was then rejected because the table of recorded replies
+    /// is full.
     pub(super) fn wrote(&mut self, client: usize, operation: u64) {
         if self.since.is_some_and(|since| operation >= since) {
             self.wrote.insert(client);
@@ -30,8 +31,8 @@ impl Liveness {
         }
     }
 
-    /// Returns the request that a client still has to complete. It never needs a new feature level, because a node that is
-    /// down can delay that.
+    /// Returns the request that a client still has to complete for the liveness check. The request never needs a new
+    /// feature level, because a node that is down can delay raising the level.
     pub(super) fn wanted(&self, client: usize, operation: u64) -> Option<Request> {
         self.since?;
         let key = Bytes::from_static(b"key/0");
@@ -44,7 +45,8 @@ impl Liveness {
         })
     }
 
-    /// Returns whether a client has completed both requests, and sends no more.
+    /// Returns whether a client has completed both the write and the read of the liveness check, and so sends no more
+    /// requests.
     pub(super) fn is_done(&self, client: usize) -> bool {
         self.wrote.contains(&client) && self.read.contains(&client)
     }
@@ -80,15 +82,15 @@ impl World {
         (0..self.nodes.len()).try_for_each(|slot| self.start_if_down(slot))
     }
 
-    /// Heals the remaining nodes.
+    /// Brings back the nodes that were kept down while a bare quorum had to make progress.
     pub(super) fn heal_rest(&mut self) -> Result<(), Violation> {
         self.absent.clear();
         self.trace.line(self.now, format_args!("all nodes may run"));
         (0..self.nodes.len()).try_for_each(|slot| self.start_if_down(slot))
     }
 
-    /// Returns whether every relevant set of voters keeps a quorum without this node, the absent nodes, and the nodes with
-    /// lost or corrupted disks.
+    /// Returns whether every relevant set of voters keeps a quorum without the node in `slot`, the nodes already kept
+    /// down, and the nodes with lost or corrupted disks.
     fn may_be_absent(&self, slot: Slot) -> bool {
         let absent = self.absent.iter().chain([&slot]).map(|slot| self.nodes[*slot].id);
         let absent: BTreeSet<NodeId> = absent.collect();
@@ -130,7 +132,7 @@ impl World {
         Ok(())
     }
 
-    /// Requires that all nodes of the idle cluster reach the state of the model.
+    /// Requires that all nodes of the idle cluster reach the state of the reference model.
     pub(super) fn must_agree(&mut self) -> Result<(), Violation> {
         let deadline = self.now + AGREED_WITHIN;
         self.quiet = true;

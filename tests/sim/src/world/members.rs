@@ -15,33 +15,33 @@ use balsa_raft::membership::Membership;
 /// The operator's current task.
 #[derive(Clone, Copy, Debug)]
 enum OperatorTask {
-    /// The node in a slot requests to join, and then becomes a voter.
+    /// The node in a member slot requests to join the cluster, and then becomes a voter.
     Join { slot: Slot, id: NodeId },
     /// A member is removed.
     Remove { slot: Slot, id: NodeId },
 }
 
-/// The operator of a cluster.
+/// The simulated operator, which adds, removes and replaces members.
 #[derive(Debug, Default)]
 pub(super) struct Operator {
     task: Option<OperatorTask>,
-    /// The deadline of the task.
+    /// The deadline of the operator's current task.
     until: Micros,
-    /// The ticket of the last request.
+    /// The ticket that identifies the operator's last request.
     ticket: u64,
-    /// Identities whose disks are lost for good.
+    /// The IDs of nodes whose disks are permanently lost.
     destroyed: BTreeSet<NodeId>,
-    /// No disk is destroyed before this time, because a request may still be in transit.
+    /// No disk is destroyed before this time, because a membership change request may still be in transit.
     quiet_until: Micros,
     /// The generation of the task's periodic check, so that only one series of checks runs at a time.
     round: u64,
 }
 
-/// The timeout of a task.
+/// The timeout of an operator's task, such as adding or removing a member.
 const TASK_TIMEOUT: Micros = 60 * SECOND;
 /// The timeout of one request of the operator.
 const REQUEST_TIMEOUT_MS: u64 = 2_000;
-/// After this time, a request can no longer take effect.
+/// The time after which an operator's request can no longer take effect.
 const REQUEST_EXPIRY: Micros = 10 * SECOND;
 
 impl World {
@@ -77,7 +77,7 @@ impl World {
         Ok(true)
     }
 
-    /// Replaces the node in a slot whose disk is unusable.
+    /// Replaces the node in a member slot because its disk is unusable.
     pub(super) fn replace(&mut self, slot: Slot) -> Result<(), Violation> {
         let id = self.nodes[slot].id;
         self.operator.destroyed.insert(id);
@@ -91,12 +91,13 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether the disk in a slot may be destroyed: every relevant set of voters must keep a majority of its disks.
+    /// Returns whether the disk in a member slot may be destroyed: every relevant set of voters must keep a majority of
+    /// its disks.
     pub(super) fn may_destroy(&self, slot: Slot) -> bool {
         let id = self.nodes[slot].id;
         let running = self.nodes[slot].lifecycle == Lifecycle::Running;
         let paused = self.nodes.iter().any(|node| node.paused_until > self.now);
-        // The operator has one task at a time, and replacing a corrupted disk will be one.
+        // The operator has one task at a time, so a corrupted disk that it will have to replace also makes it busy.
         let busy = self.operator.task.is_some()
             || self.now < self.operator.quiet_until
             || !self.corrupted.is_empty();
@@ -106,8 +107,8 @@ impl World {
         self.survive_without(&BTreeSet::from([id]))
     }
 
-    /// Returns whether every relevant set of voters keeps a majority without these nodes, and without the nodes with lost or
-    /// corrupted disks.
+    /// Returns whether every relevant set of voters keeps a majority without the `absent` nodes, and without the nodes
+    /// with lost or corrupted disks.
     pub(super) fn survive_without(&self, absent: &BTreeSet<NodeId>) -> bool {
         let newest = self.oracle.membership.0;
         let of_nodes = self.nodes.iter().map(|node| match node.raft() {
@@ -149,7 +150,7 @@ impl World {
         self.operator.round += 1;
     }
 
-    /// Checks whether the task is done, and repeats its request otherwise.
+    /// Checks whether the operator's task is done, and repeats its request otherwise.
     pub(super) fn task(&mut self, round: u64) -> Result<(), Violation> {
         let Some(task) = self.operator.task.filter(|_| self.operator.round == round) else {
             return Ok(());
@@ -172,7 +173,7 @@ impl World {
                 self.end_errand();
                 return Ok(());
             }
-            // A joining node retries forever, but lets other tasks run in between.
+            // A joining node retries forever, but lets the operator's other tasks run in between.
             if !self.faults_ended {
                 self.operator.until = self.now + TASK_TIMEOUT;
             }
@@ -262,7 +263,7 @@ impl World {
         let id = self.nodes[slot].id;
         self.trace.line(self.now, format_args!("node {slot} knows that {id} was removed"));
         self.nodes[slot].knows_removal = true;
-        // The node may learn this before any node has applied the removal, which must then follow soon.
+        // The node may learn of its removal before any node has applied it. The removal must then be applied soon.
         self.ends_after(30 * SECOND, move |world| match world.oracle.membership.1.is_member(id) {
             true => Err(Violation(format!("{id} was told that it was removed, but is a member"))),
             false => Ok(()),

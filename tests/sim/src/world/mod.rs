@@ -55,7 +55,7 @@ use std::time::Instant;
 /// Options of a run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The simulated time with faults.
+    /// The length of the simulated time during which faults are injected.
     pub length: Micros,
     /// Whether to keep the trace's lines.
     pub keep_lines: bool,
@@ -69,11 +69,11 @@ impl Default for Options {
     }
 }
 
-/// The time within which a node must respond.
+/// The time within which a node must respond to a request, in milliseconds.
 const DEADLINE_MS: u64 = 3_000;
 /// The timeout of a client's operation, which is much shorter than the retention of recorded replies.
 const OPERATION_DEADLINE: Micros = 20 * SECOND;
-/// The number of slots. The seed chooses how many of them hold initial members.
+/// The number of member slots. The seed chooses how many of them hold initial members.
 const SLOTS: usize = 5;
 /// The number of clients.
 const CLIENTS: usize = 16;
@@ -81,15 +81,15 @@ const CLIENTS: usize = 16;
 const WATCHERS: usize = 6;
 /// The number of clients that have several watches on one stream.
 const STREAMS: u64 = 2;
-/// The operator's ticket for transfers of leadership.
+/// The ticket (request ID) that the simulated operator uses for leadership transfers.
 const TRANSFER_TICKET: u64 = 0;
 /// Once the faults have ended, the cluster must make progress within this time.
 const HEALED_WITHIN: Micros = 60 * SECOND;
-/// The time after that within which all nodes must converge, and lost ones must have been replaced.
+/// Once all nodes are healed, they must converge within this time, and lost nodes must have been replaced.
 const AGREED_WITHIN: Micros = 180 * SECOND;
-/// The interval between updates of the connections.
+/// The interval at which the simulator opens and breaks connections to match the state of the links.
 const REVIEW_INTERVAL: Micros = 40 * MILLI;
-/// The delay of an engine's next turn, if it has pending work.
+/// The delay before an engine runs again, if it has pending work.
 const TURN: Micros = MILLI / 10;
 
 /// The interval between backups.
@@ -152,23 +152,23 @@ pub struct World {
     settings: Settings,
     nodes: Vec<SimNode>,
     network: Network,
-    /// Whether connections may have to change.
+    /// Whether connections between nodes may have to be opened or broken.
     connections_dirty: bool,
     clients: Vec<Client>,
     /// The sessions that groups of clients share.
     sessions: Vec<Option<Arc<Session>>>,
     /// The `Instant` of simulated time 0, for code that uses `Instant`.
     epoch: Instant,
-    /// The end of the current burst.
+    /// The time at which the current burst of client load ends.
     burst_until: Micros,
     /// The timeout of one attempt of a client.
     attempt_timeout: Micros,
     /// Whether clients start no new operations.
     quiet: bool,
-    /// The client that waits for each ticket.
+    /// For each ticket (request ID), the client that waits for the response.
     tickets: BTreeMap<u64, usize>,
     watchers: Vec<Watcher>,
-    /// The multiplexed streams. Each connects to the same node as the watcher with its number.
+    /// The multiplexed watch streams. Each connects to the same node as the watcher with the same index.
     streams: Vec<WatchStream>,
     /// The ReadIndex requests that watchers wait for, by ticket.
     confirmations: BTreeMap<u64, PendingConfirm>,
@@ -176,21 +176,21 @@ pub struct World {
     next_ticket: u64,
     fault_generator: FaultGenerator,
     operator: Operator,
-    /// Slots whose disks will fail soon, with the downtime that follows.
+    /// Member slots whose disks will fail soon, with the downtime that follows.
     failing: BTreeMap<Slot, Micros>,
-    /// Slots with corrupted disks.
+    /// Member slots with corrupted disks.
     corrupted: BTreeSet<Slot>,
-    /// Incremented when a fault interrupts all snapshot transfers.
+    /// The number of times that a fault has interrupted all snapshot transfers.
     cuts: u64,
     /// The next snapshot transfer will be interrupted.
     cuts_next: bool,
-    /// All nodes will lose power just after the next acknowledgement, for this time.
+    /// If set, all nodes will lose power just after the next acknowledgement, and stay down for this long.
     pending_crash_of_all: Option<Micros>,
-    /// The next leader with a joint membership will go down, for this time.
+    /// If set, the next leader with a joint membership will crash, and stay down for this long.
     pending_joint_crash: Option<Micros>,
     /// The cluster's feature level, according to the first node that applied it.
     level: u32,
-    /// Slots in which no process may start for now.
+    /// Member slots in which no process may start for now.
     absent: BTreeSet<Slot>,
     /// Whether the faults have ended.
     faults_ended: bool,
@@ -200,10 +200,11 @@ pub struct World {
     report: Report,
 }
 
-/// Runs a seed.
+/// Runs one simulation from `seed`, and returns its report.
 pub fn run_hour(seed: u64, options: &Options) -> Report {
     let mut world = World::new(seed, options);
-    // A panic in a node is a violation like any other. After it, only the report is used.
+    // Report a panic in a node as a violation. After a panic, only the report is used, so inconsistent state does no
+    // harm.
     let outcome = panic::catch_unwind(AssertUnwindSafe(|| world.run(options.length)));
     world.report.violation = match outcome {
         Ok(outcome) => outcome.err().map(|Violation(what)| what),

@@ -1,9 +1,9 @@
-//! The lifecycle of nodes, their turns, and their messages to each other.
+//! Starting and stopping simulated nodes, running their engines, and delivering their messages to each other.
 
 use super::*;
 
 impl World {
-    /// Starts the process in a slot, if there should be one.
+    /// Starts the process in a member slot, if it is down and should be running.
     pub(super) fn start_if_down(&mut self, slot: Slot) -> Result<(), Violation> {
         let node = &self.nodes[slot];
         if node.lifecycle != Lifecycle::Running || node.process.is_some() || self.absent.contains(&slot) {
@@ -100,7 +100,7 @@ impl World {
         Ok(())
     }
 
-    /// Runs the oracle's checks after a turn.
+    /// Runs the oracle's checks on a node after its engine has run.
     fn check_node(&mut self, slot: Slot) -> Result<(), Violation> {
         let node = &mut self.nodes[slot];
         let Some(process) = &mut node.process else { return Ok(()) };

@@ -19,15 +19,16 @@ pub(super) enum Delivered {
     StaleRead(Bytes),
 }
 
-/// The minimum number of operations in an hour.
+/// The minimum number of client operations in a simulated hour.
 const OPERATIONS_AN_HOUR: u64 = 13_000;
 const HOUR: Micros = 3_600 * SECOND;
 
 /// The way in which an attempt failed.
 enum AttemptError {
-    /// A node returned an error with this code. The outcome applies only to writes.
+    /// A node returned an error with this code. The outcome (whether the request took effect) is meaningful only for
+    /// writes.
     Failed(Code, Outcome),
-    /// There was no connection.
+    /// The request was not sent, because there was no connection to the node.
     NotSent,
     /// The request was sent, but there was no response.
     Broken,
@@ -62,7 +63,7 @@ impl World {
     /// Starts a client's next operation, or retries its current one.
     pub(super) fn client_turn(&mut self, client: usize, turn: u64) -> Result<(), Violation> {
         if self.clients[client].turn != turn {
-            return Ok(()); // this turn was rescheduled
+            return Ok(()); // this client turn was cancelled by a newer one
         }
         if self.clients[client].in_flight.is_none() {
             if self.quiet || self.liveness.is_done(client) {
@@ -117,7 +118,7 @@ impl World {
         self.clients[client].in_flight = Some(in_flight);
     }
 
-    /// Delivers an attempt to its node.
+    /// Delivers one attempt of a client's request to the node that it was sent to.
     pub(super) fn request(
         &mut self,
         slot: Slot,
@@ -126,7 +127,7 @@ impl World {
         delivered: Delivered,
     ) -> Result<(), Violation> {
         if !self.is_current(slot, incarnation) {
-            return Ok(()); // the client was told when the process ended
+            return Ok(()); // the client saw its connection break when the process ended
         }
         let Some(SimEvent::Request { delivered, .. }) =
             self.postponed(slot, SimEvent::Request { slot, incarnation, ticket, delivered })
@@ -169,8 +170,8 @@ impl World {
         }
     }
 
-    /// Returns the caller of a ticket. After the faults have ended, every client is the administrator, so that all can make
-    /// progress.
+    /// Returns the name of the client that sent the request with this ticket. After the faults have ended, every client
+    /// is the administrator, so that all can make progress.
     fn name_of(&self, ticket: u64) -> &'static str {
         match self.tickets.get(&ticket) {
             _ if self.faults_ended => "root",
@@ -179,7 +180,7 @@ impl World {
         }
     }
 
-    /// Times out an attempt, for example because its node is paused.
+    /// Times out one attempt of a client's request, for example because the node is paused.
     pub(super) fn client_timeout(&mut self, client: usize, ticket: u64) -> Result<(), Violation> {
         if self.tickets.remove(&ticket).is_some() {
             self.report.saw("client timeout");
@@ -349,7 +350,8 @@ impl World {
                 self.plan(wait.max(MILLI), SimEvent::Client { client, turn });
             }
             Step::NewSession => {
-                // Nothing was applied in the old session. The group opens a new one, and this write is abandoned.
+                // The write was not applied in the old session. The client's group opens a new session, and the write
+                // is abandoned.
                 self.forget_session(client);
                 self.oracle.denied(operation, "session expired")?;
                 self.finished(client);

@@ -3,7 +3,7 @@
 use super::*;
 
 impl World {
-    /// Creates the world of a seed.
+    /// Creates the simulated cluster and its clients from a seed.
     pub(super) fn new(seed: u64, options: &Options) -> World {
         let mut random = Random::new(seed);
         let count = options.nodes.unwrap_or_else(|| *random.pick(&[3, 3, 3, 3, 5, 5, 1]));
@@ -64,7 +64,8 @@ impl World {
     }
 }
 
-/// Chooses small logs, overlays and margins, so that an hour covers as much as months of a production cluster.
+/// Chooses small size limits for logs, overlays (memtables) and margins, so that a simulated hour covers as much as
+/// months of a production cluster.
 fn draw_settings(random: &mut Random) -> Settings {
     Settings {
         log: LogConfig {

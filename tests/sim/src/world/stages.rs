@@ -50,7 +50,7 @@ impl World {
                     |job: &&LogJob| matches!(job, LogJob::Persist { token, .. } if Some(*token) <= durable);
                 all.iter().filter(done).for_each(|job| self.oracle.disks.ends(id, job));
                 self.trace.mark(self.now, 1 << 50 | slot as u64);
-                // In production, a separate thread creates the next segment, perhaps late or never.
+                // In production, a separate thread creates the next log segment, perhaps late or never.
                 if !full && let Err(error) = self.make_next_segment(slot) {
                     return self.disk_failed(slot, &error);
                 }
@@ -82,7 +82,7 @@ impl World {
         if let Some(next) = self.process(slot).log.next_segment()?
             && self.random.chance(500)
         {
-            let _ = next.make(); // the log itself reports a failure
+            let _ = next.make(); // the log itself reports a failure to create the segment
             self.process(slot).log.next_segment()?;
         }
         Ok(())
@@ -189,7 +189,7 @@ impl World {
         })
     }
 
-    /// Carries out the effects of a finished job, and returns the job that must run next.
+    /// Carries out the effects of a finished apply job, and returns the job that must run next.
     fn follow(&mut self, slot: Slot, outcome: Outcome<Sim>) -> Result<Option<ApplyJob<Sim>>, Violation> {
         let incarnation = self.nodes[slot].incarnation;
         if outcome.published.is_some() {
@@ -245,8 +245,8 @@ impl World {
         let pending_crash =
             self.nodes[slot].pending_crash.take_if(|crash| crash.at == Moment::Install && !stale);
         if pending_crash.is_some() {
-            // Crash before the snapshot's index is recorded, during that, or after the state is installed but before the log
-            // is reset.
+            // Crash before or while the snapshot's index is recorded, or after the state is installed but before the
+            // log is reset.
             if self.random.chance(600) {
                 let nth = self.random.between(1, 22);
                 self.nodes[slot].disk.halt_at(nth);
@@ -260,7 +260,7 @@ impl World {
         }
         match installed {
             Ok(outcome) => return self.follow(slot, outcome),
-            // The node stops, as it should.
+            // A node is expected to stop if its disk is too full to install a snapshot.
             Err(_) if self.nodes[slot].disk_is_full => self.take_down(slot, false, 5 * SECOND)?,
             Err(error) => self.disk_failed(slot, &error)?,
         }
@@ -294,7 +294,7 @@ impl World {
         }
     }
 
-    /// Begins a flush, or replaces one that waits for free space.
+    /// Begins a flush of the store, or replaces a flush that waits for free disk space.
     fn begin_flush(&mut self, slot: Slot, job: FlushJob) {
         if self.process(slot).flush.begin(job) {
             let (low, high) = self.nodes[slot].disk_delay;

@@ -1,8 +1,8 @@
-//! Status against ground truth: every claim that status makes under lasting faults is put to the test.
+//! Checks the cluster status report against ground truth: every claim that it makes under lasting faults is tested.
 //!
-//! A [`Scenario`] injects faults and keeps them unchanged for 30 s. By then, each node's status and log must show them. Every
-//! claim, such as "any one may fail" or "this is safe", then becomes an [`Action`]. The simulation is deterministic, so each
-//! action runs on its own replay of the scenario, and the cluster must commit writes after it.
+//! A [`Scenario`] injects faults and keeps them unchanged for 30 s. By then, each node's status and log must show them.
+//! Every claim, such as "any one may fail" or "this is safe", then becomes an [`Action`]. The simulation is
+//! deterministic, so each action runs on its own replay of the scenario, and the cluster must commit writes after it.
 
 use super::*;
 use balsa_engine::status::Status;
@@ -10,11 +10,11 @@ use balsa_status::{FaultLog, Line, describe, diagnostics, is_needed};
 use balsa_wire::cluster::StoreState;
 use balsa_wire::verdict::{self, Tone, Verdict};
 
-/// The time that status and the log have to detect a fault.
+/// The time within which a fault must appear in each node's status report and log.
 const DETECTION: Micros = 30 * SECOND;
 /// The time in which a cluster that works must commit a write, including an election.
 const COMMIT_TIMEOUT: Micros = 30 * SECOND;
-/// Longer than any run.
+/// A duration longer than any run, used for faults that never heal.
 const FOREVER: Micros = 3_600 * SECOND;
 
 /// A fault of one member that does not end.
@@ -30,31 +30,31 @@ pub enum LastingFault {
     SlowDisk(u64),
     /// Syncs never return.
     HungDisk,
-    /// Nothing arrives from the member.
+    /// The member's outgoing messages are lost.
     Mute,
-    /// Nothing arrives at the member.
+    /// The member receives no messages.
     Deaf,
-    /// The member and the one with this rank cannot reach each other.
+    /// The faulty member and the member with this rank (0 is the leader) cannot reach each other.
     CutFrom(usize),
 }
 
 /// A cluster and its faults.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// Determines the settings and the timing.
+    /// The random seed, which determines the cluster's settings and timing.
     pub seed: u64,
     /// The number of voters.
     pub nodes: usize,
-    /// Whether clients send nothing until an action is tested.
+    /// Whether clients stay idle until a claim of the status report is tested.
     pub is_idle: bool,
     /// Each fault with the rank of its member: 0 is the leader when the faults begin, and the followers are 1, 2, ...
     pub faults: Vec<(usize, LastingFault)>,
 }
 
-/// An action that status has declared safe.
+/// An operator action that the status report has declared safe.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Action {
-    /// Stop the nodes in these slots; with none, writes must work as they are.
+    /// Stop the nodes in these member slots. With an empty list, writes must work without any change.
     Stop(Vec<Slot>),
     /// Replace a member's disk with an empty one.
     ReplaceDisk(Slot),
@@ -62,7 +62,7 @@ enum Action {
     Remove { slot: Slot, is_approved: bool },
 }
 
-/// Runs a scenario, and returns the number of claims that were tested.
+/// Runs a fault scenario, and returns how many claims of the status report were tested.
 pub fn check_status(scenario: &Scenario) -> Result<usize, String> {
     let failed = |what: &str, Violation(why)| format!("{scenario:?}: {what}: {why}");
     let settled = || Settled::new(scenario).map_err(|violation| failed("before any action", violation));
@@ -76,12 +76,12 @@ pub fn check_status(scenario: &Scenario) -> Result<usize, String> {
     Ok(claims.len())
 }
 
-/// A world whose faults have lasted for [`DETECTION`].
+/// A simulated cluster whose faults have lasted for [`DETECTION`].
 struct Settled {
     world: World,
-    /// For each fault, the slots that it affects. Status must name at least one of them.
+    /// For each fault, the member slots that it affects. The status report must name at least one of them.
     faulty: Vec<Vec<Slot>>,
-    /// The warnings that each slot has logged.
+    /// The warnings that the node in each member slot has logged.
     warnings: Vec<Vec<String>>,
 }
 
@@ -114,8 +114,8 @@ impl Settled {
         Ok(Settled { world, faulty, warnings })
     }
 
-    /// Checks that each node names every fault in its status and in exactly one warning. A node without a leader can only
-    /// report that.
+    /// Checks that each node names every fault in its status and in exactly one warning. A node without a leader can
+    /// only report that it has no leader.
     fn must_show_faults(&self) -> Result<(), Violation> {
         for (slot, status) in self.world.statuses() {
             let (verdict, findings) =
@@ -143,7 +143,7 @@ impl Settled {
         Ok(())
     }
 
-    /// Collects the actions that any node declares safe, each with the claim.
+    /// Collects the actions that any node's status declares safe, each with the text of the claim.
     fn claims(&self) -> BTreeMap<Action, String> {
         let mut claims = BTreeMap::new();
         let running: Vec<Slot> = self.world.statuses().into_iter().map(|(slot, _)| slot).collect();
@@ -185,7 +185,7 @@ impl World {
         awake.filter_map(|(slot, node)| Some((slot, node.process.as_ref()?.engine.status()))).collect()
     }
 
-    /// Starts a fault, and returns the slots that it affects.
+    /// Starts a fault, and returns the member slots that it affects.
     fn inject(
         &mut self,
         slot: Slot,
@@ -245,7 +245,7 @@ fn answer(status: &Status) -> balsa_wire::cluster::ClusterAnswer {
     describe(status, StoreState { applied_index: status.applied_index.0, revision: 0, digest: String::new() })
 }
 
-/// Reads from a verdict how many nodes may fail, as an operator would.
+/// Reads from the status report's verdict how many nodes may fail, as an operator would.
 fn tolerated_failures(verdict: &Verdict) -> usize {
     let says = |phrases: [&str; 2]| phrases.iter().any(|phrase| verdict.text.contains(phrase));
     if says(["The cluster can tolerate two failures", "The cluster can tolerate two more failures"]) {

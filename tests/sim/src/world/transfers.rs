@@ -4,9 +4,9 @@
 use super::*;
 use balsa_engine::snapshot_frame::Answer;
 
-/// The timeout for a receiver's response.
+/// How long the sender of a snapshot waits for the receiver's response.
 const RECEIVER_TIMEOUT: Micros = 10 * SECOND;
-/// The share of chunks that arrive corrupted, in thousandths.
+/// The share of snapshot chunks that arrive corrupted, in thousandths.
 const DAMAGED: u64 = 3;
 
 impl World {
@@ -25,7 +25,7 @@ impl World {
         Ok(())
     }
 
-    /// Schedules the sender's next step, and cancels the previous one.
+    /// Schedules the next step of a snapshot's sender, and cancels the previously scheduled step.
     fn plan_sending(&mut self, from: Slot, to: NodeId, after: Micros) {
         let now = self.now;
         let incarnation = self.nodes[from].incarnation;
@@ -60,7 +60,7 @@ impl World {
         let Some(frame) = sending.outgoing.next_frame(chunk_bytes).map_err(failed)? else { return Ok(()) };
         let is_chunk = matches!(frame, SnapshotFrame::Chunk { .. });
         let cut = std::mem::replace(&mut sending.cuts, cuts) != cuts;
-        // A clogged link delays the stream, and the sender waits as for any slow receiver.
+        // A link that holds back messages delays the snapshot stream, and the sender waits as for any slow receiver.
         let held_up = self.slot_of(to).map_or(0, |to| self.network.leaves(from, to, now) - now);
         let delay = held_up + self.random.between(MILLI, interval);
         let carried = !cut && self.carry_bulk(from, to, frame, delay);
@@ -79,7 +79,8 @@ impl World {
         Ok(())
     }
 
-    /// Sends a frame, and returns whether the link accepted it. A cut link or a dead receiver breaks the transfer.
+    /// Sends a snapshot frame, and returns whether the link accepted it. A cut link or a dead receiver breaks the
+    /// transfer.
     fn carry_bulk(&mut self, from: Slot, to: NodeId, mut frame: SnapshotFrame, delay: Micros) -> bool {
         let Some(to) = self.slot_of(to) else { return false };
         let probe = PeerMessage::ReadIndexReply { id: 0, index: None };
@@ -99,7 +100,7 @@ impl World {
         true
     }
 
-    /// Sends a receiver's response to the sender. The response may be lost.
+    /// Sends the response of a snapshot's receiver to the sender. The response may be lost.
     pub(super) fn say(&mut self, from: Slot, to: NodeId, answer: Answer) {
         let delay = self.network.delay();
         self.carry_bulk(from, to, SnapshotFrame::Answer(answer), delay);

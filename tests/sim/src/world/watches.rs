@@ -13,7 +13,7 @@ pub(super) enum ConfirmReason {
     Progress,
 }
 
-/// A confirmation in progress.
+/// A watcher's ReadIndex request that has not been confirmed yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingConfirm {
     watcher: usize,
@@ -23,7 +23,7 @@ pub(super) struct PendingConfirm {
 }
 
 impl World {
-    /// Runs a watcher's next turn.
+    /// Runs the next scheduled action of a simulated watcher.
     pub(super) fn watcher_turn(&mut self, watcher: usize) -> Result<(), Violation> {
         let pause = self.watchers[watcher].random().between(50 * MILLI, 3 * SECOND);
         self.plan(pause, SimEvent::Watcher { watcher });
@@ -61,7 +61,7 @@ impl World {
         }
     }
 
-    /// Runs an action of the stream with this number on a node, if the stream exists and the node is running.
+    /// Runs an action of the watch stream with this index on a node, if the stream exists and the node is running.
     fn with_stream<T>(
         &mut self,
         number: usize,

@@ -12,7 +12,7 @@ use crate::failure::{Context, Failure, Outcome, ensure};
 use std::path::Path;
 use std::time::Duration;
 
-/// The pages with commands to run.
+/// The documentation pages with commands to run.
 const PAGES: [&str; 10] = [
     "README.md",
     "docs/getting-started/tour.md",
@@ -25,10 +25,10 @@ const PAGES: [&str; 10] = [
     "docs/getting-started/migrate-from-etcd.md",
     "docs/getting-started/migrate-from-consul.md",
 ];
-/// How long the steps of a page may take.
+/// How long the commands of one documentation page may take.
 const PAGE_TIME: Duration = Duration::from_secs(120);
 
-/// Shell code that runs before the steps of each page.
+/// Shell code that runs before the commands of each documentation page.
 const PRELUDE: &str = r#"set -e
 trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT
 curl() {
@@ -64,7 +64,7 @@ async fn run_page(page: &str) -> Outcome<(usize, usize, usize)> {
     let text = std::fs::read_to_string(root.join(page)).context("read it")?;
     let (steps, shown) = page::steps(&text)?;
     let scripts: Vec<String> = steps.iter().map(|step| step.script.clone()).collect();
-    // The page may refer to the cluster's directory by name.
+    // A documentation page may refer to the cluster's data directory by name.
     let data = text.split_once("dev --data ").and_then(|(_, rest)| rest.split(['`', ' ', '\n']).next());
     let link = data.map_or_else(String::new, |data| format!("ln -s balsa-data {data}\n"));
     let ran = shell_on_cluster::run(&format!("{PRELUDE}{link}"), &scripts, PAGE_TIME).await?;

@@ -7,18 +7,18 @@
 
 use crate::failure::{Failure, Outcome, ensure};
 
-/// A script to run.
+/// A script from a documentation page, with its expected output.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
-    /// The line of the page where it starts, from 1.
+    /// The line of the documentation page at which the script starts, from 1.
     pub line: usize,
-    /// The script.
+    /// The shell script to run.
     pub script: String,
-    /// The expected output, if the page shows it.
+    /// The script's expected output, if the documentation page shows it.
     pub output: Option<String>,
 }
 
-/// Titles of the columns whose cells are run.
+/// Titles of the table columns whose cells contain commands to run.
 const RUN_COLUMNS: [&str; 3] = ["Balsa", "balsa", "curl"];
 
 /// Maps a code fence's tag to the command that runs the block from standard input.
@@ -28,12 +28,13 @@ const INTERPRETERS: [(&str, &str); 3] = [
     ("go run", "{ cat >main.go && go run main.go; }"),
 ];
 
-/// Parses a page. Returns its steps and the number of skipped `shown` blocks.
+/// Parses a documentation page. Returns the scripts to run and the number of skipped `sh shown` blocks.
 pub fn steps(page: &str) -> Outcome<(Vec<Step>, usize)> {
     let (mut steps, mut shown) = (Vec::<Step>::new(), 0);
     let mut lines = page.lines().enumerate().peekable();
     let mut columns: Vec<usize> = Vec::new();
-    // Whether the last block was run, and only empty lines have followed.
+    // Whether the last code block is one to run and only empty lines have followed it, so that an `output` block may
+    // come next.
     let mut may_have_output = false;
     while let Some((at, line)) = lines.next() {
         let trimmed = line.trim_start();
@@ -99,7 +100,7 @@ pub fn steps(page: &str) -> Outcome<(Vec<Step>, usize)> {
     Ok((steps, shown))
 }
 
-/// Returns the parts of a cell between backticks.
+/// Returns the code spans (text between backticks) of a table cell.
 fn codes(cell: &str) -> impl Iterator<Item = String> {
     cell.split('`').skip(1).step_by(2).map(|code| format!("{code}\n"))
 }
